@@ -178,7 +178,7 @@ class Node:
         # A closed group starts no task. So the story, and not the node, asks for chores.
         group = SimpleNamespace(
             engine=self, applier=self, tasks=self, alarms=self, agreed=self.machines.agreed, state=self.state,
-            leadership=self.state, closed=True, id=0,
+            leadership=self.state, closed=True, id=0, members=SimpleNamespace(now=SimpleNamespace(voters=())),
         )  # fmt: skip
         self.committer = Committer(group, CommitSender(self, self, id_), self.unique().encode())
         self.committer.standing._rows_fit = True  # no release allows less

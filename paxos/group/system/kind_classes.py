@@ -63,7 +63,7 @@ class KindClasses(msgspec.Struct, frozen=True, omit_defaults=True):
     union: str = ""
     """Describes the stored names of all classes, including those that are no longer kept."""
     members: dict[int, str] = {}
-    """The checksum of the last recorded class that each member has run."""
+    """The checksum of the last recorded class that each member has run. The member that has last changed it comes last."""
     drops: tuple[Drop, ...] = ()
     restored_from: str = ""
     """After a restore or a recovery, until a member has a recorded class: the checksum of the old majority's class."""
@@ -100,6 +100,16 @@ class KindClasses(msgspec.Struct, frozen=True, omit_defaults=True):
         counts = Counter(map(self.number, self.members.values()))
         return max(sorted(self.members.values()), key=lambda each: (counts[self.number(each)], -self.number(each)))
 
+    def last_deployed(self) -> str:
+        """Returns the checksum of the class to which a deployment or a rollback is moving the members, or ""."""
+        return next(reversed(self.members.values()), "")
+
+    def _members_with(self, node: int, checksum: str) -> dict[int, str]:
+        members = dict(self.members)
+        if not are_variants(members.get(node, checksum), checksum):
+            del members[node]
+        return members | {node: checksum}
+
     def after_restore(self) -> KindClasses:
         return replace(self, restored_from=self.of_majority())
 
@@ -113,7 +123,7 @@ class KindClasses(msgspec.Struct, frozen=True, omit_defaults=True):
         if checksum is None:
             members.pop(node, None)
         elif checksum in self.classes:
-            members[node], restored_from = checksum, ""
+            members, restored_from = self._members_with(node, checksum), ""
         revision = self.revision if members == self.members else self.revision + 1
         return replace(self, revision=revision, members=members, restored_from=restored_from)
 
@@ -125,7 +135,7 @@ class KindClasses(msgspec.Struct, frozen=True, omit_defaults=True):
             machines=record.machines,
             classes=self.classes | {record.checksum: RecordedClass(number, record.description)},
             last_number=max(number, self.last_number),
-            members=self.of_members(record.members).members | {record.node: record.checksum},
+            members=self.of_members(record.members)._members_with(record.node, record.checksum),
             restored_from="",
         )
         return added._without(added.classes.keys() - added._kept(), record.union)

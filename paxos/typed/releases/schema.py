@@ -43,8 +43,8 @@ from paxos.typed.tables.names import (
 )
 
 GUIDE: Final = "docs/how-to/change-your-code.md"
-#: A timestamp or a random token has at least this many characters as a text.
-_GENERATED_CHARS: Final = 10
+#: The shortest texts of a float, an int and a token that may come from a clock or from chance.
+_GENERATED_FLOAT_CHARS, _GENERATED_INT_CHARS, _GENERATED_TOKEN_CHARS = 12, 10, 6
 
 
 class Schema:
@@ -74,6 +74,12 @@ class Schema:
                     changes.check_defaults()
             except TypeError as error:
                 raise SchemaDiffers(f"{title}: {error}") from None
+            warnings += [
+                f"the default of {full_name(*field)} seems to differ at each start, and the existing data keep its first value. "
+                "If you have corrected it, give the field another name"
+                for field in self._other_defaults(known, id_)
+                if field not in self._withdrawn(known, id_)
+            ]
             if not (reasons := ".\n".join(self._release_errors(kind, known, id_))):
                 continue
             if not only_warns:
@@ -100,6 +106,8 @@ class Schema:
         for class_name, name in self._withdrawn(known, id_):
             titles.append(title_of(kind, self.machines, id_, full_name(class_name, name)))
             yield Changes(union, owner).withdrawn_default(class_name, name)
+        if titles and known.variants(self.checksum):
+            yield "If that default differs at each start, also replace it by a constant"
         if titles:
             yield (
                 "Or DELETE the values of that release: start all nodes with the release before it, and run "
@@ -107,12 +115,22 @@ class Schema:
             )
 
     def _withdrawn(self, known: KindClasses, id_: int) -> Iterator[tuple[str, str]]:
-        """Yields the class and the stored name of each field that would show the default of a withdrawn release."""
+        """Yields the class and the stored name of each field whose default corrects that of a withdrawn release."""
+        is_rollback = 0 < known.shared_number(self.checksum) < known.number(known.of_majority())
+        is_restart = is_rollback or known.is_in_use(self.checksum)
+        for class_name, name in self._other_defaults(known, id_):
+            default = _default_value(self.owners[id_], class_name, name)
+            first = decode_names(known.union)[id_][class_name].parts[name]
+            if not (_is_generated(default) or (is_restart and _may_be_generated(default, first))):
+                yield class_name, name
+
+    def _other_defaults(self, known: KindClasses, id_: int) -> Iterator[tuple[str, str]]:
+        """Yields the fields that are new to the majority, but for which the older rows would show another default."""
+        if not known.classes:
+            return
         majority, recorded = _majority_names(known, id_), fields_in(decode_names(known.union)[id_])
         variants = [fields_in(decode_names(each.description)[id_]) for each in known.variants(self.checksum)]
         dropped = {each.name for each in known.drops if each.machine == id_}
-        is_rollback = 0 < known.shared_number(self.checksum) < known.number(known.of_majority())
-        is_restart = is_rollback or known.is_in_use(self.checksum)
         for (class_name, name), own in fields_in(names_of(self.owners[id_])).items():
             first = recorded.get((class_name, name), own)
             if not first.may_lack or first.default in ("", own.default):
@@ -122,9 +140,7 @@ class Schema:
                 is_retired = name in majority[class_name].retired and full_name(class_name, name) not in dropped
                 if is_retired or name in majority[class_name].parts:
                     continue
-            was_accepted = any(each[class_name, name].default == own.default for each in variants)
-            default = _default_value(self.owners[id_], class_name, own)
-            if not (was_accepted or _is_generated(default) or (is_restart and _may_be_generated(default, first))):
+            if all(each[class_name, name].default != own.default for each in variants):
                 yield class_name, name
 
     def withdrawn_names(self, known: KindClasses) -> list[Name]:
@@ -185,23 +201,31 @@ def _majority_names(known: KindClasses, id_: int) -> Names:
     return decode_names(known.classes[known.of_majority()].description)[id_]
 
 
-def _default_value(owner: type, class_name: str, part: StoredPart) -> object:
+def _default_value(owner: type, class_name: str, name: str) -> object:
     cls = owner if class_name == ROOT else rules_of(owner).rows.by_name[class_name]
-    make = describe(cls).defaults.get(part.name)
+    make = describe(cls).defaults.get(names_of(owner)[class_name].parts[name].name)
     return None if make is None else make()
 
 
 def _is_generated(default: object) -> bool:
     """Whether a clock or chance has made a default. Another such value is no correction of the first one."""
     if isinstance(default, datetime.datetime | datetime.time):
-        return default.microsecond != 0
+        return default.microsecond not in (0, datetime.time.max.microsecond)
+    if isinstance(default, float):
+        return len(repr(default)) >= _GENERATED_FLOAT_CHARS
     return isinstance(default, uuid.UUID) and default.version is not None
 
 
 def _may_be_generated(default: object, first: StoredPart) -> bool:
     """Only its value tells a restart from a build that corrects nothing but this default."""
-    if type(default) in (int, float, str, bytes):
-        return min(len(exact(default)), len(first.default)) >= _GENERATED_CHARS
+    is_as_long = len(exact(default)) == len(first.default)
+    if type(default) is int:
+        return is_as_long and len(first.default) >= _GENERATED_INT_CHARS
+    if type(default) is str:
+        is_word = (default[1:].islower() or default.isupper()) and not any(map(str.isdigit, default))
+        return is_as_long and len(default) >= _GENERATED_TOKEN_CHARS and not is_word
+    if type(default) is bytes:
+        return len(default) >= _GENERATED_TOKEN_CHARS
     return isinstance(default, datetime.date | datetime.time)
 
 

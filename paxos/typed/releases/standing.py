@@ -39,7 +39,7 @@ PAGE_PAUSE_SECONDS: Final = 0.001
 BACKGROUND_PAUSE_SECONDS: Final = 0.02
 #: An able node is ready when its class leads, or after so many seconds. Its priority may be 0, for example.
 HAND_OVER_SECONDS: Final = 4.0
-#: A new group waits at most so many seconds for a leader with a newer class.
+#: A new group waits at most so many seconds for a leader with the class that is being deployed.
 FIRST_STATE_SECONDS: Final = 1.5
 
 
@@ -71,7 +71,9 @@ class Standing:
         self._check: Task | None = None
         self._last_leader = ""  # the checksum of the class that has last taken over
         self._row_warning, self._has_warned = "", False
-        self._begin_by: int | None = None  # until then, a new group waits for a leader with a newer class
+        self._begin_by: int | None = (
+            None  # until then, a new group waits for a leader with the class that is being deployed
+        )
         self._checked: list[int] = []  # the checksums of the rows that have failed the check
         self._check_at = self._able_at = 0
         self._rank, self._pause = 1, RETRY_SECONDS
@@ -103,7 +105,7 @@ class Standing:
     def seen(self, *, as_leader: bool = False) -> ClassesSeen:
         """Returns what the group will have seen after a chore of this node."""
         agreed = self._group.agreed
-        leaders = self._candidate().leaders_after_takeover() if as_leader else agreed.classes_seen.leaders
+        leaders = self._leaders_after_takeover() if as_leader else agreed.classes_seen.leaders
         return ClassesSeen(leaders, agreed.epoch, max(self._classes.revision, self._seen_revision()))
 
     def _seen_revision(self) -> int:
@@ -119,6 +121,9 @@ class Standing:
     def _candidate(self) -> Candidate:
         return Candidate(self._view.checksum, self._classes, self._group.agreed.classes_seen)
 
+    def _leaders_after_takeover(self) -> tuple[str, ...]:
+        return self._candidate().leaders_after_takeover(self._group.members.now.voters)
+
     def _follow_takeover(self) -> None:
         """Forgets that the rows fit when a class takes over, because its predecessor may have written others since.
 
@@ -130,11 +135,14 @@ class Standing:
             if 0 < self._classes.shared_number(self._last_leader) <= self._number():
                 self._rows_fit = False
 
-    def _awaits_newer_class(self) -> bool:
-        """Whether another voter should make the first state. That of an older class might refuse the release for good."""
+    def _awaits_deployed_class(self) -> bool:
+        """Whether another voter should make the first state. The class that is being deployed may not hold this one's."""
         group, classes = self._group, self._classes
-        newer = [node for node, checksum in classes.members.items() if classes.number(checksum) > self._number()]
-        if not any(node in group.members.now.voters and group.peers.link(node) for node in newer):
+        deployed = classes.number(classes.last_deployed())
+        nodes = [node for node, checksum in classes.members.items() if classes.number(checksum) == deployed]
+        if deployed == self._number() or not any(
+            each in group.members.now.voters and group.peers.link(each) for each in nodes
+        ):
             return False
         if self._begin_by is None:
             self._begin_by = group.peers.deadline(FIRST_STATE_SECONDS, 4)
@@ -144,7 +152,7 @@ class Standing:
         if not self._number():
             return False
         if not self._group.agreed.has_begun:
-            return not self._misfit and not self._awaits_newer_class()
+            return not self._misfit and not self._awaits_deployed_class()
         if any(self._view.checksum not in each.kept for drops in self._due_drops().values() for each in drops):
             return False  # a late group still has the old values, and its drop would delete the new ones (rule 90)
         return not self._commits.waits and (self._rows_fit or not self._candidate().needs_fitting_rows())
@@ -238,7 +246,7 @@ class Standing:
     def _must_note_takeover(self) -> bool:
         if not (self.may_run and self._group.leads()):
             return False
-        return self._candidate().leaders_after_takeover() != self._group.agreed.classes_seen.leaders
+        return self._leaders_after_takeover() != self._group.agreed.classes_seen.leaders
 
     def _warn_of_history(self) -> None:
         if not self._has_warned:

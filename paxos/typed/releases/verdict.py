@@ -4,12 +4,13 @@
     the layout refuses it         refused                                refused
     rows do not fit it            leads, with a warning                  refused
 
-The *running* class of a group is that of its leader. But a failover to an older class does not end the majority's release.
+The *running* class of a group is that of its leader. During a deployment, an older leader may only stand in for the new class:
+after a failover when most members have the new class, or in a new group whose voters do not have it yet.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple
 
 from paxos.errors import listed
@@ -45,16 +46,23 @@ class Candidate(NamedTuple):
         """No row may block a restart, a failover or a rollback. A call that reads such a row is refused (rule 85)."""
         return not (self.is_running() or self.is_rollback())
 
-    def leaders_after_takeover(self) -> tuple[str, ...]:
-        """Returns ``ClassesSeen.leaders`` for the time in which this class leads."""
-        majority = self._replace(checksum=self.known.of_majority())
-        is_newer = self.known.number(majority.checksum) > self.known.number(self.checksum)
-        is_new_group = not self.seen.leaders  # the nodes of the majority have become ready without it
+    def leaders_after_takeover(self, voters: Collection[int]) -> tuple[str, ...]:
+        """Returns ``ClassesSeen.leaders`` for the time in which this class leads a group with these voters."""
         leaders: tuple[str, ...] = (self.checksum,)
-        if is_newer and (is_new_group or not majority.needs_fitting_rows()):
-            leaders = majority.checksum, self.checksum
+        if self._stands_in_for(deployed := self.known.last_deployed(), voters):
+            leaders = deployed, self.checksum
         is_unchanged = len(leaders) == len(self.seen.leaders) and all(map(are_variants, leaders, self.seen.leaders))
         return self.seen.leaders if is_unchanged else leaders
+
+    def _stands_in_for(self, deployed: str, voters: Collection[int]) -> bool:
+        """Whether a newer class counts as the running one, because its deployment may leave no node to correct the rows."""
+        known, is_new_group = self.known, not self.seen.leaders
+        if known.number(deployed) <= known.number(self.checksum):
+            return False
+        if not is_new_group and self._replace(checksum=deployed).needs_fitting_rows():
+            return False
+        has_voter = any(are_variants(deployed, known.members.get(node, "")) for node in voters)
+        return are_variants(deployed, known.of_majority()) or not has_voter
 
     def verdict(self, layout_error: str, row_error: str) -> Verdict:
         """The arguments say why the recorded types or an index refuse the class, and why rows do not fit. Each may be empty."""

@@ -57,8 +57,10 @@ class Changes:
         old, new = self._old[class_name], self._new[class_name]
         title, in_code, taken = self._titles[class_name], new.parts[name].name, {*old.parts, *new.parts, *new.retired}
         unused = next(f"{name}_{number}" for number in itertools.count(2) if f"{name}_{number}" not in taken)
+        first = old.parts[name].default
+        default = "another default" if first.startswith("<") else f"the default {first}"  # it may be only a checksum
         return (
-            f"a withdrawn release has given {title}.{in_code} the default {old.parts[name].default}, and the existing data "
+            f"a withdrawn release has given {title}.{in_code} {default}, and the existing data "
             f'would keep that value. Use another name: write @paxos.stored_as({in_code}="{unused}") above the class'
         )
 

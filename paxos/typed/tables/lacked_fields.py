@@ -9,11 +9,13 @@ A command often takes a form, and stores an object of another class. So a field 
 from __future__ import annotations
 
 import enum
-from collections import Counter
-from collections.abc import Iterator, Set
-from typing import NamedTuple
+from collections import Counter, deque
+from collections.abc import Hashable, Iterator, Set
+from decimal import Decimal
+from typing import Any, NamedTuple
 
 from paxos.errors import VersionRefused
+from paxos.typed.codec._shapes import ABSENT
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.classes import describe
 from paxos.typed.codec.errors import Malformed, Unstorable
@@ -30,7 +32,8 @@ class _Field(NamedTuple):
 
     holder: object
     name: str
-    value: bytes
+    value: Hashable
+    """See :func:`_content`."""
 
     @property
     def title(self) -> str:
@@ -70,7 +73,8 @@ def refuse_attribute_reset(
     refuse_reset(codec, lacked, where, before, after)
     for cls, field in codec.fields_with_defaults & lacked:
         is_changed = before != after and name in _matching_fields(owner, cls, field)
-        if is_changed and after in (_default(codec, cls, field), _default(codec, owner, name)):
+        defaults = {_default(codec, cls, field), _default(codec, owner, name)} if is_changed else set()
+        if defaults and _content(codec, codec.decode_row(after)) in defaults:
             raise _refusal(owner.__name__, where)
 
 
@@ -88,14 +92,17 @@ def _reset_fields(codec: RowCodec, cls: type, name: str, old: list[object], new:
     if not lost:
         return
 
-    def holders(fields: list[_Field], value: bytes | None) -> Counter[bytes]:
+    def holders(fields: list[_Field], value: Hashable) -> Counter[bytes]:
         return Counter(codec.encode_row(each.holder) for each in fields if each.value == value)
 
     # The command may store the default of the form, or leave the field to the default of the stored class.
     places = {(cls, name), *((type(each.holder), each.name) for each in after)}
-    for default in {_default(codec, *each) for each in places}:
+    defaults = {_default(codec, *each) for each in places}
+    defaults |= {frozenset(each) for each in defaults if isinstance(each, tuple)}  # a list may be stored as a set
+    for default in defaults:
         if holders(after, default) - holders(before, default):
-            yield from (title for title, value in lost if value != default)
+            meant = _default(codec, cls, name) if default is ABSENT else default  # model_dump() may leave a default out
+            yield from (title for title, value in lost if value not in (meant, ABSENT))
 
 
 def _fields_like(codec: RowCodec, cls: type, name: str, parts: list[object]) -> list[_Field]:
@@ -103,9 +110,11 @@ def _fields_like(codec: RowCodec, cls: type, name: str, parts: list[object]) -> 
     for part in parts:
         if isinstance(part, dict):  # a TypedDict, or the result of model_dump()
             keys = [key for key in {name, stored_name(cls, name)} if dict.__contains__(part, key)]
-            found += [_Field(part, key, codec.encode_row(dict.__getitem__(part, key))) for key in keys]
+            found += [_Field(part, key, _content(codec, dict.__getitem__(part, key))) for key in keys]
+            if not keys and not dict.keys(part).isdisjoint(describe(cls).fields):
+                found.append(_Field(part, name, ABSENT))
         fields = [each for each in _matching_fields(type(part), cls, name) if hasattr(part, each)]
-        found += [_Field(part, each, codec.encode_row(getattr(part, each))) for each in fields]
+        found += [_Field(part, each, _content(codec, getattr(part, each))) for each in fields]
     return found
 
 
@@ -117,12 +126,29 @@ def _matching_fields(holder: type, cls: type, name: str) -> list[str]:
     ]
 
 
-def _default(codec: RowCodec, cls: type, name: str) -> bytes | None:
+def _default(codec: RowCodec, cls: type, name: str) -> Hashable:
     make = None if cls is dict else describe(cls).defaults.get(name)
     try:
-        return None if make is None else codec.encode_row(make())
+        return ABSENT if make is None else _content(codec, make())
     except Unstorable:  # a marker, which no row can have
-        return None
+        return ABSENT
+
+
+def _content(codec: RowCodec, value: Any) -> Hashable:
+    """Identifies a value, whatever a validator has made of its type: 0 may become 0.0, and a tuple a list."""
+    if type(value) in (list, tuple, set, frozenset, deque):
+        items = [_item_content(codec, each) for each in value]
+        return frozenset(items) if items and isinstance(value, set | frozenset) else tuple(items)
+    return _item_content(codec, value)
+
+
+def _item_content(codec: RowCodec, value: Any) -> Hashable:
+    if isinstance(value, enum.Enum) and type(value.value) in (int, str):
+        value = value.value
+    if type(value) in (bool, int, float, Decimal):
+        number = Decimal(repr(value) if type(value) is float else value)
+        return number if number.is_finite() else str(number)
+    return codec.encode_row(value)
 
 
 def _parts_in(row: object) -> list[object]:

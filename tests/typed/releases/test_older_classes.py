@@ -285,6 +285,31 @@ def test_an_old_form_resets_the_field_in_no_other_class(row: str, made: str) -> 
     both.do(NEW, store, "Form(1)")
 
 
+@pytest.mark.parametrize(
+    ("in_form", "in_row", "value"),
+    [
+        ("float = 0", "float = 0", "2.5"),
+        ("float = 0.1", "Decimal", "2"),
+        ("set[int] = set()", "list[int]", "[1]"),
+        ("list[int] = [2, 1]", "set[int]", "[1]"),
+        ("list[int] = [2, 1]", "tuple[int, ...]", "[1, 2]"),
+        ("int = 1", "C", "2"),
+    ],
+)
+@pytest.mark.parametrize("made", ["Order(**{}.model_dump())", "{}.model_dump(exclude_unset=True)"])
+def test_a_default_counts_also_if_pydantic_converts_or_omits_it(
+    in_form: str, in_row: str, value: str, made: str
+) -> None:
+    classes = (
+        f"class Form(pydantic.BaseModel): total: int«→; net: {in_form}»\n{MUTABLE[3]} total: int«→; net: {in_row}»"
+    )
+    both, store = Both(classes, "t: paxos.Table[int, Order | Form | dict]"), f"self.t[0] = {made.format('given')}"
+    for total in 1, 2:
+        both.do(NEW, store, f"Form(total={total})")
+    both.do(NEW, store, f"Form(total=1, net={value})", NEW)
+    both.refuses("would lose a value of", NEW, store, "Form(total=2)")
+
+
 def test_a_copy_of_the_value_in_another_class_does_not_excuse_a_reset() -> None:
     both = Both(f"{FORM}\n{VALUE}A: net: int = 0; other: int = 0", "t: paxos.Table[int, list[A | Form]]")
     both.do(NEW, "self.t[0] = [A(4, 4)]")

@@ -233,7 +233,7 @@ class History(SimCluster):
         await self.node(1).create_group(name := f"g{len(self.groups)}", kind="k")
         await self.sleep(2)
         self.groups[name] = GroupModel()
-        for release in sorted((canary, self.running), key=self.number, reverse=True):
+        for release in canary, self.running:
             self.groups[name].record(release)
 
     async def drop(self) -> None:

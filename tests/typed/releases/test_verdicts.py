@@ -66,7 +66,7 @@ class Kind:
     def start(self, code: Any, *nodes: int) -> None:
         own = Schema({0: code})
         if not self.known.number(own.checksum):
-            assert own.judge("", self.known) == []
+            self.warnings = own.judge("", self.known)
             union = own.union_with(self.known)
             record = AddClass("", 0, 0, nodes[0], [1, 2, 3], (0,), own.checksum, own.description, union)
             self.known = self.known.with_class(record)
@@ -116,6 +116,12 @@ async def rehearsed(cluster: SimCluster, code: Any) -> Rehearsal:
         ("bool = True", "bool"),
         ("int = 100", "int = 10"),
         ("str = 'administrator'", "str = 'reader'"),
+        ("str = 'read_write'", "str = 'owner_only'"),
+        ("str = 'v1'", "str = 'v2'"),
+        ("str = 'level-10'", "str = 'level-1'"),
+        ("int = 10 << 30", "int = 1 << 30"),
+        ("float = 0.5", "float = 0.25"),
+        ("bytes = b'a'", "bytes = b'b'"),
         ("str = 'admin'", "str = 'ordinary user'"),
         ("Decimal = Decimal(7)", "Decimal = Decimal(19)"),
         ("tuple = ('admin',)", "tuple = ()"),
@@ -205,11 +211,13 @@ def test_a_refusal_does_not_wait_long_for_its_count() -> None:
 # -- defaults that differ at each start
 
 GENERATED = [
-    "datetime.datetime = datetime.datetime.now().replace(microsecond=random.randrange(1, 10**6))",
+    "datetime.datetime = datetime.datetime.now().replace(microsecond=random.randrange(1, 999_999))",
     "uuid.UUID = uuid.uuid4()",
     "str = uuid.uuid4()",
     "str = uuid.uuid4().hex",
     "float = time.time()",
+    "int = time.time_ns()",
+    "bytes = os.urandom(6)",
     "datetime.date = datetime.date.fromordinal(random.randrange(1, 10**6))",
 ]
 
@@ -229,8 +237,16 @@ def test_a_default_that_differs_at_each_start_blocks_no_rollback(default: str) -
 @pytest.mark.parametrize("default", GENERATED)
 def test_a_new_field_with_such_a_default_is_deployed_and_restarted(default: str) -> None:
     kind = Kind(PLAIN)
-    for node in 1, 1, 2, 3:
+    for node, warnings in (1, 0), (1, 1), (2, 1), (3, 0):
         kind.start(release(f"x: {default}"), node)
+        assert len(kind.warnings) == warnings
+
+
+def test_a_default_that_varies_but_looks_constant_is_replaced() -> None:
+    (kind := Kind(PLAIN)).start(release("x: int = 4711"), 1)
+    refusal = kind.refusal(release("x: int = 4712"))
+    assert "replace it by a constant" in refusal
+    kind.start(release("x: int = 0", decorator_in(refusal, "stored_as")), 1, 2, 3)
 
 
 @pytest.mark.parametrize("default", GENERATED[:2])
@@ -427,14 +443,29 @@ def test_a_group_that_is_created_during_a_deployment_runs_commands_after_it(earl
     simulate(None, story, kinds={"k": old}, seed=seed)
 
 
-def test_a_new_group_at_the_last_old_node_takes_the_release() -> None:
+def test_a_group_that_is_created_during_a_rollback_begins_with_the_older_class() -> None:
     async def story(cluster: SimCluster) -> None:
-        await roll(cluster, kinds={"k": (new := release(body="x: int = 0"))}, nodes=[2, 3])
+        await roll(cluster, kinds={"k": release(body="x: int | None = None")})
+        await roll(cluster, kinds={"k": old}, nodes=[1])
+        for name in "abcd":
+            await (await cluster.node(2).create_group(name, kind="k")).execute(PLAIN.do("self.x += 1"), timeout=1)
+
+    simulate(None, story, kinds={"k": (old := release(body="x: int = 0"))})
+
+
+@pytest.mark.parametrize("early", [[3], [3, 2]])
+def test_a_new_group_at_an_old_node_takes_the_release_but_not_after_a_rollback(early: list[int]) -> None:
+    async def story(cluster: SimCluster) -> None:
+        await roll(cluster, kinds={"k": (new := release(body="x: int = 0"))}, nodes=early)
         await (await cluster.node(1).create_group("a", kind="k", voters=[1])).execute(PLAIN.do(""), timeout=1)
         await roll(cluster, kinds={"k": new}, nodes=[1])
         await cluster.node(1).group("a").execute(PLAIN.do("self.x = 1"))
+        await roll(cluster, kinds={"k": old}, nodes=[1])
+        await cluster.node(1).group("a").execute(PLAIN.do("self.x = None"))
+        with pytest.raises(paxos.SchemaDiffers, match="x is None"):
+            await roll(cluster, kinds={"k": new}, nodes=[1])
 
-    simulate(None, story, kinds={"k": release(body="x: int | None = None")})
+    simulate(None, story, kinds={"k": (old := release(body="x: int | None = None"))})
 
 
 def test_a_new_group_does_not_wait_for_ever_for_the_newer_class() -> None:
