@@ -9,20 +9,20 @@ from contextvars import ContextVar
 from typing import Any, Final
 
 #: The node that the present thread or callback works for. 0: not known.
-_NODE: Final = ContextVar("paxos-node", default=0)
+NODE_ID: Final = ContextVar("paxos-node", default=0)
 _ids: Final[set[int]] = set()  # the nodes that this process has opened
 
 
 @contextlib.contextmanager
 def logs_as(node_id: int) -> Iterator[None]:
     """Tags log records with the node id within this context, including records of callbacks registered in it."""
-    before = _NODE.get()
+    before = NODE_ID.get()
     _ids.add(node_id)
-    _NODE.set(node_id)
+    NODE_ID.set(node_id)
     try:
         yield
     finally:
-        _NODE.set(before)
+        NODE_ID.set(before)
 
 
 class _Records:
@@ -39,7 +39,7 @@ class _Records:
     def makeRecord(self, *args: Any, **kwargs: Any) -> logging.LogRecord:
         """Adds the node to the record, as ``node_id`` and at the beginning of the message."""
         record: logging.LogRecord = super().makeRecord(*args, **kwargs)  # type: ignore[misc]
-        node: int = getattr(record, "node_id", 0) or _NODE.get() or (min(_ids) if len(_ids) == 1 else 0)
+        node: int = getattr(record, "node_id", 0) or NODE_ID.get() or (min(_ids) if len(_ids) == 1 else 0)
         record.node_id = node
         if node:
             record.msg = f"node {node}: {record.msg}"

@@ -44,6 +44,7 @@ from paxos.group.system.skip_list import SkipList
 from paxos.group.tasks.background import Guard, Shared
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Tasks
+from paxos.machine.decimals import init_with
 from paxos.machine.statemachine import StateMachineFactory, has_marks
 from paxos.node.certificate_expiry_and_renewal import CertificateAlarms
 from paxos.node.checkpoints.checkpoint_scheduler import CheckpointScheduler
@@ -232,7 +233,8 @@ class _GroupBuilder:
         engine = platform.engine.group(id_)
         alarms = self._alarms.of_group(name, id_) if name else self._alarms
         guard = Guard(alarms, platform.strict)
-        own = self._kinds.make(id_, kind, factory)
+        with init_with(self._kinds.decimal_context):
+            own = self._kinds.make(id_, kind, factory)
         last = {number: machine.last_applied() for number, machine in own.items()}
         results = Results(own, options.results_revision if options.check_results else None, platform.engine.now)
         results.expect(self._shutdown_checksums.of(id_), engine.recovered().chosen)
@@ -295,7 +297,8 @@ class _GroupBuilder:
             publisher, self._relief,
         )  # fmt: skip
         if (extension := extension_of(own)) is not None:
-            group.lead_with(extension.new_leader(group, platform.salt, platform.call_clock(extension)))
+            clock = platform.call_clock(extension)
+            group.lead_with(extension.new_leader(group, platform.salt, clock, self._kinds.decimal_context))
         self._shutdown_checksums.watch(group)
         if self._backlog is not None:
             self._backlog.watch(group)

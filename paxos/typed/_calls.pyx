@@ -7,6 +7,7 @@ from cpython.sequence cimport PySequence_Fast_ITEMS
 from libc.stdint cimport int64_t
 from libc.string cimport memchr, memcmp
 from paxos.typed.codec._shapes cimport first_misfit
+from paxos.typed._call_context cimport leave_context
 from paxos.typed._call_limit cimport CallLimit
 from paxos.machine._calls cimport EncodedCall, Query
 from paxos.machine._command_timer cimport CommandTimer, command_timer_used
@@ -180,6 +181,7 @@ cdef class CommandRunner:
             if type(call) is not bytes:
                 call = bytes(memoryview(call))
             plan = None
+            context = self.transaction.contexts.enter()     # already here, because a default of an argument may run code
             try:
                 plan = self.calls.plan_for(<bytes>call)
                 if plan is not timed:
@@ -194,11 +196,13 @@ cdef class CommandRunner:
             except BaseException as error:
                 self.mark(plan)
                 outcomes.append(self.counted(self.refused(error)) if isinstance(error, Malformed) else self.failure(plan, error))
-                continue
-            self.mark(plan)
-            if lacked:
-                self.transaction.lacked = frozenset(lacked)
-            outcomes.append(self.outcome(plan, values))
+            else:
+                self.mark(plan)
+                if lacked:
+                    self.transaction.lacked = frozenset(lacked)
+                outcomes.append(self.outcome(plan, values))
+            finally:
+                leave_context(context)
         if count and command_timer is not None:
             command_timer.record(timed.label, count, begun)
         return outcomes
@@ -270,6 +274,13 @@ cdef class CommandRunner:
         return outcome
 
     def wake(self, str name not None, call):
+        context = self.transaction.contexts.enter()
+        try:
+            self.run_wake(name, call)
+        finally:
+            leave_context(context)
+
+    cdef run_wake(self, str name, call):
         (<Journal?>self.journal).begin(TIMER, name.encode())
         self.transaction.begin(self.machine)
         try:
@@ -280,6 +291,13 @@ cdef class CommandRunner:
             raise _refusal(self.transaction, error) or error
 
     def ask(self, call):
+        context = self.transaction.contexts.enter()
+        try:
+            return self.run_wake_at(call)
+        finally:
+            leave_context(context)
+
+    cdef run_wake_at(self, call):
         self.transaction.begin_query(self.machine)
         try:
             result = self.limited(call)
@@ -369,6 +387,13 @@ cdef class Answerer:
         return answers
 
     cdef run(self, machine, bytes call, method):
+        context = self.transaction.contexts.enter()
+        try:
+            return self.run_query(machine, call, method)
+        finally:
+            leave_context(context)
+
+    cdef run_query(self, machine, bytes call, method):
         """Returns the result for a local caller, which passes `method`. For a remote caller, returns the encoded outcome."""
         cdef CallPlan plan
         cdef list values

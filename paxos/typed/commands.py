@@ -99,7 +99,7 @@ def command(function: Any = None, /, *, raises: Any = ()) -> Any:
 
     The leader runs the command, and the log holds its changes. It may run again after a change of the leader, and only one run
     counts. So it may use the clock and chance, but must have no effect outside the state. It must not wait for I/O, or call a
-    node or a client.
+    node or a client. It sees no ``ContextVar`` of other code, so pass such values as arguments.
 
     :param raises: your domain exceptions, which the caller gets. For any other exception, the caller gets
         :exc:`CommandFailed`, and the leader raises an alarm. A command that raises has changed nothing.

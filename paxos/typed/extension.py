@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import decimal
 from collections.abc import Callable, Mapping
 
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.system_machine import SystemMachine
 from paxos.machine.statemachine import StateMachine, unwrapped
+from paxos.typed._call_context import CallContexts
 from paxos.typed._call_limit import CallClock
 from paxos.typed.commits.commit_applier import CommitApplier
 from paxos.typed.commits.commit_sender import CommitSender
 from paxos.typed.commits.committer import Committer
 from paxos.typed.releases.schema import class_of as class_of
-from paxos.typed.replicated import limit_calls
+from paxos.typed.replicated import limit_calls, use_contexts
 
 
 def new_state(machines: Mapping[int, StateMachine], system: SystemMachine) -> CommitApplier:
@@ -23,9 +25,10 @@ def new_call_clock(later: Callable[[float, Callable[[], object]], object] | None
     return CallClock(later)
 
 
-def new_leader(group: GroupRuntime, salt: bytes, call_clock: CallClock) -> Committer:
+def new_leader(group: GroupRuntime, salt: bytes, call_clock: CallClock, decimal_context: decimal.Context) -> Committer:
     proposals = group.proposals
     for machine in proposals.machines.values():
         limit_calls(unwrapped(machine), call_clock)
+        use_contexts(unwrapped(machine), CallContexts(decimal_context, group.node_id))
     sender = CommitSender(group.engine, proposals, group.node_id)
     return Committer(group, sender, proposals.unique().encode() + salt)

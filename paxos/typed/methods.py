@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import inspect
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from contextvars import Context
 from enum import Enum
 from types import GenericAlias
 from typing import Any, ClassVar, Final, NamedTuple, get_args, get_origin
@@ -19,6 +20,7 @@ from paxos.errors import Applied, DuplicateKey, InvalidValue
 from paxos.machine.calls import BUILT_IN_MARK, split_user
 from paxos.machine.inspection import signature_of
 from paxos.typed import outcomes
+from paxos.typed._call_context import IN_CALL
 from paxos.typed._calls import CallPlan, Decoder, usual_maker, usual_reader
 from paxos.typed.codec._shapes import Misfit, Shape, first_misfit
 from paxos.typed.codec.annotations import Annotations, AnnotationSite
@@ -40,9 +42,21 @@ def in_transaction(function: Callable[..., object], *, is_query: bool) -> Callab
     def method(machine: object, /, *args: Any, **kwargs: Any) -> object:
         if (transaction := TRANSACTIONS.get(id(machine))) is None:
             return function(machine, *args, **kwargs)
-        return (transaction.ask if is_query else transaction.call)(function, machine, args, kwargs)
+        run = transaction.ask if is_query else transaction.call
+        if IN_CALL.get():
+            return run(function, machine, args, kwargs)
+        context = transaction.contexts.new()
+        result = context.run(run, function, machine, args, kwargs)
+        return _items_in(context, result) if is_query and isinstance(result, Iterator) else result
 
     return method
+
+
+def _items_in(context: Context, items: Iterator[object]) -> Iterator[object]:
+    """The code of an iterator runs after its query has returned. It still belongs to that call."""
+    end = object()
+    while (item := context.run(next, items, end)) is not end:
+        yield item
 
 
 class Declaration:

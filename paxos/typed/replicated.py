@@ -23,6 +23,7 @@ from paxos.machine.statemachine import (
 )
 from paxos.machine.topics import Unfit
 from paxos.typed import outcomes
+from paxos.typed._call_context import CallContexts
 from paxos.typed._call_limit import CallClock
 from paxos.typed._calls import ANSWERING, Answerer, CommandRunner
 from paxos.typed.class_calls import ClassCalls
@@ -260,6 +261,12 @@ def limit_calls(root: StateMachine, clock: CallClock) -> None:
         _running_of(root).transaction.limit.enforce(clock, root.time_limit)
 
 
+def use_contexts(root: StateMachine, contexts: CallContexts) -> None:
+    """Lets the calls of a state machine run in the contexts of its node."""
+    if isinstance(root, Replicated):
+        _running_of(root).transaction.contexts = contexts
+
+
 # -- events
 
 
@@ -296,12 +303,13 @@ def applied_state(machine: StateMachine) -> AppliedState:
 
 
 def object_beside(root: StateMachine, kind: type, context: Context) -> Replicated:
-    """Returns an object without a state for the group of ``root``, with the same time limit."""
+    """Returns an object without a state for the group of ``root``, with the same time limit and contexts."""
     machine: Replicated = object.__new__(kind)  # its __init__ does not run
     bind(machine)
     attach(machine, context)
     transaction = _running_of(machine).transaction
     transaction.has_node, transaction.limit = True, TRANSACTIONS[id(root)].limit
+    transaction.contexts = TRANSACTIONS[id(root)].contexts
     return machine
 
 

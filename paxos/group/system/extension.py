@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Any, Protocol
 from paxos.machine.statemachine import StateMachine, extension_hook
 
 if TYPE_CHECKING:
+    import decimal
+
     from paxos.errors import SchemaDiffers
     from paxos.group.group_runtime import GroupRuntime
     from paxos.group.system.kind_classes import KindClasses
@@ -121,7 +123,9 @@ class Extension(Protocol):
     def new_call_clock(self, later: Callable[[float, Callable[[], object]], object] | None) -> object:
         """Returns the clock for the time limits of calls. All groups of a node share it, and so need only one timer."""
 
-    def new_leader(self, group: GroupRuntime, salt: bytes, call_clock: Any) -> TypedLeader: ...
+    def new_leader(
+        self, group: GroupRuntime, salt: bytes, call_clock: Any, decimal_context: decimal.Context
+    ) -> TypedLeader: ...
 
 
 def class_of(machines: Mapping[int, StateMachine]) -> OwnClass | None:

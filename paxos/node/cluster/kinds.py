@@ -10,6 +10,7 @@ from paxos.group.system.agreed import FIRST
 from paxos.group.system.extension import OwnClass, class_of
 from paxos.group.system.group_names import checked_name
 from paxos.logger import logger
+from paxos.machine.decimals import copy_decimal_context, init_with
 from paxos.machine.inspection import known_versions
 from paxos.machine.statemachine import (
     NoMachine,
@@ -48,6 +49,8 @@ class Kinds:
             raise ConfigError("a node needs state_machine=, or kinds= for its groups")
         named = {checked_name("kinds=: kind", kind): make for kind, make in (kinds or {}).items()}
         self._factories = {FIRST: NoMachine if state_machine is None else state_machine, **named}
+        #: Typed calls keep the settings that the opener of the node has now.
+        self.decimal_context = copy_decimal_context()
         #: The versions of the rules that this node knows, for each kind of named groups.
         self.versions = {kind: known_versions(make) for kind, make in named.items()}
         #: The class of each kind, or None for bytes. A kind is missing if its factory has raised an exception.
@@ -79,7 +82,8 @@ class Kinds:
                 check_storage(each)
             self.note_class(kind, None)
             return
-        machines = make_machines(source)
+        with init_with(self.decimal_context):
+            machines = make_machines(source)
         self._made_classes[kind] = [type(unwrapped(machine)) for machine in machines.values()]
         self.check_versions(kind, self._factories[kind], machines)
         self._spare[kind] = machines

@@ -1,5 +1,6 @@
 cimport cython
 from libc.stdint cimport uint64_t
+from paxos.typed._call_context cimport CallContexts
 from paxos.typed._call_limit cimport CallLimit
 from paxos.typed.codec._values cimport Codec
 from paxos.typed.tables._journal cimport Journal
@@ -10,6 +11,7 @@ cdef class TableTransaction:
     cdef readonly dict tables
     cdef public Py_ssize_t least_room
     cdef public CallLimit limit
+    cdef public CallContexts contexts
     cdef public bint has_node
     cdef public Journal journal
     cdef readonly Codec codec

@@ -4,6 +4,7 @@ from typing import Any, Final, Self, TypeVar, final
 from typing_extensions import disjoint_base
 
 from paxos.errors import VersionRefused
+from paxos.typed._call_context import CallContexts
 from paxos.typed._call_limit import CallLimit
 from paxos.typed.codec._shapes import Shape
 from paxos.typed.tables._entries import Entries
@@ -104,6 +105,7 @@ class TableTransaction:
     """If True, only :meth:`begin` opens a transaction, and no table changes outside of one."""
     journal: Journal | None
     limit: CallLimit
+    contexts: CallContexts
     least_room: int
     """About how many bytes of rows are held between two releases. Only tests change it. Below 0, each use of a row releases."""
     def __init__(self, codec: RowCodec, annotated: frozenset[str], refusal: Callable[[str, object], str]) -> None: ...

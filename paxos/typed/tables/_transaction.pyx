@@ -747,6 +747,7 @@ cdef class TableTransaction:
     def __init__(self, Codec codec not None, frozenset annotated not None, refusal):
         self.codec, self.annotated, self.refusal, self.tables, self.names, self.values = codec, annotated, refusal, {}, [], []
         self.used, self.watches, self.least_room, self.limit = [], [], HELD_BYTES, CallLimit()
+        self.contexts = CallContexts()
         self.kept, self.unreadable, self.fallbacks, self.deferred = {}, {}, {}, []
         self.unknown, self.unknown_in_attributes = set(), {}
 

@@ -45,7 +45,7 @@ def bind(machine: object) -> None:
     TRANSACTIONS[id(machine)] = transaction
     weakref.finalize(machine, _forget, id(machine)).atexit = False
     attach_tables(machine, with_class(NO_STATE._replace(recorded=view.recorded), owner, ""), writes=True)
-    for name in "__init__", "wake":
+    for name in "__init__", "wake", "wake_at":
         _wrap(next(base for base in owner.__mro__ if name in vars(base)), name)
 
 
@@ -55,6 +55,6 @@ def _forget(id_: int) -> None:
 
 @cached
 def _wrap(base: type, name: str) -> None:
-    """Wraps an undecorated method in a transaction, so it can change rows in place, even in a unit test."""
+    """Wraps an undecorated method in a transaction and a context of its own. So a unit test runs it as a node does."""
     if inspect.isfunction(method := vars(base)[name]) and base is not StateMachine:
-        setattr(base, name, in_transaction(method, is_query=False))
+        setattr(base, name, in_transaction(method, is_query=name == "wake_at"))
