@@ -18,7 +18,7 @@ import click
 import paxos
 from paxos.cli.app_option import app_option
 from paxos.cli.group_classes import group_classes
-from paxos.cli.line_history import line_history
+from paxos.cli.line_history import line_history, private_history
 from paxos.cli.shell_rows import text_of
 from paxos.cli.target import Target, at_option
 from paxos.errors import group_title
@@ -90,8 +90,20 @@ def _interact_with_ipython(names: dict[str, Any]) -> None:
         else:
             printer.text(text_of(value))
 
+    try:
+        history = str(private_history("shell_history.sqlite"))  # all users can read IPython's own file
+    except OSError as error:
+        click.echo(f"This shell keeps no history: {error}", err=True)
+        history = ":memory:"
     app = TerminalIPythonApp.instance(user_ns=names)
-    app.initialize(["--no-banner", "--no-confirm-exit", "--InteractiveShell.xmode=Minimal"])
+    app.initialize(
+        [
+            "--no-banner",
+            "--no-confirm-exit",
+            "--InteractiveShell.xmode=Minimal",
+            f"--HistoryManager.hist_file={history}",
+        ]
+    )
     formatter = app.shell.display_formatter.formatters["text/plain"]
     for kind in paxos.Row, paxos.Command, paxos.Query, GeneratorType:
         formatter.for_type(kind, draw)

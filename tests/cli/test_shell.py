@@ -20,6 +20,7 @@ from commands import complaint, printed, shows
 from nodes import DEADLINE, PATIENT, book
 from paxos.cli import main
 from paxos.cli.app_option import load_app
+from paxos.cli.line_history import private_history
 from sources import TOP
 
 CODE = """
@@ -167,7 +168,8 @@ def test_at_a_terminal(tmp_path: Path, has_ipython: bool) -> None:
         stack.callback(os.close, ours)
         stack.callback(os.close, theirs)
         shell = stack.enter_context(subprocess.Popen(
-            [sys.executable, "-c", program, *SHELL], stdin=theirs, stdout=theirs, stderr=theirs, env=environment
+            [sys.executable, "-c", program, *SHELL], stdin=theirs, stdout=theirs, stderr=theirs, env=environment,
+            umask=0o022,
         ))  # fmt: skip
         stack.callback(shell.kill)
         answers("", "by_email")
@@ -180,5 +182,15 @@ def test_at_a_terminal(tmp_path: Path, has_ipython: bool) -> None:
         answers("list(_)\n", "│ Bob")
         os.write(ours, b"exit()\n")
         assert shell.wait(DEADLINE) == 0
-    if not has_ipython:
-        assert "to_delete" in (tmp_path / ".local/state/paxos/shell_history").read_text()
+    (history,) = [each for each in tmp_path.rglob("*") if each.is_file() and b"to_delete" in each.read_bytes()]
+    assert (history.parent, history.stat().st_mode & 0o777) == (tmp_path / ".local/state/paxos", 0o600)
+
+
+def test_an_existing_history_becomes_private(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    path = private_history("lines")
+    path.write_text("secret")
+    path.chmod(0o644)
+    path.parent.chmod(0o755)
+    assert private_history("lines").read_text() == "secret"
+    assert [each.stat().st_mode & 0o777 for each in (path, path.parent)] == [0o600, 0o700]
