@@ -5,21 +5,23 @@ Only the state before a commit tells whether the commit is void, and how its row
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple
 
 from paxos.group.system.agreed import wall_of
 from paxos.group.system.answers import Runs
-from paxos.group.system.records import Commit
+from paxos.group.system.records import Answered, Commit, KeyedCalls, Refusal
 from paxos.machine.calls import split_user
 from paxos.offline.moments import Gap, Moment, between, has_reached
 from paxos.offline.replay import GroupSource, OfflineReplica, replica
 from paxos.typed.codec.class_codec import BareResults
 from paxos.typed.codec.errors import Malformed, MissingResource
+from paxos.typed.commits.admission import KEY_BYTES
 from paxos.typed.commits.commit_applier import commits_of
-from paxos.typed.outcomes import for_people
+from paxos.typed.outcomes import for_people, reason_in
+from paxos.typed.tables._journal import split_changes
 from paxos.typed.tables._keys import decode_key
 from paxos.typed.tables.applied_state import LoggedChange, read_changes
 from paxos.typed.tables.enum_keys import KeyEnum, with_enums
@@ -59,8 +61,8 @@ def committed_calls(
 ) -> Iterator[tuple[int, int, float | None, CommittedCall]]:
     """Yields each call of a valid commit, after its instance, its index there, and its time. See :func:`between`."""
     with replica(source.without_code(), source) as copy:
-        reader = _Reader(copy)
-        for instance, time, _ in between(reader.replay(source, since, before), since, before, source, gap):
+        reader = CallReader()
+        for instance, time, _ in between(_replay(copy, reader, source, since, before), since, before, source, gap):
             for index, call in enumerate(reader.calls()):
                 yield instance, index, time, call
 
@@ -89,58 +91,83 @@ def _read(decode: Callable[[bytes], object], data: bytes) -> object:
         return f"<{len(data)} bytes that this process cannot read: {error}>"
 
 
-class _Reader:
-    """Replays a group, and decodes the valid commits of the last instance on demand."""
+def _replay(
+    copy: OfflineReplica, reader: CallReader, source: GroupSource, since: Moment, before: Moment
+) -> Iterable[tuple[int, Runs]]:
+    """Applies and yields the instances, each while ``reader`` has its calls. It leaves out those without a state."""
+    chain, latest = commits_of(copy.state.system), since if isinstance(since, int) else 0
+    chain.watchers.append(lambda _, commit, is_valid: reader.add(commit) if is_valid else None)
+    start = max([source.first, *(each.instance for each in source.checkpoints if each.instance <= latest)])
+    for instance, runs in source.instances(start):
+        if instance != copy.next:
+            if (manifest := source.checkpoint_at(instance)) is None:
+                continue
+            copy.restore(source.store, manifest)
+            reader.start_from({id_: state.pinned() for id_, state in chain.states.items() if state.has_layout})
+        reader.clear()
+        if not has_reached(before, instance, wall_of(runs)):  # the group may have failed at that moment
+            copy.apply(instance, runs)
+        yield instance, runs
 
-    def __init__(self, copy: OfflineReplica) -> None:
-        self._copy, self._chain = copy, commits_of(copy.state.system)
-        self._chain.watchers.append(self._note)
+
+class CallReader:
+    """Takes the valid commits of a group in their order, and decodes their calls on demand."""
+
+    def __init__(self) -> None:
         self._results = BareResults()
         self._layouts: dict[int, _Layout] = {}
-        # For each commit and state machine: its id, the commit, its layout, and the name for changes before the first call.
-        self._found: list[tuple[int, Commit, _Layout, str]] = []
+        # For each commit and state machine: its id, the commit, and the layout before it. None: it has the first state.
+        self._found: list[tuple[int, Commit, _Layout | None]] = []
 
-    def replay(self, source: GroupSource, since: Moment, before: Moment) -> Iterable[tuple[int, Runs]]:
-        """Applies and yields the instances. It leaves out those for which the source has no state."""
-        copy, latest = self._copy, since if isinstance(since, int) else 0
-        start = max([source.first, *(each.instance for each in source.checkpoints if each.instance <= latest)])
-        for instance, runs in source.instances(start):
-            if instance != copy.next:
-                if (manifest := source.checkpoint_at(instance)) is None:
-                    continue
-                copy.restore(source.store, manifest)
-                states = self._chain.states.items()
-                self._layouts = {id_: _Layout(state.pinned()) for id_, state in states if state.has_layout}
-            self._found.clear()
-            if not has_reached(before, instance, wall_of(runs)):  # the group may have failed at that moment
-                copy.apply(instance, runs)
-            yield instance, runs
+    def start_from(self, states: Mapping[int, StoredState]) -> None:
+        """Takes the states of a checkpoint, which the next commit follows."""
+        self._layouts = {id_: _Layout(state) for id_, state in states.items()}
 
-    def _note(self, instance: int, commit: Commit, is_valid: bool) -> None:
-        for id_, changes in commit.changes.items() if is_valid else ():
-            name = "(schema)" if id_ in self._layouts else "(start)"
-            first = next(read_changes(changes), None)
-            if first is not None and first.kind == "layout":
-                self._layouts[id_] = _Layout(NO_STATE.laid_out(first.value))
-            self._found.append((id_, commit, self._layouts[id_], name))
+    def add(self, commit: Commit) -> None:
+        for id_, changes in commit.changes.items():
+            self._found.append((id_, commit, self._layouts.get(id_)))
+            for kind, _, value in split_changes(changes):
+                if kind == "layout":  # it may follow calls
+                    self._layouts[id_] = _Layout(NO_STATE.laid_out(value))
+
+    def clear(self) -> None:
+        """Forgets the calls so far."""
+        self._found.clear()
 
     def calls(self) -> Iterator[CommittedCall]:
         for each in self._found:
             yield from self._calls_of(*each)
 
-    def _calls_of(self, machine: int, commit: Commit, layout: _Layout, first_name: str) -> list[CommittedCall]:
+    def _calls_of(self, machine: int, commit: Commit, layout: _Layout | None) -> list[CommittedCall]:
         requests = [each for each in commit.requests if each.machine == machine]
-        outcomes = (outcome for each in requests for outcome in each.outcomes if isinstance(outcome, bytes))
+        outcomes = (outcome for each in requests for outcome in self._outcomes_of(each))
         calls: list[CommittedCall] = []
         for change in read_changes(commit.changes[machine]):
             if change.kind == "call":
-                result, error = for_people(next(outcomes, b""), self._results)
+                result, error = next(outcomes, (None, "has no outcome in the log"))
                 name, user = split_user(change.key.decode(errors="replace"))
                 calls.append(CommittedCall(machine, name, result, error, user=user))
             elif change.kind == "timer":
                 calls.append(CommittedCall(machine, change.key.decode(errors="replace")))
-            elif not calls:
-                calls.append(CommittedCall(machine, first_name))
+            elif change.kind == "layout":
+                calls.append(CommittedCall(machine, "(start)" if layout is None else "(schema)"))
+                layout = _Layout(NO_STATE.laid_out(change.value))
+            elif not calls:  # a later step of a schema change
+                calls.append(CommittedCall(machine, "(schema)"))
             if change.table is not None and not change.in_index:
+                assert layout is not None
                 calls[-1].changes.append(layout.decode(change.table, change))
         return calls
+
+    def _outcomes_of(self, request: Answered) -> Iterator[tuple[object, str | None]]:
+        """Yields the result and the error of each call that the leader has tried. Only these have a mark in the changes."""
+        refused: set[bytes] = set()
+        for at, outcome in enumerate(request.outcomes):
+            if isinstance(outcome, bytes):
+                yield for_people(outcome, self._results)
+            elif isinstance(outcome, Refusal):
+                start = KeyedCalls.LAYOUT.size + KeyedCalls.CALL_BYTES * at
+                key = request.record[start : start + KEY_BYTES]
+                if key not in refused:  # a repetition within the batch has only got a copy of the refusal
+                    refused.add(key)
+                    yield None, reason_in(outcome.why)

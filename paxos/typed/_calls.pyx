@@ -35,6 +35,7 @@ cdef enum:
     CACHED_PLANS = 1024         # plans
     LONGEST_HEAD_BYTES = 0x10000
     LONGEST_CACHED_BYTES = 0x800  # bytes of a head
+    LONGEST_NAME_BYTES = 256
 
 
 cdef class MethodOrMaker:
@@ -181,7 +182,7 @@ cdef class CommandRunner:
             if type(call) is not bytes:
                 call = bytes(memoryview(call))
             plan = None
-            context = self.transaction.contexts.enter()     # already here, because a default of an argument may run code
+            context = self.transaction.contexts.enter()     # already here, because the decoder may run a `__hash__` of the user
             try:
                 plan = self.calls.plan_for(<bytes>call)
                 if plan is not timed:
@@ -194,10 +195,10 @@ cdef class CommandRunner:
                 values = self.calls.arguments(plan, <bytes>call, True)
                 values.insert(0, self.machine)
             except BaseException as error:
-                self.mark(plan)
+                self.mark(_name_in(<bytes>call) if plan is None else plan.name)
                 outcomes.append(self.counted(self.refused(error)) if isinstance(error, Malformed) else self.failure(plan, error))
             else:
-                self.mark(plan)
+                self.mark(plan.name)
                 if lacked:
                     self.transaction.lacked = frozenset(lacked)
                 outcomes.append(self.outcome(plan, values))
@@ -207,8 +208,8 @@ cdef class CommandRunner:
             command_timer.record(timed.label, count, begun)
         return outcomes
 
-    cdef inline int mark(self, CallPlan plan) except -1:
-        return 0 if self.journal is None else self.journal.begin(CALL, b"" if plan is None else plan.name)
+    cdef inline int mark(self, bytes name) except -1:
+        return 0 if self.journal is None else self.journal.begin(CALL, name)
 
     cdef bytes outcome(self, CallPlan plan, list values):
         """Runs a command in a transaction. A result that cannot be sent undoes the command."""
@@ -315,6 +316,11 @@ cdef class CommandRunner:
             return call()
         finally:
             self.transaction.limit.stop()
+
+
+cdef bytes _name_in(bytes call):
+    """Returns the name of a call that the class does not accept, for the log."""
+    return call[:LONGEST_NAME_BYTES].partition(b"(")[0]
 
 
 cdef _codec_now(TableTransaction transaction, results):

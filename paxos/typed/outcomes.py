@@ -64,6 +64,11 @@ def refusal_text(call: bytes, outcome: bytes) -> str:
     return f"the call of {name:.80} {outcome[_HEAD_BYTES:].decode()}"
 
 
+def reason_in(refusal: str) -> str:
+    """Returns a :func:`refusal_text` without the name of the call, as :func:`for_people` words a refusal."""
+    return refusal.removeprefix("the call of ").partition(" ")[2]
+
+
 def _of_view(result: object, error: Unstorable, codec: Callable[[], ClassCodec]) -> bytes:
     """Returns the outcome for a result that the codec has refused. A view, such as ``keys()``, is sent as its content."""
     for letter, (kind, content, _) in _VIEWS.items():

@@ -14,7 +14,7 @@ from paxos.group.system.caller_table import NODES
 from paxos.group.system.records import AbandonKey, Calls, KeyedCalls, Refusal
 from paxos.group.system.system_machine import SystemMachine
 
-_KEY_BYTES: Final = 16
+KEY_BYTES: Final = 16
 
 
 class Claims(msgspec.Struct):
@@ -79,7 +79,7 @@ class Admission:
         until, room = agreed.keys.until_after_call(record, time), agreed.keys.room(record.user)
         for at in range(count):
             start = KeyedCalls.CALL_BYTES * at
-            key = record.rest[start : start + _KEY_BYTES]
+            key = record.rest[start : start + KEY_BYTES]
             if self._extend(key, time, record.expiry):
                 refusals[at] = AnswerCode.REPEATED
             elif time > record.expiry:
@@ -93,7 +93,7 @@ class Admission:
         refused: dict[bytes, Refusal] = {}
         for at, outcome in enumerate(outcomes):
             start = KeyedCalls.CALL_BYTES * at
-            key = record.rest[start : start + _KEY_BYTES]
+            key = record.rest[start : start + KEY_BYTES]
             if key in refused:
                 outcomes[at] = refused[key]
             elif isinstance(outcome, Refusal):
