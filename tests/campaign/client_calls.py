@@ -1,7 +1,8 @@
 """The workload ``clients``: every call that writes, at nodes and at clients whose connections break.
 
 Each request has a number, and each group lists the numbers that it has applied. The callers note how each call has ended. After
-the last late request has arrived, ``judge`` compares these notes with the lists.
+the last late request has arrived, ``judge`` compares these notes with the lists. ``judge_history`` compares them with the
+calls that ``paxos inspect history`` finds in the write sets.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import itertools
 import random
 import re
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -22,16 +23,18 @@ import msgspec
 from campaign.callers import FIRST, MAX_VALUE_BYTES, PART_BYTES, Caller, Callers, CallersCluster
 from campaign.member_changes import REQUEST_SECONDS
 from paxos import Table, Tuning
-from paxos.errors import Applied, Fenced, KeyReused, OutcomeUnknown, PartialOutcome, PaxosError, Refused
+from paxos.errors import Applied, Fenced, KeyReused, OutcomeUnknown, PartialOutcome, PaxosError, Refused, VersionRefused
 from paxos.group.system.answers import MAX_RESULT_BYTES
+from paxos.group.system.records import Commit
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
+from paxos.offline.commit_history import CallReader, CommittedCall, RowChange
 from paxos.testing.cluster import Violation
 from paxos.testing.faults import Fault
 from paxos.testing.simlinks import Links
 from paxos.typed.commands import command, query
 from paxos.typed.replicated import Replicated
 
-__all__ = ["ClientCalls", "ClientsCluster", "Notes", "Request", "few_places", "judge"]
+__all__ = ["ClientCalls", "ClientsCluster", "Notes", "Request", "few_places", "judge", "judge_history"]
 
 #: A call of a client must end within this many simulated seconds after its time limit.
 ENDED_WITHIN_SECONDS: Final = 1.5
@@ -70,6 +73,8 @@ class Journal(Replicated):
         self.entries[place] = _number_of(value)
         if _kind_of(value) == _DECLINED:
             raise Declined(result.decode())
+        if _kind_of(value) == _DOUBTFUL and place % 2:  # so a later call with its key may succeed
+            raise VersionRefused(f"<{_number_of(value)}>")
         return result
 
     @query
@@ -211,6 +216,29 @@ def judge(notes: Notes, entries: Sequence[int]) -> None:
     _judge_keys(notes, places)
 
 
+def judge_history(notes: Notes, entries: Sequence[int], calls: Iterable[CommittedCall]) -> None:
+    """Checks that the history of a typed group has each entry with its own result, and each answer. Raises Violation."""
+    values = {request.number: request.value for request in notes.requests}
+    errors, place = set(), 0
+    for call in calls:
+        if call.error is not None and not call.changes:
+            errors.add(call.error)
+        elif call.command == "enter" and place < len(entries):  # a late call may follow the last read
+            change = RowChange("put", "entries", place, entries[place])
+            if call != CommittedCall(0, "enter", _result(values[entries[place]], place), None, [change]):
+                raise Violation(f"the history shows request {entries[place]} as {call!r:.400}")
+            place += 1
+    if place < len(entries):
+        raise Violation(f"the history lacks request {entries[place]}")
+    # `judge` has compared the callers' results with the entries, so only their errors are left.
+    for request in notes.requests:
+        for outcome in request.outcomes:
+            if isinstance(outcome, Declined) and f"raised Declined: {outcome}" not in errors:
+                raise Violation(f"the history lacks the exception of {request}")
+            if isinstance(outcome, VersionRefused) and not any(each in str(outcome) for each in errors):
+                raise Violation(f"the history lacks the refusal of {request}")
+
+
 def few_places(few: bool) -> AbstractContextManager[object]:
     """Gives all groups tiny tables of callers, so that one attempt of a batch is refused and another one is applied."""
     return patch.multiple("paxos.group.system.caller_table", MOST_CALLERS=5, MOST_BATCHES=6) if few else nullcontext()
@@ -271,6 +299,21 @@ class ClientCalls:
         self._unsettled: defaultdict[Caller, dict[Request, str]] = defaultdict(dict)
         self._keyless: dict[bytes, bool] = {}  # for each value of a client's batch: whether it has reached a node
         sim.connections.watch_requests(self._count_repetitions)
+        self._histories: defaultdict[int, CallReader] = defaultdict(CallReader)  # by the id of the group
+        self._watch_commits()
+
+    def _watch_commits(self) -> None:
+        """Collects the valid write sets during the run, because the logs drop them at each checkpoint."""
+        cluster = self._sim.cluster
+        compare = cluster.compare_commit
+        assert not cluster.commits
+
+        def collect(node: int, group: int, instance: int, commit: Commit, checksums: Mapping[int, int] | None) -> None:
+            if checksums is not None and (group, instance, commit.id) not in cluster.commits:
+                self._histories[group].add(commit)
+            compare(node, group, instance, commit, checksums)
+
+        cluster.compare_commit = collect  # type: ignore[method-assign]
 
     async def run(self) -> None:
         """Runs the workload until the faults end, and judges all groups. Raises Violation."""
@@ -501,5 +544,9 @@ class ClientCalls:
         )
         try:
             judge(self._notes[group], entries)
+            if self._is_typed(group):
+                ids = {FIRST: 0} | {row.name: id_ for id_, row in self._sim.cluster.rows().items()}
+                judge_history(self._notes[group], entries, self._histories[ids[group]].calls())
+                self.hits["histories checked"] += 1
         except Violation as error:
             raise Violation(f"in group {group!r} of the kind {self._kinds[group]}, {error}") from error

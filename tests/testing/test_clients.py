@@ -20,7 +20,8 @@ FEATURES = (
     "batches repeated", "clients killed", "clients closed during calls", "keys taken up again", "keys abandoned",
     "keys abandoned too late", "full tables ended with Overloaded", "full tables ended with OutcomeUnknown",
     *(f"ended with {name}" for name in ("CancelledError", "Fenced", "KeyReused", "NotAvailable", "OutcomeUnknown")),
-    *(f"ended with {name}" for name in ("InvalidValue", "NodeClosed", "ResultNotKept", "ValueTooLarge")),
+    *(f"ended with {name}" for name in ("InvalidValue", "NodeClosed", "ResultNotKept", "ValueTooLarge", "VersionRefused")),
+    "histories checked",
     *(
         f"{call} at {where}"
         for call in ("execute", "execute with a key", "execute_many", "propose", "propose_many", "abandon", "read")
