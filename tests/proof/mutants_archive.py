@@ -26,6 +26,14 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
         hunt="test node/archive/test_moves.py::test_a_shared_archive_has_no_gap_after_moves",
     ),
     Mutant(
+        "archive-waits-for-other-nodes",
+        "74: a moved group needs a checkpoint, but its nodes leave that to nodes without the group",
+        "node/archive/uploaders.py:_hear",
+        "has.restorable >= chosen",
+        "has.end >= chosen",
+        hunt="test node/archive/test_moves.py::test_a_moved_group_goes_on_after_two_gaps_without_a_checkpoint_between",
+    ),
+    Mutant(
         "archive-hides-a-gap",
         "74: a restore takes the state before a gap for a later one",
         "offline/backups/archive_reader.py:has_gap",

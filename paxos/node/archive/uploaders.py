@@ -127,10 +127,12 @@ class Uploaders:
         for id_, coverage in news.coverage.items():
             self._backlog.note(id_, Coverage(*coverage))
         for id_, chosen in news.overdue.items():
-            if self._backlog.of(id_).end >= chosen:
+            has = self._backlog.of(id_)
+            if has.end >= chosen:
                 self._untold[id_] = None
-            elif self._backlog.hands_over(id_):
+            # Archived values may still lack their checkpoint. The nodes of a moved group then wait until this one declines.
+            if has.restorable >= chosen or self._backlog.hands_over(id_):
                 continue
-            elif (tracked := self._backlog.groups.get(id_)) is None or tracked.chosen() < chosen:
+            if (tracked := self._backlog.groups.get(id_)) is None or tracked.chosen() < chosen:
                 self.decline(id_)
                 self._lacking[id_] = None

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 import paxos
 from archives import Archiving, Notes, notes_in, scene
 from marks import proofs
+from paxos.node.archive.uploaders import DECLINED_NS
 from paxos.node.status.overview import take_overview
 from paxos.offline import restore
 
@@ -91,3 +93,32 @@ async def test_a_shared_archive_has_no_gap_after_moves(
     assert sim.causes() <= {"archive-failed"}
     assert not await problems(sim)
     restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True)
+
+
+@scene(tuning=paxos.Tuning(segment_bytes=1 << 16))
+async def test_a_moved_group_goes_on_after_two_gaps_without_a_checkpoint_between(sim: Archiving) -> None:
+    """Its node leaves it to the others, which may have the missing values. They must decline it."""
+    await sim.node(2).create_group("far", kind="notes", voters=[2])
+    await sim.node(2).admin.set_voters("far", [1], timeout=60)
+    await sim.add(0, group="far")
+    await sim.caught_up()
+    replica = sim.cluster.replicas[0]
+    (group,), archiver = replica.sides.values(), replica.runtime.archiver
+
+    async def lose_values() -> None:
+        with patch.object(archiver, "_own", list):
+            group.checkpoints.retention._archived = None  # as if the disk had no free space
+            while group.engine.first_instance() <= archiver.backlog.of(group.id).end:
+                await sim.add(1, group="far", ballast=30_000)
+                await sim.node(1).group("far").admin.checkpoint()
+                await sim.node(1).admin.checkpoint()
+            archiver._tail = None
+
+    with patch.object(archiver._checkpoints, "consider"):
+        await lose_values()
+        await sim.until(lambda: not archiver.backlog.of(group.id).restorable)
+        await sim.sleep(DECLINED_NS / 1e9 + 5)
+        await lose_values()
+    await sim.add(2, group="far")
+    await sim.caught_up()
+    assert notes_in(sim.archive, "far")[-1] == 2
