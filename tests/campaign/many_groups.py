@@ -57,6 +57,15 @@ class Majorities:
         self.no_rot_until = 0  # until then, a group may come whose members include a log that is lost
         faults.limit_rot(self._may_rot)
 
+    def allows_new_group(self) -> bool:
+        """Whether a majority of a new group would have their logs. An earlier request may remove a healthy voter first."""
+        if not self.changing or (newest := self.cluster.newest()) is None:
+            return True
+        gone = {"{:016x}{:016x}".format(*incarnation) for incarnation in self.faults.rotten.values()}
+        voters = [member for member in newest.groups.first.members.now.members if member.role == "voter"]
+        lost = sum(member.incarnation in gone for member in voters)
+        return not lost or 2 * lost < len(voters) - 1
+
     def note_new_group(self, voters: tuple[int, ...] | None) -> None:
         """Call this before a node is asked to make a group."""
         if voters is not None:
@@ -154,6 +163,8 @@ class ManyGroups:
         may_be_small = not (self.majorities.changing and self.faults.rotten)  # a damaged node may join a small group
         if self.dice.random() < self.spread and len(members) > 1 and may_be_small:
             voters = tuple(self.dice.sample(members, min(len(members), self.dice.choice([2, 3, 3]))))
+        if not self.majorities.allows_new_group():
+            return
         self.majorities.note_new_group(voters)
         try:
             replica.runtime.cluster.create_group(Callback(partial(self._hit, "made")), name, KIND, voters, 2.0)

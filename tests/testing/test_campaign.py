@@ -69,6 +69,13 @@ def test_a_checkpoint_that_hangs_holds_up_no_writes(seed: int) -> None:
 
 
 @pytest.mark.proof
+def test_the_campaign_makes_no_group_without_a_majority_of_logs() -> None:
+    """With this seed, one of three voters loses its log, and then another one begins to leave."""
+    plan = Plan(nodes=0, seconds=9, spares=3, groups=None, workload="mixed", links=None, archive=None)
+    assert run(plan, 140832036).violation is None
+
+
+@pytest.mark.proof
 @pytest.mark.parametrize("kind", GROUPS["configuration"])
 def test_a_wrong_configuration_of_some_nodes_violates_no_guarantee(kind: str) -> None:
     outcome = run(Plan(nodes=0, seconds=10, kinds=(kind,)), 3)
