@@ -2,7 +2,6 @@
 
 statemachine   the base class: it takes values as bytes. Begin here
 context        the facts in ``self.paxos``
-calls          commands and queries, and the checks of a value before it is proposed
-decimals       the ``decimal`` context of typed calls
+calls          commands and queries, and the checks of a value before it is proposed, and the ``decimal`` context of typed calls
 choice         finds the state machine for a call
 """

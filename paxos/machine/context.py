@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import decimal
 import uuid
 import weakref
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar, copy_context
 from operator import attrgetter
 from typing import Any, Final
 
@@ -213,3 +216,24 @@ def read_without_node(machine: object) -> bool:
 def epoch_at(wall: int) -> int:
     """Returns the lowest epoch that may begin at the wall-clock time ``wall``, which is in ns since 1970."""
     return min(max((wall - _BEGIN_NS) // 10**6, 0), _LATEST_MS)
+
+
+# -- the decimal context of typed calls: that of the node's opener, or else that of their caller
+
+_DECIMAL_OF_NODE: Final[ContextVar[decimal.Context | None]] = ContextVar("paxos-decimal", default=None)
+
+
+def copy_decimal_context() -> decimal.Context:
+    """Returns a copy of the present decimal context, or of that in :func:`decimal_for_init`."""
+    # `getcontext` creates a missing context. All later tasks of the caller would then share that object.
+    return (_DECIMAL_OF_NODE.get() or copy_context().run(decimal.getcontext)).copy()
+
+
+@contextmanager
+def decimal_for_init(context: decimal.Context) -> Iterator[None]:
+    """Gives the node's context to the ``__init__`` of typed classes. That method runs before its object knows a node."""
+    token = _DECIMAL_OF_NODE.set(context)
+    try:
+        yield
+    finally:
+        _DECIMAL_OF_NODE.reset(token)

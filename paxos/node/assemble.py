@@ -44,7 +44,7 @@ from paxos.group.system.skip_list import SkipList
 from paxos.group.tasks.background import Guard, Shared
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Tasks
-from paxos.machine.decimals import init_with
+from paxos.machine.context import decimal_for_init
 from paxos.machine.statemachine import StateMachineFactory, has_marks
 from paxos.node.certificate_expiry_and_renewal import CertificateAlarms
 from paxos.node.checkpoints.checkpoint_scheduler import CheckpointScheduler
@@ -233,7 +233,7 @@ class _GroupBuilder:
         engine = platform.engine.group(id_)
         alarms = self._alarms.of_group(name, id_) if name else self._alarms
         guard = Guard(alarms, platform.strict)
-        with init_with(self._kinds.decimal_context):
+        with decimal_for_init(self._kinds.decimal_context):
             own = self._kinds.make(id_, kind, factory)
         last = {number: machine.last_applied() for number, machine in own.items()}
         results = Results(own, options.results_revision if options.check_results else None, platform.engine.now)

@@ -33,7 +33,7 @@ from paxos.group.system.group_table import GroupRow
 from paxos.group.system.records import Commit
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import Completion
-from paxos.machine.decimals import copy_decimal_context
+from paxos.machine.context import copy_decimal_context
 from paxos.machine.statemachine import (
     FIRST_RESERVED_ID,
     Consistency,
@@ -318,7 +318,7 @@ class _Kinds(Kinds):
         kinds = replica.cluster.kinds_of(replica.id)
         super().__init__(cast("Any", replica.cluster.factory), cast("Any", kinds))
         self._replica = replica
-        self.decimal_context = replica.cluster.decimal_context  # any task or fault may restart a node
+        self.decimal_context = replica.decimal_context  # any task or fault may restart a node
 
     def _source(self, kind: str) -> StateMachineFactory:
         # A factory without `source` makes untyped state machines. Do not call it here: its side effects could affect a test.
@@ -359,6 +359,7 @@ class SimReplica:
         self.tick_at = 0
         self.call_slots = bytearray(SIZE)
         self.call_clock = CallClock()  # a test raises its `line_seconds` to make the calls of this node late
+        self.decimal_context = copy_decimal_context()
         self.skew = 0  # ns by which this machine's wall clock runs ahead
 
     @property
@@ -537,7 +538,6 @@ class Cluster:
         **options: Any,
     ) -> None:
         self.factory = factory
-        self.decimal_context = copy_decimal_context()
         self.parts = parts
         self.may_raise = may_raise
         #: The room that the disks report. Without room, a leader whose log is at its budget waits for each checkpoint.

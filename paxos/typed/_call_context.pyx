@@ -12,7 +12,7 @@ import decimal
 from contextvars import Context, ContextVar
 
 from paxos.logger import NODE_ID
-from paxos.machine.decimals import copy_decimal_context
+from paxos.machine.context import copy_decimal_context
 
 cdef extern from "Python.h":
     object PyContext_Copy(object context)

@@ -10,7 +10,7 @@ from paxos.group.system.agreed import FIRST
 from paxos.group.system.extension import OwnClass, class_of
 from paxos.group.system.group_names import checked_name
 from paxos.logger import logger
-from paxos.machine.decimals import copy_decimal_context, init_with
+from paxos.machine.context import copy_decimal_context, decimal_for_init
 from paxos.machine.inspection import known_versions
 from paxos.machine.statemachine import (
     NoMachine,
@@ -82,7 +82,7 @@ class Kinds:
                 check_storage(each)
             self.note_class(kind, None)
             return
-        with init_with(self.decimal_context):
+        with decimal_for_init(self.decimal_context):
             machines = make_machines(source)
         self._made_classes[kind] = [type(unwrapped(machine)) for machine in machines.values()]
         self.check_versions(kind, self._factories[kind], machines)
