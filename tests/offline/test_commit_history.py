@@ -10,10 +10,12 @@ import pytest
 
 import paxos
 from archives import Archiving, scene
+from lone_leader import LoneLeader
 from paxos.group.system.records import Chore, decode
 from paxos.offline.backups.archive_reader import group_in_archive
 from paxos.offline.commit_history import CommittedCall, RowChange, committed_calls
 from paxos.typed.commits.branch import Branch
+from paxos.typed.tables.applied_state import read_changes
 
 
 class Bank(paxos.Replicated):
@@ -88,3 +90,9 @@ async def test_a_change_of_the_schema_may_follow_a_call(sim: Archiving) -> None:
     (shared,) = [instance for instance, call in found if call == paid("ada")]
     assert [call.command for instance, call in found if instance == shared] == ["pay", "(schema)"]
     assert found[-1][1].changes == [RowChange("put", "closed", 7, "eve")]
+
+
+def test_the_log_has_only_the_beginning_of_a_long_unknown_name() -> None:
+    leader = LoneLeader(Bank())
+    leader.run(b"x" * 5000 + b"()")
+    assert [each.key for each in read_changes(leader.changes)] == [b"x" * 256]

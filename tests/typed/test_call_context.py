@@ -15,7 +15,7 @@ import pytest
 
 import paxos
 from nodes import DEADLINE, book, story
-from paxos.logger import logger
+from paxos.logger import NODE_ID, logger
 from paxos.testing import SimCluster
 from paxos.typed import _call_context
 
@@ -216,3 +216,11 @@ def test_a_call_leaves_no_variable_with_its_caller() -> None:
     context = Context()
     context.run(Notes().write)
     assert not context
+
+
+def test_without_a_node_each_call_follows_its_caller() -> None:
+    notes, context = Notes(), Context()
+    for node in 71, 72:
+        context.run(NODE_ID.set, node)
+        assert context.run(notes.read, Notes.node_in_logs()) == node
+    assert notes.read(Notes.ask()) == CLEAN
