@@ -20,7 +20,7 @@ from paxos.machine.inspection import annotated_names
 from paxos.typed.codec._shapes import row_misfit
 from paxos.typed.codec.annotations import Annotations
 from paxos.typed.codec.caching import cached
-from paxos.typed.codec.call_codec import CallCodec
+from paxos.typed.codec.call_codec import MOST_ROW_LEVELS, CallCodec
 from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.codec.texts import path_text, with_class
 from paxos.typed.commands import CommandMethod, QueryMethod
@@ -33,6 +33,8 @@ from paxos.typed.tables.index import IndexView
 #: A page ends with the row that reaches one of these limits. A longer query would hold up the node.
 PAGE_BYTES: Final = 1 << 18
 MOST_PAGE_ROWS: Final = 1000
+#: An import has checked the depth of its rows. The page around them adds levels, and so does pydantic's set of fields.
+_MOST_PAGE_LEVELS: Final = MOST_ROW_LEVELS + 4
 #: The end of the one problem of an import that ``overwrite`` resolves.
 HAS_OTHER_VALUE: Final = "exists with another value"
 #: A transaction raises these for a bad key or row. That is a mistake of the operator, so it raises no alarm.
@@ -254,12 +256,14 @@ def load(
 def add_table_calls(owner: type) -> dict[str, Callable[..., Any]]:
     """Lets a class accept the calls above. Returns the function that makes each of them, by its name."""
     rules, makers = rules_of(owner), {}
-    codec = CallCodec(rules.results)  # unlike the arguments of commands, a row may have subclasses
+    # Unlike the arguments of commands, a row may have subclasses.
+    for_rows, for_import = CallCodec(rules.results, MOST_ROW_LEVELS), CallCodec(rules.results, _MOST_PAGE_LEVELS)
     raises = RowChanged, *_MISTAKES
     queries = QueryMethod(get), QueryMethod(page), QueryMethod(count)
     for each in (*queries, CommandMethod(change, raises), CommandMethod(load, raises)):
         name = BUILT_IN_MARK.decode() + each.function.__name__
         kind, calls, makes = (Method, rules.queries, Query) if each.is_query else (_Changing, rules.commands, Command)
+        codec = for_import if each.function is load else for_rows
         method = kind(owner, name, each, Signature(owner, name, each, Annotations()), codec, rules.readers)
         calls.built_in[name], makers[each.function.__name__] = method, method.maker(makes)
     return makers

@@ -517,3 +517,37 @@ def test_a_timer_gets_the_tables_in_an_order_that_the_operator_has_chosen(tmp_pa
         node.create_group("guests", kind="guests", timeout=DEADLINE).tables(Guests).change()
         printed(0, "export", "b.jsonl", "--group", "guests", "--at", "unix:node.sock")
         printed(0, "import", "b.jsonl", "--group", "guests", *into("Guests"))  # a recipe's timer sees none of the rows
+
+
+class Forms(paxos.Replicated):
+    forms: paxos.Table[int, Model | Any]
+
+    @paxos.command
+    def submit(self, document: Any, more_levels: int) -> None:
+        self.forms[1] = wrapped(document, more_levels)
+
+
+def wrapped(value: object, levels: int) -> object:
+    for _ in range(levels):
+        value = {1: value}  # its JSON has three levels
+    return value
+
+
+@pytest.mark.parametrize("file", ["a.jsonl", "a.db"])
+def test_the_deepest_argument_leaves_36_levels_for_its_row(tmp_path: Path, file: str) -> None:
+    with pytest.raises(paxos.InvalidValue, match="more than 64 levels"):
+        Forms.submit(wrapped(1, 65), 0)
+    model = Model.model_construct(size=2, at=datetime(2026, 1, 1), url=pydantic.HttpUrl("http://a.b"))
+    with opened(tmp_path / "node", Forms) as node:
+        tables = node.tables(Forms)
+        for at, (document, more_levels) in enumerate([(wrapped(1, 64), 36), (model, 99)]):
+            node.execute(Forms.submit(document, more_levels), timeout=DEADLINE)
+            printed(0, "export", f"{at}{file}", "--at", "unix:node.sock")
+            node.execute(Forms.submit(document, more_levels + 1), timeout=DEADLINE)
+            assert "100 levels" in complaint(1, "export", file, "--at", "unix:node.sock")
+            printed(0, "import", f"{at}{file}", "--overwrite", *into("Forms"))
+            (row,) = tables.scan("forms")
+            assert row.value == wrapped(document, more_levels)
+        with pytest.raises(paxos.InvalidValue, match="levels"):
+            tables.change(row.to_put(wrapped(1, 101)))
+        tables.change(row.to_put(wrapped(1, 98)))

@@ -185,23 +185,23 @@ def test_each_node_checks_the_arguments_again() -> None:
 
 @pytest.mark.parametrize(
     ("wrap", "levels"),
-    [(lambda x: [x], 100), (lambda x: (x,), 100), (lambda x: {"a": x}, 100), (lambda x: Line(0, [x]), 50)],
+    [(lambda x: [x], 64), (lambda x: (x,), 64), (lambda x: {"a": x}, 64), (lambda x: Line(0, [x]), 32)],
     ids=["list", "tuple", "dict", "dataclass"],
 )
-def test_an_argument_has_at_most_100_levels(wrap: Callable[[Any], Any], levels: int) -> None:
+def test_an_argument_has_at_most_64_levels(wrap: Callable[[Any], Any], levels: int) -> None:
     box = Box()
     assert applied(box, Box.keep(nested(levels, wrap=wrap))) == nested(levels, wrap=wrap)
     box.snapshot(io.BytesIO())
     for deeper in ([nested(levels, wrap=wrap)], nested(2000, wrap=wrap)):
-        with pytest.raises(paxos.InvalidValue, match="more than 100 levels"):
+        with pytest.raises(paxos.InvalidValue, match="more than 64 levels"):
             Box.keep(deeper)
 
 
 def test_shared_parts_count_at_their_deepest_place() -> None:
-    part = nested(60)
+    part = nested(24)
     first, second = applied(Box(), Box.keep([part, nested(39, part)]))
     assert nested(39, second, lambda value: value[0]) == first
-    with pytest.raises(paxos.InvalidValue, match="more than 100 levels"):
+    with pytest.raises(paxos.InvalidValue, match="more than 64 levels"):
         Box.keep([part, nested(40, part)])
 
 

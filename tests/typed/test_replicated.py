@@ -207,10 +207,10 @@ def test_a_deeply_nested_value_is_refused_before_it_stops_the_nodes(tmp_path: Pa
 
     async def main() -> None:
         async with cluster(tmp_path, 1, machine=Anything) as nodes:
-            assert await nodes[1].propose(Anything.store(nested(100)), timeout=DEADLINE) == nested(100)
+            assert await nodes[1].propose(Anything.store(nested(64)), timeout=DEADLINE) == nested(64)
             await nodes[1].admin.checkpoint()
-            for levels in (101, 600, 2000, 20_000):
-                with pytest.raises(paxos.InvalidValue, match="the argument value is nested more than 100 levels deep"):
+            for levels in (65, 600, 2000, 20_000):
+                with pytest.raises(paxos.InvalidValue, match="the argument value is nested more than 64 levels deep"):
                     Anything.store(nested(levels))
 
     asyncio.run(main())

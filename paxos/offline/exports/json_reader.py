@@ -18,19 +18,10 @@ from typing import Any
 from paxos.offline.exports.header import MachineHeader
 from paxos.offline.exports.json_writer import toggled_fields
 from paxos.offline.exports.leaf_texts import STORED, has_text, parse_leaf, stored_leaf
-from paxos.offline.exports.stored_types import (
-    FIELDS_GIVEN,
-    MAXLEN,
-    MOST_LEVELS,
-    NO_HINT,
-    TYPE,
-    VALUE,
-    Hint,
-    StoredTypes,
-)
+from paxos.offline.exports.stored_types import FIELDS_GIVEN, MAXLEN, NO_HINT, TYPE, VALUE, Hint, StoredTypes
 from paxos.typed.codec._shapes import row_misfit
 from paxos.typed.codec._values import set_attribute
-from paxos.typed.codec.call_codec import CallCodec
+from paxos.typed.codec.call_codec import MOST_ROW_LEVELS, CallCodec
 from paxos.typed.codec.class_codec import setter_of
 from paxos.typed.codec.classes import FIELDS_SET, describe, is_foreign
 from paxos.typed.codec.containers import Container
@@ -101,8 +92,8 @@ class JsonReader:
 
     def _part(self, step: object, data: object, text: str) -> Any:
         self._path.append(step)
-        if len(self._path) > MOST_LEVELS:
-            raise ValueError(f"it has more than {MOST_LEVELS} levels")
+        if len(self._path) > MOST_ROW_LEVELS:
+            raise ValueError(f"it has more than {MOST_ROW_LEVELS} levels")
         value = self._read(data, self.types.hint(text))
         self._path.pop()
         return value

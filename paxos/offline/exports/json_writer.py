@@ -11,17 +11,9 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from paxos.offline.exports.leaf_texts import is_leaf, leaf_json
-from paxos.offline.exports.stored_types import (
-    FIELDS_GIVEN,
-    MAXLEN,
-    MOST_LEVELS,
-    NO_HINT,
-    TYPE,
-    VALUE,
-    Hint,
-    StoredTypes,
-)
+from paxos.offline.exports.stored_types import FIELDS_GIVEN, MAXLEN, NO_HINT, TYPE, VALUE, Hint, StoredTypes
 from paxos.typed.codec._objects import attributes
+from paxos.typed.codec.call_codec import MOST_ROW_LEVELS
 from paxos.typed.codec.class_codec import stands_for
 from paxos.typed.codec.classes import EXTRA, FIELDS_SET, PRIVATE, describe, type_name
 from paxos.typed.codec.containers import Container
@@ -70,8 +62,10 @@ class JsonWriter:
 
     def _data(self, value: Any, text: str, level: int) -> Any:
         self._values_left -= 1
-        if level > MOST_LEVELS or self._values_left == 0:
-            raise ValueError(f"it contains itself, has more than {MOST_LEVELS} levels, or repeats its parts too often")
+        if level > MOST_ROW_LEVELS or self._values_left == 0:
+            raise ValueError(
+                f"it contains itself, has more than {MOST_ROW_LEVELS} levels, or repeats its parts too often"
+            )
         if value is None:
             return None
         hint = self.types.hint(text)

@@ -13,8 +13,6 @@ from paxos.typed.tables._keys import CODES, DOTS, OR_NONE
 from paxos.typed.tables.names import ENUM, FLAGS, TYPED_DICT, Names
 
 TYPE, VALUE, MAXLEN, FIELDS_GIVEN = "$type", "$value", "$maxlen", "$fields_set"
-#: A call has the same limit, so no deeper value could be imported.
-MOST_LEVELS: Final = 100
 #: The class that most values of an abstract annotation have.
 _USUAL: Final = {
     **{f"collections.{each}": "list" for each in ("Iterable", "Collection", "Sequence", "MutableSequence")},

@@ -14,6 +14,7 @@ cdef class Layout:
 
 cdef class Codec:
     cdef public tuple hiding
+    cdef public int call_levels
     cdef dict _written
     cdef Cache _read, _members
 

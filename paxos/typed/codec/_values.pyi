@@ -66,6 +66,8 @@ class Codec:
     """
 
     hiding: tuple[bytes, ...]
+    #: The deepest nesting of an argument in a new call.
+    call_levels: int
 
     def encode_arguments(
         self, head: bytes, values: tuple[object, ...], defaults: tuple[bytes | None, ...] | None

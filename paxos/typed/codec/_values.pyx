@@ -86,7 +86,6 @@ cdef object DICTS = containers.CONTAINERS[dict], DEFAULT_DICTS = containers.CONT
 cdef object TOO_LARGE = pow(<object>10, <object>MOST_DIGITS)
 cdef int LEAVES = len(leaves.LEAVES), URL = leaves.URLS[0], MULTI_HOST_URL = leaves.URLS[1]
 cdef str FIELDS_SET = classes.FIELDS_SET
-cdef object TOO_DEEP = f"is nested more than {MOST_LEVELS} levels deep, or contains itself"
 cdef object HAS_CLASS = "has a class as a value, which a call cannot carry. Pass a name, or a member of an enum"
 
 
@@ -244,6 +243,15 @@ cdef inline bint _is_call(Mode mode) noexcept:
     return mode == CALL or mode == ARGUMENTS
 
 
+cdef inline int _first_depth(Codec codec, Mode mode) noexcept:
+    """Returns the depth at which an argument begins, so that it reaches MOST_LEVELS at its own limit."""
+    return MOST_LEVELS - codec.call_levels if mode == CALL else 0
+
+
+cdef str _too_deep(Codec codec, Mode mode):
+    return f"is nested more than {MOST_LEVELS - _first_depth(codec, mode)} levels deep, or contains itself"
+
+
 cdef inline bint _is_factory(Layout layout, Py_ssize_t index) except -1:
     return layout.container is DEFAULT_DICTS and index >= 0 and layout.names[index] == "default_factory"
 
@@ -392,7 +400,7 @@ cdef class Writer:
         self.put_all(head)
         for index in range(len(values)):
             start = self.size
-            self.value(PyTuple_GET_ITEM(values, index), 0, 0)
+            self.value(PyTuple_GET_ITEM(values, index), 0, _first_depth(self.codec, self.mode))
             if defaults is not None:
                 self.mark_default(start, defaults[index])
         return self.taken()
@@ -562,7 +570,7 @@ cdef class Writer:
             self.put_number(<uint64_t>count)
             if container.fill is None and container.make is not None:       # the reader needs these items at once
                 if depth > 2 * MOST_LEVELS:
-                    raise Unstorable(value, TOO_DEEP)
+                    raise Unstorable(value, _too_deep(self.codec, self.mode))
                 was, self.at_once = self.at_once, True
                 for index in range(count):
                     self.value(PyList_GET_ITEM(parts, index), 0, depth + 1 if was or _is_call(self.mode) else 0)
@@ -619,7 +627,7 @@ cdef class Writer:
         cdef PyObject *item
         if depth >= MOST_LEVELS:
             if _is_call(self.mode) or (self.at_once and self.mode == ROW):
-                raise Unstorable(None, TOO_DEEP)
+                raise Unstorable(None, _too_deep(self.codec, self.mode))
             if self.waiting is None:
                 self.waiting = deque()
             self.waiting.append((content, count, layout, self.around))
@@ -794,7 +802,7 @@ cdef class Reader:
                     continue
                 if shapes is not None:
                     self.expected = shapes[len(values)]
-                values.append(self.value(0))
+                values.append(self.value(_first_depth(self.codec, self.mode)))
             self.finish()
         except Exception as error:
             named = each is None and len(values) < len(names or ())
@@ -1027,7 +1035,7 @@ cdef class Reader:
                 target = container.make(layout.kind, []) if container.make else container.kind.__new__(layout.kind)
             else:
                 if depth > 2 * MOST_LEVELS:
-                    raise Malformed(f"a value {TOO_DEEP}")
+                    raise Malformed(f"a value {_too_deep(self.codec, self.mode)}")
                 was, self.at_once = self.at_once, True
                 # The depth restarts at 0, so that no item waits in the queue. A call has no queue.
                 items = self.items(container, count, depth if was or _is_call(self.mode) else -1, guide)
@@ -1080,7 +1088,7 @@ cdef class Reader:
         cdef Py_ssize_t index, position
         if depth >= MOST_LEVELS:
             if _is_call(self.mode):
-                raise Malformed(f"an argument {TOO_DEEP}")
+                raise Malformed(f"an argument {_too_deep(self.codec, self.mode)}")
             if self.waiting is None:
                 self.waiting = deque()
             self.waiting.append((target, count, layout))

@@ -24,6 +24,10 @@ from paxos.typed.codec.texts import parts_of
 
 #: Characters. A call has the name of an attribute once, but a row and a fingerprint repeat it for each object.
 MAX_NAME_CHARS: Final = 128
+#: The deepest row of an export or an import.
+MOST_ROW_LEVELS: Final = 100
+#: A command may put an argument deep into a row, and an export must still take that row.
+_MOST_ARGUMENT_LEVELS: Final = 64
 _MOST_RIVALS: Final = 64  # keys with one hash
 _MOST_LACKED_NAMES: Final = 1024  # the leader looks at them for each row of the call
 #: Each lookup calls the factory of a defaultdict. These only make an empty value.
@@ -60,9 +64,9 @@ LACKED: Final = _Lacked()
 class CallCodec(ClassCodec):
     """Writes and reads new calls with the classes of ``logged``, which has no limits. The checks raise Unstorable."""
 
-    def __init__(self, logged: ClassCodec) -> None:
+    def __init__(self, logged: ClassCodec, levels: int = _MOST_ARGUMENT_LEVELS) -> None:
         super().__init__(logged._names, logged._fields)
-        self.logged = logged
+        self.logged, self.call_levels = logged, levels
 
     def layout_to_write(self, value: object, names: tuple[Any, ...]) -> Layout:
         layout = super().layout_to_write(value, names)

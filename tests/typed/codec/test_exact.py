@@ -203,11 +203,11 @@ def test_a_model_may_be_on_any_level(levels: int) -> None:
 
 @pytest.mark.parametrize("shared", [False, True])
 def test_callers_and_nodes_agree_on_the_deepest_argument(shared: bool) -> None:
-    part = nested(60, 1)
+    part = nested(24, 1)
     holder, value = Holder(), [part if shared else None, nested(39, part)]
     holder.apply_batch(0, [Holder.put(value).data])
     assert value == holder.rows[0]
-    with pytest.raises(paxos.InvalidValue, match="100 levels"):
+    with pytest.raises(paxos.InvalidValue, match="64 levels"):
         Holder.put([value])
 
 
