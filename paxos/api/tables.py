@@ -156,9 +156,13 @@ class Tables(_Common):
     ) -> Loaded:
         """Stores a page of an import in one transaction. An attribute has the key None. ``dry`` only checks and counts.
 
-        ``assign`` also stores an equal value. The checksum of a state tells an assigned attribute from its default.
+        ``assign`` also stores an equal value of an attribute, so that it is no longer absent.
         """
         return Loaded(*await self._execute("load", self._stored_name(name), list(rows), overwrite, dry, assign))
+
+    async def _absent(self) -> list[str]:
+        """Returns the stored names of the attributes that no command or import has assigned."""
+        return list(await self._execute("absent"))
 
 
 class SyncTables(_Common):
@@ -173,3 +177,4 @@ class SyncTables(_Common):
 
 #: For ``paxos import``. The first argument is a :class:`SyncTables`.
 load_page = blocking(Tables._load)
+absent_attributes = blocking(Tables._absent)

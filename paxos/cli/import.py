@@ -15,8 +15,7 @@ from paxos.cli.files import exit_on_sigterm, showing_progress
 from paxos.cli.group_classes import group_classes
 from paxos.cli.output import columns, complain
 from paxos.cli.target import RequestFailed, Target, at_option
-from paxos.errors import listed
-from paxos.offline.exports.import_choice import counters_left_out, read_export, table_named
+from paxos.offline.exports.import_choice import read_export, table_named
 from paxos.offline.exports.import_file import FILE_ERRORS, ImportFile
 from paxos.offline.exports.import_sender import ImportSender
 from paxos.offline.exports.import_table import open_spool
@@ -39,13 +38,16 @@ Examples:
 @click.option("--skip", metavar="COLUMN", multiple=True, help="With --key: leave out this column. You may repeat this.")
 @click.option("--zone", type=click.Choice(["utc", "none"]), help="With --key: the zone of times that name none.")
 @click.option("--overwrite", is_flag=True, help="REPLACE rows that have other values, and attributes that you NAME.")
+@click.option(
+    "--ignore-counters", is_flag=True, help="Write int keys although an int attribute is left out and absent."
+)
 @click.option("--dry-run", is_flag=True, help="Only check and count.")
 @click.option("--group", metavar="NAME", default="", help="A named group.  [default: the main state machine]")
 @app_option
 @at_option
 def command(
     source: Path, names: Sequence[str], key: Sequence[str], from_table: str | None, overwrite: bool, dry_run: bool,
-    skip: Sequence[str], zone: str | None, group: str, app: Any, at: Target,
+    skip: Sequence[str], zone: str | None, ignore_counters: bool, group: str, app: Any, at: Target,
 ) -> None:  # fmt: skip
     """Load JSON Lines, CSV or SQLite into tables.
 
@@ -80,6 +82,7 @@ def command(
         with connect_sync(at.address, **at.keywords()) as client:
             sender = ImportSender(client.group(group) if group else client, tables, replaceable, progress)
             sender.compare()
+            sender.check_counters(complain, only_warn=ignore_counters)
             if not dry_run:
                 sender.write(complain)
     outcomes = "new", "replaced", "equal"
@@ -87,5 +90,3 @@ def command(
     click.echo("\n".join(columns([("name", *outcomes), *rows])))
     if dry_run:
         click.echo("this was a dry run, so nothing was imported")
-    elif names and (counters := counters_left_out(tables)):
-        click.echo(f"not imported: {listed(counters)}. If that counts the keys, check it in `paxos shell`")

@@ -21,7 +21,7 @@ from paxos.typed.codec.errors import Malformed, MissingResource
 from paxos.typed.commits.admission import KEY_BYTES
 from paxos.typed.commits.commit_applier import commits_of
 from paxos.typed.outcomes import for_people, reason_in
-from paxos.typed.tables._journal import split_changes
+from paxos.typed.tables._journal import INIT_MARK, split_changes
 from paxos.typed.tables._keys import decode_key
 from paxos.typed.tables.applied_state import LoggedChange, read_changes
 from paxos.typed.tables.enum_keys import KeyEnum, with_enums
@@ -154,7 +154,8 @@ class CallReader:
                 layout = _Layout(NO_STATE.laid_out(change.value))
             elif not calls:  # a later step of a schema change
                 calls.append(CommittedCall(machine, "(schema)"))
-            if change.table is not None and not change.in_index:
+            is_mark = change.table == "" and change.key.startswith(INIT_MARK.encode())
+            if change.table is not None and not change.in_index and not is_mark:
                 assert layout is not None
                 calls[-1].changes.append(layout.decode(change.table, change))
         return calls

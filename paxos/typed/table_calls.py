@@ -6,7 +6,6 @@ A call has the stored name of its table, because the node may run another releas
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable
 from datetime import datetime
 from hashlib import blake2b
@@ -28,6 +27,7 @@ from paxos.typed.declarations import rules_of
 from paxos.typed.methods import Method, Signature
 from paxos.typed.tables._keys import decode_key
 from paxos.typed.tables._transaction import TRANSACTIONS, store_of
+from paxos.typed.tables.attributes import attribute_names, is_absent
 from paxos.typed.tables.index import IndexView
 
 #: A page ends with the row that reaches one of these limits. A longer query would hold up the node.
@@ -123,18 +123,10 @@ class _Attribute:
         self.encoded(key)
         if not hasattr(self._machine, self._name):
             return None
-        journal = self._transaction.journal
-        assigned = self._transaction.hidden.assigned if journal is None else journal.assigned_attributes()
-        return assigned.get(stored_name(self._owner, self._name), b"")
+        return _assigned(self._machine).get(stored_name(self._owner, self._name), b"")
 
     def is_vacant(self, key: object) -> bool:
-        """Whether the attribute has its first value, from the class body or from ``__init__``."""
-        if not self.stored(key):
-            return True
-        new: object = self._owner
-        with contextlib.suppress(TypeError):  # __init__ needs arguments, so only the class body is known
-            new = self._owner()
-        return hasattr(new, self._name) and _are_equal(self._machine, getattr(new, self._name), self.get(key))
+        return is_absent(stored_name(self._owner, self._name), _assigned(self._machine))
 
     def get(self, key: object) -> object:
         return getattr(self._machine, self._name)
@@ -145,11 +137,23 @@ class _Attribute:
             raise TypeError(f"{where} is {with_class(misfit.value)}, but must be {misfit.expected or 'a field'}")
         setattr(self._machine, self._name, value)
 
+    def assign(self, value: object) -> None:
+        """Like :meth:`put`, but even the present object counts. A transaction by itself notices only another one."""
+        own, journal = vars(self._machine), self._transaction.journal
+        if journal is not None and self._name in own and own[self._name] is value:
+            journal.assign(self._name, self._transaction.codec.encode_row(value))
+        self.put(None, value)
+
     def delete(self, key: object) -> None:
         raise TypeError(f"{self.location(key)} is an attribute, so it cannot be deleted. Put another value")
 
     def collision(self, key: object, row: object) -> str:
         return ""
+
+
+def _assigned(machine: object) -> dict[str, bytes]:
+    transaction = TRANSACTIONS[id(machine)]
+    return transaction.hidden.assigned if transaction.journal is None else transaction.journal.assigned_attributes()
 
 
 def _are_equal(machine: object, one: object, other: object) -> bool:
@@ -245,11 +249,21 @@ def load(
         if problem or not (is_new or overwrite):
             return 0, 0, 0, (position, problem or f"{part.location(key)} {HAS_OTHER_VALUE}")
         (new if is_new else replaced).append((key, value))
-    for key, value in rows if assign else new + replaced:
-        part.put(key, value)
+    if assign and isinstance(part, _Attribute):
+        [(_, value)] = rows
+        part.assign(value)
+    else:
+        for key, value in new + replaced:
+            part.put(key, value)
     if dry:  # only a stored row meets the fields and the indexes of other releases
         TRANSACTIONS[id(machine)].rehearse(machine)
     return len(new), len(replaced), len(rows) - len(new) - len(replaced), None
+
+
+def absent(machine: object) -> list[str]:
+    """Returns the stored names of the absent attributes. It is a command, because an import needs no right to read."""
+    assigned = _assigned(machine)
+    return [stored for stored in attribute_names(type(machine)) if is_absent(stored, assigned)]
 
 
 @cached
@@ -260,7 +274,7 @@ def add_table_calls(owner: type) -> dict[str, Callable[..., Any]]:
     for_rows, for_import = CallCodec(rules.results, MOST_ROW_LEVELS), CallCodec(rules.results, _MOST_PAGE_LEVELS)
     raises = RowChanged, *_MISTAKES
     queries = QueryMethod(get), QueryMethod(page), QueryMethod(count)
-    for each in (*queries, CommandMethod(change, raises), CommandMethod(load, raises)):
+    for each in (*queries, CommandMethod(change, raises), CommandMethod(load, raises), CommandMethod(absent)):
         name = BUILT_IN_MARK.decode() + each.function.__name__
         kind, calls, makes = (Method, rules.queries, Query) if each.is_query else (_Changing, rules.commands, Command)
         codec = for_import if each.function is load else for_rows

@@ -11,7 +11,7 @@ from paxos.machine.statemachine import StateMachine
 from paxos.typed._calls import CommandRunner
 from paxos.typed.declarations import rules_of
 from paxos.typed.replicated import applied_state, object_beside, unknown_command
-from paxos.typed.tables._journal import Journal
+from paxos.typed.tables._journal import INIT_MARK, Journal
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.attributes import attribute_names
 from paxos.typed.tables.chores import do_page
@@ -51,7 +51,8 @@ class Tentative:
         own = load(self.machine, applied if applied.recorded else held_by(root))
         transaction = TRANSACTIONS[id(self.machine)]
         if not applied.recorded:
-            own = own._replace(classes={checksum: own.classes[""]})
+            marks = {INIT_MARK + name: transaction.codec.encode_row(None) for name in own.assigned}
+            own = own._replace(classes={checksum: own.classes[""]}, assigned=own.assigned | marks)
         self._begin(own, {name: stored.encode() for stored, name in attribute_names(kind).items()}, others)
         transaction.journal, layout = self._journal, own.layout()
         try:

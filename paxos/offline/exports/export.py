@@ -20,6 +20,7 @@ from paxos.offline.moments import time_text
 from paxos.offline.rehearsal import Rehearsal, replayed
 from paxos.offline.replay import GroupSource, OfflineReplica
 from paxos.typed.codec.errors import MissingResource
+from paxos.typed.tables.attributes import is_absent
 from paxos.typed.tables.names import ROOT
 
 _PROGRESS_BYTES: Final = 1 << 16
@@ -87,7 +88,7 @@ class Export:
             state = self._states[id_].present()
             for name in machine.attributes:
                 stored = state.assigned.get(name) or state.defaults[name]
-                yield title(id_, name), self._value(id_, name, stored, []), name in state.assigned
+                yield title(id_, name), self._value(id_, name, stored, []), not is_absent(name, state.assigned)
 
     def _rows(self, machine: int, table: str, file: GrowingFile) -> Iterator[tuple[Any, Any]]:
         count = self.header.machines[machine].tables[table]

@@ -20,17 +20,6 @@ from paxos.typed.table_calls import recipe_of
 _Classes = dict[int, type[Replicated]]
 
 
-def counters_left_out(tables: list[ImportTable]) -> list[str]:
-    owners = {each.machine: each.owner for each in tables}
-    counters = {
-        title(id_, name)
-        for id_, owner in owners.items()
-        for name, hint in rules_of(owner).hints.items()
-        if hint is int and not recipe_of(owner, name)
-    }
-    return sorted(counters - {each.title for each in tables})
-
-
 def table_named(wanted: str, classes: _Classes, spool: sqlite3.Connection, zone: str | None) -> ImportTable:
     known = {title(id_, name): (id_, name) for id_, owner in classes.items() for name in describe(owner).tables}
     if wanted not in known:

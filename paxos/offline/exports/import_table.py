@@ -18,11 +18,13 @@ from paxos.typed.codec.classes import describe
 from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.declarations import rules_of
 from paxos.typed.replicated import Replicated
-from paxos.typed.table_calls import MOST_PAGE_ROWS, PAGE_BYTES
+from paxos.typed.table_calls import MOST_PAGE_ROWS, PAGE_BYTES, recipe_of
 from paxos.typed.tables._entries import Entries
 from paxos.typed.tables._keys import check_zones, decode_key, encode_key, has_datetimes
 from paxos.typed.tables._rows import Rows
+from paxos.typed.tables.attributes import attribute_names
 from paxos.typed.tables.declared import indexes_of, key_hint, key_type
+from paxos.typed.tables.names import ROOT
 from paxos.typed.tables.view import view_of
 
 #: The rows of one call: the place in the file, the key and the value.
@@ -55,6 +57,20 @@ class ImportTable:
     @cached_property
     def _columns(self) -> Columns:
         return Columns(self._reader.types, self._stored)
+
+    @property
+    def has_int_keys(self) -> bool:
+        return self._reader.types.has_int(self._reader.types.keys[self._stored])
+
+    def counters(self) -> dict[str, str]:
+        """Returns the attributes that might count the keys of this table: their names in the code, by stored names."""
+        types = self._reader.types
+        return {
+            stored: name
+            for stored, name in attribute_names(self.owner).items()
+            if any(each.name == "int" for each in types.choices(types.fields[ROOT][stored]))
+            and not recipe_of(self.owner, name)
+        }
 
     def add_exported(self, file: ImportFile, record: Record) -> None:
         if file.is_sqlite and not self.is_attribute:

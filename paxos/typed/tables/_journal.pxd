@@ -27,6 +27,7 @@ cdef class Journal:
     cdef Sections state
     cdef dict names                 # of the sections, by their Rows
     cdef dict stored_names          # of the attributes, by their names in the code
+    cdef set from_init              # the stored names of the attributes that have an INIT_MARK
     cdef Rows attributes, selected
     cdef bytearray buffer           # the changes, without the large rows
     cdef Py_ssize_t used            # bytes of the buffer
@@ -44,6 +45,6 @@ cdef class Journal:
     cdef int add(self, uint8_t kind, bytes key, bytes value) except -1
     cdef int select(self, Rows rows) except -1
     cdef int put(self, Rows rows, bytes key, bytes row) except -1
-    cdef int assign(self, name, bytes data) except -1
+    cpdef int assign(self, name, bytes data) except -1
     cdef int add_zones(self, Rows rows, tuple before) except -1
     cdef int add_rows(self, Rows rows, Rows before) except -1

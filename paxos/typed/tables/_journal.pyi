@@ -7,6 +7,8 @@ from paxos.typed.tables._rows import Rows
 
 #: The name of the section that has the assigned attributes, by their stored names.
 ATTRIBUTES: Final[bytes]
+#: While only ``__init__`` has assigned an attribute, that section also has its name after this prefix.
+INIT_MARK: Final[str]
 
 def split_changes(changes: bytes) -> Iterator[tuple[str, bytes, bytes]]:
     """Yields the kind, the key and the value of each change. Raises ValueError."""
@@ -55,6 +57,9 @@ class Journal:
 
     def assigned_attributes(self) -> dict[str, bytes]:
         """Returns the attributes after the last call, by their stored names."""
+
+    def assign(self, name: str, data: bytes | None) -> int:
+        """Notes the new bytes of an attribute, once for each call. None: it was deleted."""
 
     def start_from(self, sections: dict[bytes, Rows], layout: bytes | None) -> None:
         """Adds a new layout, if any, and the changes that lead from other ``sections`` of that layout to the own ones."""

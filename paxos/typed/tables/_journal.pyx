@@ -23,6 +23,8 @@ cdef enum:
     KEPT_BUFFER_BYTES = 0x40000  # a larger buffer is freed after its commit
 
 ATTRIBUTES = b""
+INIT_MARK = "__init__."
+cdef bytes INIT_PREFIX = INIT_MARK.encode()
 cdef dict KINDS = {
     CALL: "call", TIMER: "timer", SELECT: "select", PUT: "put", DELETE: "delete", CLEAR: "clear", ZONES: "zones",
     EVENT: "event", LAYOUT: "layout",
@@ -147,6 +149,7 @@ cdef class Journal:
         self.settle()
         self.state, self.attributes, self.selected = Sections(sections), sections[ATTRIBUTES], None
         self.names = {rows: name for name, rows in sections.items()}
+        self.from_init = {key for key in self.stored_names.values() if self.attributes.get(INIT_PREFIX + key)}
 
     def assigned_attributes(self):
         self.settle()
@@ -218,6 +221,8 @@ cdef class Journal:
         while self.assigned:
             name, data = self.assigned.pop()
             self.attributes.swap(name, data)
+            if self.from_init:
+                self.from_init.discard(name)
         return 0
 
     cdef int undo(self) except -1:
@@ -270,9 +275,11 @@ cdef class Journal:
         self.large.append(large)
         return 0
 
-    cdef int assign(self, name, bytes data) except -1:
-        """Notes the new bytes of an attribute, once for each call. None: it was deleted."""
+    cpdef int assign(self, name, bytes data) except -1:
         key = self.stored_names[name]
+        if self.from_init and key in self.from_init:
+            self.assigned.append((INIT_PREFIX + key, None))
+            self.put(self.attributes, INIT_PREFIX + key, None)
         self.assigned.append((key, data))
         return self.put(self.attributes, key, data)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Container
 from typing import Any
 
 from paxos.errors import error_text
@@ -11,6 +12,7 @@ from paxos.typed.codec.classes import describe
 from paxos.typed.codec.errors import Unstorable
 from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.declarations import rules_of
+from paxos.typed.tables._journal import INIT_MARK
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.names import ROOT
 from paxos.typed.tables.row_codec import RowCodec
@@ -42,6 +44,11 @@ def attribute_misfit(owner: type, view: View, stored: str, data: bytes | None) -
     elif name in view.checks and (why := view.checks[name].misfit(data)):
         return f"{owner.__name__}.{name}{why}"
     return ""
+
+
+def is_absent(stored: str, assigned: Container[str]) -> bool:
+    """Whether no command or import has assigned an attribute. ``assigned`` has the keys of the section of the attributes."""
+    return stored not in assigned or INIT_MARK + stored in assigned
 
 
 class Attributes:
