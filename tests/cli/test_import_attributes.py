@@ -125,7 +125,8 @@ def test_int_keys_are_refused_while_their_counter_is_absent(move: Move) -> None:
     printed(0, "import", "users.db", "--ignore-counters", *move.into)
     printed(0, "import", "users.db", *move.into)  # it writes no key
     printed(0, "import", "all.jsonl", "2.visits", "2.counter", "--dry-run", *move.into)
-    assert (counter := tables.get("last_id"))
+    counter = tables.get("last_id")
+    assert counter
     tables.change(counter.to_put(1))
     printed(0, "import", "all.jsonl", "2.visits", *move.into)
     assert tables.count("users") == tables.count("visits") == 1

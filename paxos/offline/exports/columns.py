@@ -11,27 +11,29 @@ from typing import Any, Final
 
 import msgspec
 
-from paxos.offline.exports.stored_types import TYPE, VALUE, Hint, StoredTypes
+from paxos.offline.exports.exact_json import Invalid, Number, parse_json
+from paxos.offline.exports.leaf_texts import parse_leaf
+from paxos.offline.exports.stored_types import NO_HINT, TYPE, VALUE, Hint, StoredTypes
 from paxos.typed.codec.classes import EXTRA
 from paxos.typed.codec.type_texts import ANY, either
 from paxos.typed.tables.names import ROOT
 
 _KEY, _ROW, EXACT = "_key", "_row", "_exact"
+#: Two more entries of ``_exact``: the names that the row has, in their order, and its values that have no column.
+_NAMES, _OTHERS = "$names", "$others"
 _SQL_TYPES: Final = {
     "int": "INTEGER",
     "bool": "INTEGER",
     "float": "REAL",
     "decimal.Decimal": "REAL",  # as a text, 9.50 would be more than 10
-    "bytes": "BLOB",
-    "bytearray": "BLOB",
     ANY: "",
 }
 _BOOLS: Final = {"1": True, "true": True, "t": True, "0": False, "false": False, "f": False}
-_encode: Final = msgspec.json.encode
+_encode: Final = msgspec.json.Encoder(enc_hook=float).encode  # the hook gets each Number
 
 
 class Columns:
-    """The columns of one table. Cells are made for queries. If they lose something, the last one has the row as JSON."""
+    """The columns of one table. Cells are made for queries. The last one has what the others lose, as JSON."""
 
     def __init__(self, types: StoredTypes, table: str) -> None:
         key, row = types.hint(types.keys[table]), types.fields[ROOT][table]
@@ -43,7 +45,7 @@ class Columns:
             texts |= {
                 name: either(texts.get(name, text), text) for name, text in choice.fields.items() if name != EXTRA
             }
-        self._reserved = {*self._keys, _ROW, EXACT}
+        self._reserved = {*self._keys, _ROW, EXACT, _NAMES, _OTHERS}
         if len({name.lower() for name in texts} - self._reserved) < len(texts):  # SQLite ignores the case of names
             texts = {}
         #: Empty if one column has the whole row.
@@ -51,54 +53,75 @@ class Columns:
         self._hints = self._keys | (self.fields or {_ROW: types.hint(row)})
 
     def sql_types(self) -> dict[str, str]:
-        return {name: _SQL_TYPES.get(hint.name, "TEXT") for name, hint in self._hints.items()} | {EXACT: "TEXT"}
+        return {name: _sql_type(hint) for name, hint in self._hints.items()} | {EXACT: "TEXT"}
 
     def cells(self, key: Any, row: Any) -> list[object]:
         """Returns a cell for each of :meth:`sql_types`."""
         record = dict(zip(self._keys, [key] if _KEY in self._keys else key, strict=True))
         record |= row if self.fields and isinstance(row, dict) and self._reserved.isdisjoint(row) else {_ROW: row}
         cells = {name: _cell(record.get(name), hint) for name, hint in self._hints.items()}
-        exact, back = _encode(record), _encode({name: _data(cells[name], hint) for name, hint in self._hints.items()})
-        return [*cells.values(), None if back == exact else exact.decode()]
+        exact = {
+            name: record[name]
+            for name, hint in self._hints.items()
+            if name in record and _encode(_sqlite_data(cells[name], hint)) != _encode(record[name])
+        }
+        if [*record] != [*cells] or self._keys.keys() <= exact.keys():
+            exact[_NAMES] = [*record]
+        if others := {name: data for name, data in record.items() if name not in cells}:
+            exact[_OTHERS] = others
+        return [*cells.values(), _encode(exact).decode() if exact else None]
 
     def read(self, cells: Mapping[str, Any]) -> tuple[Any, Any]:
-        """Reverses :meth:`cells`. A cell that somebody has changed wins over the JSON of its row. Raises ValueError."""
-        record = {} if cells.get(EXACT) is None else _parsed(cells[EXACT])
-        if not isinstance(record, dict) or not self._keys.keys() <= cells.keys():
+        """Reverses :meth:`cells`. A changed cell and a dropped column win over ``_exact``. Raises ValueError."""
+        exact = {} if cells.get(EXACT) is None else _parsed(cells[EXACT])
+        if not isinstance(exact, dict) or not self._keys.keys() <= cells.keys():
             raise ValueError(f"a row needs the columns {', '.join(self._keys)}, and NULL or a JSON object in {EXACT}")
-        is_exact = bool(record)
-        for name in [each for each in cells if each != EXACT]:
-            hint = self._hints.get(name, Hint(ANY))
-            if not is_exact or cells[name] != _cell(record.get(name), hint):
-                record[name] = _data(cells[name], hint)
+        if self._keys.keys() <= exact.keys() and _NAMES not in exact:  # an older export has the whole row there
+            exact |= {_NAMES: [*exact], _OTHERS: dict(exact)}
+        columns = [name for name in cells if name != EXACT]
+        names = msgspec.convert(exact.get(_NAMES, columns), list[str])
+        values = msgspec.convert(exact.get(_OTHERS, {}), dict[str, Any])
+        for name in columns:
+            cell, hint = cells[name], self._hints.get(name, NO_HINT)
+            if name in exact and cell == _cell(exact[name], hint):
+                values[name] = exact[name]
+            elif cell is not None or name in names:
+                values[name] = _sqlite_data(cell, hint)
+        record = {name: values[name] for name in [*names, *values] if name in values}
         key = [record.pop(name, None) for name in self._keys]
         return key[0] if _KEY in self._keys else key, record[_ROW] if record.keys() == {_ROW} else record
 
-    def key_data(self, cells: Sequence[object], *, is_csv: bool) -> Any:
+    def key_data(self, cells: Sequence[object], *, is_csv: bool, is_sqlite: bool) -> Any:
         """Returns the key in some cells of another program. Raises ValueError."""
         if len(cells) != len(self._keys):
             raise ValueError(f"the key needs {len(self._keys)} column(s), but has {len(cells)}")
-        key = [_data(cell, hint, is_csv) for cell, hint in zip(cells, self._keys.values(), strict=True)]
+        read = _csv_data if is_csv else _sqlite_data if is_sqlite else _data
+        key = [read(cell, hint) for cell, hint in zip(cells, self._keys.values(), strict=True)]
         return key[0] if _KEY in self._keys else key
 
     def row_data(self, cells: Mapping[str, object], *, is_csv: bool) -> Any:
         """Returns the row in some cells of another program. Raises ValueError."""
+        read = _csv_data if is_csv else _sqlite_data
         if not self.fields:
             if len(cells) > 1:
                 raise ValueError(f"the rows have no fields, so they take one column, but not {', '.join(cells):.200}")
-            return _data(next(iter(cells.values()), None), self._hints[_ROW], is_csv)
+            return read(next(iter(cells.values()), None), self._hints[_ROW])
         row = {}
         for name, cell in cells.items():
-            hint = self.fields.get(name, Hint(ANY))
-            if not (is_csv and cell == "") or hint.allows_none or hint.name == "str":  # otherwise it takes its default
-                row[name] = _data(cell, hint, is_csv)
+            hint = self.fields.get(name, NO_HINT)
+            if not (is_csv and cell == "") or hint.allows_none or "str" in hint.bases:  # or it takes its default
+                row[name] = read(cell, hint)
         return row
+
+
+def _sql_type(hint: Hint) -> str:
+    return _SQL_TYPES.get(hint.name, "BLOB" if hint.bases <= {"bytes", "bytearray"} else "TEXT")
 
 
 def _cell(data: Any, hint: Hint) -> object:
     """Returns a value that SQLite does not convert in the column for this hint."""
-    sql_type = _SQL_TYPES.get(hint.name, "TEXT")
-    if sql_type in ("TEXT", "REAL", "") and isinstance(data, dict) and TYPE in data:
+    sql_type = _sql_type(hint)
+    if sql_type in ("TEXT", "REAL", "") and _has_tag(data):
         data = data.get(VALUE, data)
     if isinstance(data, list | dict) or (sql_type == "TEXT" and isinstance(data, int | float)):
         return _encode(data).decode()
@@ -112,25 +135,49 @@ def _cell(data: Any, hint: Hint) -> object:
     return int(data) if isinstance(data, bool) else data
 
 
-def _data(cell: Any, hint: Hint, is_csv: bool = False) -> Any:
-    """A cell that does not fit its hint stays as it is. The check of the whole row then names its field."""
-    if cell is None or (is_csv and cell == "" and hint.allows_none):
-        return None
+def _csv_data(cell: Any, hint: Hint) -> Any:
+    return None if cell == "" and hint.allows_none else _data(cell, hint)
+
+
+def _sqlite_data(cell: Any, hint: Hint) -> Any:
     if isinstance(cell, bytes):
         text = base64.b64encode(cell).decode()
-        return text if _SQL_TYPES.get(hint.name) == "BLOB" else {TYPE: "bytes", VALUE: text}
+        return text if _sql_type(hint) == "BLOB" else {TYPE: "bytes", VALUE: text}
+    if isinstance(cell, str) and _sql_type(hint) == "BLOB" and not _has_tag(_parsed(cell)):
+        return Invalid(f"it is the text {cell!r:.80}, but bytes need a BLOB. Decode it, or use cast(... as blob)")
+    return _data(cell, hint)
+
+
+def _data(cell: Any, hint: Hint) -> Any:
+    """A cell that does not fit its hint stays as it is. The check of the whole row then names its field."""
     if hint.name == "bool":
         return _BOOLS.get(str(cell).lower(), cell)
     if not isinstance(cell, str) or hint.name == "str":
         return cell
     if hint.name in ("int", "float"):
         with contextlib.suppress(ValueError):
-            return int(cell) if hint.name == "int" and not re.fullmatch(r"-?\d+\.0", cell) else float(cell)
-    return _parsed(cell) if cell.startswith(("[", "{")) else cell
+            return _number(cell, hint)
+    data = _parsed(cell) if cell.startswith(("[", "{")) else cell
+    return cell if hint.bases <= {"bool", "int", "float", "str"} and not _has_tag(data) else data
+
+
+def _number(text: str, hint: Hint) -> Any:
+    """Raises ValueError if the text is no number for this hint."""
+    if "int" in hint.bases:
+        with contextlib.suppress(ValueError):
+            return parse_leaf("int", text)
+    if hint.name == "int" and not re.fullmatch(r"-?\d+\.0", text):  # Excel rounds a long int to 1.23457E+11
+        raise ValueError(text)
+    parse_leaf("float", text)
+    return Number(text)
+
+
+def _has_tag(data: object) -> bool:
+    return isinstance(data, dict) and TYPE in data
 
 
 def _parsed(cell: Any) -> Any:
     try:
-        return msgspec.json.decode(cell)
-    except (msgspec.DecodeError, RecursionError, TypeError):
+        return parse_json(cell)
+    except (ValueError, RecursionError, TypeError):
         return cell

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import csv
+import itertools
+import json
 import sqlite3
 from collections.abc import Callable, Collection, Iterator
 from contextlib import closing, contextmanager
@@ -12,6 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from paxos.errors import listed
+from paxos.offline.exports.exact_json import Invalid, duplicate_in, parse_json
 from paxos.offline.exports.export import quoted
 from paxos.offline.exports.header import FORMAT, Header
 
@@ -119,7 +122,7 @@ class ImportFile:
             if not names:
                 names = cells
                 if len(set(names)) < len(names):
-                    raise ValueError("two columns have the same name")
+                    raise ValueError(duplicate_in(names))
             elif len(cells) == len(names):
                 yield dict(zip(names, cells, strict=True))
             else:
@@ -147,8 +150,10 @@ class ImportFile:
             (count,) = db.execute(f"select count(*) from {quoted(table)}").fetchone()
             rows = db.execute(f"select * from {quoted(table)}")
             names = [each[0] for each in rows.description]
-            for number, cells in enumerate(rows, 1):
-                self.place = f"row {number} of {table}"
+            for number in itertools.count(1):
+                self.place = f"row {number} of {table}"  # before the row is read, because its texts may be invalid
+                if (cells := rows.fetchone()) is None:
+                    break
                 if number % _PROGRESS_ROWS == 1:
                     self._progress("reading", number, count)
                 yield dict(zip(names, cells, strict=True))
@@ -156,6 +161,9 @@ class ImportFile:
 
 def _json(text: object) -> Any:
     try:
-        return msgspec.json.decode(str(text))
-    except msgspec.DecodeError as error:
-        raise ValueError(f"it is cut off, or no JSON: {error}") from None
+        data = parse_json(str(text))
+    except json.JSONDecodeError as error:
+        raise ValueError(f"it is cut off, or no JSON: {error.msg} (character {error.pos + 1})") from None
+    if isinstance(data, Invalid):
+        raise ValueError(data.why)
+    return data

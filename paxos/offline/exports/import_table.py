@@ -68,8 +68,7 @@ class ImportTable:
         return {
             stored: name
             for stored, name in attribute_names(self.owner).items()
-            if any(each.name == "int" for each in types.choices(types.fields[ROOT][stored]))
-            and not recipe_of(self.owner, name)
+            if "int" in types.hint(types.fields[ROOT][stored]).bases and not recipe_of(self.owner, name)
         }
 
     def add_exported(self, file: ImportFile, record: Record) -> None:
@@ -88,7 +87,7 @@ class ImportTable:
         if missing := [name for name in key_names if name not in record]:
             raise ValueError(f"--key names {listed(missing)}, but the row has only {listed([*record]):.300}")
         columns = self._columns
-        key = columns.key_data([record[name] for name in key_names], is_csv=file.is_csv)
+        key = columns.key_data([record[name] for name in key_names], is_csv=file.is_csv, is_sqlite=file.is_sqlite)
         row: Any = {name: each for name, each in record.items() if name in columns.fields or name not in key_names}
         if file.is_csv or file.is_sqlite:
             row = columns.row_data(row, is_csv=file.is_csv)

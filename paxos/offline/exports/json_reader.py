@@ -13,8 +13,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from decimal import Decimal
-from typing import Any
+from typing import Any, Final
 
+from paxos.offline.exports.exact_json import Invalid, Number
 from paxos.offline.exports.header import MachineHeader
 from paxos.offline.exports.json_writer import toggled_fields
 from paxos.offline.exports.leaf_texts import STORED, has_text, parse_leaf, stored_leaf
@@ -23,7 +24,7 @@ from paxos.typed.codec._shapes import row_misfit
 from paxos.typed.codec._values import set_attribute
 from paxos.typed.codec.call_codec import MOST_ROW_LEVELS, CallCodec
 from paxos.typed.codec.class_codec import setter_of
-from paxos.typed.codec.classes import FIELDS_SET, describe, is_foreign
+from paxos.typed.codec.classes import EXTRA, FIELDS_SET, describe, is_foreign
 from paxos.typed.codec.containers import Container
 from paxos.typed.codec.errors import MissingResource
 from paxos.typed.codec.stored_names import retired_of, stored_name
@@ -35,6 +36,8 @@ from paxos.typed.tables.declared import key_hint, key_type, row_hint
 from paxos.typed.tables.names import ROOT, shapes_of
 from paxos.typed.tables.row_codec import BareCodec, class_id, stand_in_member
 from paxos.typed.tables.view import view_of
+
+_JSON_TYPES: Final = ANY, "bool", "int", "float", "str"
 
 
 class JsonReader:
@@ -54,7 +57,7 @@ class JsonReader:
             self._shapes[stored] = shapes_of(owner).shape(row_hint(hint) if is_table else hint)
             if is_table:
                 self._key_types[stored] = key_type(key_hint(hint))
-        self.types = StoredTypes(view.names, self._key_types, header)
+        self.types = StoredTypes(view.names, view.codec.forms, self._key_types, header)
         for name in self.types.fields.keys() - {ROOT} if header is None else ():
             self.types.fields[name] = {part.name: part.type for part in view.names[name].parts.values()}
         self._path: list[Any] = []  # the steps to the part that is being read
@@ -100,13 +103,15 @@ class JsonReader:
 
     def _read(self, data: Any, hint: Hint) -> Any:
         """Returns a value with stand-ins. Plain data of a wrong class may pass, because the whole value is checked later."""
+        if isinstance(data, Invalid):
+            raise ValueError(data.why)
         if isinstance(data, dict) and TYPE in data:
             entries = dict(data)
             name = _expect(entries.pop(TYPE), str)
             return self._from_entries(name, entries, hint if hint.name == name else NO_HINT)
-        if hint.name == "int" and type(data) is float and data.is_integer() and abs(data) < 2**sys.float_info.mant_dig:
-            return int(data)  # pandas makes floats of a column with a gap
-        if data is None or hint.name in (ANY, "bool", "int", "float", "str"):
+        if isinstance(data, float) and hint.name in _JSON_TYPES:
+            return _number(data, hint)
+        if data is None or hint.name in _JSON_TYPES:
             is_nested = isinstance(data, list | dict)
             return self._from_entries(type(data).__name__, {VALUE: data}, NO_HINT) if is_nested else data
         form = self._bare.forms.get(hint.name)
@@ -136,6 +141,8 @@ class JsonReader:
         return self._classes.by_name[name]
 
     def _single(self, name: str, data: Any) -> object:
+        if isinstance(data, Number):
+            data = data.text if name in ("float", "decimal.Decimal") else data.exact()
         if name == type(data).__name__:
             return data
         if name == "type":
@@ -164,11 +171,13 @@ class JsonReader:
 
     def _member(self, name: str, kind: Any, data: Any) -> Any:
         if issubclass(kind, enum.Flag) and not is_foreign(kind):
-            bits = int(data) if type(data) is str else _expect(data, int)
+            bits = parse_leaf("int", data) if type(data) is str else _expect(data, int)
             return self._classes.member_named(name.encode(), b"%x" % bits)
         if self._is_export or not issubclass(kind, enum.Enum):
             return self._classes.member_named(name.encode(), _expect(data, str).encode())
-        members = {str(each.value): each for each in kind} | dict(kind.__members__)
+        members = {str(each.value): each for each in kind}
+        members |= {str(each.value): each for each in kind if type(each.value) is type(data)}  # tells 1 from "1"
+        members |= kind.__members__
         if type(data) not in (str, int, float) or str(data) not in members:
             raise ValueError(f"{brief(data)} is no member of {name}, which has {', '.join(kind.__members__):.200}")
         return members[str(data)]
@@ -179,7 +188,7 @@ class JsonReader:
         if issubclass(kind, bytes | bytearray):
             items = [parse_leaf("bytes", _expect(data, str))]
         elif issubclass(kind, str | int | float) and not isinstance(data, list):
-            items = [container.kind(data) if type(data) is str else data]
+            items = [self._single(container.kind.__name__, data)]
         elif issubclass(kind, dict):
             items = [*self._pairs(data, hint)]
         else:
@@ -195,6 +204,8 @@ class JsonReader:
         value = container.make(kind, items) if container.make else kind.__new__(kind)
         if container.fill:
             container.fill(value, items)
+            if not (container.keys or container.copies) and [*container.items(value)] != items:
+                raise ValueError(f"a {container.kind.__name__} cannot hold these items. Write it as an export does")
         return value
 
     def _pairs(self, data: Any, hint: Hint) -> Iterator[object]:
@@ -208,12 +219,19 @@ class JsonReader:
     def _set_fields(self, value: object, name: str, entries: dict[str, Any]) -> None:
         kind, types = self._class(name), self.types.fields.get(name, {})
         given, retired = entries.pop(FIELDS_GIVEN, None), retired_of(kind)
+        seen: dict[str, str] = {}
         for field, data in entries.items():
             stored = field if self._is_export else stored_name(kind, field)
             if stored in retired and self._is_export:
                 continue
             if stored in retired or field.startswith("$") or field == FIELDS_SET:
                 raise ValueError(f"{kind.__name__} has no field {field!r:.80}")
+            if EXTRA in types and field not in types and not (self._is_export or field.startswith("_")):
+                # As a plain attribute, it would be missing in each dump of the model.
+                raise ValueError(f"{kind.__name__} has no field {field!r:.80}. Put extra fields into an object {EXTRA}")
+            if stored in seen:
+                raise ValueError(f"{seen[stored]} and {field} are the same field. Remove one of them")
+            seen[stored] = field
             setter = setter_of(describe(type(value)), stored)
             set_attribute(value, stored, setter, self._part(field, data, types.get(field, ANY)))
         if given is not None:
@@ -221,7 +239,18 @@ class JsonReader:
             vars(value)[FIELDS_SET] = json.dumps(names).encode()
 
 
+def _number(data: float, hint: Hint) -> float:
+    """Only a plain ``float`` takes the nearest value. Any other annotation could have meant the exact one."""
+    if isinstance(data, Number):
+        data = parse_leaf("float", data.text) if hint.bases == {"float"} else data.exact()
+    if hint.name == "int" and data.is_integer() and abs(data) < 2**sys.float_info.mant_dig:
+        return int(data)  # pandas makes floats of a column with a gap
+    return data
+
+
 def _expect(data: Any, kind: type) -> Any:
+    if isinstance(data, Invalid):
+        raise ValueError(data.why)
     if type(data) is not kind:
         raise ValueError(f"it is {with_class(data)}, but must be written as a JSON {kind.__name__}")
     return data

@@ -40,7 +40,7 @@ class JsonWriter:
         self._key_types = {name: with_enums(each.key_type, _with_stand_ins) for name, each in state.tables.items()}
         self._flags = {name for name, each in recorded.names.items() if each.sort == FLAGS}
         self._values_left = 0
-        self.types = StoredTypes(recorded.names, self._key_types)
+        self.types = StoredTypes(recorded.names, recorded.forms, self._key_types)
         for name, form in recorded.forms.items():  # only a form has the fields in the order of their class
             if types := self.types.fields.get(name):
                 self.types.fields[name] = {field: types[field] for field in form.fields if field in types}

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import base64
+import cmath
 import contextlib
+import re
 from collections.abc import Callable, Mapping
 from datetime import date, datetime, time, timedelta
+from decimal import Decimal
 from fractions import Fraction
 from typing import Any, Final
+from uuid import UUID
 
 import msgspec
 
@@ -35,6 +39,15 @@ _PARSERS: Final[dict[str, Callable[[str], object]]] = {
     "float": float,
     "str": str,
 }
+_DAY: Final = r"\d{4}-?(\d\d-?\d\d|W\d\d-?\d)"
+_CLOCK: Final = r"\d\d(:?\d\d(:?\d\d([.,]\d{1,6}0*)?)?)?( ?(Z|[+-]\d\d(:?[0-5]\d){0,2}))?"
+#: Python accepts more. It cuts off nanoseconds, reads "10:30.5" as half a second, and the zone of a date as a time.
+_ISO_FORMS: Final = {
+    "datetime.date": re.compile(_DAY),
+    "datetime.time": re.compile(f"T?{_CLOCK}"),
+    "datetime.datetime": re.compile(f"{_DAY}([Tt ]{_CLOCK})?"),
+}
+_UNIT_SECONDS: Final = {"D": 86400, "H": 3600, "M": 60, "S": 1}
 
 
 def has_text(name: str) -> bool:
@@ -58,19 +71,42 @@ def _decoded(kind: str, text: str) -> object:
     return leaf.decode(text.encode())
 
 
+def _is_exact(name: str, text: str, value: object) -> bool:
+    """Whether a parser has kept all that a text says. A float may be the nearest one."""
+    if name in _ISO_FORMS:
+        return bool(_ISO_FORMS[name].fullmatch(text))
+    if isinstance(value, timedelta):
+        parts = re.findall(r"([\d.]+)([DHMS])", text.upper())
+        seconds = sum(Fraction(number) * _UNIT_SECONDS[unit] for number, unit in parts)
+        return seconds * 10**6 == abs(value) // timedelta(microseconds=1)
+    if isinstance(value, bytes):
+        return _text(value) == text
+    if isinstance(value, UUID):
+        return value.hex in text.lower().replace("-", "")
+    if isinstance(value, float | complex) and cmath.isinf(value):
+        return "inf" in text.lower()
+    if isinstance(value, int | float | complex | Decimal | Fraction):
+        return "_" not in text  # only Python reads "2026_01" as a number
+    return True
+
+
 def parse_leaf(name: str, text: str) -> Any:
     """Returns the value of the class ``name`` that has this text. Raises ValueError."""
     if len(text) > _LONGEST_TEXT_CHARS and name not in ("bytes", "str"):
         raise ValueError(f"a {name} has at most {_LONGEST_TEXT_CHARS} characters")
     try:
         if name in _PARSERS:
-            return _PARSERS[name](text)
+            if not _is_exact(name, text, value := _PARSERS[name](text)):
+                raise ValueError(text)
+            return value
         kind = name.partition(".")[2]
         if kind in ("Url", "MultiHostUrl"):
             return _decoded(kind, text)
         return _decoded(str(core_name(url_classes()[kind])), f"{kind} {text}")
     except (ValueError, TypeError, ArithmeticError, KeyError, ImportError, MissingResource, msgspec.ValidationError):
         form = " in ISO 8601" if name.startswith("datetime.") else ""
+        if name in ("datetime.time", "datetime.datetime", "datetime.timedelta"):
+            form += " with whole microseconds"
         raise ValueError(f"{brief(text)} is no valid {'base64' if name == 'bytes' else name}{form}") from None
 
 

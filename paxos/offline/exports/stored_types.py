@@ -11,6 +11,7 @@ from paxos.typed.codec.classes import type_name
 from paxos.typed.codec.type_texts import ANY, classes_in
 from paxos.typed.tables._keys import CODES, DOTS, OR_NONE
 from paxos.typed.tables.names import ENUM, FLAGS, TYPED_DICT, Names
+from paxos.typed.tables.row_codec import Form
 
 TYPE, VALUE, MAXLEN, FIELDS_GIVEN = "$type", "$value", "$maxlen", "$fields_set"
 #: The class that most values of an abstract annotation have.
@@ -32,6 +33,8 @@ class Hint(NamedTuple):
     fields: Mapping[str, str] = {}
     """The types of the fields, or those of the keys of a TypedDict."""
     allows_none: bool = True
+    bases: frozenset[str] = frozenset([ANY])
+    """All classes that the annotation names besides None. A subclass of a built-in class counts as that class."""
 
     def argument(self, index: int) -> str:
         return self.arguments[index] if index < len(self.arguments) else ANY
@@ -49,8 +52,11 @@ NO_HINT: Final = Hint(ANY)
 class StoredTypes:
     """The annotations of a state machine as texts. Those in the ``header`` of an export win, as they shaped its rows."""
 
-    def __init__(self, names: Names, key_types: Mapping[str, Any], header: MachineHeader | None = None) -> None:
+    def __init__(
+        self, names: Names, forms: Mapping[str, Form], key_types: Mapping[str, Any], header: MachineHeader | None = None
+    ) -> None:
         self._names = names
+        self._bases = {name: form.base for name, form in forms.items() if form.base}
         #: The type of the keys of each table.
         self.keys = {name: _key_text(each) for name, each in key_types.items()}
         #: The type of each field, by its class. The class "" has the attributes, and the rows of the tables.
@@ -89,13 +95,14 @@ class StoredTypes:
         choices = self.choices(text)
         allows_none = any(each.name in ("None", ANY) for each in choices)
         first, *others = [each for each in choices if each.name != "None"] or [NO_HINT]
+        bases = frozenset(self._bases.get(each.name, each.name) for each in (first, *others))
         if {each.name for each in (first, *others)} == {"int", "float"}:
             first = Hint("float")
         elif any(each.name != first.name for each in others):
             first = NO_HINT
         elif any(each != first for each in others):
             first = Hint(first.name)
-        return first._replace(allows_none=allows_none)
+        return first._replace(allows_none=allows_none, bases=bases)
 
 
 def _key_text(key_type: Any) -> str:

@@ -5,7 +5,7 @@ import sqlite3
 from collections import Counter, deque
 from collections.abc import Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from fractions import Fraction
@@ -23,6 +23,7 @@ import pytest
 import paxos
 from drawn_values import LEAVES, PARIS, STYLES, Arguments, Drawn
 from paxos.offline.exports.columns import Columns
+from paxos.offline.exports.exact_json import parse_json
 from paxos.offline.exports.header import MachineHeader
 from paxos.offline.exports.json_reader import JsonReader
 from paxos.offline.exports.json_writer import JsonWriter
@@ -143,7 +144,7 @@ def round_trip(box: Any, value: object, key: object = 0) -> Any:
     stored = store.rows.get(store.encoded(key))
     data = writer.key("rows", store.encoded(key)), writer.value("rows", stored)
     cells = through_sqlite(Columns(writer.types, "rows"), *data)
-    for key_data, row in msgspec.json.decode(msgspec.json.encode(data)), Columns(reader.types, "rows").read(cells):
+    for key_data, row in parse_json(msgspec.json.encode(data).decode()), Columns(reader.types, "rows").read(cells):
         assert reader.key("rows", key_data) == key
         assert store.codec.encode_row(reader.value("rows", row)) == stored or writer.rows_with_copies, row
     return data[1]
@@ -211,6 +212,56 @@ def test_a_changed_text_never_loses_to_the_exact_form() -> None:
     assert cells["_row"] == data["$value"]
     assert columns.read(cells | {"_key": 2}) == (2, data)
     assert columns.read(cells | {"_row": ISO}) == (1, ISO)
+
+
+@dataclass
+class Account:
+    password: str = ""
+    credit: Decimal = Decimal(0)
+
+
+@dataclass
+class Admin(Account):
+    level: int = 0
+
+
+class Sparse(TypedDict, total=False):
+    a: int | None
+    b: int | None
+
+
+@pytest.mark.parametrize("hint", [Account, Account | Pin])
+@pytest.mark.parametrize("row", [Account("secret", Decimal("1.50")), Admin("secret", Decimal("1.50"), 3)])
+def test_a_dropped_column_is_gone(hint: Any, row: Account) -> None:
+    box = owner_of(hint)()
+    reader = JsonReader(type(box), header_of(box))
+    columns = Columns(reader.types, "rows")
+    cells = through_sqlite(columns, 1, round_trip(box, row))
+    del cells["password"]
+    assert "secret" not in str(cells)
+    assert repr(reader.value("rows", columns.read(cells)[1])) == repr(replace(row, password=""))
+    del cells["credit"]
+    assert reader.value("rows", columns.read(cells)[1]) == replace(row, password="", credit=Decimal(0))
+
+
+def test_the_exact_column_has_only_the_cells_that_need_it() -> None:
+    columns = Columns(JsonWriter(held_by(owner_of(Account)())).types, "rows")
+    assert columns.cells(1, {"password": "a", "credit": "1.50"}) == [1, "a", 1.5, '{"credit":"1.50"}']
+    columns = Columns(JsonReader(owner_of(list[float])).types, "rows")
+    assert columns.cells(1, [1e-7])[-1] is None
+
+
+def test_a_missing_entry_differs_from_none() -> None:
+    for key in 1, 10**30:
+        for row in {}, {"a": None}, {"a": None, "b": 1}, {"b": 1, "a": None}, None:
+            round_trip(owner_of(Sparse | None)(), row, key)
+
+
+def test_an_older_export_has_the_whole_row_in_the_exact_column() -> None:
+    columns = Columns(JsonReader(owner_of(Point | Pin)).types, "rows")
+    cells = {"_key": 1, "x": 2, "y": None, "_exact": '{"_key":1,"$type":"Pin","x":2}'}
+    assert columns.read(cells) == (1, {"$type": "Pin", "x": 2})
+    assert columns.read(cells | {"y": 3}) == (1, {"$type": "Pin", "x": 2, "y": 3})
 
 
 def test_the_cells_of_another_program() -> None:
