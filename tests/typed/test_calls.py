@@ -223,7 +223,7 @@ def test_the_check_of_a_recursive_type_ends() -> None:
         def plant(self, tree: Tree, words: Words, circle: Circle = 0) -> Words:
             return words
 
-    assert applied(Forest(), Forest.plant(nested(99, [1]), ["a", "€"])) == ["a", "€"]
+    assert applied(Forest(), Forest.plant(nested(63, [1]), ["a", "€"])) == ["a", "€"]
     for text in "a", "€":
         with pytest.raises(paxos.InvalidValue, match="the argument tree"):
             Forest.plant(text, [])

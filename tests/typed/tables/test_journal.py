@@ -24,6 +24,7 @@ from marks import proofs
 from paxos.machine.context import CommitContext, Context
 from paxos.typed import tentative
 from paxos.typed.replicated import applied_state
+from paxos.typed.tables._journal import INIT_MARK
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import TRANSACTIONS, store_of
 from paxos.typed.tables.applied_state import AppliedState, read_changes
@@ -117,7 +118,9 @@ def kinds(changes: bytes) -> list[str]:
 
 
 def content(machine: Any) -> object:
-    sections = applied_state(machine).sections.items()
+    state = applied_state(machine).present()
+    assigned = {name: data for name, data in state.assigned.items() if INIT_MARK not in name}  # only a group has marks
+    sections = state._replace(assigned=assigned).sections().items()
     return {name: (b"".join(rows.pieces()), rows.zones, rows.size) for name, rows in sections if rows.count}
 
 
@@ -190,10 +193,12 @@ def test_the_bytes_of_changes_stay() -> None:
     leader.run(Bare.play([(verb, 1, Row("a")) for verb in ("text", "count", "emit", "clear")]))
     assert leader.changes == (
         b"\1\4play\0" b"\x08\5topic\3\x86\1a" b"\3\5texts\0" b"\4\2\x81\1\3\x86\1a"
-        b"\3\4rows\0" b"\6\0\0" b"\3\0\0" b"\4\5count\1\1"
+        b"\3\4rows\0" b"\6\0\0" b"\3\0\0" b"\5\x0e__init__.count\0" b"\4\5count\1\1"
     )  # fmt: skip
     leader.tentative.wake("Lock", lambda: leader.tentative.machine.texts.pop(1))
     assert leader.commit() == b"\2\4Lock\0\3\5texts\0\5\2\x81\1\0"
+    leader.run(Bare.play([("count", 1, Row("a"))]))
+    assert kinds(leader.changes) == ["call", "put"]  # the mark is deleted only once
 
 
 @pytest.mark.parametrize(
