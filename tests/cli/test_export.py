@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -159,6 +159,17 @@ def test_an_error_leaves_no_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
         monkeypatch.setattr(Export, "_value", interrupt)
         printed(130, "export", out / "a.db", *at)
     assert [each.read_text() for each in out.iterdir()] == ["old"]
+
+
+def test_the_progress_follows_the_bytes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    steps: list[tuple[Any, ...]] = []
+    monkeypatch.setattr("paxos.cli.export.showing_progress", lambda: nullcontext(lambda *step: steps.append(step)))
+    monkeypatch.setattr("paxos.offline.exports.export._PROGRESS_BYTES", 150)
+    with running(tmp_path, Blog) as node:
+        for letter in "abcde":
+            node.execute(Blog.sign_up(letter * 100), timeout=DEADLINE)
+        exported(tmp_path, "--at", f"unix:{tmp_path}/s")
+    assert [each[1:] for each in steps if each[0] == "writing users"] == [(2, 5), (4, 5), (5, 5)]
 
 
 def test_the_pieces_of_a_checkpoint_may_be_cut_anywhere() -> None:

@@ -25,6 +25,7 @@ from drawn_values import LEAVES, PARIS, STYLES, Arguments, Drawn
 from paxos.offline.exports.columns import Columns
 from paxos.offline.exports.exact_json import parse_json
 from paxos.offline.exports.header import MachineHeader
+from paxos.offline.exports.import_file import FILE_ERRORS
 from paxos.offline.exports.json_reader import JsonReader
 from paxos.offline.exports.json_writer import JsonWriter
 from paxos.typed.tables._transaction import store_of
@@ -264,6 +265,28 @@ def test_an_older_export_has_the_whole_row_in_the_exact_column() -> None:
     assert columns.read(cells | {"y": 3}) == (1, {"$type": "Pin", "x": 2, "y": 3})
 
 
+def test_columns_that_do_not_fit_the_table_are_refused() -> None:
+    columns = Columns(JsonReader(owner_of(int)).types, "rows")
+    for cells in {"_row": 1}, {"_key": 1, "_exact": "[]"}, {"_key": 1, "_exact": 5}:
+        with pytest.raises(ValueError, match="needs the columns _key"):
+            columns.read(cells)
+    for exact in '{"$names": 1}', '{"$others": []}':
+        with pytest.raises(FILE_ERRORS):
+            columns.read({"_key": 1, "_exact": exact})
+    with pytest.raises(ValueError, match="needs 1 column"):
+        columns.key_data(["1", "2"], is_csv=True, is_sqlite=False)
+    with pytest.raises(ValueError, match="take one column"):
+        columns.row_data({"a": "1", "b": "2"}, is_csv=True)
+
+
+def test_a_row_may_grow_only_by_a_limited_number_of_copies(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos.offline.exports.json_writer._MOST_COPIES", 100)
+    box, part = owner_of(Any)(), [0] * 99
+    round_trip(box, [part] * 2)
+    with pytest.raises(ValueError, match="too often"):
+        round_trip(box, [part] * 3)
+
+
 def test_the_cells_of_another_program() -> None:
     reader = JsonReader(owner_of(Order))
     cells = {"buyer": "", "due": "", "price": "", "paid": "TRUE", "tags": '["r", "RED"]'}
@@ -292,6 +315,10 @@ BAD: list[tuple[Any, object, str]] = [
     (Order, {"buyer": "a", "due": "soon"}, "value.due: 'soon' is no valid datetime.date"),
     (Order, {"buyer": "a", "tags": ["BLUE"]}, "value.tags[0]: 'BLUE' is no member"),
     (Decimal, 0.1 + 0.2, "rounded"),
+    (Order, 1, "must be an object"),
+    (date, tagged("datetime.date", ISO, zone="UTC"), "other entries"),
+    (Decimal, "1" * 20_000, "at most 16384 characters"),
+    (Any, msgspec.json.decode("[" * 101 + "1" + "]" * 101), "more than 100 levels"),
     (Fraction, "1e999999999", "no valid"),
     (Any, tagged("os.system", "true"), "cannot hold the class"),
     (Any, tagged("dict", [[1, 1], [1, 2]]), "two equal keys"),
