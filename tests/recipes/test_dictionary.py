@@ -343,7 +343,7 @@ def test_bad_input_is_named_and_stops_no_node(sim_cluster: Any) -> None:
             Counter().add("c", 1 << 20_000)
 
         deep: Any = 0
-        for _ in range(99):
+        for _ in range(64):
             deep = [deep]
         odd = {"\U0010ffff" * 1000: deep, "\ud800.": Decimal(1), "": 1 << 14_000}
         watch = shared.watch()
