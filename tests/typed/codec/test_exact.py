@@ -65,7 +65,7 @@ def store_tangled(box: Any, values: Values) -> list[Any]:
         try:
             box.rows[0] = row = [[], *values.tangled()]
         except TypeError as error:
-            if "is frozen and contains itself" not in str(error):
+            if not any(why in str(error) for why in ("is frozen and contains itself", "is both in a frozenset")):
                 raise
         else:
             return row
