@@ -287,6 +287,17 @@ def test_a_row_may_grow_only_by_a_limited_number_of_copies(monkeypatch: pytest.M
         round_trip(box, [part] * 3)
 
 
+@paxos.stored_as(left="right", right="left")
+@dataclass
+class Swapped:
+    left: int
+    right: int
+
+
+def test_the_stored_names_of_an_export_are_not_renamed_again() -> None:
+    assert round_trip(owner_of(Swapped)(), Swapped(1, 2)) == {"right": 1, "left": 2}
+
+
 def test_the_cells_of_another_program() -> None:
     reader = JsonReader(owner_of(Order))
     cells = {"buyer": "", "due": "", "price": "", "paid": "TRUE", "tags": '["r", "RED"]'}
