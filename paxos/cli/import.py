@@ -35,7 +35,12 @@ Examples:
 @click.argument("names", metavar="[NAME]...", nargs=-1)
 @click.option("--key", metavar="COLUMN", multiple=True, help="The key, if FILE is no export. Repeat this for a tuple.")
 @click.option("--from-table", metavar="TABLE", help="With --key: the table in a SQLite FILE.  [default: NAME]")
-@click.option("--skip", metavar="COLUMN", multiple=True, help="With --key: leave out this column. You may repeat this.")
+@click.option(
+    "--skip",
+    metavar="NAME",
+    multiple=True,
+    help="Leave out a column, or a name in an export that your code lacks. You may repeat this.",
+)
 @click.option("--zone", type=click.Choice(["utc", "none"]), help="With --key: the zone of times that name none.")
 @click.option("--overwrite", is_flag=True, help="REPLACE rows that have other values, and attributes that you NAME.")
 @click.option(
@@ -59,7 +64,7 @@ def command(
     All rows are checked before any is written. An equal row counts as imported, so you can repeat an interrupted import.
     The command needs room for the rows in $SQLITE_TMPDIR, $TMPDIR or /var/tmp. See docs/how-to/your-data.md.
     """
-    if (key or from_table or skip or zone) and not (key and len(names) == 1):
+    if (key or from_table or zone) and not (key and len(names) == 1):
         raise click.UsageError("a file of another program needs the NAME of one table, and --key")
     if not source.is_file():
         raise click.UsageError(f"{source} is no regular file. Save the data in one first")
@@ -74,7 +79,7 @@ def command(
                 if not tables[0].count:
                     raise ValueError("the file has no rows")
             else:
-                tables = read_export(file, names, classes, spool, complain)
+                tables = read_export(file, names, skip, classes, spool, complain)
         except FILE_ERRORS as error:
             raise RequestFailed(f"{source}{file.place and ', '}{file.place}: {error}. Nothing was imported") from error
         # An old value of a counter would hand out the keys of newer rows. So --overwrite alone replaces no attribute.
@@ -83,6 +88,7 @@ def command(
             sender = ImportSender(client.group(group) if group else client, tables, replaceable, progress)
             sender.compare()
             sender.check_counters(complain, only_warn=ignore_counters)
+            sender.warn_of_first_values(complain)
             if not dry_run:
                 sender.write(complain)
     outcomes = "new", "replaced", "equal"

@@ -28,6 +28,7 @@ from paxos import recipes
 from paxos.api.tables import load_page
 from paxos.cli import main
 from paxos.offline.exports import import_file, import_sender, import_table
+from tests.support.two_releases import machine_text, module
 
 NAIVE = "--zone", "none"
 
@@ -435,6 +436,42 @@ def test_an_export_fits_a_later_release(
         assert main(["import", "a.jsonl", *into("Later"), "--at", "unix:later.sock"]) == 0
         assert "last_id is left out" in capsys.readouterr().err
         assert later.tables(Later).count("people") == 5
+
+
+def release(row: str, more: str = "") -> tuple[Any, tuple[str, ...]]:
+    """Returns a class, and the options for an import with it."""
+    body = f"t: paxos.Table[int, A]{more}\n    @paxos.command\n    def add(self) -> None: self.t[0] = A()"
+    code = module(machine_text(row, body))["M"]
+    return code, ("--at", "unix:node.sock", "--app", f"{code.__module__}:M")
+
+
+@pytest.mark.parametrize("file", ["a.jsonl", "a.sqlite"])
+def test_a_withdrawn_name_in_an_export_fills_no_other_field(
+    tmp_path: Path, file: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    canary, _ = release("@dataclass\nclass A: x: bool = True", "; gone: str = ''")
+    corrected, options = release("@paxos.stored_as(x='x_2')\n@dataclass\nclass A: x: bool = False")
+    with opened(tmp_path / "old", canary) as old:
+        old.execute(canary.add(), timeout=DEADLINE)
+        printed(0, "export", file, "--at", "unix:old.sock")
+    with opened(tmp_path / "node", corrected) as node:
+        for name in "gone", "A.x":
+            assert f"--skip {name}." in complaint(1, "import", file, *options)
+            options += "--skip", name
+        for name in "t", "A.x_2", "x_2":
+            assert f"your code has {name}," in complaint(1, "import", file, *options, "--skip", name)
+        assert main(["import", file, *options]) == 0
+        assert "the export is older than A.x_2." in capsys.readouterr().err
+        assert node.tables(corrected).get("t", 0).value.x is False
+
+
+def test_an_import_says_that_it_replaces_a_value_from_init(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    code, options = release("class A: ...", "; salt: str\n    def __init__(self): self.salt = uuid.uuid4().hex")
+    with opened(tmp_path / "old", code), opened(tmp_path / "node", code):
+        printed(0, "export", "a.jsonl", "--at", "unix:old.sock")
+        for is_first in True, False:
+            assert main(["import", "a.jsonl", *options]) == 0
+            assert ("__init__ has given to salt" in capsys.readouterr().err) == is_first
 
 
 def test_the_user_needs_the_right_to_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -144,6 +144,6 @@ def test_other_imports_warn_of_the_counter_before_they_write(
     move.export(1, "a.jsonl")
     assert "not imported: 2.last_id (stored as 2.counter)." in warning("2.notes")
     assert "last_id" in warning("2.users", "--ignore-counters")
-    assert warning("2.users", "2.counter") == warning("2.sale") == ""
+    assert "not imported" not in warning("2.users", "2.counter") + warning("2.sale")
     move.new.execute(move.cls.assign(7), timeout=DEADLINE)
     assert "last_id" in warning("2.users")

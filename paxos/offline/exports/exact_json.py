@@ -23,11 +23,14 @@ class Number(float):
     def exact(self) -> float:
         """Returns the float if it has the value of the text, or prints as that value. Raises ValueError."""
         number = float(self)
+        if repr(number) == self.text:
+            return number
         with contextlib.suppress(InvalidOperation):  # the exponent is beyond all limits
             if math.isnan(number) or Decimal(self.text) in (Decimal(repr(number)), Decimal.from_float(number)):
                 return number
+        advised = self.text.removesuffix(".0")[:80] if self.text.endswith(".0") else number
         raise ValueError(
-            f"the number {self.text:.80} would be rounded. Write {number}, or, if the field allows that class, "
+            f"the number {self.text:.80} would be rounded. Write {advised}, or, if the field allows that class, "
             f'{{"{TYPE}": "decimal.Decimal", "{VALUE}": "{self.text:.80}"}}'
         )
 

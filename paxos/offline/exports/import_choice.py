@@ -16,6 +16,7 @@ from paxos.typed.codec.stored_names import retired_of, stored_name
 from paxos.typed.declarations import rules_of
 from paxos.typed.replicated import Replicated
 from paxos.typed.table_calls import recipe_of
+from paxos.typed.tables.names import ROOT, names_of
 
 _Classes = dict[int, type[Replicated]]
 
@@ -29,10 +30,16 @@ def table_named(wanted: str, classes: _Classes, spool: sqlite3.Connection, zone:
 
 
 def read_export(
-    file: ImportFile, names: Sequence[str], classes: _Classes, spool: sqlite3.Connection, warn: Callable[[str], None]
+    file: ImportFile,
+    names: Sequence[str],
+    skip: Sequence[str],
+    classes: _Classes,
+    spool: sqlite3.Connection,
+    warn: Callable[[str], None],
 ) -> list[ImportTable]:
     """Returns the checked rows of an export, in the order in which they must arrive."""
     offered, chosen, recipes = list[str](), dict[str, ImportTable](), set[str]()
+    readers: list[JsonReader] = []
     for id_, header in file.header().machines.items():
         owner = classes.get(id_)
         if owner and not names and _has_own_timer(owner):
@@ -42,6 +49,10 @@ def read_export(
                 f"of its deadlines last. The export has {', '.join(own)}. If the deadlines are steady times of another group, "
                 "restore a backup instead"
             )
+        if owner and (used := [each for each in skip if _has_name(id_, owner, each)]):
+            raise ValueError(
+                f"your code has {listed(used)}, but --skip leaves out only those names of an export that it lacks"
+            )
         in_code = {stored_name(owner, name): name for name in rules_of(owner).hints} if owner else {}
         for stored in [*header.attributes, *header.tables]:
             offered.append(exported := title(id_, stored))
@@ -50,12 +61,17 @@ def read_export(
                 continue
             if owner and not names and stored in retired_of(owner):
                 warn(f"{exported} is left out, because {owner.__name__} has retired it")
+            elif name is None and exported in skip:
+                continue
             elif owner is None or name is None or (name in describe(owner).tables) != (stored in header.tables):
-                raise ValueError(f"your code lacks {exported:.100}. Check --app and --group, or name what to import")
+                raise ValueError(
+                    f"your code lacks {exported:.100}. Check --app and --group, or add --skip {exported:.100}"
+                )
             elif not names and (recipe := recipe_of(owner, name)):
                 recipes.add(recipe.__name__)
             else:
-                chosen[exported] = ImportTable(id_, owner, name, JsonReader(owner, header), spool)
+                readers.append(reader := JsonReader(owner, header, skip=skip))
+                chosen[exported] = ImportTable(id_, owner, name, reader, spool)
     for name in sorted(recipes):
         warn(f"the state of the recipe {name} is left out")
     if missing := [name for name in names if name not in offered]:
@@ -65,8 +81,18 @@ def read_export(
             chosen[exported].add_exported(file, record)
         elif exported not in offered:
             raise ValueError(f"the header of the export does not name {exported!r:.100}")
+    if defaulted := sorted({name for each in readers for name in each.defaulted}):
+        warn(f"the export is older than {listed(defaulted)}. Its rows get the present default, and not an earlier one")
     # Attributes go first. Otherwise a counter could hand out the key of an imported row to a running program.
     return sorted([chosen[name] for name in dict.fromkeys(names or chosen)], key=lambda each: not each.is_attribute)
+
+
+def _has_name(machine: int, owner: type, wanted: str) -> bool:
+    names = names_of(owner)
+    if wanted in [title(machine, name) for name in names[ROOT].parts]:
+        return True
+    class_name, _, field = wanted.rpartition(".")
+    return any(field in each.parts for name, each in names.items() if name != ROOT and class_name in ("", name))
 
 
 def _has_own_timer(owner: type[Replicated]) -> bool:

@@ -67,6 +67,12 @@ class ImportSender:
                 texts[stored] = text if name == stored else f"{text} (stored as {title(table.machine, stored)})"
         return texts
 
+    def warn_of_first_values(self, warn: Callable[[str], None]) -> None:
+        """An absent attribute may still have a value that matters, such as a salt. Call this after :meth:`compare`."""
+        filled = [each for each in self._tables if each.is_attribute and self.counts[each.title]["new"]]
+        if names := [each.title for each in filled if each.owner.__init__ is not object.__init__]:
+            warn(f"the import replaces any value that __init__ has given to {listed(names)}")
+
     def write(self, warn: Callable[[str], None]) -> None:
         try:
             self._send_all(dry=False)

@@ -9,7 +9,7 @@ import enum
 import json
 import sys
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -45,12 +45,18 @@ class JsonReader:
 
     An export has a ``header`` and stored names. Any other file names fields and members as the code does.
     ``zone`` is for a datetime without one: "utc" gives it that zone, "none" keeps it, and None refuses it.
+    ``skip`` has the fields of an export that the class lacks, and that are left out, such as ``Order.note``.
     """
 
-    def __init__(self, owner: type, header: MachineHeader | None = None, zone: str | None = "none") -> None:
+    def __init__(
+        self, owner: type, header: MachineHeader | None = None, zone: str | None = "none", skip: Collection[str] = ()
+    ) -> None:
         view = view_of(owner, b"")
         self._codec, self._bare, self._classes = view.codec, BareCodec(view.codec.forms), view.codec.classes
         self._is_export, self._zone = header is not None, zone
+        self._skip, self._names, self._exported = skip, view.names, {} if header is None else header.types
+        #: The fields that the export is too old to have, and that have got their present default.
+        self.defaulted: set[str] = set()
         self._key_types, self._shapes = {}, {}
         for name, hint in rules_of(owner).hints.items():
             is_table, stored = name in describe(owner).tables, stored_name(owner, name)
@@ -220,10 +226,22 @@ class JsonReader:
         kind, types = self._class(name), self.types.fields.get(name, {})
         given, retired = entries.pop(FIELDS_GIVEN, None), retired_of(kind)
         seen: dict[str, str] = {}
+        unknown: set[str] = set()
+        if name in self._exported and name in self._names:
+            own, exported = self._names[name].parts.keys(), self._exported[name].keys()
+            self.defaulted.update(f"{name}.{each}" for each in own - exported - entries.keys())
+            unknown = exported - own
         for field, data in entries.items():
             stored = field if self._is_export else stored_name(kind, field)
             if stored in retired and self._is_export:
                 continue
+            if stored in unknown:  # its name may now be that of another field in the code
+                if f"{name}.{stored}" in self._skip:
+                    continue
+                raise ValueError(
+                    f"your code lacks the stored name {name}.{stored:.80}. If its release was withdrawn, leave these values "
+                    f"out with --skip {name}.{stored:.80}"
+                )
             if stored in retired or field.startswith("$") or field == FIELDS_SET:
                 raise ValueError(f"{kind.__name__} has no field {field!r:.80}")
             if EXTRA in types and field not in types and not (self._is_export or field.startswith("_")):
