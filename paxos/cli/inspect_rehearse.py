@@ -22,9 +22,8 @@ from paxos.cli.inspect_sources import group_at, node_options
 from paxos.cli.output import printable
 from paxos.cli.params import json_option
 from paxos.errors import group_title, kind_title, listed
-from paxos.group.system.kind_classes import drop_count_text
 from paxos.offline.backups.backup_reader import groups_in_backup
-from paxos.offline.rehearsal import Rehearsal, rehearse, rehearse_kind
+from paxos.offline.rehearsal import Rehearsal, drop_count_text, rehearse, rehearse_kind
 from paxos.offline.replay import GroupSource, StoredGroup, known_name, machines_of
 from paxos.offline.stopped_node import Progress
 

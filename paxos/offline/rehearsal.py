@@ -16,7 +16,7 @@ from paxos.errors import DamagedState, PaxosError, SchemaDiffers, StateMachineFa
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.checkpoints.snapshot import has_checkpoints
 from paxos.group.system.answers import Runs
-from paxos.group.system.kind_classes import NO_CLASSES, KindClasses, other_machines
+from paxos.group.system.kind_classes import NO_CLASSES, KindClasses, drop_count_text, other_machines
 from paxos.group.system.records import BATCHES, CALLS_ID, COMMITS_ID, SYSTEM_ID, Check, JoinParts, decode
 from paxos.group.system.results import OtherResults
 from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachineFactory
@@ -25,7 +25,16 @@ from paxos.typed.releases.data_drops import DataDrops, Name, count_group, names_
 from paxos.typed.releases.fitting import after_drops, check_fit
 from paxos.typed.releases.schema import Schema, class_of
 
-__all__ = ["Difference", "OtherResults", "Rehearsal", "Upgrade", "rehearse", "rehearse_kind", "replayed"]
+__all__ = [
+    "Difference",
+    "OtherResults",
+    "Rehearsal",
+    "Upgrade",
+    "drop_count_text",
+    "rehearse",
+    "rehearse_kind",
+    "replayed",
+]
 
 
 @dataclass(frozen=True, slots=True)

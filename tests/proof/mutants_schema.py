@@ -30,8 +30,8 @@ SCHEMA = (
         "missing-name-accepted",
         "85: a rename without its decorator hides the values",
         "typed/tables/changes.py:_missing",
-        "gone := _gone(old, new)",
-        "gone := []",
+        "if name != EXTRA",
+        "if False",
         hunt=_CHANGES + "the_classes_alone_refuse_a_release",
     ),
     Mutant(

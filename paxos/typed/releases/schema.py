@@ -9,6 +9,7 @@ from __future__ import annotations
 import datetime
 import enum
 import hashlib
+import math
 import shlex
 import uuid
 from collections.abc import Callable, Iterator, Mapping
@@ -24,7 +25,7 @@ from paxos.machine.statemachine import StateMachine
 from paxos.typed.codec.annotations import Annotations
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.classes import describe, is_foreign, tuple_fields, type_name
-from paxos.typed.codec.texts import exact
+from paxos.typed.codec.texts import exact, parts_of
 from paxos.typed.declarations import rules_of
 from paxos.typed.releases.data_drops import DataDrops, Name
 from paxos.typed.tables.changes import Changes
@@ -45,6 +46,8 @@ from paxos.typed.tables.names import (
 GUIDE: Final = "docs/how-to/change-your-code.md"
 #: The shortest texts of a float, an int and a token that may come from a clock or from chance.
 _GENERATED_FLOAT_CHARS, _GENERATED_INT_CHARS, _GENERATED_TOKEN_CHARS = 12, 10, 6
+#: ``time.time()`` has been larger since 2001.
+_EARLIEST_CLOCK_SECONDS: Final = 10**9
 
 
 class Schema:
@@ -207,13 +210,15 @@ def _default_value(owner: type, class_name: str, name: str) -> object:
     return None if make is None else make()
 
 
-def _is_generated(default: object) -> bool:
-    """Whether a clock or chance has made a default. Another such value is no correction of the first one."""
+def _is_generated(default: object, levels: int = 4) -> bool:
+    """Whether a clock or chance has made a default, or a part of it. Another such value is no correction of the first one."""
     if isinstance(default, datetime.datetime | datetime.time):
         return default.microsecond not in (0, datetime.time.max.microsecond)
     if isinstance(default, float):
-        return len(repr(default)) >= _GENERATED_FLOAT_CHARS
-    return isinstance(default, uuid.UUID) and default.version is not None
+        return _EARLIEST_CLOCK_SECONDS < default < math.inf and not default.is_integer()
+    if isinstance(default, uuid.UUID):
+        return default.version is not None
+    return levels > 0 and any(_is_generated(part, levels - 1) for _, part in parts_of(default))
 
 
 def _may_be_generated(default: object, first: StoredPart) -> bool:
@@ -224,6 +229,8 @@ def _may_be_generated(default: object, first: StoredPart) -> bool:
     if type(default) is str:
         is_word = (default[1:].islower() or default.isupper()) and not any(map(str.isdigit, default))
         return is_as_long and len(default) >= _GENERATED_TOKEN_CHARS and not is_word
+    if type(default) is float:
+        return len(repr(default)) >= _GENERATED_FLOAT_CHARS
     if type(default) is bytes:
         return len(default) >= _GENERATED_TOKEN_CHARS
     return isinstance(default, datetime.date | datetime.time)

@@ -21,9 +21,9 @@ from paxos.group.system.records import ASK_TIME, Chore, ClassesSeen, Drop
 from paxos.group.tasks.runner import Future, Task
 from paxos.status import Leader
 from paxos.typed.commits.commit_applier import commits_of
+from paxos.typed.releases.row_scan import RowScan
 from paxos.typed.releases.verdict import Candidate, Verdict
 from paxos.typed.tables.dropping import due_drops, layout_after, tables_to_sweep
-from paxos.typed.tables.state_check import check_rows
 
 #: The seconds until the next look at a group that catches up, or whose request has failed. They double, up to the longest.
 RETRY_SECONDS, LONGEST_RETRY_SECONDS = 0.01, 0.5
@@ -31,12 +31,6 @@ RETRY_SECONDS, LONGEST_RETRY_SECONDS = 0.01, 0.5
 REQUEST_SECONDS: Final = 2.0
 #: A node looks this often whether commands have corrected the rows that refuse its class.
 RECHECK_SECONDS: Final = 1.0
-#: The pause after a failed check of the rows is so many times as long as the check.
-RECHECK_FACTOR: Final = 10
-#: The seconds between two pages of the check. The node applies commits meanwhile.
-PAGE_PAUSE_SECONDS: Final = 0.001
-#: The same for a class that is already able. Nobody waits for its check, so the calls keep most of the time.
-BACKGROUND_PAUSE_SECONDS: Final = 0.02
 #: An able node is ready when its class leads, or after so many seconds. Its priority may be 0, for example.
 HAND_OVER_SECONDS: Final = 4.0
 #: A new group waits at most so many seconds for a leader with the class that is being deployed.
@@ -47,9 +41,9 @@ class Standing:
     """The class of this node in one group. Use it on the applying thread only. Any thread may read the attributes."""
 
     __slots__ = (
-        "_able_at", "_applier", "_begin_by", "_caught_up_at", "_check", "_check_at", "_checked", "_classes", "_commits",
-        "_group", "_has_news", "_has_warned", "_kind_refusal", "_last_leader", "_look_at", "_misfit", "_pause", "_planned_by",
-        "_rank", "_row_warning", "_rows_fit", "_task", "_view", "may_run", "refusal", "unready",
+        "_able_at", "_applier", "_begin_by", "_caught_up_at", "_classes", "_commits", "_group", "_has_news", "_has_warned",
+        "_kind_refusal", "_last_leader", "_look_at", "_pause", "_planned_by", "_rank", "_row_warning", "_rows", "_task", "_view",
+        "may_run", "refusal", "unready",
     )  # fmt: skip
 
     def __init__(self, group: GroupRuntime) -> None:
@@ -67,15 +61,13 @@ class Standing:
         self._has_news = False
         self._look_at: int | None = None  # the time of the timer that calls `review`, in ns
         self._caught_up_at: int | None = None  # the number of instances that were chosen when the group started here
-        self._rows_fit, self._misfit = False, ""
-        self._check: Task | None = None
+        self._rows = RowScan(group, lambda: self.may_run, self.review)
         self._last_leader = ""  # the checksum of the class that has last taken over
         self._row_warning, self._has_warned = "", False
         self._begin_by: int | None = (
             None  # until then, a new group waits for a leader with the class that is being deployed
         )
-        self._checked: list[int] = []  # the checksums of the rows that have failed the check
-        self._check_at = self._able_at = 0
+        self._able_at = 0
         self._rank, self._pause = 1, RETRY_SECONDS
         self._planned_by: Leader | None = None  # the last leadership of this node that has asked its timers
         group.leadership.watch(self.review)
@@ -87,7 +79,7 @@ class Standing:
         self.review()
 
     def refuse_first_state(self, error: TypeError) -> None:
-        self._misfit = str(error)
+        self._rows.refuse(str(error))
         self.update()
 
     def review(self, _change: object = None) -> None:
@@ -133,7 +125,7 @@ class Standing:
         if leaders and leaders[-1] != self._last_leader:
             self._last_leader = leaders[-1]
             if 0 < self._classes.shared_number(self._last_leader) <= self._number():
-                self._rows_fit = False
+                self._rows.repeat()
 
     def _awaits_deployed_class(self) -> bool:
         """Whether another voter should make the first state. The class that is being deployed may not hold this one's."""
@@ -152,10 +144,10 @@ class Standing:
         if not self._number():
             return False
         if not self._group.agreed.has_begun:
-            return not self._misfit and not self._awaits_deployed_class()
+            return not self._rows.error and not self._awaits_deployed_class()
         if any(self._view.checksum not in each.kept for drops in self._due_drops().values() for each in drops):
             return False  # a late group still has the old values, and its drop would delete the new ones (rule 90)
-        return not self._commits.waits and (self._rows_fit or not self._candidate().needs_fitting_rows())
+        return not self._commits.waits and (self._rows.fit or not self._candidate().needs_fitting_rows())
 
     def _due_drops(self) -> dict[int, list[Drop]]:
         drops, states = self._classes.drops, self._view.states.items() if self._classes.drops else ()
@@ -180,8 +172,8 @@ class Standing:
             self.may_run = self._is_able()
             if self._has_caught_up():
                 self._tell_others()
-                if self._must_check_rows():
-                    self._check = group.tasks.start(self._check_rows())
+                if self._number() and not self._due_drops():
+                    self._rows.start_if_due()
                 await self._step()
 
     def _retry(self) -> None:
@@ -286,38 +278,6 @@ class Standing:
         self._has_news, self._pause = True, RETRY_SECONDS
         return True
 
-    def _must_check_rows(self) -> bool:
-        if self._rows_fit or self._commits.waits or not self._number() or self._due_drops():
-            return False
-        if self._check is not None and not self._check.done():
-            return False
-        return self._group.engine.now() >= self._check_at and self._checked != self._checksums()
-
-    def _checksums(self) -> list[int]:
-        return [state.checksum() for state in self._view.states.values()]
-
-    async def _check_rows(self) -> None:
-        now, checksums = self._group.engine.now, self._checksums()
-        begun, restores = now(), self._applier.restores
-        try:
-            for id_, state in self._view.states.items():
-                if self._has_lost_state(restores):
-                    return
-                for _ in check_rows(state, type(self._view.machines[id_])):
-                    await self._group.tasks.sleep(BACKGROUND_PAUSE_SECONDS if self.may_run else PAGE_PAUSE_SECONDS)
-                    if self._has_lost_state(restores):
-                        return
-        except TypeError as error:
-            self._misfit, self._checked = str(error), checksums
-            self._check_at = now() + RECHECK_FACTOR * (now() - begun)
-        else:
-            self._rows_fit, self._misfit, self._checked = True, "", []
-        finally:
-            self.review()
-
-    def _has_lost_state(self, restores: int) -> bool:
-        return self._commits.waits or self._applier.suspended or self._applier.restores != restores
-
     # -- what the engine, callers and operators learn
 
     def _tell_others(self) -> None:
@@ -345,7 +305,7 @@ class Standing:
             return Verdict()
         if self._group.agreed.has_begun and self._commits.waits:
             return self._candidate().verdict(self._view.refusal(), "")
-        return self._candidate().verdict("", self._misfit)
+        return self._candidate().verdict("", self._rows.error)
 
     def _has_old_classes(self) -> bool:
         """Whether the first group lags behind this one here. This node may then mistake a rollback for a deployment."""

@@ -61,7 +61,8 @@ class Changes:
         default = "another default" if first.startswith("<") else f"the default {first}"  # it may be only a checksum
         return (
             f"a withdrawn release has given {title}.{in_code} {default}, and the existing data "
-            f'would keep that value. Use another name: write @paxos.stored_as({in_code}="{unused}") above the class'
+            f'would keep that value. Use another name: write @paxos.stored_as({in_code}="{unused}") and '
+            f'@paxos.retired("{name}") above the class'
         )
 
     def _unreadable_events(self) -> Iterator[str]:

@@ -9,10 +9,10 @@ A command often takes a form, and stores an object of another class. So a field 
 from __future__ import annotations
 
 import enum
-from collections import Counter, deque
-from collections.abc import Hashable, Iterator, Set
+from collections import Counter
+from collections.abc import Iterator, Set
 from decimal import Decimal
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from paxos.errors import VersionRefused
 from paxos.typed.codec._shapes import ABSENT
@@ -25,6 +25,11 @@ from paxos.typed.tables.row_codec import RowCodec, attributes_of
 
 #: See ``LACKED.fields``.
 Lacked = Set[str | tuple[type, str]]
+#: A comparison encodes a row at most so many times. Objects that refer to each other would otherwise take quadratic time.
+_MOST_ROW_COPIES: Final = 32
+#: A row leaves out its defaults, which may be longer than the row.
+_SPARE_BYTES: Final = 1 << 20
+_NUMBERS: Final = bool, int, float, Decimal
 
 
 class _Field(NamedTuple):
@@ -32,8 +37,7 @@ class _Field(NamedTuple):
 
     holder: object
     name: str
-    value: Hashable
-    """See :func:`_content`."""
+    value: object
 
     @property
     def title(self) -> str:
@@ -56,7 +60,8 @@ def refuse_reset(codec: RowCodec, lacked: Lacked, where: str, before: bytes, aft
         return
     try:
         old, new = _parts_in(codec.decode_row(before)), _parts_in(codec.decode_row(after))
-        reset = [title for cls, name in at_caller for title in _reset_fields(codec, cls, name, old, new)]
+        comparison = _Comparison(codec, where, len(before) + len(after))
+        reset = [title for cls, name in at_caller for title in comparison.reset_fields(cls, name, old, new)]
     except (Malformed, Unstorable):
         raise VersionRefused(
             f"{where} has a value that neither the caller's class nor the leader's can hold. Use the release that wrote it"
@@ -72,10 +77,11 @@ def refuse_attribute_reset(
     where = f"{owner.__name__}.{name}"
     refuse_reset(codec, lacked, where, before, after)
     for cls, field in codec.fields_with_defaults & lacked:
-        is_changed = before != after and name in _matching_fields(owner, cls, field)
-        defaults = {_default(codec, cls, field), _default(codec, owner, name)} if is_changed else set()
-        if defaults and _content(codec, codec.decode_row(after)) in defaults:
-            raise _refusal(owner.__name__, where)
+        if before != after and name in _matching_fields(owner, cls, field):
+            old, new, filled = codec.decode_row(before), codec.decode_row(after), _default(cls, field)
+            is_reset = _may_come_from(new, filled) or _may_come_from(new, _default(owner, name))
+            if is_reset and _identity(codec, old) not in (_identity(codec, new), _default_identity(codec, filled)):
+                raise _refusal(owner.__name__, where)
 
 
 def _refusal(where: str, field: str) -> VersionRefused:
@@ -85,36 +91,78 @@ def _refusal(where: str, field: str) -> VersionRefused:
     )
 
 
-def _reset_fields(codec: RowCodec, cls: type, name: str, old: list[object], new: list[object]) -> Iterator[str]:
-    """Yields the fields that a call has reset, if its object of ``cls`` has lacked ``name``."""
-    before, after = _fields_like(codec, cls, name, old), _fields_like(codec, cls, name, new)
-    lost = Counter((each.title, each.value) for each in before) - Counter((each.title, each.value) for each in after)
-    if not lost:
-        return
+class _Comparison:
+    """Compares two versions of a row, which together have ``size`` bytes."""
 
-    def holders(fields: list[_Field], value: Hashable) -> Counter[bytes]:
-        return Counter(codec.encode_row(each.holder) for each in fields if each.value == value)
+    def __init__(self, codec: RowCodec, where: str, size: int) -> None:
+        self._codec, self._where, self._size = codec, where, size
+        self._bytes_left = 0
 
-    # The command may store the default of the form, or leave the field to the default of the stored class.
-    places = {(cls, name), *((type(each.holder), each.name) for each in after)}
-    defaults = {_default(codec, *each) for each in places}
-    defaults |= {frozenset(each) for each in defaults if isinstance(each, tuple)}  # a list may be stored as a set
-    for default in defaults:
-        if holders(after, default) - holders(before, default):
-            meant = _default(codec, cls, name) if default is ABSENT else default  # model_dump() may leave a default out
-            yield from (title for title, value in lost if value not in (meant, ABSENT))
+    def reset_fields(self, cls: type, name: str, old: list[object], new: list[object]) -> Iterator[str]:
+        """Yields the fields that a call has reset, if its object of ``cls`` has lacked ``name``."""
+        before, after, filled = _fields_like(cls, name, old), _fields_like(cls, name, new), _default(cls, name)
+        harmless = {ABSENT, _default_identity(self._codec, filled)}
+        self._bytes_left = _MOST_ROW_COPIES * self._size + _SPARE_BYTES
+        lost = [each for each in self._values(before) - self._values(after) if each[1] not in harmless]
+        if not lost:
+            return
+        known, gained = Counter(self._identity(each.holder) for each in before), set()
+        for each in after:
+            known[holder := self._identity(each.holder)] -= 1
+            # The command may store the default of the form, or leave the field to the default of the stored class.
+            defaults = filled, _default(type(each.holder), each.name)
+            if known[holder] < 0 and any(_may_come_from(each.value, default) for default in defaults):
+                gained.add(self._identity(each.value))
+        yield from (title for title, value in lost if any(each != value for each in gained))
+
+    def _values(self, fields: list[_Field]) -> Counter[tuple[str, object]]:
+        return Counter((each.title, self._identity(each.value)) for each in fields)
+
+    def _identity(self, value: object) -> object:
+        if isinstance(found := _identity(self._codec, value), bytes):
+            self._bytes_left -= len(found)
+        if self._bytes_left < 0:
+            raise VersionRefused(
+                f"{self._where} has too many linked objects to show that an old caller erases no field. Give the caller the "
+                "release of the nodes"
+            )
+        return found
 
 
-def _fields_like(codec: RowCodec, cls: type, name: str, parts: list[object]) -> list[_Field]:
+def _identity(codec: RowCodec, value: Any) -> object:
+    """Returns a key that is equal for equal values."""
+    if value is ABSENT or (type(value) in _NUMBERS and Decimal(value).is_finite()):
+        return value
+    return codec.encode_row(value)
+
+
+def _default_identity(codec: RowCodec, default: object) -> object:
+    try:
+        return _identity(codec, default)
+    except Unstorable:  # a marker, which no row can have
+        return ABSENT
+
+
+def _may_come_from(value: Any, default: Any) -> bool:
+    """Whether a value may be a default. A validator may have converted it, so only plain values can show the opposite."""
+    if default is None or default is ABSENT:
+        return value is default
+    if type(default) in (list, tuple, dict, set, frozenset) and not default:
+        return not (type(value) in (list, tuple, dict, set, frozenset) and value)
+    if type(value) is type(default) and (type(value) in (bool, int, float, str, bytes) or isinstance(value, enum.Enum)):
+        return bool(value == default) or repr(value) == repr(default) == "nan"
+    return True
+
+
+def _fields_like(cls: type, name: str, parts: list[object]) -> list[_Field]:
     found = []
     for part in parts:
-        if isinstance(part, dict):  # a TypedDict, or the result of model_dump()
+        if isinstance(part, dict):  # a TypedDict, or the result of model_dump(), which may leave a default out
             keys = [key for key in {name, stored_name(cls, name)} if dict.__contains__(part, key)]
-            found += [_Field(part, key, _content(codec, dict.__getitem__(part, key))) for key in keys]
+            found += [_Field(part, key, dict.__getitem__(part, key)) for key in keys]
             if not keys and not dict.keys(part).isdisjoint(describe(cls).fields):
                 found.append(_Field(part, name, ABSENT))
-        fields = [each for each in _matching_fields(type(part), cls, name) if hasattr(part, each)]
-        found += [_Field(part, each, _content(codec, getattr(part, each))) for each in fields]
+        found += [_Field(part, each, getattr(part, each, ABSENT)) for each in _matching_fields(type(part), cls, name)]
     return found
 
 
@@ -126,29 +174,9 @@ def _matching_fields(holder: type, cls: type, name: str) -> list[str]:
     ]
 
 
-def _default(codec: RowCodec, cls: type, name: str) -> Hashable:
+def _default(cls: type, name: str) -> object:
     make = None if cls is dict else describe(cls).defaults.get(name)
-    try:
-        return ABSENT if make is None else _content(codec, make())
-    except Unstorable:  # a marker, which no row can have
-        return ABSENT
-
-
-def _content(codec: RowCodec, value: Any) -> Hashable:
-    """Identifies a value, whatever a validator has made of its type: 0 may become 0.0, and a tuple a list."""
-    if type(value) in (list, tuple, set, frozenset, deque):
-        items = [_item_content(codec, each) for each in value]
-        return frozenset(items) if items and isinstance(value, set | frozenset) else tuple(items)
-    return _item_content(codec, value)
-
-
-def _item_content(codec: RowCodec, value: Any) -> Hashable:
-    if isinstance(value, enum.Enum) and type(value.value) in (int, str):
-        value = value.value
-    if type(value) in (bool, int, float, Decimal):
-        number = Decimal(repr(value) if type(value) is float else value)
-        return number if number.is_finite() else str(number)
-    return codec.encode_row(value)
+    return ABSENT if make is None else make()
 
 
 def _parts_in(row: object) -> list[object]:

@@ -294,8 +294,12 @@ def test_an_old_form_resets_the_field_in_no_other_class(row: str, made: str) -> 
         ("list[int] = [2, 1]", "set[int]", "[1]"),
         ("list[int] = [2, 1]", "tuple[int, ...]", "[1, 2]"),
         ("int = 1", "C", "2"),
+        ("Decimal = '1.5'", "Decimal", "2"),
+        ("dict[str, float] = dict(a=0)", "dict[str, float]", "{}"),
+        ("Seo = Seo()", "Seo = Seo()", "Seo(words='a')"),
     ],
 )
+@pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
 @pytest.mark.parametrize("made", ["Order(**{}.model_dump())", "{}.model_dump(exclude_unset=True)"])
 def test_a_default_counts_also_if_pydantic_converts_or_omits_it(
     in_form: str, in_row: str, value: str, made: str
@@ -303,11 +307,29 @@ def test_a_default_counts_also_if_pydantic_converts_or_omits_it(
     classes = (
         f"class Form(pydantic.BaseModel): total: int«→; net: {in_form}»\n{MUTABLE[3]} total: int«→; net: {in_row}»"
     )
+    classes = f"class Seo(pydantic.BaseModel): words: str = ''\n{classes}"
     both, store = Both(classes, "t: paxos.Table[int, Order | Form | dict]"), f"self.t[0] = {made.format('given')}"
     for total in 1, 2:
         both.do(NEW, store, f"Form(total={total})")
     both.do(NEW, store, f"Form(total=1, net={value})", NEW)
     both.refuses("would lose a value of", NEW, store, "Form(total=2)")
+
+
+def test_an_old_form_may_update_a_row_from_before_the_field() -> None:
+    fields = "total: int«→; seo: Seo = Seo(); rate: float = 0»"
+    classes = (
+        f"class Seo(pydantic.BaseModel): words: str = ''\nclass Form(pydantic.BaseModel): {fields}\nclass A(Form): ..."
+    )
+    both = Both(classes, "t: paxos.Table[int, A | Form]")
+    for total, leader in enumerate([OLD, NEW, NEW]):
+        both.do(leader, "self.t[0] = A(**given.model_dump())", f"Form(total={total})")
+
+
+def test_the_check_of_an_old_form_does_not_take_quadratic_time() -> None:
+    both = Both(f"{FORM}\n@dataclass\nclass Line: others: Any; net: int = 0", "t: paxos.Table[int, list[Line | Form]]")
+    both.do(NEW, "lines = self.t[0] = []; lines += [Line(lines, int(at == 0)) for at in range(2000)]")
+    both.do(NEW, "self.t[0].pop()", "Form(1)")
+    both.refuses("too many linked objects", NEW, "self.t[0].pop(0)", "Form(1)")
 
 
 def test_a_copy_of_the_value_in_another_class_does_not_excuse_a_reset() -> None:

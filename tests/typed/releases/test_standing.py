@@ -22,7 +22,7 @@ from paxos.node.cluster.versions import Versions
 from paxos.node.status.figures import take_snapshot
 from paxos.remote.metrics.health import Health, health_in
 from paxos.testing import SimCluster
-from paxos.typed.releases import standing
+from paxos.typed.releases import row_scan, standing
 from paxos.typed.tentative import Tentative
 from process_cluster import wait_until
 
@@ -422,7 +422,7 @@ def test_a_failed_request_is_repeated_without_any_news(record: bytes) -> None:
 
 def test_a_sleeping_group_learns_that_a_long_check_has_passed() -> None:
     async def story(sim: Shops) -> None:
-        with mock.patch.multiple(standing, check_rows=lambda *_: range(5), PAGE_PAUSE_SECONDS=5):
+        with mock.patch.multiple(row_scan, check_rows=lambda *_: range(5), PAGE_PAUSE_SECONDS=5):
             await sim.roll(Narrow, 3)
         assert sim.leader_of("near") == 3
 

@@ -85,8 +85,8 @@ class Kind:
         assert restored == f"a restored cluster takes this class, but a deployment would refuse it. {refusal}"
 
 
-def decorator_in(text: str, name: str) -> str:
-    return str(re.findall(rf"@paxos\.{name}\(.*?\)", text)[0])
+def decorators_in(text: str) -> str:
+    return "\n".join(re.findall(r"@paxos\.\w+\(.*?\)", text))
 
 
 def simulate(first: Any, story: Callable[[SimCluster], Awaitable[None]], **options: Any) -> None:
@@ -135,16 +135,18 @@ def test_a_corrected_default_needs_another_name(wrong: str, right: str, is_taken
     kind.only_warns_elsewhere(release(f"x: {right}"))
     refusal = kind.refusal(release(f"x: {right}"))
     assert refusal.index("stored_as") < refusal.index("drop-data Row.x`")
-    kind.start(release(f"x: {right}", decorator_in(refusal, "stored_as")), 1, 2, 3)
+    kind.start(release(f"x: {right}", decorators_in(refusal)), 1, 2, 3)
 
 
-@pytest.mark.parametrize("line", ["x: str = 'https://host{}'", "x: datetime.datetime = datetime.datetime(2030, 1, {})"])
+@pytest.mark.parametrize(
+    "line", ["x: float = {} / 7", "x: str = 'https://host{}'", "x: datetime.datetime = datetime.datetime(2030, 1, {})"]
+)
 def test_a_withdrawn_attribute_gets_a_name_that_is_still_free(line: str) -> None:
     kind, decorator = Kind(PLAIN), ""
     for number in 1, 2:
         kind.start(release(body=line.format(number), decorator=decorator), 1)
         kind.start(PLAIN, 1)
-        decorator = decorator_in(kind.refusal(release(body=line.format(number + 1), decorator=decorator)), "stored_as")
+        decorator = decorators_in(kind.refusal(release(body=line.format(number + 1), decorator=decorator)))
     kind.start(release(body=line.format(3), decorator=decorator), 1)
 
 
@@ -187,7 +189,7 @@ def test_both_ways_out_give_the_old_rows_the_corrected_default(advice: str) -> N
             2,
         )
         if advice == "stored_as":
-            corrected = release("x: int = 2", decorator_in(str(raised.value), advice))
+            corrected = release("x: int = 2", decorators_in(str(raised.value)))
         else:
             await roll(cluster, PLAIN, nodes=[3])
             named, _ = await cluster.node(1).admin.unused_data()
@@ -213,9 +215,11 @@ def test_a_refusal_does_not_wait_long_for_its_count() -> None:
 GENERATED = [
     "datetime.datetime = datetime.datetime.now().replace(microsecond=random.randrange(1, 999_999))",
     "uuid.UUID = uuid.uuid4()",
+    "tuple = (1, (uuid.uuid4(),))",
+    "float = int(time.time()) + random.uniform(0.1, 0.9)",
     "str = uuid.uuid4()",
     "str = uuid.uuid4().hex",
-    "float = time.time()",
+    "float = random.random() + 0.1",
     "int = time.time_ns()",
     "bytes = os.urandom(6)",
     "datetime.date = datetime.date.fromordinal(random.randrange(1, 10**6))",
@@ -226,7 +230,7 @@ GENERATED = [
 def test_a_default_that_differs_at_each_start_blocks_no_rollback(default: str) -> None:
     body = f"at: {default}\n    @paxos.command\n    def stamp(self, at: {default}) -> None: ..."
     kind = Kind(release(f"x: {default}", body=body))
-    for start in range(KEPT_CLASSES + 3 if default.startswith("float") else 3):
+    for start in range(KEPT_CLASSES + 3 if default.startswith("uuid") else 3):
         kind.start(release(f"x: {default}; y: int = 0", body=body), start % 3 + 1)
     assert len(kind.known.classes) <= 1 + KEPT_VARIANTS
     kind.start(release(f"x: {default}", body=body), 1)
@@ -246,10 +250,10 @@ def test_a_default_that_varies_but_looks_constant_is_replaced() -> None:
     (kind := Kind(PLAIN)).start(release("x: int = 4711"), 1)
     refusal = kind.refusal(release("x: int = 4712"))
     assert "replace it by a constant" in refusal
-    kind.start(release("x: int = 0", decorator_in(refusal, "stored_as")), 1, 2, 3)
+    kind.start(release("x: int = 0", decorators_in(refusal)), 1, 2, 3)
 
 
-@pytest.mark.parametrize("default", GENERATED[:2])
+@pytest.mark.parametrize("default", GENERATED[:4])
 def test_a_withdrawn_release_with_a_generated_default_returns(default: str) -> None:
     Kind(PLAIN, release(f"x: {default}"), PLAIN, release(f"x: {default}; y: int = 0"))
 
@@ -272,19 +276,19 @@ def test_a_required_field_gets_a_default_before_it_is_retired(field: str) -> Non
     kind = Kind(release(field))
     refusal = kind.refusal(PLAIN)
     assert "first deploy a release with a constant default for x" in refusal
-    retiring = release("", decorator_in(refusal, "retired"))
+    retiring = release("", decorators_in(refusal))
     kind.only_warns_elsewhere(retiring)
     kind.start(with_default := release("x: int = 0"), 1)
     assert "First deploy a release with a constant default for x" in kind.refusal(retiring)
     kind.start(with_default, 2, 3)
     kind.start(retiring, 1, 2, 3)
-    kind.start(release("y: int = 0", decorator_in(kind.refusal(release("y: int = 0")), "retired")), 1)
+    kind.start(release("y: int = 0", decorators_in(kind.refusal(release("y: int = 0")))), 1)
 
 
 @pytest.mark.parametrize("body", ["x: paxos.Table[int, int]", "x: int\n    def __init__(self): self.x = 1"])
 def test_tables_and_attributes_are_retired_at_once(body: str) -> None:
     kind = Kind(release(body=body))
-    kind.start(release(decorator=decorator_in(kind.refusal(PLAIN), "retired")), 1)
+    kind.start(release(decorator=decorators_in(kind.refusal(PLAIN))), 1)
 
 
 @pytest.mark.parametrize(
@@ -411,7 +415,10 @@ def test_the_release_after_a_restore_is_an_ordinary_one(first: str) -> None:
 def test_a_restore_on_other_nodes_remembers_which_class_was_withdrawn() -> None:
     known = Kind(PLAIN, release("x: int = 1"), PLAIN).known.after_restore().of_members([4, 5, 6])
     assert Schema({0: release("y: int = 0")}).judge("", known) == []
-    assert "Row.x the default 1" in Schema({0: release("x: int = 2")}).judge("", known)[0]
+    (kind := Kind()).known = known
+    kind.start(release("x: int = 2"), 1)
+    assert "Row.x the default 1" in kind.warnings[0]
+    kind.start(release("x: int = 2", decorators_in(kind.warnings[0])), 1)
 
 
 def test_a_rehearsal_counts_and_knows_the_drops_of_a_stopped_node(tmp_path: Path) -> None:

@@ -1,0 +1,79 @@
+"""Checks at a node whether the rows of a group fit its class, in pages and beside the calls (rule 89)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from paxos.group.group_runtime import GroupRuntime
+from paxos.group.tasks.runner import Task
+from paxos.typed.commits.commit_applier import commits_of
+from paxos.typed.tables.state_check import check_rows
+
+#: The pause after a failed scan is so many times as long as the scan.
+RECHECK_FACTOR: Final = 10
+#: The seconds between two pages. The node applies commits meanwhile.
+PAGE_PAUSE_SECONDS: Final = 0.001
+#: The same for a class that already serves. Nobody waits for its scan, so the calls keep most of the time.
+BACKGROUND_PAUSE_SECONDS: Final = 0.02
+
+
+class RowScan:
+    """Use it on the applying thread only. ``serves()`` says whether the class may lead. ``on_end`` is called after each scan."""
+
+    __slots__ = ("_commits", "_due_at", "_failed_on", "_group", "_on_end", "_serves", "_task", "error", "fit")
+
+    def __init__(self, group: GroupRuntime, serves: Callable[[], bool], on_end: Callable[[], object]) -> None:
+        self._group, self._serves, self._on_end = group, serves, on_end
+        self._commits = commits_of(group.applier.machines.system)
+        #: Whether a scan has passed.
+        self.fit = False
+        #: Why the last scan has failed, or "".
+        self.error = ""
+        self._task: Task | None = None
+        self._failed_on: list[int] = []  # the checksums of the rows
+        self._due_at = 0
+
+    def repeat(self) -> None:
+        """Forgets that a scan has passed."""
+        self.fit = False
+
+    def refuse(self, why: str) -> None:
+        """Notes why the class cannot make a first state. A scan of the state that another class makes may still pass."""
+        self.error = why
+
+    def start_if_due(self) -> None:
+        """After a failure, the next scan is due only when the rows have changed."""
+        if self.fit or self._commits.waits or (self._task is not None and not self._task.done()):
+            return
+        if self._group.engine.now() >= self._due_at and self._failed_on != self._checksums():
+            self._task = self._group.tasks.start(self._run())
+
+    def _checksums(self) -> list[int]:
+        return [state.checksum() for state in self._commits.view.states.values()]
+
+    def _has_lost_state(self, restores: int) -> bool:
+        applier = self._group.applier
+        return self._commits.waits or applier.suspended or applier.restores != restores
+
+    async def _run(self) -> None:
+        await self._scan()
+        self._on_end()
+
+    async def _scan(self) -> None:
+        now, view = self._group.engine.now, self._commits.view
+        begun, restores = now(), self._group.applier.restores
+        try:
+            if self._has_lost_state(restores):
+                return
+            checksums = self._checksums()
+            for id_, state in view.states.items():
+                for _ in check_rows(state, type(view.machines[id_])):
+                    await self._group.tasks.sleep(BACKGROUND_PAUSE_SECONDS if self._serves() else PAGE_PAUSE_SECONDS)
+                    if self._has_lost_state(restores):
+                        return
+        except TypeError as error:
+            self.error, self._failed_on = str(error), checksums
+            self._due_at = now() + RECHECK_FACTOR * (now() - begun)
+        else:
+            self.fit, self.error, self._failed_on = True, "", []
