@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 from paxos.errors import VersionRefused
 from paxos.typed.codec._shapes import ABSENT
 from paxos.typed.codec.caching import cached
-from paxos.typed.codec.classes import describe
+from paxos.typed.codec.classes import FIELDS_SET, describe
 from paxos.typed.codec.errors import Malformed, Unstorable
 from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.codec.texts import parts_of
@@ -59,7 +59,7 @@ def refuse_reset(codec: RowCodec, lacked: Lacked, where: str, before: bytes, aft
     if before == after or not at_caller:
         return
     try:
-        old, new = _parts_in(codec.decode_row(before)), _parts_in(codec.decode_row(after))
+        old, new = _parts_in(_decoded(codec, before)), _parts_in(_decoded(codec, after))
         comparison = _Comparison(codec, where, len(before) + len(after))
         reset = [title for cls, name in at_caller for title in comparison.reset_fields(cls, name, old, new)]
     except (Malformed, Unstorable):
@@ -78,7 +78,7 @@ def refuse_attribute_reset(
     refuse_reset(codec, lacked, where, before, after)
     for cls, field in codec.fields_with_defaults & lacked:
         if before != after and name in _matching_fields(owner, cls, field):
-            old, new, filled = codec.decode_row(before), codec.decode_row(after), _default(cls, field)
+            old, new, filled = _decoded(codec, before), _decoded(codec, after), _default(cls, field)
             is_reset = _may_come_from(new, filled) or _may_come_from(new, _default(owner, name))
             if is_reset and _identity(codec, old) not in (_identity(codec, new), _default_identity(codec, filled)):
                 raise _refusal(owner.__name__, where)
@@ -111,7 +111,8 @@ class _Comparison:
             known[holder := self._identity(each.holder)] -= 1
             # The command may store the default of the form, or leave the field to the default of the stored class.
             defaults = filled, _default(type(each.holder), each.name)
-            if known[holder] < 0 and any(_may_come_from(each.value, default) for default in defaults):
+            may_be_default = any(_may_come_from(each.value, default) for default in defaults)
+            if known[holder] < 0 and (may_be_default or _has_validator(type(each.holder), each.name)):
                 gained.add(self._identity(each.value))
         yield from (title for title, value in lost if any(each != value for each in gained))
 
@@ -129,6 +130,26 @@ class _Comparison:
         return found
 
 
+def _decoded(codec: RowCodec, data: bytes) -> object:
+    """Returns a row whose models have forgotten which fields were given. A pass through model_dump() changes that."""
+    objects: list[object] = []
+    row = codec.decode_row(data, objects)
+    for each in objects:
+        if hasattr(type(each), FIELDS_SET):
+            object.__setattr__(each, FIELDS_SET, set())
+    return row
+
+
+@cached
+def _has_validator(cls: Any, name: str) -> bool:
+    """Whether a pydantic model may turn even a plain default into another value."""
+    if not hasattr(cls, FIELDS_SET) or name not in cls.model_fields:
+        return False
+    decorators = cls.__pydantic_decorators__
+    validated = {field for each in decorators.field_validators.values() for field in each.info.fields}
+    return bool(cls.model_fields[name].metadata or decorators.model_validators or validated & {name, "*"})
+
+
 def _identity(codec: RowCodec, value: Any) -> object:
     """Returns a key that is equal for equal values."""
     if value is ABSENT or (type(value) in _NUMBERS and Decimal(value).is_finite()):
@@ -138,7 +159,7 @@ def _identity(codec: RowCodec, value: Any) -> object:
 
 def _default_identity(codec: RowCodec, default: object) -> object:
     try:
-        return _identity(codec, default)
+        return _identity(codec, _decoded(codec, codec.encode_row(default)))
     except Unstorable:  # a marker, which no row can have
         return ABSENT
 

@@ -294,6 +294,8 @@ def test_an_old_form_resets_the_field_in_no_other_class(row: str, made: str) -> 
         ("list[int] = [2, 1]", "set[int]", "[1]"),
         ("list[int] = [2, 1]", "tuple[int, ...]", "[1, 2]"),
         ("int = 1", "C", "2"),
+        ("str = 'usd'", "Annotated[str, pydantic.StringConstraints(to_upper=True)]", "'eur'"),
+        ("int | None = None", "int | None; _fill = pydantic.field_validator('net')(lambda value: value or 7)", "2"),
         ("Decimal = '1.5'", "Decimal", "2"),
         ("dict[str, float] = dict(a=0)", "dict[str, float]", "{}"),
         ("Seo = Seo()", "Seo = Seo()", "Seo(words='a')"),
@@ -323,6 +325,7 @@ def test_an_old_form_may_update_a_row_from_before_the_field() -> None:
     both = Both(classes, "t: paxos.Table[int, A | Form]")
     for total, leader in enumerate([OLD, NEW, NEW]):
         both.do(leader, "self.t[0] = A(**given.model_dump())", f"Form(total={total})")
+    both.do(NEW, "self.t[0] = A(**dict(given))", "Form(total=9)")
 
 
 def test_the_check_of_an_old_form_does_not_take_quadratic_time() -> None:
