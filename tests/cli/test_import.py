@@ -13,6 +13,7 @@ from decimal import Decimal
 from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple, TypedDict
+from unittest import mock
 from uuid import UUID
 
 import attrs
@@ -409,6 +410,14 @@ def test_a_write_after_the_check_is_not_overwritten(node: paxos.SyncNode, monkey
     Path("a.csv").write_text("id,email\n1,a\n")
     printed(1, "import", "a.csv", "users", "--key", "id", *into())
     assert users_in(node) == {1: User("newer")}
+
+
+def test_a_page_ends_at_its_size(node: paxos.SyncNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    export_users(node, "a.jsonl")
+    monkeypatch.setattr(import_table, "PAGE_BYTES", 1)
+    monkeypatch.setattr(import_sender, "load_page", loading := mock.Mock(wraps=load_page))
+    printed(0, "import", "a.jsonl", "users", "--dry-run", *into())
+    assert loading.call_count == 5
 
 
 def test_a_page_beyond_max_value_is_split(node: paxos.SyncNode) -> None:

@@ -142,7 +142,7 @@ class HeardClasses:
     def _is_alone(self) -> bool:
         return len(self._first.members.present().members) <= 1
 
-    def _warnings(self, kind: str) -> list[str]:
+    def _check_class(self, kind: str) -> list[str]:
         """Returns the warnings for a new class. Raises SchemaDiffers if the class does not fit."""
         own = self.own[kind]
         assert own is not None
@@ -152,7 +152,7 @@ class HeardClasses:
         """Returns the record for a new class. Raises SchemaDiffers if the class does not fit."""
         first, own, known = self._first, self.own[kind], self.of(kind)
         assert own is not None
-        self._warnings(kind)
+        self._check_class(kind)
         return AddClass(
             kind, known.revision, first.applied + 1, first.node_id, [*known.members], own.machines, own.checksum,
             own.description, own.union_with(known),
@@ -327,7 +327,7 @@ class HeardClasses:
         first = self._first
         for kind in filter(self.is_new, self._unrecorded()):
             with contextlib.suppress(SchemaDiffers):  # the table has changed, and the next verdict reports it
-                for text in self._warnings(kind):
+                for text in self._check_class(kind):
                     first.alarms.log(logging.WARNING, "%s", text)
         if not (self.heard or first.leads()):  # all nodes of a new cluster begin at once, and one record suffices
             await self._tasks.sleep(first.peers.stretch(ATTEMPT_SECONDS))

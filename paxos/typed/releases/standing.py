@@ -64,9 +64,7 @@ class Standing:
         self._rows = RowScan(group, lambda: self.may_run, self.review)
         self._last_leader = ""  # the checksum of the class that has last taken over
         self._row_warning, self._has_warned = "", False
-        self._begin_by: int | None = (
-            None  # until then, a new group waits for a leader with the class that is being deployed
-        )
+        self._begin_by: int | None = None  # when a new group stops waiting for the deployed class, in ns
         self._able_at = 0
         self._rank, self._pause = 1, RETRY_SECONDS
         self._planned_by: Leader | None = None  # the last leadership of this node that has asked its timers
@@ -132,9 +130,8 @@ class Standing:
         group, classes = self._group, self._classes
         deployed = classes.number(classes.last_deployed())
         nodes = [node for node, checksum in classes.members.items() if classes.number(checksum) == deployed]
-        if deployed == self._number() or not any(
-            each in group.members.now.voters and group.peers.link(each) for each in nodes
-        ):
+        can_lead = any(each in group.members.now.voters and group.peers.link(each) for each in nodes)
+        if deployed == self._number() or not can_lead:
             return False
         if self._begin_by is None:
             self._begin_by = group.peers.deadline(FIRST_STATE_SECONDS, 4)
@@ -244,9 +241,8 @@ class Standing:
         if not self._has_warned:
             self._has_warned = True
             states = {id_: state.present() for id_, state in self._view.states.items()}
-            for text in self._candidate().history_warnings(
-                states, self._classes.classes[self._view.checksum].description
-            ):
+            description = self._classes.classes[self._view.checksum].description
+            for text in self._candidate().history_warnings(states, description):
                 self._group.alarms.log(logging.WARNING, "%s", text)
 
     def _knows_members(self) -> bool:
@@ -349,12 +345,10 @@ class Standing:
             return "the group has not recorded the class of this node yet"
         if self._commits.waits:
             return self._view.unfinished_index()
+        if not self._is_able() and self._has_old_classes():
+            return "this node is catching up"
         if not self._is_able():
-            return (
-                "this node is catching up"
-                if self._has_old_classes()
-                else "this node checks whether the rows fit its class"
-            )
+            return "this node checks whether the rows fit its class"
         if self.unready and self._must_note_takeover():  # the next deployment needs that note
             return "the group has not recorded the class of its leader yet"
         return "a node with an older class still leads" if self._awaits_hand_over() else ""

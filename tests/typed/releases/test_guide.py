@@ -141,6 +141,7 @@ def test_a_restored_group_asks_for_the_release_that_fills_its_new_table() -> Non
             async with await cluster.connect() as client:
                 made = await GroupRestore(partial(call, client), source, "back").run(last)
                 assert "not show orders, and no command has filled Order.cents, orders_by_code" in str(made.warning)
+                assert "Order.cents = 7 here, but the first default of that name was None" in str(made.warning)
         await first["fill_all"]((await cluster.deploy(1, first["Shop"])).group("back"))
         await (await cluster.deploy(1, last)).wait_ready(timeout=60)
         shop = cluster.machine(1, group="back")

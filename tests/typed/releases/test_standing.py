@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -425,6 +425,22 @@ def test_a_sleeping_group_learns_that_a_long_check_has_passed() -> None:
         with mock.patch.multiple(row_scan, check_rows=lambda *_: range(5), PAGE_PAUSE_SECONDS=5):
             await sim.roll(Narrow, 3)
         assert sim.leader_of("near") == 3
+
+    Shops().play(story)
+
+
+def test_writes_do_not_make_a_failed_scan_run_all_the_time() -> None:
+    def scan(*_: object) -> Iterator[None]:
+        yield
+        raise TypeError("a row does not fit")
+
+    async def story(sim: Shops) -> None:
+        with mock.patch.multiple(row_scan, check_rows=(scans := mock.Mock(wraps=scan)), PAGE_PAUSE_SECONDS=1):
+            await sim.install(3, Narrow)
+            for key in range(18):
+                await sim.put("", key)
+                await sim.sleep(1)
+        assert scans.call_count == len(GROUPS) + 1
 
     Shops().play(story)
 

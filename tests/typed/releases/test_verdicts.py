@@ -15,7 +15,7 @@ import paxos
 from campaign.brought_back import newest_checkpoint
 from commands import printed
 from nodes import DEADLINE, book
-from paxos.group.system.kind_classes import KEPT_CLASSES, KEPT_VARIANTS, KindClasses
+from paxos.group.system.kind_classes import KEPT_CLASSES, KEPT_VARIANTS, KindClasses, are_variants
 from paxos.group.system.records import AddClass
 from paxos.logger import logger
 from paxos.offline import restore
@@ -266,6 +266,19 @@ def test_no_row_blocks_the_restart_of_such_a_release() -> None:
             await cluster.execute(PLAIN.do(f"self.rows[len(self.rows)] = Row('', {None if 'None' in fields else 1})"))
 
     simulate(release("x: int; at: float = time.time()"), story)
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "by = paxos.Index('rows', 'title', unique={})",
+        "x: Literal[{0}] = {0}",
+        "@paxos.query\n    def get(self) -> Literal[{}]: ...",
+        "class C(enum.Enum): X = {}\n    t: paxos.Table[int, C]",
+    ],
+)
+def test_no_other_difference_makes_a_variant(body: str) -> None:
+    assert not are_variants(*[Schema({0: release(body=body.format(each))}).checksum for each in (True, False)])
 
 
 # -- missing names
