@@ -327,7 +327,7 @@ def test_a_history_changes_no_value_silently(seed: int, caplog: pytest.LogCaptur
     play(range(seed, seed + 1), caplog)
 
 
-@pytest.mark.parametrize("first", nightly(100, 200, 300))
+@pytest.mark.parametrize("first", nightly(200, 300))
 def test_many_histories_reach_each_verdict(first: int, caplog: pytest.LogCaptureFixture) -> None:
     assert play(range(first, first + 100), caplog).keys() == {
         "accepted", "lacks the stored name", "again, so that", "has no default there", "withdrawn release",

@@ -334,7 +334,10 @@ def test_a_failover_to_the_last_old_node_does_not_stop_the_deployment() -> None:
         await sim.roll(Narrow, 3, 2)
         await sim.node(sim.leader_of("")).admin.transfer(1)
         await sim.spoil("")
-        await sim.roll(Narrow, 1, 2, 3)
+        for node in 2, 3:
+            await sim.crash(node)
+        for node in 1, 2, 3:
+            await sim.install(node, Narrow)
         assert await sim.put("", 3) == "Narrow"
 
     Shops().play(story)
