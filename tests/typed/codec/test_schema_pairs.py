@@ -195,7 +195,10 @@ def one_version(plan: Plan) -> Code:
 
 
 def by_the_rules(old: Plan, new: Plan) -> Code:
-    """Keeps each member, gives another type another name and each new name a default, and retires what is gone."""
+    """Keeps each member, gives another type another name and each new name a default, and retires what is gone.
+
+    A required field stays, because one release cannot retire it.
+    """
     new = copy.deepcopy(new)
     new.members |= {name: 20 + value for name, value in old.members.items() if name not in new.members}
     for part in "attributes", "fields":
@@ -204,6 +207,7 @@ def by_the_rules(old: Plan, new: Plan) -> Code:
             if name not in was or was[name][0] != hint:
                 del now[name]
                 now[f"{name}_2"] = hint if hint in VALUES else "int", 0
+        now |= {name: (hint, None) for name, (hint, default) in was.items() if default is None and name not in now}
         new.retired[part] = [name for name in was if name not in now]
     return one_version(new)
 
