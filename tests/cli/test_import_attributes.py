@@ -144,6 +144,8 @@ def test_other_imports_warn_of_the_counter_before_they_write(
     move.export(1, "a.jsonl")
     assert "not imported: 2.last_id (stored as 2.counter)." in warning("2.notes")
     assert "last_id" in warning("2.users", "--ignore-counters")
-    assert "not imported" not in warning("2.users", "2.counter") + warning("2.sale")
+    lines = (warning("2.users", "2.counter") + warning("2.sale")).splitlines()
+    expected = [f"the import replaces any value that __init__ has given to 2.{each}" for each in ("last_id", "sale")]
+    assert lines == ([] if move.cls.__init__ is object.__init__ else expected)
     move.new.execute(move.cls.assign(7), timeout=DEADLINE)
     assert "last_id" in warning("2.users")
