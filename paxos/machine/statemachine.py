@@ -490,6 +490,12 @@ def calls_hook(cls: type[StateMachine]) -> Callable[[], Any]:
     return cls._paxos_calls
 
 
+def urgent_calls(machines: Iterable[StateMachine]) -> tuple[bytes, ...]:
+    """Returns the beginnings of the commands that renew or end a lease. Load neither refuses nor delays them (rule 91)."""
+    bases = [base for machine in machines if machine.commands_of for base in machine.commands_of.__mro__]
+    return tuple([call for base in bases for call in vars(base).get("_paxos_urgent", ())])
+
+
 def start_hook(machine: StateMachine) -> Callable[..., None]:
     """Returns the function that a node calls when the group has started."""
     return machine._paxos_start

@@ -18,7 +18,7 @@ from paxos.typed.tables.stored import copy_for
 K = TypeVar("K")
 
 #: Private names that several bases of a class may define without a conflict.
-_SHARED: Final = frozenset({"_abc_impl", "_became_ready", "_paxos_timers"})
+_SHARED: Final = frozenset({"_abc_impl", "_became_ready", "_paxos_timers", "_paxos_urgent"})
 
 
 class Recipe(Replicated):

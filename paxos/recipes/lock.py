@@ -114,6 +114,7 @@ class Lock(Recipe):
 
     emits: ClassVar[Any] = Grant
     _paxos_upkeep = True  # leases must expire even in a paused copy, where the holders never release their locks
+    _paxos_urgent: ClassVar[tuple[bytes, ...]] = b"renew(name,token", b"release(name,claim"
 
     _lines: Table[str, _Line]
     _lock_claims: Table[tuple[str, bytes], _Entry]

@@ -78,8 +78,11 @@ class CommandRunner:
         refused: Callable[[Malformed], bytes],
         failed: Callable[[str, BaseException], object] | None,
     ) -> None: ...
-    def run(self, calls: Iterable[bytes]) -> list[bytes]:
-        """Returns an outcome for each call. After an exception, a leader must drop the object."""
+    def run(self, calls: Iterable[bytes], until: int = ..., full_bytes: int = ...) -> list[bytes]:
+        """Runs at least one call, and returns the outcomes. After an exception, a leader must drop the object.
+
+        It begins no further call at the node's time ``until`` in ns, or when the journal has ``full_bytes``.
+        """
 
     def wake(self, name: str, call: Callable[[], object]) -> None:
         """Runs a timer. Raises its exception after the undo, or NotUndone."""

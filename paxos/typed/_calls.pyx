@@ -4,7 +4,7 @@ cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.object cimport PyObject
 from cpython.sequence cimport PySequence_Fast_ITEMS
-from libc.stdint cimport int64_t
+from libc.stdint cimport INT64_MAX, int64_t
 from libc.string cimport memchr, memcmp
 from paxos.typed.codec._shapes cimport first_misfit
 from paxos.typed._call_context cimport leave_context
@@ -163,15 +163,15 @@ cdef class CommandRunner:
         self.calls, self.results, self.encode = rules.commands, rules.results, rules.results.encode_result
         self.refused, self.failed = refused, failed
 
-    def run(self, calls):
+    def run(self, calls, int64_t until=INT64_MAX, int64_t full_bytes=INT64_MAX):
         cdef set lacked = set()
         outer, LACKED.fields = LACKED.fields, lacked
         try:
-            return self.outcomes(calls, lacked)
+            return self.outcomes(calls, lacked, until, full_bytes)
         finally:
             LACKED.fields = outer
 
-    cdef list outcomes(self, calls, set lacked):
+    cdef list outcomes(self, calls, set lacked, int64_t until, int64_t full_bytes):
         cdef list outcomes = [], values
         cdef CallPlan plan, timed = None
         cdef CommandTimer command_timer = command_timer_used()
@@ -204,6 +204,10 @@ cdef class CommandRunner:
                 outcomes.append(self.outcome(plan, values))
             finally:
                 leave_context(context)
+            if self.journal is not None and self.journal.size >= full_bytes:
+                break
+            if command_timer is not None and command_timer.now(command_timer.context) >= until:
+                break
         if count and command_timer is not None:
             command_timer.record(timed.label, count, begun)
         return outcomes

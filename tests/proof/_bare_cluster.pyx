@@ -644,7 +644,7 @@ cdef class BareCluster:
         self._submit(self._node(node), 0, 1, bytes(4), b"", <int64_t>timeout_ms * MS)
 
     def request(self, uint32_t node, *, uint32_t timeout_ms=1_000_000):
-        self._submit(self._node(node), REQUEST_ID, 2, b"\4" + bytes(11), b"", <int64_t>timeout_ms * MS)
+        self._submit(self._node(node), REQUEST_ID, 2, b"\14" + bytes(19), b"", <int64_t>timeout_ms * MS)
 
     def commit(self, uint32_t node, *, uint32_t skip=0):
         cdef Node n = self._node(node)

@@ -23,7 +23,7 @@ from paxos.status import BackupInfo
 
 T = TypeVar("T")
 
-VERSION: Final = 10
+VERSION: Final = 11
 MAGIC: Final = b"PXBACKUP"
 #: The body of the last record.
 END: Final = b"end"

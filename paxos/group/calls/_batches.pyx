@@ -21,7 +21,7 @@ from time import sleep
 from paxos.errors import PaxosError, Refused
 from paxos.machine.calls import Command as _Command
 from paxos.group.system import answers
-from paxos.group.tasks.completion import nanoseconds
+from paxos.group.tasks.completion import ENDED, going_on, nanoseconds
 
 cdef object Command = _Command
 cdef object Future = asyncio.Future
@@ -74,6 +74,8 @@ cdef class FastSender:
         offset = self.bounds.get(self.group_id)
         if offset is None or batch.timeout < 0 or batch.size + <Py_ssize_t>sizeof(CallHead) > proposals.batch_limit:
             return False
+        if not Callers.may_skip_queue(proposals, batch.shortest * 1e9):
+            return False
         if batch.shortest < batch.timeout and not self.leadership.leader_id:
             return False
         # The same times as in `Proposing.choose_expiry`.
@@ -91,9 +93,9 @@ cdef class FastSender:
                 return False
         else:
             attempt.expiry = min(attempt.lifetime_start + length + self.margin, seen + lifetime)
+        batch.sent_at = now / 1e9
         try:
             if batch.shortest < batch.timeout:
-                batch.sent_at = now / 1e9
                 self.watch(batch, batch.sent_at + batch.shortest, batch.sent_at + batch.timeout)
             if not self.hand_over(attempt):
                 if attempt.ticket is not None:
@@ -118,11 +120,12 @@ cdef class FastSender:
         called = proposals.meter.call_begins(attempt.proposed_at)
         if attempt.batch.opened is not None:
             called, attempt.gathered = attempt.batch.opened, attempt.proposed_at - <int64_t>attempt.batch.opened
-        entry = attempt, deadline, called
+        entry = attempt, deadline, called, len(values)
         with proposals.lock:
             if proposals.batch_limit < 0:
                 return False
             proposals.waiting[self.submit(into, chunk, deadline)] = entry
+            proposals.in_flight += len(values)
         return True
 
 
@@ -195,7 +198,9 @@ cdef class Together:
     cdef readonly Py_ssize_t machine
     cdef Py_ssize_t size            # bytes that the calls occupy in a chunk
     cdef object opened              # time of the first call; None: it has not waited for others
+    cdef Py_ssize_t most_calls
     cdef bint of_threads
+    cdef public bint is_sent
 
     @property
     def deadlines(self):
@@ -205,6 +210,7 @@ cdef class Together:
         if not self.done() and not self.sender.attempt(self):
             if self.shortest < self.timeout:
                 return self.send_apart(0)
+            self.sent_at = self.sender.now() / 1e9
             self.sender.send(self)
         return 0
 
@@ -219,7 +225,21 @@ cdef class Together:
             collector.send()
         return 0
 
+    def move_out(self, list indexes not None):
+        cdef Together part = Together.__new__(Together)
+        part.collector, part.sender, part.machine, part.sent_at = self.collector, self.sender, self.machine, self.sent_at
+        part.values, part.forms = [self.values[at] for at in indexes], [self.forms[at] for at in indexes]
+        part.requests = None if self.requests is None else [self.requests[at] for at in indexes]
+        part.timeouts = [self.timeouts[at] for at in indexes]
+        part.shortest, part.timeout = min(part.timeouts), max(part.timeouts)
+        part.completions = [going_on(self.completions[at]) for at in indexes]
+        for at in indexes:
+            self.completions[at] = ENDED
+        return part
+
     cpdef bint done(self) except -1:
+        if self.is_sent:
+            return False
         for completion in self.completions:
             if not completion.done():
                 return False
@@ -289,7 +309,7 @@ cdef class CallCollector:
         if batch is None:
             return False
         cdef Py_ssize_t size = 4 + len(value) + batch.sender.each
-        if (machine != batch.machine or len(batch.values) >= batch.sender.most_values
+        if (machine != batch.machine or len(batch.values) >= batch.most_calls
                 or batch.size + size > batch.sender.best_bytes):
             return False
         batch.values.append(value)
@@ -312,6 +332,8 @@ cdef class CallCollector:
         batch.values, batch.completions, batch.forms = [value], [completion], [form]
         batch.timeouts, batch.shortest = [timeout], timeout
         batch.requests, batch.size = None if request is None else [request], 4 + len(value) + sender.each
+        queue = sender.proposals.queue
+        batch.most_calls = min(sender.most_values, sender.proposals.batch_calls if queue is None else <Py_ssize_t>queue.batch_calls)
         if type(completion) is not Future and not hasattr(completion, "get_loop"):
             return self.begin_on_thread(batch)
         if self.alone:

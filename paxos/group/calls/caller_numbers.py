@@ -8,11 +8,11 @@ from __future__ import annotations
 from typing import Final
 
 from paxos.group.calls._caller import Numbers, Ticket
+from paxos.group.system.caller_table import MOST_VALUES
 
 __all__ = ["MARGIN_NS", "MAX_EXPIRY_NS", "MOST_BYTES", "MOST_VALUES", "Numbers", "Ticket"]
 
-#: A batch has at most this many values, and this many bytes unless it has only one value.
-MOST_VALUES: Final = 1024
+#: A batch has at most this many bytes, unless it has only one value.
 MOST_BYTES: Final = 128 << 10
 #: A record expires this many ns after its call's timeout, because a chosen value may be delayed.
 MARGIN_NS: Final = 10 * 10**9

@@ -10,11 +10,13 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from paxos.errors import OutcomeUnknown, PaxosError
+from paxos.errors import OutcomeUnknown, Overloaded, PaxosError
 from paxos.group.tasks.completion import complete_with
 
 #: Seconds between two looks at the batches. A timer for each batch would cost more than a small batch saves.
 POLL_SECONDS: Final = 0.02
+#: A burst becomes about this many batches at most. The cost of a call is an estimate, and the burst may be much cheaper.
+BURST_BATCHES: Final = 64
 
 
 def under_way() -> PaxosError:
@@ -26,6 +28,27 @@ def still_wanted(deadlines: Sequence[float], now: float) -> list[int]:
     """Returns the indexes of the calls that a retry of their batch must have."""
     since = min(now, max(deadlines, default=now))
     return [index for index, deadline in enumerate(deadlines) if deadline >= since]
+
+
+def not_run_in_time() -> PaxosError:
+    """Returns the error of a write that has waited for its turn until its deadline."""
+    return Overloaded(
+        "the group was busy with other calls until the time limit, so the value was not executed: try again later, or write less"
+    )
+
+
+def batch_length(advised: int, waiting: int) -> int:
+    """Returns the number of calls for a batch, if so many are ``waiting``. ``advised`` calls fit into the slice of a commit."""
+    return max(advised, waiting // BURST_BATCHES)
+
+
+def batches_of_rest(rest: Sequence[int], deadlines: Sequence[float], advised: int) -> list[list[int]]:
+    """Divides the indexes of the calls that the leader has not run into batches, each with a single deadline (rule 88)."""
+    by_deadline: dict[float, list[int]] = {}
+    for index in rest:
+        by_deadline.setdefault(deadlines[index], []).append(index)
+    length = batch_length(advised, len(rest))
+    return [equal[at : at + length] for equal in by_deadline.values() for at in range(0, len(equal), length)]
 
 
 class Deadlines:

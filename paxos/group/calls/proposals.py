@@ -7,6 +7,7 @@ import itertools
 import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 from paxos.config import Options
@@ -22,18 +23,39 @@ from paxos.errors import (
 )
 from paxos.group.calls._batches import CallCollector
 from paxos.group.calls._reads import Read
-from paxos.group.calls.caller_numbers import Numbers
+from paxos.group.calls.admission_queue import AdmissionQueue, Chunk, Priority
+from paxos.group.calls.caller_numbers import MOST_VALUES, Numbers
+from paxos.group.calls.deadlines import not_run_in_time
 from paxos.group.calls.large_values import InOrder, LargeValueBudget, LargeValues
 from paxos.group.calls.slow_calls import Course, SlowCalls, SlowCommand
 from paxos.group.life_cycle.group_state import GroupState, node_closed
 from paxos.group.system.agreed import Agreed
+from paxos.group.system.answers import AnswerCode
 from paxos.group.system.records import ASK_TIME, CALLS_ID, REQUESTS, SKIPS_ID, SYSTEM_ID, GiveBack
 from paxos.group.tasks.background import Background
-from paxos.group.tasks.completion import FOREVER_NS, NOBODY, ChunkCompletion, Completion, Many, cuts, fail, nanoseconds
-from paxos.group.tasks.runner import Future
+from paxos.group.tasks.completion import (
+    FOREVER_NS,
+    NOBODY,
+    ChunkCompletion,
+    Completion,
+    Many,
+    Uncancellable,
+    cuts,
+    fail,
+    in_batches,
+    nanoseconds,
+)
+from paxos.group.tasks.runner import Future, run_call
 from paxos.machine.calls import label_of, validated
 from paxos.machine.choice import Choice
-from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachine, command_check, stores_state, validates
+from paxos.machine.statemachine import (
+    FIRST_RESERVED_ID,
+    StateMachine,
+    command_check,
+    stores_state,
+    urgent_calls,
+    validates,
+)
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine._receiver import Callers, raw_size
 from paxos.native.engine.engine_events import UNKNOWN_CODE
@@ -81,6 +103,7 @@ class Proposals(Callers):
         "_options",
         "_rider",
         "_state",
+        "_urgent",
         "_validating",
         "background",
         "choice",
@@ -111,6 +134,8 @@ class Proposals(Callers):
         self.background = background
         self.machines, self.choice = machines, Choice(machines)
         self._options = options
+        self.max_wait = nanoseconds(options.max_wait)
+        self._urgent = urgent_calls(machines.values())
         self._late_at = 0  # the time of the next scan for overdue proposals
         self._no_room: str | None = None  # why this node refuses values for the user's state machines
         self._rider: tuple[Completion, bytes] | None = None  # a record to piggyback on the next proposal
@@ -137,7 +162,7 @@ class Proposals(Callers):
 
     def under_way(self) -> bool:
         """Returns whether a proposal waits for its outcome. May be called on any thread."""
-        return bool(self.waiting)
+        return bool(self.waiting) or self.queue is not None
 
     def follow_state(self) -> None:
         """Enables or disables the fast path to match the group's state, which the fast path does not check itself."""
@@ -223,6 +248,14 @@ class Proposals(Callers):
         values = list(values)  # another thread may change the caller's list
         if machine in self._validating:
             values = list(self.validate(self._sized(values), machine))
+        if self._agreed.is_typed:
+            size, count = self.chunk_limits
+            send = partial(self._propose_commands, self._engine.now() + nanoseconds(timeout), machine)
+            run_call(
+                in_batches(self._sized(values), lambda: (size, min(count, MOST_VALUES)), send),
+                Uncancellable(completion),
+            )
+            return
         count, most = len(values), min(self.max_value, self._options.tuning.batch_bytes - 64, self.large.above)
         # If all values fit into one chunk, no loop over them is needed.
         if count <= self._options.tuning.batch_values and 0 < raw_size(values) <= most:
@@ -241,6 +274,15 @@ class Proposals(Callers):
         ends = cuts(values, self._options.tuning.batch_bytes - 64, self._options.tuning.batch_values, self.large.above)
         InOrder(self, many, values, ends, self._engine.now() + nanoseconds(timeout), machine).propose_next()
 
+    async def _propose_commands(self, deadline: int, machine: int, values: list[bytes], is_rest: bool) -> list[object]:
+        """Returns the results of the commands that the leader has run. They have no number, so this node sends the rest."""
+        if is_rest and self._engine.now() >= deadline:
+            raise self.counted(not_run_in_time())
+        answer: Future[list[object]] = Future()
+        entry = ChunkCompletion(Many(answer, len(values)), 0, len(values))
+        self._admit(entry, values, deadline, machine, values, Priority.BEGUN if is_rest else Priority.SINGLE_ATTEMPT)
+        return [each for each in await answer if each is not AnswerCode.NOT_RUN]
+
     def _sized(self, values: Sequence[bytes]) -> list[bytes]:
         """Returns the values as bytes. Checks all sizes first, so that the call cannot fail after a partial submission."""
         values = [value if type(value) is bytes else memoryview(value).tobytes() for value in values]
@@ -251,34 +293,70 @@ class Proposals(Callers):
 
     def hand_over(self, entry: Completion | ChunkCompletion, values: Sequence[bytes], deadline: int, into: int) -> None:
         """Hands values to the engine. ``deadline`` is on the engine's clock, in ns. ``entry`` receives the results."""
+        self._admit(entry, values, deadline, into, values, Priority.SINGLE_ATTEMPT)
+
+    def _admit(
+        self, entry: Completion | ChunkCompletion, values: Sequence[bytes], deadline: int, into: int, calls: Sequence[bytes],
+        priority: Priority,
+    ) -> None:  # fmt: skip
+        """Sends a chunk, or lets it wait for room. For the parameters, see :class:`Chunk`."""
+        if not calls or (self._urgent and all(map(self._is_urgent, calls))):
+            priority = Priority.URGENT
+        now = self._engine.now()
+        chunk = Chunk(entry, values, deadline, into, calls, priority, now)
         with self.lock:
-            if (refusal := self._state.refusal(into if into < FIRST_RESERVED_ID else None)) is not None:
-                raise self.counted(refusal)
-            begun = self.meter.call_begins(self._engine.now())
             try:
-                if self._rider is None:
-                    seq = self._submit(into, values, deadline)
+                if priority is Priority.URGENT or self.may_skip_queue(deadline - now):
+                    self._send(chunk, priority is Priority.URGENT)
                 else:
-                    seq = self._submit_with_rider(into, values, deadline)
+                    self._enqueue(chunk)
             except PaxosError as error:
                 self.counted(error)
                 raise
-            self.waiting[seq] = entry, deadline, begun
 
-    def _submit(self, into: int, values: Sequence[bytes], deadline: int) -> int:
+    def _is_urgent(self, call: bytes) -> bool:
+        return call.startswith(self._urgent)
+
+    def _enqueue(self, chunk: Chunk) -> None:
+        chunk.values = list(map(bytes, chunk.values))  # the caller may change a bytearray
+        if self._agreed.is_typed:
+            chunk.command = chunk.calls[0][: chunk.calls[0].find(b"(")]
+            if self._urgent and any(map(self._is_urgent, chunk.calls)):
+                chunk.priority = Priority.BEGUN
+        if self.queue is None:
+            self.queue = AdmissionQueue(self, self._engine, self.background, self._options.tuning, self._send_queued)
+        self.queue.add(chunk)
+
+    def _send_queued(self, chunk: Chunk) -> None:
+        if (refusal := self._refusal(self.machine)) is not None:  # the node may have begun to close since
+            raise refusal
+        self._send(chunk, is_admitted=True)
+
+    def _send(self, chunk: Chunk, is_admitted: bool) -> None:
+        """The caller must hold the lock."""
+        if (refusal := self._state.refusal(chunk.into if chunk.into < FIRST_RESERVED_ID else None)) is not None:
+            raise refusal
+        begun = self.meter.call_begins(chunk.arrived_at)
+        seq = (self._submit if self._rider is None else self._submit_with_rider)(chunk, is_admitted)
+        self.add_waiting(seq, chunk.entry, chunk.deadline, begun, len(chunk.calls))
+
+    def _submit(self, chunk: Chunk, is_admitted: bool) -> int:
         """The calls of a typed group go to the Python of its leader. All else goes straight into the log."""
+        into, values = chunk.into, chunk.values
         if self._agreed.is_typed and (into != SYSTEM_ID or values[0].startswith(REQUESTS)):
-            return self._engine.submit_request(into, values, deadline)
-        return self._engine.submit(into, values, deadline)
+            return self._engine.submit_request(into, values, chunk.deadline, is_admitted)
+        return self._engine.submit(into, values, chunk.deadline, is_admitted)
 
-    def _submit_with_rider(self, into: int, values: Sequence[bytes], deadline: int) -> int:
+    def _submit_with_rider(self, chunk: Chunk, is_admitted: bool) -> int:
         assert self._rider is not None
-        completion, record = self._rider
+        (completion, record), deadline = self._rider, chunk.deadline
         self.gather(True)
         try:
-            seq = self._submit(into, values, deadline)
+            seq = self._submit(chunk, is_admitted)
             with contextlib.suppress(PaxosError):  # the record then waits for another proposal
-                self.waiting[self._engine.submit(SYSTEM_ID, (record,), deadline)] = completion, deadline, None
+                self.add_waiting(
+                    self._engine.submit(SYSTEM_ID, (record,), deadline, is_admitted=True), completion, deadline
+                )
                 self._rider = None
                 self.background.soon(self.follow_state)
         finally:
@@ -315,24 +393,23 @@ class Proposals(Callers):
             )
         return values
 
-    def submit_record(self, completion: Completion, record: bytes, timeout: float, machine: int | None = None) -> None:
-        """Hands a record for the system state machine to the engine. ``completion`` receives its answer.
+    def submit_record(self, completion: Completion, record: bytes, timeout: float) -> None:
+        """Proposes a record of the library, which load never refuses. ``completion`` receives its answer."""
+        if (refusal := self._refusal(None)) is not None:
+            raise self.counted(refusal)
+        self._admit(completion, (record,), self._engine.now() + nanoseconds(timeout), SYSTEM_ID, (), Priority.URGENT)
 
-        If the record contains a value, ``machine`` is the state machine for this value. ``timeout`` is in seconds.
-        """
+    def submit_batch(
+        self, completion: Completion, batch: list[bytes], timeout: float, machine: int, calls: Sequence[bytes], priority: Priority
+    ) -> None:  # fmt: skip
+        """Proposes a record with its only call, or a record and then its ``calls``. The completion needs ``set_results``."""
         if (refusal := self._refusal(machine)) is not None:
             raise self.counted(refusal)
         deadline = self._engine.now() + nanoseconds(timeout)
-        if machine is not None and self.large.splits(record):
-            self.large.add(completion, record, deadline, SYSTEM_ID)
+        if len(batch) == 1 and self.large.splits(batch[0]):
+            self.large.add(completion, batch[0], deadline, SYSTEM_ID)
         else:
-            self.hand_over(completion, (record,), deadline, SYSTEM_ID)
-
-    def submit_batch(self, completion: Completion, batch: list[bytes], timeout: float, machine: int | None) -> None:
-        """Like ``submit_record``, for a ``Calls`` record and its values. The completion needs ``set_results``."""
-        if (refusal := self._refusal(machine)) is not None:
-            raise self.counted(refusal)
-        self.hand_over(completion, batch, self._engine.now() + nanoseconds(timeout), CALLS_ID)
+            self._admit(completion, batch, deadline, SYSTEM_ID if len(batch) == 1 else CALLS_ID, calls, priority)
 
     @property
     def chunk_limits(self) -> tuple[int, int]:
@@ -371,8 +448,8 @@ class Proposals(Callers):
     def _submit_unchecked(self, completion: Completion, record: bytes, deadline: int, into: int) -> None:
         """Proposes a record in any state of the group, even while the node closes."""
         with self.lock:
-            seq = self._engine.submit(into, (record,), deadline)
-            self.waiting[seq] = completion, deadline, None
+            seq = self._engine.submit(into, (record,), deadline, is_admitted=True)
+            self.add_waiting(seq, completion, deadline)
 
     def request_commit(self, completion: Completion, timeout: float, record: bytes = ASK_TIME) -> None:
         """Asks the leader of a typed group for a commit. It brings the time and due work."""
@@ -380,11 +457,8 @@ class Proposals(Callers):
             raise refusal
         deadline = self._engine.now() + nanoseconds(timeout)
         with self.lock:
-            self.waiting[self._engine.submit_request(SYSTEM_ID, (record,), deadline)] = completion, deadline, None
-
-    def await_record(self, entry: Completion | ChunkCompletion, seq: int, deadline: int) -> None:
-        """Gives ``entry`` the answer to a record that the applying thread has just submitted."""
-        self.waiting[seq] = entry, deadline, None
+            seq = self._engine.submit_request(SYSTEM_ID, (record,), deadline, is_admitted=True)
+            self.add_waiting(seq, completion, deadline)
 
     def begins_search(self, now: int) -> bool:
         """Returns whether it is time for :meth:`end_late`. If so, schedules the next scan."""
@@ -404,7 +478,7 @@ class Proposals(Callers):
         """Fails the proposal ``seq``. ``code`` comes from the engine's event, and selects the error."""
         kind, text = SETTLED[code]
         with self.lock:
-            entry = self.waiting.pop(seq, None)
+            entry = self.pop_waiting(seq)
         if entry is not None:
             fail(entry[0], self.counted(self._state.explain(kind(text))))
             if entry[2] is not None and _is_call(entry[0]):
@@ -413,9 +487,11 @@ class Proposals(Callers):
     def end_all(self, make: Callable[[], PaxosError]) -> None:
         """Ends each waiting proposal with a new error."""
         with self.lock:
-            waiting, self.waiting = self.waiting, {}
-        for entry, *_ in waiting.values():
+            waiting = [self.pop_waiting(seq) for seq in list(self.waiting)]
+        for entry, *_ in filter(None, waiting):
             fail(entry, self.counted(make()))
+        if (queue := self.queue) is not None:
+            queue.end(lambda: self._state.refusal(self.machine) or make())
 
     def close(self) -> None:
         """Ends all waiting proposals, because the group was closed."""

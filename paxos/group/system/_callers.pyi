@@ -24,6 +24,9 @@ class CallerBatch:
 
     #: The answer to a second copy until the batch has its results, or None.
     given: Any
+    #: If the leader has split the batch: the lengths of its prefix and of its rest. Else 0. They are never evicted.
+    ran: int
+    not_run: int
     @property
     def stored(self) -> list[Any] | None:
         """For each result: itself if it is bytes or None, else a list with its MessagePack, or an answer code as an int."""
@@ -46,7 +49,7 @@ class Caller:
 
 @disjoint_base
 class CallerStore:
-    """The native part of ``CallerTable``. Its method ``repeat(stored, count)`` returns the answer to a late copy of a batch."""
+    """The native part of ``CallerTable``. Its method ``repeat(batch, count)`` returns the answer to a late copy of a batch."""
 
     batches: Final[int]
     most_callers: Final[int]

@@ -29,16 +29,16 @@ NODES = bytes(PREFIX_BYTES)
 cdef object Answer = answers.Answer
 cdef object DONE = answers.AnswerCode.DONE
 cdef object FENCED = answers.AnswerCode.FENCED
-cdef Py_ssize_t MAX_RESULT_BYTES = answers.MAX_RESULT_BYTES
+cdef object NOT_RUN = answers.AnswerCode.NOT_RUN
 
 
-cdef object _stored(result):
+cdef object _stored(result, Py_ssize_t most_bytes):
     """Returns the stored form of a result, or NOT_KEPT if the result cannot be reproduced exactly for a retry."""
-    if result is None or (type(result) is bytes and len(<bytes>result) <= MAX_RESULT_BYTES):
+    if result is None or (type(result) is bytes and len(<bytes>result) <= most_bytes):
         return result
     if result is FENCED:
         return int(FENCED)
-    data = answers.packed(result)
+    data = answers.packed(result, most_bytes)
     return int(answers.AnswerCode.NOT_KEPT) if data is None else [data]
 
 
@@ -77,6 +77,7 @@ cdef class CallerBatch:
     cdef Py_ssize_t size
     cdef readonly list stored
     cdef public object given
+    cdef public Py_ssize_t ran, not_run
 
 
 @cython.final
@@ -147,7 +148,7 @@ cdef class CallerStore:
                 return answers.ACKNOWLEDGED
             batch = caller.batches.get(number)
             if batch is not None:
-                return self.repeat(batch.stored, count) if batch.given is None else batch.given
+                return self.repeat(batch, count) if batch.given is None else batch.given
         return None
 
     @cython.final
@@ -182,12 +183,19 @@ cdef class CallerStore:
         if not outcomes or (type(outcomes[0]) is int and outcomes[0] == answers.AnswerCode.MALFORMED):
             return answers.MALFORMED
         earlier = self.earlier(record.caller, record.number, record.watermark, len(outcomes), time)
-        if type(outcomes[0]) is int:        # the table may have forgotten a repeated batch, which has then expired
+        if type(outcomes[0]) is int and outcomes[0] != NOT_RUN:
+            # The table may have forgotten a repeated batch, which has then expired.
             return earlier or (answers.FULL if outcomes[0] == answers.AnswerCode.FULL else answers.EXPIRED)
         if earlier is not None:
             raise ValueError(f"a commit runs batch {record.number} of a caller for the second time")
-        self.keep(self.add(record.caller, record.number, record.watermark, record.expiry), outcomes)
-        return Answer(DONE, outcomes)
+        cdef CallerBatch batch = self.add(record.caller, record.number, record.watermark, record.expiry)
+        if type(outcomes[len(outcomes) - 1]) is not int:
+            self.keep(batch, outcomes)
+            return Answer(DONE, outcomes)
+        batch.ran = [type(each) for each in outcomes].index(int)
+        batch.not_run = len(outcomes) - batch.ran
+        self.keep(batch, outcomes[:batch.ran])
+        return answers.answer_of(outcomes[:batch.ran] + [NOT_RUN] * batch.not_run)
 
     cpdef Caller add_caller(self, bytes name, uint64_t until, uint64_t due, uint64_t watermark):
         cdef Caller caller = Caller.__new__(Caller)
@@ -220,7 +228,7 @@ cdef class CallerStore:
         return 0
 
     cpdef keep(self, CallerBatch batch, list results):
-        self.store(batch, [_stored(result) for result in results])
+        self.store(batch, [_stored(result, self.budget) for result in results])
 
     cpdef store(self, CallerBatch batch, list stored):
         (<CallerBatch?>batch).given = None

@@ -13,19 +13,15 @@ from paxos.machine.statemachine import StateMachine
 #: The values of an instance in order, as (state machine, values).
 Runs = Sequence[tuple[int, list[bytes]]]
 
-#: The size in bytes of the longest result that is kept for a key or a caller.
+#: The size in bytes of the longest result that is kept for a key, or in a mark.
 MAX_RESULT_BYTES: Final = 4096
 
 
-def packed(result: object) -> bytes | None:
+def packed(result: object, most_bytes: int = MAX_RESULT_BYTES) -> bytes | None:
     """Returns a result encoded for storage, or None if it is too large or would not decode to the same result."""
     try:
         data = msgspec.msgpack.encode(result)
-        if (
-            len(data) <= MAX_RESULT_BYTES
-            and type(back := msgspec.msgpack.decode(data)) is type(result)
-            and back == result
-        ):
+        if len(data) <= most_bytes and type(back := msgspec.msgpack.decode(data)) is type(result) and back == result:
             return data
     except Exception:  # a result may be any object. The first caller gets it, and later ones get ResultNotKept
         return None
@@ -57,6 +53,9 @@ class AnswerCode(enum.IntEnum):
     """The key was already used for a different value. Nothing was applied."""
     REPEATED = 14
     """Only in a commit: the leader has not run the call, because its batch or its key has an outcome already."""
+    NOT_RUN = 15
+    """The commit had ended before the call, or its deadline had passed. Without a key, it never runs under this batch's number.
+    With a key, another attempt may still run it."""
     ABANDONED = 20
     """The key was abandoned. No value with this key was applied, and none will be."""
 

@@ -25,17 +25,19 @@ from paxos.group.system.answers import MALFORMED, Answer, AnswerCode, Given, Giv
 from paxos.group.system.records import Calls
 from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachine
 
-__all__ = ["NODES", "WINDOW_BATCHES", "CallerTable", "client_name"]
+__all__ = ["MOST_VALUES", "NODES", "WINDOW_BATCHES", "CallerTable", "client_name"]
 
 #: A group keeps this many bytes of results. Above that, it drops the results of the largest callers of the largest user.
 RESULT_BUDGET_BYTES: Final = 64 << 20
 #: The maximum numbers of callers, and of unacknowledged batches. Both limits are part of the format.
 MOST_CALLERS: Final = 1 << 17
 MOST_BATCHES: Final = 1 << 19
+#: A batch, and any other request, has at most this many values.
+MOST_VALUES: Final = 1024
 
 _TABLE: Final = struct.Struct("<I")  # callers
 _CALLER: Final = struct.Struct("<16sQQQI")  # name, until, due, watermark, batches
-_BATCH: Final = struct.Struct("<QI")  # number, size of the results
+_BATCH: Final = struct.Struct("<QIII")  # number, ran, not_run, size of the results
 
 
 #: See ``CallerBatch.stored``.
@@ -52,8 +54,8 @@ def _result(stored: _Stored) -> object:
 class CallerTable(CallerStore):
     """The callers of a group. The table is equal on all nodes at the same instance, except for the results.
 
-    The answer to a batch is DONE with a list of results. Or it is NOT_KEPT, and the list has FENCED or NOT_KEPT in place of some
-    results.
+    The answer to a batch is DONE with a list of results. Or it is NOT_KEPT, and the list has FENCED, NOT_KEPT or NOT_RUN in place
+    of some results.
     """
 
     __slots__ = ()
@@ -97,9 +99,13 @@ class CallerTable(CallerStore):
         self.keep(batch, answer.result)
         return answer
 
-    def repeat(self, stored: list[_Stored] | None, count: int) -> Answer:
+    def repeat(self, batch: CallerBatch, count: int) -> Answer:
         """Returns the answer to a duplicate of an already applied batch."""
-        return answer_of([AnswerCode.NOT_KEPT] * count if stored is None else list(map(_result, stored)))
+        ran = batch.ran if batch.not_run else count
+        results: list[object] = (
+            [AnswerCode.NOT_KEPT] * ran if batch.stored is None else list(map(_result, batch.stored))
+        )
+        return answer_of(results + [AnswerCode.NOT_RUN] * batch.not_run)
 
     # -- checkpoints
 
@@ -110,7 +116,7 @@ class CallerTable(CallerStore):
             write(_CALLER.pack(caller.name, caller.until, caller.due, caller.watermark, len(caller.batches)))
             for number, batch in caller.batches.items():
                 data = b"" if batch.stored is None else msgspec.msgpack.encode(batch.stored)
-                write(_BATCH.pack(number, len(data)) + data)
+                write(_BATCH.pack(number, batch.ran, batch.not_run, len(data)) + data)
 
     @classmethod
     def restored(cls, take: Callable[[int], bytes]) -> CallerTable:
@@ -123,12 +129,15 @@ class CallerTable(CallerStore):
                 raise ValueError(f"the checkpoint has the caller {name.hex()} twice")
             caller = table.add_caller(name, until, due, watermark)
             for _ in range(batches):
-                number, size = _BATCH.unpack(take(_BATCH.size))
+                number, ran, not_run, size = _BATCH.unpack(take(_BATCH.size))
+                if ran + not_run > MOST_VALUES:
+                    raise ValueError(f"the callers in the checkpoint have a batch of {ran + not_run} calls")
                 if size > RESULT_BUDGET_BYTES:
                     raise ValueError(f"the callers in the checkpoint have results of {size} bytes for one batch")
                 if number in caller.batches:
                     raise ValueError(f"the checkpoint has a batch of the caller {name.hex()} twice")
                 batch = table.add_batch(caller, number)
+                batch.ran, batch.not_run = ran, not_run
                 if size:
                     table.store(batch, _restored(take(size)))
         return table

@@ -282,6 +282,8 @@ class Commit(msgspec.Struct, array_like=True, gc=False):
     pauses: dict[int, TimerPauses] = {}
     seen: ClassesSeen | None = None
     """Set in the first commit of a group, and in each commit with a chore."""
+    calls_ns: Annotated[int, msgspec.Meta(ge=0, lt=1 << 50)] = 0
+    """How long its calls have run. Only admission control reads this."""
 
     def encode(self) -> bytes:
         """Returns the bytes of the record."""

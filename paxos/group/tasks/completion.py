@@ -59,7 +59,38 @@ class _Nobody:
         """Does nothing."""
 
 
+class _Ended(_Nobody):
+    """Stands for a call that has left its batch."""
+
+    def done(self) -> bool:
+        return True
+
+
 NOBODY: Final = _Nobody()
+ENDED: Final = _Ended()
+
+
+def going_on(completion: Completion) -> Completion:
+    """Returns the completion for a call that must go on, even if its owner has cancelled it."""
+    return NOBODY if completion.done() else completion
+
+
+class Uncancellable:
+    """Passes an outcome to a completion, and hides its cancellation from the call."""
+
+    __slots__ = ("_completion",)
+
+    def __init__(self, completion: Completion) -> None:
+        self._completion = completion
+
+    def done(self) -> bool:
+        return False
+
+    def set_result(self, result: object, /) -> None:
+        complete(self._completion, result)
+
+    def set_exception(self, error: BaseException, /) -> None:
+        complete_with(self._completion, error)
 
 
 class UserError(Exception):
@@ -248,30 +279,39 @@ class BatchRefused(Exception):
     """No value of a batch was proposed. ``args`` has one item per value: its error, or None if the value is valid."""
 
 
-async def in_batches(
-    values: list[bytes], ends: list[int], send: Callable[[list[bytes]], Awaitable[Sequence[object]]]
-) -> list[object]:
-    """Sends the batches of an ``execute_many`` call one at a time, waiting for each outcome. Returns all results.
+class NotRun(PaxosError):
+    """The outcome of a call in the rest of a split batch. The owner of the batch sends the call again, so no user gets this."""
 
-    ``ends`` divides the values; see :func:`cuts`. ``send`` raises PartialOutcome if an applied batch lacks some results.
+
+async def in_batches(
+    values: list[bytes],
+    limits: Callable[[], tuple[int, int]],
+    send: Callable[[list[bytes], bool], Awaitable[Sequence[object]]],
+) -> list[object]:
+    """Sends a list of values in batches, one at a time, waiting for each outcome. Returns all results.
+
+    ``limits`` returns the most bytes and values of the next batch. ``send`` gets a batch, and whether an earlier one was sent. It
+    raises PartialOutcome if the batch lacks some results.
     """
     outcomes: list[object] = []
-    partial = False
-    for end in ends:
-        if len(outcomes) == len(values):
-            break
+    partial, end = False, 0
+    while (start := len(outcomes)) < len(values):
+        size, count = limits()
+        is_rest, end = end > 0, start + cuts(values[start : start + count], size, count, size)[0]
         try:
-            outcomes += await send(values[len(outcomes) : end])
+            outcomes += await send(values[start:end], is_rest)
             continue
         except PartialOutcome as error:
-            outcomes += error.outcomes
+            outcomes += [each for each in error.outcomes if type(each) is not NotRun]
+            if not any([isinstance(each, BaseException) for each in outcomes[start:]]):
+                continue
         except BatchRefused as refusal:
             if not outcomes:
                 raise next(filter(None, refusal.args)) from None
             unsent = NotAvailable("another value of the call was refused, so this value was not executed")
             outcomes += [error or unsent for error in refusal.args] + [unsent] * (len(values) - end)
         except Exception as error:
-            if not outcomes and (len(ends) == 1 or isinstance(error, Refused | ConfigError | TypeError)):
+            if not outcomes and (end == len(values) or isinstance(error, Refused | ConfigError | TypeError)):
                 raise  # this error applies to all values
             unsent = NotAvailable("an earlier value of the call has no outcome, so this value was not executed")
             outcomes += [error] * (end - len(outcomes)) + [unsent] * (len(values) - end)

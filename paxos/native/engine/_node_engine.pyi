@@ -185,16 +185,26 @@ class GroupEngine:
         """Raises TypeError: an engine is made of threads and sockets, so it cannot be copied."""
 
     # -- proposals and their delivery
-    def submit(self, machine: int, values: Sequence[bytes | bytearray | memoryview], deadline_ns: int) -> int:
+    def submit(
+        self,
+        machine: int,
+        values: Sequence[bytes | bytearray | memoryview],
+        deadline_ns: int,
+        is_admitted: bool = False,
+    ) -> int:
         """Submits values for the state machine ``machine`` as one chunk, and returns the number of the chunk.
 
         A chunk is chosen as a whole, or not at all. drain() reports the outcome once, at the latest when
         ``deadline_ns`` has passed: in the field ``settled`` of a Chosen event, or as a ChunkFailed event. Raises
         Overloaded, ValueTooLarge, DiskFull or NodeClosed. After such an error, the values are certainly not executed.
+
+        With ``is_admitted``, only the limit of memory raises Overloaded.
         """
     def submit_one(self, callers: Callers, completion: Any, value: bytes, timeout: float, machine: int) -> bool:
         """The fast path of ``submit`` for one value. Returns False if the caller must use ``submit``. Raises Overloaded."""
-    def submit_request(self, into: int, values: Sequence[bytes | bytearray | memoryview], deadline_ns: int) -> int:
+    def submit_request(
+        self, into: int, values: Sequence[bytes | bytearray | memoryview], deadline_ns: int, is_admitted: bool = False
+    ) -> int:
         """Like ``submit``, but the leader does not propose the chunk. Its Python code gets a GivenRequest event (rule 87).
 
         In ``Chosen.settled``, the chunk has one value: its receipt.
@@ -209,6 +219,8 @@ class GroupEngine:
         """Says that the applying thread begins or ends making a commit of this group. That causes no hand-over (rule 78)."""
     def offer_relief(self) -> None:
         """Answers a LeaderBusy event: this node could run the calls now."""
+    def distance(self) -> int:
+        """Returns the ns that a proposal spends in transit on idle links."""
     def admit(self) -> None:
         """Raises Overloaded if every proposal would be refused now. May be called on any thread."""
     def start(self, applied: int) -> int:

@@ -35,7 +35,7 @@ from paxos.native.engine._pending_proposals cimport (
 )
 from paxos.native.protocol._types cimport (
     ALPHA, WINDOW_CHUNKS, ChunkHead, GROUP_ID_MAX, MAX_MEMBERS, Membership, MembershipHead, NO_ROW, ROUND_MAX, Value,
-    REQUEST_ID, popcount, value_new, xalloc,
+    REQUEST_ID, RequestHead, popcount, value_new, xalloc,
 )
 
 from paxos.native.engine.engine_status import EngineLink, EngineStatus, Recovered
@@ -557,6 +557,9 @@ cdef class NodeEngine:
                 shared_get(&self.host.timings.stuck_since) != 0)
 
 
+cdef int64_t SHORTEST_REQUEST_NS = 10_000_000       # the engine leaves this much time even to a chunk with timeout=0
+
+
 @cython.final
 @cython.no_gc_clear                 # `host` is valid only as long as `node` exists
 cdef class GroupEngine:
@@ -584,7 +587,7 @@ cdef class GroupEngine:
 
     # -- proposals and their delivery
 
-    def submit(self, uint32_t machine, values not None, int64_t deadline_ns):
+    def submit(self, uint32_t machine, values not None, int64_t deadline_ns, bint is_admitted=False):
         cdef bint others = False
         self.ensure_open()
         if queues_disk_full(&self.host.queues, self.id, &others):
@@ -593,32 +596,34 @@ cdef class GroupEngine:
         if others:
             raise DiskFull("the disks of too many nodes are full, so a new value would find no majority: make room on "
                            "the nodes whose status says disk_full")
-        return proposals_submit(&self.host.queues, self.id, machine, values, deadline_ns)
+        return proposals_submit(&self.host.queues, self.id, machine, values, deadline_ns, is_admitted)
 
     def submit_one(self, Callers callers not None, completion, value, double timeout, machine):
         cdef const GroupQueue *q = queues_group(&self.host.queues, self.id)
         cdef bint others = False
         cdef int64_t now, deadline
         if (type(value) is not bytes or len(value) > callers.fast_limit or machine != callers.machine
-                or not timeout < 1e8 or q == NULL or self.node.stopped
+                or not timeout < 1e8 or q == NULL or self.node.stopped or not Callers.may_skip_queue(callers, timeout * 1e9)
                 or queues_disk_full(&self.host.queues, self.id, &others) or others):
             return False
         now = clock_now(&self.host.queues.clock)
         deadline = now + <int64_t>(timeout * 1e9)
-        entry = (completion, deadline, callers.meter.call_begins(now))
+        entry = (completion, deadline, callers.meter.call_begins(now), 1)
         # From the submission on, this thread keeps the GIL until the caller is in `waiting`. So the applying thread cannot miss
         # the caller. No object that the garbage collector tracks may be allocated in between: a collection could release the GIL.
         callers.waiting[proposals_submit_one(&self.host.queues, self.id, callers.machine, value, now, deadline)] = entry
+        callers.in_flight += 1
         return True
 
-    def submit_request(self, uint32_t into, values not None, int64_t deadline_ns):
+    def submit_request(self, uint32_t into, values not None, int64_t deadline_ns, bint is_admitted=False):
         self.ensure_open()
         cdef const GroupQueue *q = proposals_queue(&self.host.queues, self.id)
         if q.next_seq - q.oldest >= WINDOW_CHUNKS // 2:     # the other numbers are left to the commits
             raise Overloaded(f"{q.pending_chunks} writes are waiting already: try again later, or write less at once")
         if not values:
             raise ValueError("a request holds at least one value")
-        return self.submit(REQUEST_ID, [(<const char *>&into)[:4], *values], deadline_ns)
+        cdef RequestHead head = RequestHead(into, max(deadline_ns, clock_now(&self.host.queues.clock) + SHORTEST_REQUEST_NS))
+        return self.submit(REQUEST_ID, [(<const char *>&head)[:sizeof(RequestHead)], *values], deadline_ns, is_admitted)
 
     def submit_commit(self, bytes record not None, receipts not None, int64_t deadline_ns):
         cdef bytes joined = b"".join(receipts)
@@ -635,6 +640,10 @@ cdef class GroupEngine:
     def offer_relief(self):
         if not self.node.stopped:
             self.order(ORDER_OFFER, 0, 0, 0, NULL)
+
+    def distance(self):
+        cdef const GroupQueue *q = queues_group(&self.host.queues, self.id)
+        return 0 if q == NULL else shared_get(&q.admission.distance)
 
     def admit(self):
         proposals_admit(&self.host.queues, self.id, clock_now(&self.host.queues.clock))

@@ -8,7 +8,7 @@ from paxos.native.protocol._types cimport ChunkHead
 cdef GroupQueue *proposals_queue(Queues *d, uint32_t group) except NULL
 # Raises Overloaded if this node would refuse every proposal in this group now, even the smallest one.
 cdef int proposals_admit(Queues *d, uint32_t group, int64_t now) except -1
-cdef object proposals_submit(Queues *d, uint32_t group, uint32_t machine, object values, int64_t deadline)
+cdef object proposals_submit(Queues *d, uint32_t group, uint32_t machine, object values, int64_t deadline, bint is_admitted)
 # The caller has checked that the value is not longer than `max_value`.
 cdef object proposals_submit_one(Queues *d, uint32_t group, uint32_t machine, bytes value, int64_t now, int64_t deadline)
 cdef object proposals_submit_commit(Queues *d, uint32_t group, bytes record, bytes receipts, int64_t deadline)

@@ -9,7 +9,7 @@ the chosen values.
 import logging
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.stdint cimport INT64_MIN, int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport INT64_MAX, INT64_MIN, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy
 from paxos.native.engine._admission cimport (
@@ -23,8 +23,8 @@ from paxos.native.engine._queues cimport (
 )
 from paxos.native.engine._step_log cimport step_text
 from paxos.native.protocol._types cimport (
-    COMMITS_ID, RECEIPT_KIND, REQUEST_ID, WINDOW_CHUNKS, ChunkHead, Receipt, VALUE_BATCH, Value, incarnation_tag_of, value_new,
-    value_unref, xzalloc,
+    COMMITS_ID, RECEIPT_KIND, REQUEST_ID, WINDOW_CHUNKS, ChunkHead, Receipt, RequestHead, VALUE_BATCH, Value, incarnation_tag_of,
+    value_new, value_unref, xzalloc,
 )
 from paxos.native.log._values cimport chunk_head, chunk_values
 
@@ -38,6 +38,7 @@ from paxos.errors import NodeClosed, Overloaded, ValueTooLarge
 cdef enum:
     # A group may use the reserve only while it holds at most `max_pending_bytes` / RESERVE_DIVISOR.
     RESERVE_DIVISOR = 64
+    SMALL_CHUNK_BYTES = 4096        # an admitted chunk of up to this size may always use the reserve
     REQUEST_HEADS_BYTES = 4096      # a request may exceed the limits by this much: it is never split, and has records around its values
     WALL_FRESH_NS = 250_000_000     # for so long, requests that bypass the engine reuse its offset of the wall clocks
 
@@ -95,7 +96,7 @@ cdef GroupQueue *proposals_queue(Queues *d, uint32_t group) except NULL:
     return q
 
 
-cdef bint _room(const Queues *d, const GroupQueue *q, uint64_t size) noexcept nogil:
+cdef bint _room(const Queues *d, const GroupQueue *q, uint64_t size, bint is_admitted) noexcept nogil:
     """Returns whether `size` more bytes fit within the limit on pending bytes.
 
     All groups share the limit, and one group can reach it alone. So there is a reserve for groups that have few bytes
@@ -103,14 +104,19 @@ cdef bint _room(const Queues *d, const GroupQueue *q, uint64_t size) noexcept no
     """
     if d.pending_bytes + size <= d.max_pending_bytes:
         return True
-    return (q.pending_bytes + size <= d.max_pending_bytes // RESERVE_DIVISOR
-            and d.pending_bytes + size <= d.max_pending_bytes + d.max_pending_bytes // 8)
+    if d.pending_bytes + size > d.max_pending_bytes + d.max_pending_bytes // 8:
+        return False
+    return q.pending_bytes + size <= d.max_pending_bytes // RESERVE_DIVISOR or (is_admitted and size <= SMALL_CHUNK_BYTES)
+
+
+cdef inline bint _lacks_numbers(const GroupQueue *q) noexcept nogil:
+    return q.next_seq - q.oldest >= WINDOW_CHUNKS - 1
 
 
 cdef int proposals_admit(Queues *d, uint32_t group, int64_t now) except -1:
     cdef const GroupQueue *q = proposals_queue(d, group)
     cdef int64_t wait
-    if q.pending_chunks >= d.max_pending or q.next_seq - q.oldest >= WINDOW_CHUNKS - 1:
+    if q.pending_chunks >= d.max_pending or _lacks_numbers(q):
         raise Overloaded(f"{q.pending_chunks} writes are waiting already: try again later, or write less at once")
     # After the pending bytes reached their limit, later proposals are refused here, before their values are copied.
     if d.crowded:
@@ -136,10 +142,11 @@ cdef inline void _write_head(const Queues *d, Value *chunk, uint32_t machine, ui
     head.incarnation_tag = incarnation_tag_of(d.inc_lo)
 
 
-cdef Value *_new_chunk(Queues *d, uint32_t group, uint32_t machine, int64_t now, uint32_t count, uint64_t size) except NULL:
+cdef Value *_new_chunk(Queues *d, uint32_t group, uint32_t machine, int64_t now, uint32_t count, uint64_t size,
+                       bint is_admitted) except NULL:
     """Returns a pending chunk with room for `size` bytes after its head. The caller must fill it, and put it in the queue."""
     cdef GroupQueue *q = proposals_queue(d, group)
-    if not _room(d, q, size):
+    if not _room(d, q, size, is_admitted):
         d.crowded = True
         raise Overloaded(f"writes of {d.pending_bytes} bytes are waiting already: try again later")
     cdef Value *chunk = value_new(VALUE_BATCH, count, <uint32_t>(sizeof(ChunkHead) + size))
@@ -162,12 +169,12 @@ cdef uint64_t _hand_in(Queues *d, uint32_t group, int64_t deadline, Value *chunk
 
 cdef object proposals_submit_one(Queues *d, uint32_t group, uint32_t machine, bytes value, int64_t now, int64_t deadline):
     proposals_admit(d, group, now)
-    cdef Value *chunk = _new_chunk(d, group, machine, now, 1, 4 + <uint64_t>len(value))
+    cdef Value *chunk = _new_chunk(d, group, machine, now, 1, 4 + <uint64_t>len(value), False)
     _fill(chunk.data + sizeof(ChunkHead), value)
     return _hand_in(d, group, deadline, chunk)
 
 
-cdef object proposals_submit(Queues *d, uint32_t group, uint32_t machine, object values, int64_t deadline):
+cdef object proposals_submit(Queues *d, uint32_t group, uint32_t machine, object values, int64_t deadline, bint is_admitted):
     cdef uint64_t size = 0
     cdef uint64_t n, spare = REQUEST_HEADS_BYTES if machine == REQUEST_ID else 0
     cdef uint8_t *p
@@ -176,7 +183,8 @@ cdef object proposals_submit(Queues *d, uint32_t group, uint32_t machine, object
     # This copy is needed because another thread may change the caller's list while this function reads it.
     cdef list items = list(values)
     now = clock_now(&d.clock)
-    proposals_admit(d, group, now)
+    if not is_admitted or _lacks_numbers(proposals_queue(d, group)):
+        proposals_admit(d, group, now)
     if not items:
         raise ValueError("a chunk holds at least one value")
     for i in range(len(items)):
@@ -190,7 +198,7 @@ cdef object proposals_submit(Queues *d, uint32_t group, uint32_t machine, object
     if size > d.max_chunk + spare:
         raise ValueTooLarge(f"values of {size} bytes together are above the limit of {d.max_chunk} bytes for one "
                             "submission: split them into several")
-    chunk = _new_chunk(d, group, machine, now, <uint32_t>len(items), size)
+    chunk = _new_chunk(d, group, machine, now, <uint32_t>len(items), size, is_admitted)
     p = chunk.data + sizeof(ChunkHead)
     for value in items:
         p = _fill(p, value)
@@ -219,7 +227,7 @@ cdef object proposals_submit_commit(Queues *d, uint32_t group, bytes record, byt
         memcpy(&receipt, <const char *>receipts + i * sizeof(Receipt), sizeof(Receipt))
         if receipt.head.count != 1 or not receipt.head.size == <size_t>receipt.length + 4 == sizeof(Receipt) - sizeof(ChunkHead):
             raise ValueError("a receipt must be the field `receipt` of a GivenRequest")
-    if q.next_seq - q.oldest >= WINDOW_CHUNKS - 1:
+    if _lacks_numbers(q):
         raise Overloaded(f"{q.next_seq - q.oldest} writes have followed one that is still waiting: try again later")
     cdef Value *unit = value_new(VALUE_BATCH, <uint32_t>count + 1, <uint32_t>(sizeof(ChunkHead) + size + count * sizeof(Receipt)))
     _write_head(d, unit, COMMITS_ID, pend(d, q, clock_now(&d.clock), 0, 0), 1, size)
@@ -284,7 +292,8 @@ cdef object decode_request(Queues *d, const Event *e):
         q.given_round, q.given_wall, q.given_at = e.a, e.b, d.last_drain
     cdef const uint8_t *p = chunk_head(&head, e.value.data, e.value.data + e.value.size, e.instance)
     chunk_values(&head, p, e.instance, values)
-    into = int.from_bytes(values.pop(0), "little")
+    cdef const RequestHead *request = <const RequestHead *>(p + 4)
+    del values[0]
     head.size, head.count, head.machine = <uint32_t>(sizeof(Receipt) - sizeof(ChunkHead)), 1, COMMITS_ID
     receipt.head = head
     receipt.length = head.size - 4
@@ -292,7 +301,8 @@ cdef object decode_request(Queues *d, const Event *e):
     receipt.values = <uint32_t>len(values)
     receipt.round = e.a
     wall_offset = None if <int64_t>e.b == INT64_MIN else <int64_t>e.b
-    return GivenRequest(e.group, into, values, PyBytes_FromStringAndSize(<const char *>&receipt, sizeof(Receipt)), e.instance, wall_offset)
+    return GivenRequest(e.group, request.into, values, PyBytes_FromStringAndSize(<const char *>&receipt, sizeof(Receipt)),
+                        e.instance, wall_offset, request.deadline if request.deadline != 0 else INT64_MAX)
 
 
 cdef object to_python(Queues *d, const Event *e):

@@ -7,6 +7,10 @@ from paxos.native.engine._timeline cimport Timeline
 from paxos.native.engine._wakeups cimport Wakeups
 from paxos.machine._checksums cimport Tally
 
+cdef struct Work:
+    int64_t calls
+    int64_t ns
+
 # The stub _receiver.pyi explains the fields of both classes.
 cdef class Callers:
     cdef public int64_t fast_limit
@@ -19,7 +23,16 @@ cdef class Callers:
     cdef readonly Meter meter
     cdef uint64_t read_moment       # packed timestamps of the newest read index; see `Meter.unpack`
     cdef int64_t read_taken         # time when Python took that read index from the engine
+    cdef readonly Py_ssize_t in_flight, batch_calls
+    cdef readonly double call_ns
+    cdef public int64_t max_wait, distance
+    cdef public object queue
+    cdef Work samples[3]            # the first one is still open
 
+    cdef void note_work(self, int64_t calls, int64_t ns) noexcept
+    cpdef double window_ns(self, double timeout_ns) noexcept
+    cpdef bint may_skip_queue(self, double timeout_ns) noexcept
+    cpdef tuple pop_waiting(self, object seq)
     cdef int applied(self, int64_t begun, int64_t now, Py_ssize_t values) except -1
     cdef Wakeups answer(self, Wakeups wakeups, object seq, object results, Py_ssize_t start, Py_ssize_t count)
     cdef Wakeups answer_any(self, Wakeups wakeups, object seq, object results, Py_ssize_t start, Py_ssize_t count)

@@ -39,11 +39,30 @@ class Callers:
     submit_one: Callable[[Callers, Any, bytes, float, int], bool] | None
     #: The engine's ``gather``.
     gather: Callable[[bool], None]
-    #: By the number of the chunk: its caller, the deadline in ns, and the time of the call if the meter times it.
+    #: By the number of the chunk: its caller, the deadline in ns, the time of the call if the meter times it, and its calls.
     #: While the instance waits on the general path, its first entry also has two fields of ``Course``.
-    waiting: dict[int, tuple[Any, int, int | None, *tuple[int, ...]]]
+    waiting: dict[int, tuple[Any, int, int | None, int, *tuple[int, ...]]]
     #: A thread holds this lock while it adds a caller to ``waiting``.
     lock: Any
+    #: The option in ns, and the engine's ``distance``.
+    max_wait: int
+    distance: int
+    #: The ``AdmissionQueue`` while calls must pass through it, else None.
+    queue: Any
+    @property
+    def in_flight(self) -> int:
+        """The number of the user's calls in ``waiting``."""
+    @property
+    def call_ns(self) -> float:
+        """The mean time of the group's recent commands at the leader, or of its values in ``apply``. 0: not known."""
+    @property
+    def batch_calls(self) -> int:
+        """The number of such calls that a batch should have."""
+    def window_ns(self, timeout_ns: float) -> float:
+        """Returns how much work may be in flight ahead of a call with this timeout."""
+    def may_skip_queue(self, timeout_ns: float) -> bool: ...
+    def add_waiting(self, seq: int, caller: Any, deadline: int, begun: int | None = None, calls: int = 0) -> None: ...
+    def pop_waiting(self, seq: int) -> tuple[Any, int, int | None, int, *tuple[int, ...]] | None: ...
     @property
     def meter(self) -> Meter:
         """If the meter has limits, a subclass of Callers needs the methods ``slow_apply``, ``slow_write`` and ``slow_read``."""

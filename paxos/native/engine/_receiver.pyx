@@ -45,6 +45,13 @@ cdef int64_t UNLOGGED_INSTANCE = _running.UNLOGGED_INSTANCE
 cdef Meter UNUSED = Meter()         # a placeholder, so that compiled code need not check for None
 cdef bytes STAMP_PREFIX = int(STAMP_KIND).to_bytes(4, "little")
 
+# See group/calls/admission_queue.py.
+cdef double WINDOW_DIVISOR = 4      # a node has this part of `max_wait` in flight, because the other nodes write, too
+cdef double BATCH_NS = 40e6         # a batch has about this much work, so that it fits into the slice of a commit
+cdef int64_t SAMPLE_NS = 100_000_000
+cdef int64_t DEAREST_CALL_NS = 250_000_000      # a longer call counts as this long, so that the estimate recovers from it soon
+cdef Py_ssize_t UNLIMITED_CALLS = 1 << 30
+
 
 def raw_size(list values not None):
     cdef Py_ssize_t size = 0
@@ -137,6 +144,7 @@ cdef class Callers:
         self.fast_limit = self.batch_limit = -1
         self.waiting = {}
         self.meter = UNUSED
+        self.batch_calls = UNLIMITED_CALLS
 
     def __init__(self, Meter meter not None=UNUSED):
         self.meter = meter
@@ -152,6 +160,38 @@ cdef class Callers:
         if self.meter.counts:
             self.meter.errors[type(error)] = self.meter.errors.get(type(error), 0) + 1
         return error
+
+    cdef void note_work(self, int64_t calls, int64_t ns) noexcept:
+        """Updates the cost of a call. A sample ends after an amount of work, so many cheap calls cannot hide a slowdown."""
+        cdef Work *samples = self.samples
+        if calls <= 0 or self.max_wait == 0:
+            return
+        samples[0].calls += calls
+        samples[0].ns += min(ns, calls * DEAREST_CALL_NS)
+        if samples[0].ns >= SAMPLE_NS:
+            samples[2], samples[1] = samples[1], samples[0]
+            samples[0] = Work(0, 0)
+        if samples[2].calls:        # one sample may be a single pause
+            ns = samples[0].ns + samples[1].ns + samples[2].ns
+            self.call_ns = <double>ns / <double>(samples[0].calls + samples[1].calls + samples[2].calls)
+            self.batch_calls = 1 + <Py_ssize_t>(BATCH_NS / self.call_ns)
+
+    cpdef double window_ns(self, double timeout_ns) noexcept:
+        return max(min(<double>self.max_wait, timeout_ns / 2) / WINDOW_DIVISOR, BATCH_NS) + <double>(2 * self.distance)
+
+    cpdef bint may_skip_queue(self, double timeout_ns) noexcept:
+        cdef double work = <double>self.in_flight * self.call_ns
+        return self.queue is None and (work < BATCH_NS or work < self.window_ns(timeout_ns))
+
+    def add_waiting(self, seq, caller, deadline, begun=None, Py_ssize_t calls=0):
+        self.waiting[seq] = caller, deadline, begun, calls
+        self.in_flight += calls
+
+    cpdef tuple pop_waiting(self, object seq):
+        cdef tuple entry = self.waiting.pop(seq, None)
+        if entry is not None:
+            self.in_flight -= <Py_ssize_t>entry[3]
+        return entry
 
     cdef int applied(self, int64_t begun, int64_t now, Py_ssize_t values) except -1:
         """Records the metrics for an applied instance with `values` values, and reports it if it was slow."""
@@ -186,17 +226,17 @@ cdef class Callers:
     @cython.boundscheck(True)
     cdef Wakeups answer(self, Wakeups wakeups, object seq, object results, Py_ssize_t start, Py_ssize_t count):
         """Gives a caller its results. For `wakeups` and the returned object, see complete_in_row."""
-        entry = self.waiting.pop(seq, None)
+        entry = Callers.pop_waiting(self, seq)
         if entry is None:
             with self.lock:                 # another thread may be submitting this proposal
-                entry = self.waiting.pop(seq, None)
+                entry = Callers.pop_waiting(self, seq)
             if entry is None:
                 return wakeups              # the caller already got an error
         caller = (<tuple>entry)[0]
         cdef Meter meter = self.meter
         cdef int64_t took
-        if len(<tuple>entry) > 3:           # see _note_moment
-            meter.moment, meter.taken = (<tuple>entry)[3], (<tuple>entry)[4]
+        if len(<tuple>entry) > 4:           # see _note_moment
+            meter.moment, meter.taken = (<tuple>entry)[4], (<tuple>entry)[5]
         if (<tuple>entry)[2] is not None:
             took = meter.now - <int64_t>(<tuple>entry)[2]
             if meter.counts:
@@ -204,6 +244,8 @@ cdef class Callers:
                 histogram_add(&meter.whole, took)
             if took >= meter.limit:
                 self.slow_write(caller, meter.now - took, meter.moment, meter.taken, meter.begun, meter.ended, meter.now)
+        if (queue := self.queue) is not None:
+            queue.note_answer((<tuple>entry)[3], results[start:start + count])
         if count != 1:
             caller.set_results(results[start:start + count])
         elif len(results) == 1:
@@ -234,7 +276,7 @@ cdef class Receiver:
     def timed(self, apply, instance, runs, bint apart=False):
         cdef Meter meter = self.callers.meter
         cdef Py_ssize_t count = 0
-        for machine, values in runs if meter.counts else ():
+        for machine, values in runs if meter.counts or self.commits is None else ():
             if machine == CALLS:
                 count += _calls_in(values)
             elif machine != COMMITS_ID:
@@ -245,6 +287,10 @@ cdef class Receiver:
             count += self.commits.calls
         self.ended = clock_now(&meter.clock)
         self.busy += self.ended - self.begun
+        if self.commits is None:
+            self.callers.note_work(count, self.ended - self.begun)
+        elif COMMITS_ID in [run[0] for run in runs]:
+            self.callers.note_work(self.commits.calls, self.commits.calls_ns)
         if not apart:
             meter.ran(self.begun, self.ended)
         self.callers.applied(self.begun, self.ended, count)
@@ -356,6 +402,10 @@ cdef class Receiver:
         self.chain = <uint32_t>e.a
         now = clock_now(&d.clock)
         self.busy += now - begun
+        if self.commits is None:
+            self.callers.note_work(len(values), now - begun)
+        else:
+            self.callers.note_work(self.commits.calls, self.commits.calls_ns)
         meter.ran(begun, now)
         if meter.counts or now - begun >= meter.notable:
             self.callers.applied(begun, now, len(values) if self.commits is None else self.commits.calls)
@@ -452,7 +502,7 @@ cdef int _note_moment(Queues *d, const Event *e, item, Receiver receiver) except
     elif settled := item.settled:
         seq = settled[0][0]         # store the times with the first caller only; the later callers reuse them
         if (entry := waiting.get(seq)) is not None:
-            waiting[seq] = (entry[0], entry[1], entry[2], e.b, clock_now(&d.clock))
+            waiting[seq] = (entry[0], entry[1], entry[2], entry[3], e.b, clock_now(&d.clock))
     return 0
 
 

@@ -62,6 +62,8 @@ class GivenRequest(GroupEvent):
     after: int
     #: The wall clock of a majority of the voters minus ``engine.now()``, in ns. None before ``set_wall_clock``.
     wall_offset: int | None
+    #: After this time of ``engine.now()``, no caller waits for the calls any more.
+    deadline: int
 
 
 class LeaderBusy(GroupEvent):

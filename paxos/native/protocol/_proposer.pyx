@@ -41,14 +41,14 @@ from paxos.native.protocol._replica cimport (
 )
 from paxos.native.protocol._batch_timestamps cimport STAMP_BYTES, stamp_write
 from paxos.native.protocol._requests cimport (
-    machine_of, requests_add, requests_admit_commit, requests_answered, requests_give, requests_recall, requests_wait,
-    requests_watch,
+    machine_of, requests_add, requests_admit_commit, requests_answered, requests_give, requests_recall, requests_shift_deadline,
+    requests_wait, requests_watch,
 )
 from paxos.native.protocol._types cimport (
     ALPHA, Accept, Accepted, Ballot, COMMITS_ID, ChunkHead, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_FORWARD,
     FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, Forward, ForwardRefused, Frame, Heartbeat, MEMBER_LEAVING, Membership, NO_ROW,
     REQUEST_ID, RING_INSTANCES, SETTLE_FULL, SETTLE_NOT_AVAILABLE, SETTLE_OVERLOADED, SETTLE_UNKNOWN, VALUE_BATCH, VALUE_NOOP,
-    Value, WINDOW_CHUNKS, ballot_compare, bit, incarnation_tag_of, is_majority, is_quorum, is_quorum_of_all, value_new,
+    RequestHead, Value, WINDOW_CHUNKS, ballot_compare, bit, incarnation_tag_of, is_majority, is_quorum, is_quorum_of_all, value_new,
     value_ref, value_unref, voters_at, xalloc, xzalloc,
 )
 
@@ -630,6 +630,7 @@ cdef uint64_t _forward(Replica *r, uint64_t first, uint64_t end, int state, int6
             p = _to_forward(r, seq, state)
             if p != NULL:
                 memcpy(at, p.bytes.data, p.bytes.size)
+                requests_shift_deadline(at, -r.now)
                 at += p.bytes.size
                 if state == CHUNK_QUEUED:
                     p.earliest = r.heard_chosen
@@ -918,12 +919,12 @@ cdef bint _take(Origin *o, uint64_t seq) noexcept nogil:
 
 
 cdef inline bint _may_be_forwarded(const ChunkHead *head, const uint8_t *values) noexcept nogil:
-    """False for a commit, which only the leader makes, and for a request that lacks its id or its values."""
+    """False for a commit, which only the leader makes, and for a request that lacks its head or its values."""
     cdef uint32_t length
     if head.machine != REQUEST_ID:
         return head.machine != COMMITS_ID
     memcpy(&length, values, 4)
-    return length == 4 and head.count >= 2
+    return length == sizeof(RequestHead) and head.count >= 2
 
 
 cdef void proposer_forwarded(Replica *r, uint32_t index, const Frame *frame) noexcept nogil:
@@ -966,6 +967,7 @@ cdef void proposer_forwarded(Replica *r, uint32_t index, const Frame *frame) noe
                     and (queued == 0 or queued + head.size <= r.options.queue_bytes)):
                 bytes = value_new(VALUE_BATCH, head.count, <uint32_t>sizeof(ChunkHead) + head.size)
                 memcpy(bytes.data, data + at, sizeof(ChunkHead) + head.size)
+                requests_shift_deadline(bytes.data, r.now)
                 _enqueue(r, bytes)
                 value_unref(bytes)
             else:

@@ -1,5 +1,5 @@
 # cython: language_level=3
-from libc.stdint cimport uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from paxos.native.protocol._replica cimport Chunk, Replica
 from paxos.native.protocol._types cimport ChunkHead, Relieve, Value
 
@@ -10,6 +10,8 @@ cdef inline bint requests_wait(const Replica *r) noexcept nogil:
     """Whether this leader has requests for which it has proposed no commit yet."""
     return r.requests.head != NULL or r.given.head != NULL
 
+# Adds `ns` to the deadline of a chunk that nothing else refers to yet, if it is a request. So no two clocks are compared.
+cdef void requests_shift_deadline(uint8_t *chunk, int64_t ns) noexcept nogil
 cdef void requests_add(Replica *r, Chunk *c) noexcept nogil
 # Gives waiting requests to Python, as far as the credit allows.
 cdef void requests_give(Replica *r) noexcept nogil

@@ -14,7 +14,7 @@ has not proposed, even if Python has run them. That is safe, because it proposes
 **A busy leader (rule 78).** If Python makes no commit for a second while requests wait, the leader asks the voters for relief.
 Only the Python code of a voter answers, which shows that its thread is free. The leader hands over to the first one.
 """
-from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy
 
@@ -25,7 +25,8 @@ from paxos.native.protocol._replica cimport (
     CHUNK_PROPOSED, CHUNK_QUEUED, ChunkList, Pending, ROLE_LEADER, frame_begin, frame_end, others, pending_at,
 )
 from paxos.native.protocol._types cimport (
-    EFFECT_LEADER_BUSY, EFFECT_REQUEST, Effect, FRAME_RELIEVE, NO_ROW, Receipt, ballot_compare, bit, value_ref, value_unref,
+    EFFECT_LEADER_BUSY, EFFECT_REQUEST, Effect, FRAME_RELIEVE, NO_ROW, REQUEST_ID, Receipt, RequestHead, ballot_compare, bit,
+    value_ref, value_unref,
 )
 
 cdef int64_t BUSY_AFTER_NS = 1_000_000_000      # a leader asks for relief after requests have waited this long for a commit
@@ -66,6 +67,16 @@ cdef inline const ChunkHead *_head(const Chunk *c) noexcept nogil:
 
 
 # ---- requests and their receipts ----
+
+cdef void requests_shift_deadline(uint8_t *chunk, int64_t ns) noexcept nogil:
+    cdef ChunkHead head
+    memcpy(&head, chunk, sizeof(ChunkHead))
+    if head.machine != REQUEST_ID:
+        return
+    cdef RequestHead *request = <RequestHead *>(chunk + sizeof(ChunkHead) + 4)
+    if request.deadline > 0:
+        request.deadline = max(min(request.deadline, INT64_MAX // 2) + ns, 1)      # a forged time must not overflow
+
 
 cdef void requests_add(Replica *r, Chunk *c) noexcept nogil:
     _append(&r.requests, c)

@@ -18,7 +18,7 @@ cdef extern from *:
     int _atomic_add "__atomic_add_fetch"(int *at, int by, int order) noexcept nogil
     int _RELAXED "__ATOMIC_RELAXED"
     int _ACQUIRE_RELEASE "__ATOMIC_ACQ_REL"
-    # Values of ChunkHead.machine; see _requests. The first value of a request has 4 bytes: the id that its other values are for.
+    # Values of ChunkHead.machine; see _requests. The first value of a request is a RequestHead.
     const uint32_t REQUEST_ID "0xFFFFFFF0U"
     const uint32_t COMMITS_ID "0xFFFFFFF1U"
 
@@ -101,6 +101,10 @@ cdef struct ChunkHead:              # head of a chunk; a chunk holds the values 
     uint64_t seq                    # number of the chunk; after each restart, the node counts from 1 again
     uint32_t machine                # id of the state machine that gets the values
     uint32_t incarnation_tag        # lowest 32 bits of the incarnation of the node `origin`
+
+cdef packed struct RequestHead:     # the first value of a request
+    uint32_t into                   # the id that the other values are for
+    int64_t deadline                # at a node: a time of its own clock; in a FORWARD: the ns that are left; 0: none
 
 cdef packed struct Receipt:         # a whole chunk that follows a commit, and names a request that the commit answers
     ChunkHead head                  # that of the request, but with one value for COMMITS_ID
@@ -394,10 +398,10 @@ cdef inline int ballot_compare(const Ballot *a, const Ballot *b) noexcept nogil:
 # ---- constants of the protocol and its formats: changing one between releases can corrupt data ----
 cdef enum:
     # Frames and log records have separate versions. So a new frame version leaves existing data directories readable.
-    WIRE_VERSION = 10                # newest frame version that this release speaks
-    WIRE_OLDEST = 10                 # oldest frame version that this release speaks
+    WIRE_VERSION = 11                # newest frame version that this release speaks
+    WIRE_OLDEST = 11                 # oldest frame version that this release speaks
     RECORD_VERSION = 1
-    SEGMENT_VERSION = 10             # version of a log segment; it also covers the library's records in values
+    SEGMENT_VERSION = 11             # version of a log segment; it also covers the library's records in values
     FRAME_MAGIC = 0x31465850        # "PXF1"
     SEGMENT_MAGIC = 0x31535850      # "PXS1"
     RECEIPT_KIND = 0x1B01           # the first bytes of the value of a Receipt: format 1, kind 27

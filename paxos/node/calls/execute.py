@@ -7,7 +7,7 @@ succeeds, and group/calls/_batches.pyx does all the work.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -24,16 +24,16 @@ from paxos.errors import (
 from paxos.group.calls._batches import FastSender, Together
 from paxos.group.calls._caller import deliver
 from paxos.group.calls.caller_numbers import MARGIN_NS, MAX_EXPIRY_NS, MOST_BYTES, MOST_VALUES, Ticket
-from paxos.group.calls.deadlines import Deadlines, still_wanted, under_way
+from paxos.group.calls.deadlines import Deadlines, batches_of_rest, not_run_in_time, still_wanted, under_way
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.caller_table import NODES
 from paxos.group.system.records import Calls
 from paxos.group.tasks.completion import (
     Completion,
+    NotRun,
     complete_with,
     copied,
-    cuts,
     in_batches,
     nanoseconds,
 )
@@ -45,12 +45,14 @@ from paxos.node.node_runtime import NodeRuntime
 HEAD_BYTES: Final = Calls.LAYOUT.size
 
 _Form = Callable[[Any], object] | None
+_Sending = Coroutine[Any, Any, list[object]]
 
 _MISSING: Final[dict[AnswerCode, tuple[type[PaxosError], str]]] = {
     AnswerCode.FENCED: (Fenced, "no node could apply this value, and an operator has skipped it"),
+    AnswerCode.NOT_RUN: (NotRun, ""),
     AnswerCode.NOT_KEPT: (
         ResultNotKept,
-        "the value was executed once, but its result was too long or not plain data, or only other nodes know it",
+        "the value was executed once, but its result was not plain data, has made room for others, or only other nodes know it",
     ),
 }
 _FULL: Final = (
@@ -89,6 +91,17 @@ def outcomes_of(call: Proposing, answer: Answer) -> list[object]:
     return outcomes
 
 
+async def answer_for(batch: Together | None, call: Proposing, attempt: Future[Answer]) -> Answer | None:
+    """Like ``call.answer``. It goes on even if all calls of a local ``batch`` are cancelled meanwhile."""
+    if batch is None:
+        return await call.answer(attempt)
+    batch.is_sent = True
+    try:
+        return await call.answer(attempt)
+    finally:
+        batch.is_sent = False
+
+
 async def send_batch(
     call: Proposing,
     values: list[bytes],
@@ -103,17 +116,19 @@ async def send_batch(
     ``name`` returns the caller id, the batch number and the current watermark. ``first`` is an attempt that has already begun.
     Retries leave out the overdue calls of a mixed ``batch``. The number of results then shows which attempt was applied.
     """
-    answer = None if first is None else await call.answer(first)
+    answer = None if first is None else await answer_for(batch, call, first)
     sent, shorter = values, {}  # the indexes of the calls in shorter attempts, by their lengths
     while answer is None:
         if batch is not None:
+            if batch.done():
+                raise under_way()  # cancelled calls need no retry
             indexes = still_wanted(batch.deadlines, call.group.engine.now() / 1e9)
             sent, shorter[len(indexes)] = [values[index] for index in indexes], indexes
         if len(sent) == 1:
             chunk = [Calls(0, machine, 0, *name(), expires, sent[0]).encode()]
         else:
             chunk = [Calls(0, machine, len(sent), *name(), expires, b"").encode(), *sent]
-        answer = await call.answer(call.propose(chunk, machine))
+        answer = await answer_for(batch, call, call.propose(chunk, machine, sent))
     results = outcomes_of(call, answer)
     if is_short := len(results) < len(values) and len(results) in shorter:
         found = dict(zip(shorter[len(results)], results, strict=True))
@@ -125,10 +140,18 @@ async def send_batch(
 
 
 async def _send_new(
-    node: NodeRuntime, group: GroupRuntime, deadline: int, machine: int, values: list[bytes]
+    node: NodeRuntime,
+    group: GroupRuntime,
+    deadline: int,
+    machine: int,
+    values: list[bytes],
+    is_rest: bool,
+    batch: Together | None = None,
 ) -> list[object]:
     """Assigns an expiry and a number to a local batch, and sends the batch."""
-    call, length = Proposing(node, group, deadline), max(deadline - group.engine.now(), 0)
+    call, length = Proposing(node, group, deadline, has_begun=is_rest), max(deadline - group.engine.now(), 0)
+    if is_rest and not length:
+        raise group.proposals.counted(not_run_in_time())
     # This batch has no keys, so the lifetime of keys does not limit its expiry.
     expires = (await call.choose_expiry(length)).lifetime_start + min(length + MARGIN_NS, MAX_EXPIRY_NS)
 
@@ -136,7 +159,7 @@ async def _send_new(
         unique = f"{group.proposals.unique()} {expires}".encode() + node.salt
         return NODES + hashlib.blake2b(unique, digest_size=16 - len(NODES)).digest()
 
-    return await _send_numbered(call, values, machine, group.proposals.numbers.open(new_id), expires)
+    return await _send_numbered(call, values, machine, group.proposals.numbers.open(new_id), expires, None, batch)
 
 
 async def _send_numbered(
@@ -179,13 +202,32 @@ class Sender(FastSender):
         return first
 
     async def _send(self, batch: Together, deadline: int) -> list[object]:
-        return await _send_new(self._node, self._group, deadline, batch.machine, batch.values)
+        sending = _send_new(self._node, self._group, deadline, batch.machine, batch.values, False, batch)
+        return await self._with_rest(sending, batch, self._send_rest)
 
     async def _resume(
         self, call: Proposing, batch: Together, ticket: Ticket | None, expiry: Expiry, first: Future[Answer]
     ) -> list[object]:
         assert ticket is not None
-        return await _send_numbered(call, batch.values, batch.machine, ticket, expiry.expiry, first, batch)
+        sending = _send_numbered(call, batch.values, batch.machine, ticket, expiry.expiry, first, batch)
+        return await self._with_rest(sending, batch, self._send_rest)
+
+    async def _send_rest(self, batch: Together, deadline: int) -> list[object]:
+        sending = _send_new(self._node, self._group, deadline, batch.machine, batch.values, True, batch)
+        return await self._with_rest(sending, batch, self._send_rest)
+
+    async def _with_rest(
+        self, sending: _Sending, batch: Together, send_rest: Callable[[Together, int], _Sending]
+    ) -> list[object]:
+        """Awaits the outcomes of a batch. Moves the calls that the leader has not run to new batches, and sends these."""
+        try:
+            return await sending
+        except PartialOutcome as error:
+            rest, deadlines = [at for at, each in enumerate(error.outcomes) if type(each) is NotRun], batch.deadlines
+            for indexes in batches_of_rest(rest, deadlines, self._group.proposals.batch_calls):
+                part = batch.move_out(indexes)
+                run_call(send_rest(part, int(deadlines[indexes[0]] * 1e9)), part)
+            raise
 
     def fail(self, batch: Together, error: BaseException) -> None:
         outcomes = error.outcomes if isinstance(error, PartialOutcome) else None
@@ -228,4 +270,4 @@ def execute_many(
     values = checked(group, values, machine)
     size, count = limits(group)
     send = partial(_send_new, node, group, until, machine)
-    run_call(in_batches(values, cuts(values, size, count, size), send), completion)
+    run_call(in_batches(values, lambda: (size, min(count, group.proposals.batch_calls)), send), completion)

@@ -6,6 +6,7 @@ Calls that begin together share a batch, like those without a key. Each call of 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final
 
 from paxos.errors import (
@@ -22,15 +23,16 @@ from paxos.errors import (
 )
 from paxos.group.calls._batches import Together
 from paxos.group.calls.caller_numbers import Ticket
+from paxos.group.calls.deadlines import not_run_in_time
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.records import AbandonKey, KeyedCalls, Refusal
-from paxos.group.tasks.completion import Completion, copied, nanoseconds
+from paxos.group.tasks.completion import Completion, NotRun, copied, nanoseconds
 from paxos.group.tasks.retry import in_doubt
 from paxos.group.tasks.runner import Future, run_call
 from paxos.machine._calls import key_bytes, key_checksum
 from paxos.machine.calls import Outcome, Request, fingerprints, required_key
-from paxos.node.calls.execute import Sender, checked, limits, outcomes_of
+from paxos.node.calls.execute import Sender, answer_for, checked, limits, outcomes_of
 from paxos.node.calls.proposing import Expiry, Proposing
 from paxos.node.node_runtime import NodeRuntime
 
@@ -83,7 +85,7 @@ def _chunk(
 
 
 class _KeyedBatch:
-    """A batch whose calls have keys, so it needs no batch number. ``callers`` are the completions of local calls."""
+    """A batch whose calls have keys, so it needs no batch number. ``local`` is None if a client has sent it."""
 
     def __init__(
         self,
@@ -91,11 +93,11 @@ class _KeyedBatch:
         requests: list[Request],
         values: list[bytes],
         machine: int,
-        callers: Sequence[Completion] = (),
+        local: Together | None = None,
         user: int = 0,
     ) -> None:
         self._call, self._machine, self._user = call, machine, user
-        self._requests, self._values, self._callers = requests, values, callers
+        self._requests, self._values, self._local = requests, values, local
         self._outcomes: dict[int, object] = {}  # by index: the outcomes of finished calls
 
     async def send(self, expiry: Expiry, attempt: Future[Answer] | None = None) -> list[object]:
@@ -103,7 +105,8 @@ class _KeyedBatch:
         count = most = len(self._values)
         while sent := (range(count) if attempt else self._waiting()[:most]):
             try:
-                if (answer := await self._call.answer(attempt or self._propose(sent, expiry))) is not None:
+                answer = await answer_for(self._local, self._call, attempt or self._propose(sent, expiry))
+                if answer is not None:
                     results = outcomes_of(self._call, answer)
                     if answer.code is AnswerCode.DONE and len(sent) == count:
                         return results
@@ -126,7 +129,7 @@ class _KeyedBatch:
     def _waiting(self) -> Sequence[int]:
         """Returns the indexes of the calls that need another attempt."""
         # A cancelled call makes no new attempt, because its caller may have abandoned the key long ago.
-        for index, caller in enumerate(self._callers):
+        for index, caller in enumerate(self._local.completions if self._local else ()):
             if caller.done():
                 self._outcomes.setdefault(index, OutcomeUnknown("the call was cancelled"))
         indexes = range(len(self._values))
@@ -137,12 +140,16 @@ class _KeyedBatch:
         if len(indexes) < len(values):
             requests, values = [requests[index] for index in indexes], [values[index] for index in indexes]
         chunk = _chunk(self._call.group, self._machine, *expiry, self._user, requests, values)
-        return self._call.propose(chunk, self._machine)
+        return self._call.propose(chunk, self._machine, values)
 
     def _take(self, indexes: Sequence[int], outcomes: list[object]) -> None:
         """Notes the outcomes of an attempt."""
         for index, outcome in zip(indexes, outcomes, strict=True):
-            if type(outcome) is AnswerCode:
+            if (
+                outcome is AnswerCode.NOT_RUN
+            ):  # a client must learn of this node's doubt, and then sends the call again, too
+                self._outcomes[index] = NotRun() if self._local else self._call.retry.for_caller(NotRun())
+            elif type(outcome) is AnswerCode:
                 self.fail(index, _error(outcome, self._requests[index][0]))
             elif type(outcome) is Refusal:  # an earlier attempt may still reach a leader that takes the call
                 self.fail(index, VersionRefused(outcome.why))
@@ -174,9 +181,16 @@ class _KeyedSender(Sender):
     async def _resume(
         self, call: Proposing, batch: Together, ticket: Ticket | None, expiry: Expiry, first: Future[Answer] | None
     ) -> list[object]:
-        return await _KeyedBatch(call, batch.requests, batch.values, batch.machine, batch.completions).send(
-            expiry, first
-        )
+        sending = _KeyedBatch(call, batch.requests, batch.values, batch.machine, batch).send(expiry, first)
+        return await self._with_rest(sending, batch, partial(self._continue, call, expiry))
+
+    async def _continue(self, before: Proposing, expiry: Expiry, rest: Together, deadline: int) -> list[object]:
+        """An earlier attempt may still run these calls. So they keep their expiry and their doubt."""
+        if self._group.engine.now() >= deadline:
+            raise before.retry.for_caller(self._group.proposals.counted(not_run_in_time()))
+        call = Proposing(self._node, self._group, deadline, has_begun=True)
+        call.retry.doubt = before.retry.doubt
+        return await self._resume(call, rest, None, expiry, None)
 
 
 def execute(
@@ -213,7 +227,7 @@ async def send_keyed(
     if (refusal := group.state.refusal(machine)) is not None:
         raise refusal
     values = list(values)
-    batch = _KeyedBatch(call, list(zip(keys, values, strict=True)), values, machine, (), user)
+    batch = _KeyedBatch(call, list(zip(keys, values, strict=True)), values, machine, None, user)
     if not proposals.takes_all(values, machine, HEAD_BYTES):
         for index, value in enumerate(values):
             try:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, PaxosError
+from paxos.group.calls.admission_queue import Priority, is_hopeless
 from paxos.group.calls.caller_numbers import MARGIN_NS
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.answers import Answer
@@ -29,18 +31,20 @@ class Proposing:
     The coroutines raise the error for the caller if the call has failed. ``proposed_at`` is the time of a first attempt that
     compiled code has made. If the group has a leader, the call may take ``more`` seconds after the deadline. Without this
     extension, the client would resend a value that is merely delayed by a slow link. A ``mixed`` batch gets no
-    extension for retries, because only its client knows which calls are due first.
+    extension for retries, because only its client knows which calls are due first. For the same reason, it never waits
+    in the admission queue. ``has_begun``: the calls are the rest of a split batch, or their client is in doubt about them.
     """
 
-    __slots__ = ("_mixed", "_more", "_proposed_at", "group", "node", "retry")
+    __slots__ = ("_has_begun", "_mixed", "_more", "_proposed_at", "group", "node", "retry")
 
     def __init__(
         self, node: NodeRuntime, group: GroupRuntime, deadline: int, proposed_at: int = 0, more: float = 0,
-        mixed: bool = False,
+        mixed: bool = False, has_begun: bool = False,
     ) -> None:  # fmt: skip
         self.node, self.group = node, group
         self.retry = Retry(deadline / 1e9)
         self._proposed_at, self._more, self._mixed = proposed_at, more, mixed
+        self._has_begun = has_begun
 
     def _extension(self) -> float:
         return self._more if self.group.leadership.leader_id else 0
@@ -67,16 +71,20 @@ class Proposing:
         # Cap the expiry, so that the record of a later abandon() outlives this call.
         return Expiry(max(now, 1), min(now + max(length, 0) + MARGIN_NS, seen + lifetime))
 
-    def propose(self, chunk: list[bytes], machine: int | None = None) -> Future[Answer]:
-        """Begins an attempt. ``chunk`` is one record, or a record and its values. ``machine`` applies the values."""
+    def propose(self, chunk: list[bytes], machine: int = 0, calls: Sequence[bytes] = ()) -> Future[Answer]:
+        """Begins an attempt. ``chunk`` is one record, or a record and its values. ``machine`` applies the ``calls``."""
         attempt: Future[Answer] = Future()
         self._proposed_at = self.group.engine.now()
         left = max(self.retry.until + self._extension() - self._proposed_at / 1e9, 0)
+        proposals = self.group.proposals
         try:
-            if len(chunk) == 1:
-                self.group.proposals.submit_record(attempt, chunk[0], left, machine)
+            if not calls:
+                proposals.submit_record(attempt, chunk[0], left)
+            elif self._mixed and not proposals.may_skip_queue(left * 1e9):
+                attempt.set_exception(Overloaded("the group is busy, so the value was not executed: try again later"))
             else:
-                self.group.proposals.submit_batch(attempt, chunk, left, machine)
+                priority = Priority.BEGUN if self._has_begun or self.retry.doubt else Priority.NEW
+                proposals.submit_batch(attempt, chunk, left, machine, calls, priority)
         except Exception as error:
             attempt.set_exception(error)
         return attempt
@@ -99,7 +107,8 @@ class Proposing:
         # Only these errors extend the deadline. After any other error, the client should try another node.
         extends = isinstance(error, OutcomeUnknown | Overloaded) and not self._mixed
         more = self._extension() if extends else 0
-        pause = self.retry.after(error, group.engine.now() / 1e9 - more, final=group.state.refusal(None) is not None)
+        final = group.state.refusal(None) is not None or is_hopeless(error)
+        pause = self.retry.after(error, group.engine.now() / 1e9 - more, final=final)
         over: Future[None] = Future()
         tasks.start(tasks.sleep(pause), over)
         try:

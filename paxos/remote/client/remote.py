@@ -8,7 +8,8 @@ from functools import partial
 from typing import Any, ClassVar, Final, Protocol
 
 from paxos.config import CATCH_UP_SECONDS, voter_ids
-from paxos.errors import InvalidValue, PartialOutcome, ValueTooLarge
+from paxos.errors import InvalidValue, ValueTooLarge
+from paxos.group.calls.caller_numbers import MOST_VALUES
 from paxos.group.events.feed import Feed
 from paxos.group.members.member_table import Members
 from paxos.group.system.group_names import checked_name
@@ -50,15 +51,6 @@ class ClientConnection(Protocol):
 
     def refuse_own_thread(self) -> None:
         """Raises RuntimeError on the thread of the link."""
-
-
-def _outcomes(outcomes: list[object]) -> list[object]:
-    """Returns the results of ``propose_many``. Raises PartialOutcome if there are errors among them."""
-    failed = sum([isinstance(outcome, Exception) for outcome in outcomes])
-    if failed:
-        text = f"{failed} of {len(outcomes)} values are not known to be applied; .outcomes has each result"
-        raise PartialOutcome(text, outcomes)
-    return outcomes
 
 
 def _encoded(value: object) -> bytes:
@@ -176,8 +168,11 @@ class RemoteGroup:
         data = [_encoded(value) for value in values]
         if classes:
             done = ThenEach(done, [_form(value) for value in values])
-        args: tuple[Any, ...] = machine_arg, classes, *_sized(data)
-        self._begin(Call(Then(done, _outcomes), self._target, "PROPOSEMANY", timeout, args, True))
+        if len(_sized(data)) > MOST_VALUES:
+            self._post(writes.propose_in_batches, done, self._target, data, timeout, (machine_arg, classes))
+            return
+        args: tuple[Any, ...] = machine_arg, classes, *data
+        self._begin(Call(Then(done, writes.proposed_results), self._target, "PROPOSEMANY", timeout, args, True))
 
     # -- reads
 

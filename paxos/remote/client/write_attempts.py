@@ -17,11 +17,12 @@ from typing import Any, Final
 
 from paxos.errors import NotAvailable, NotHere, OutcomeUnknown, PaxosError, Refused, ValueTooLarge, error_repr
 from paxos.group.calls.caller_numbers import MARGIN_NS, MAX_EXPIRY_NS, Ticket
+from paxos.group.calls.deadlines import not_run_in_time
 from paxos.group.tasks.completion import BatchRefused, Completion
 from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Future
 from paxos.remote.client.link import Arg, Call, ClientLink, Heard, Sent, TargetGroup
-from paxos.remote.rpc.replies import NAME, Limits
+from paxos.remote.rpc.replies import BEGUN, NAME, Limits
 
 #: The first attempt times out after this many seconds without progress, so a hung node leaves time to try the others. After an
 #: attempt that has taken long, the next attempt gets twice as much time.
@@ -35,13 +36,20 @@ class Attempts:
 
     A ``keyed`` write must expire within the lifetime of keys. With ``moves``, the write goes only to the cluster that the
     client used after that many cluster moves. If the write fails, the coroutines raise the error for the caller.
+    ``is_rest``: the write continues a batch that was split.
     """
 
     def __init__(
-        self, link: ClientLink, group: TargetGroup, until: float, keyed: bool, moves: int | None = None
+        self,
+        link: ClientLink,
+        group: TargetGroup,
+        until: float,
+        keyed: bool,
+        moves: int | None = None,
+        is_rest: bool = False,
     ) -> None:
         self.link, self.group, self._keyed, self.moves = link, group, keyed, moves
-        self.retry = Retry(until)
+        self.retry, self._is_rest = Retry(until), is_rest
         #: None: no attempt can have an effect, and the next one needs ``choose_expiry``.
         self.expiry: int | None = None
         #: Whether the calls have different deadlines, and no attempt is in doubt. Each refusal is then raised at once.
@@ -57,13 +65,21 @@ class Attempts:
     def span(self, deadlines: Collection[float]) -> None:
         """Sets the deadlines of the calls that share this write. Call this before ``send``."""
         *self._earlier, last = sorted(set(deadlines))
-        self.retry, self.mixed = Retry(last), bool(self._earlier)
+        self.retry.until, self.mixed = last, bool(self._earlier)
 
     def for_part(self) -> Attempts:
         """Returns the attempts for one part of this write, which was split just after its expiry was chosen."""
-        part = Attempts(self.link, self.group, self.retry.until, self._keyed, self.moves)
+        part = Attempts(self.link, self.group, self.retry.until, self._keyed, self.moves, self._is_rest)
         part.expiry, part._renewed = self.expiry, self._renewed
         return part
+
+    def for_rest(self) -> Attempts:
+        """Returns the attempts for calls that the leader has not run. Without keys, they get a new number (rule 88)."""
+        rest = Attempts(self.link, self.group, self.retry.until, self._keyed, self.moves, is_rest=True)
+        rest.expiry = self.expiry
+        if self._keyed:  # an earlier attempt may still run them
+            rest._renewed, rest.retry.doubt = True, self.retry.doubt
+        return rest
 
     def anew(self, group: TargetGroup) -> Attempts:
         """Returns the attempts in another group, for a write that was certainly not executed."""
@@ -114,8 +130,13 @@ class Attempts:
         if self.expiry is None:
             await self.choose_expiry()
         assert self.expiry is not None
+        if self._is_rest and self.link.loop.time() >= self.retry.until:
+            raise self.retry.for_caller(not_run_in_time())
+        has_begun = (self._is_rest or self.retry.doubt) and name != "ABANDON"
         try:
-            reply = await self._request(name, (self.expiry, *args), True)
+            reply = await self._request(
+                name, (b"%d%b" % (self.expiry, BEGUN) if has_begun else self.expiry, *args), True
+            )
         except Exception as error:
             await self.failed(error)
             return None

@@ -12,6 +12,7 @@ The public functions are for ``post`` of a link, which runs them in its event lo
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from copy import copy
 from functools import partial
 from itertools import accumulate, groupby, pairwise
 from operator import methodcaller
@@ -27,15 +28,19 @@ from paxos.errors import (
     VersionRefused,
 )
 from paxos.group.calls._caller import deliver
-from paxos.group.calls.caller_numbers import MOST_BYTES
-from paxos.group.calls.deadlines import still_wanted, under_way
+from paxos.group.calls.caller_numbers import MOST_BYTES, MOST_VALUES
+from paxos.group.calls.deadlines import batch_length, batches_of_rest, still_wanted, under_way
 from paxos.group.tasks.completion import (
+    ENDED,
     BatchRefused,
     Completion,
+    NotRun,
+    Uncancellable,
     complete_raised,
     complete_with,
     copied,
     cuts,
+    going_on,
     in_batches,
     nanoseconds,
 )
@@ -44,6 +49,7 @@ from paxos.group.tasks.runner import Future, run_call
 from paxos.machine.calls import Outcome
 from paxos.remote.client.link import Arg, Call, ClientLink, TargetGroup
 from paxos.remote.client.write_attempts import Attempts
+from paxos.remote.rpc.replies import MAX_VALUE_BYTES
 from paxos.typed.codec.classes import type_name
 
 #: The bytes that a key adds to a batch in the log.
@@ -76,7 +82,7 @@ class _Callers:
     This object is also the completion of its remaining calls. So a coroutine returns results only for these calls.
     """
 
-    __slots__ = ("completions", "deadlines", "forms", "group", "handles", "keys", "name", "untils", "values")
+    __slots__ = ("completions", "deadlines", "forms", "group", "handles", "is_sent", "keys", "name", "untils", "values")
 
     def __init__(self, group: TargetGroup, name: str) -> None:
         self.group, self.name = group, name
@@ -87,6 +93,8 @@ class _Callers:
         self.forms: list[_Form] = []
         self.values: list[bytes] = []
         self.keys: list[bytes] = []
+        #: Whether an attempt is under way. Even cancelled calls need its answer, because the leader may not have run them.
+        self.is_sent = False
 
     def keep(self, indexes: Sequence[int]) -> None:
         """Forgets all calls but those at ``indexes``."""
@@ -129,6 +137,15 @@ class _Callers:
         part.values, part.keys = self.values[start:end], self.keys[start:end]
         return part
 
+    def move_out(self, indexes: Sequence[int]) -> _Callers:
+        """Moves calls to a new batch. The other calls keep their indexes."""
+        part = copy(self)
+        part.keep(indexes)
+        part.completions = list(map(going_on, part.completions))
+        for index in indexes:
+            self.completions[index] = ENDED
+        return part
+
     def fail(self, outcomes: Sequence[object], retry: Retry) -> list[int]:
         """Ends the calls whose outcome is an error, and forgets them. Returns the indexes that the other calls had."""
         others = []
@@ -146,7 +163,7 @@ class _Callers:
         return self.fail([None if at in wanted else under_way() for at in range(len(self.values))], attempts.retry)
 
     def done(self) -> bool:
-        return all(map(_IS_DONE, self.completions))
+        return not self.is_sent and all(map(_IS_DONE, self.completions))
 
     def set_result(self, results: list[object], /) -> None:
         if self.handles:
@@ -254,13 +271,24 @@ async def _prepare(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...])
     if callers.handles and not callers.group.fits(callers.handles):
         for part in callers.each_alone():
             _send_batch(attempts.anew(part.group), part, args)
-    size, count = limits.size, limits.values
+    size, count = limits.size, min(limits.values, batch_length(limits.advised_values, len(callers.values)))
     if callers.keys:
         count = max(min(count, size // 2 // _BYTES_PER_KEY), 1)
         size -= count * _BYTES_PER_KEY
     for part in callers.parts(size, count):
         if part is not callers:
             _send_batch(attempts.for_part(), part, args)
+
+
+def _advised_values(group: TargetGroup) -> int:
+    return MOST_VALUES if group.heard is None else group.heard.limits.advised_values
+
+
+def _send_rest(attempts: Attempts, callers: _Callers, outcomes: list[Any], args: tuple[Arg, ...]) -> None:
+    """Moves the calls that the leader has not run to new batches, and sends these."""
+    rest = [index for index, outcome in enumerate(outcomes) if type(outcome) is NotRun]
+    for indexes in batches_of_rest(rest, callers.deadlines, _advised_values(attempts.group)):
+        _send_batch(attempts.for_rest(), callers.move_out(indexes), args)
 
 
 async def _execute(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]) -> list[object]:
@@ -277,16 +305,19 @@ async def _execute(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...])
                 await _prepare(attempts, callers, args)
             if not (values := callers.values):
                 return []
+            callers.is_sent = attempts.link.reaches(attempts.group)
             try:
                 outcomes = await attempts.send("BATCH", (*args, attempts.name(), *values), len(values), earlier)
             except BatchRefused as refusal:
                 others = callers.fail(refusal.args, attempts.retry)
-                if callers.done():
-                    return []
             else:
                 if outcomes is not None:
                     break
                 others = callers.fail_overdue(attempts)
+            finally:
+                callers.is_sent = False
+            if callers.done():
+                return []
             if attempts.retry.doubt and len(others) < len(values):
                 earlier = {length: [old[index] for index in others] for length, old in earlier.items()}
                 earlier[len(values)] = others
@@ -295,6 +326,7 @@ async def _execute(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...])
     if (indexes := earlier.get(len(outcomes))) is not None:
         outcomes = [outcomes[index] for index in indexes]
     if _has_errors(outcomes):
+        _send_rest(attempts, callers, outcomes, args)
         outcomes = [outcomes[index] for index in callers.fail(outcomes, attempts.retry)]
     return outcomes
 
@@ -306,10 +338,15 @@ async def _execute_keyed(attempts: Attempts, callers: _Callers, args: tuple[Arg,
             await _prepare(attempts, callers, args)
         if not (values := callers.values):
             return []
-        outcomes = await attempts.send("KEYED", (*args, *callers.keys, *values), len(values))
+        callers.is_sent = attempts.link.reaches(attempts.group)
+        try:
+            outcomes = await attempts.send("KEYED", (*args, *callers.keys, *values), len(values))
+        finally:
+            callers.is_sent = False
         if outcomes is not None:
             if not _has_errors(outcomes):
                 return outcomes
+            _send_rest(attempts, callers, outcomes, args)
             if (error := _settle(callers, outcomes, attempts)) is not None:
                 await attempts.failed(error)
         callers.fail_overdue(attempts)
@@ -354,9 +391,9 @@ async def _execute_many(
     first = Attempts(link, group, until, keyed=False)
     limits = await first.choose_expiry()
 
-    async def send(batch: list[bytes]) -> list[object]:
+    async def send(batch: list[bytes], is_rest: bool) -> list[object]:
         # Later batches must go to the cluster that has executed the first one.
-        attempts, outcomes = Attempts(link, group, until, keyed=False, moves=first.moves), None
+        attempts, outcomes = Attempts(link, group, until, keyed=False, moves=first.moves, is_rest=is_rest), None
         try:
             while outcomes is None:
                 outcomes = await attempts.send("BATCH", (*args, attempts.name(), *batch), len(batch))
@@ -371,7 +408,41 @@ async def _execute_many(
             raise PartialOutcome("some values have no result; see .outcomes", outcomes)
         return outcomes
 
-    return await in_batches(values, cuts(values, limits.size, limits.values, limits.size), send)
+    return await in_batches(values, lambda: (limits.size, min(limits.values, _advised_values(group))), send)
+
+
+# ---- propose_many ----
+
+
+def proposed_results(outcomes: list[object]) -> list[object]:
+    """Returns the results of ``propose_many``. Raises PartialOutcome if there are errors among them."""
+    failed = sum([isinstance(outcome, Exception) for outcome in outcomes])
+    if failed:
+        text = f"{failed} of {len(outcomes)} values are not known to be applied; .outcomes has each result"
+        raise PartialOutcome(text, outcomes)
+    return outcomes
+
+
+def propose_in_batches(
+    link: ClientLink, completion: Completion, group: TargetGroup, values: list[bytes], timeout: float, args: tuple[Arg, ...]
+) -> None:  # fmt: skip
+    """Begins a call of ``propose_many`` that has too many values for one request."""
+    until, moves = _until(link, timeout), None
+
+    async def send(batch: list[bytes], is_rest: bool) -> list[object]:
+        nonlocal moves
+        left = max(until - link.loop.time(), 0)
+        if is_rest and not left:
+            raise _unanswered()
+        reply: Future[list[object]] = Future()
+        link.begin(Call(reply, group, "PROPOSEMANY", left, (*args, *batch), True, moves=moves))
+        outcomes = await reply
+        moves = link.cluster_identity.moves  # later batches must go to the same cluster
+        if len(outcomes) != len(batch):
+            raise OutcomeUnknown(f"the reply of the node has {len(outcomes)} results for {len(batch)} values")
+        return proposed_results(outcomes)
+
+    run_call(in_batches(values, lambda: (MAX_VALUE_BYTES, MOST_VALUES), send), Uncancellable(completion))
 
 
 # ---- abandon ----

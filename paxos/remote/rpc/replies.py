@@ -15,15 +15,18 @@ import hiredis
 from paxos import errors
 from paxos.config import BOUNDS
 from paxos.errors import Applied, Overloaded, PartialOutcome, PaxosError, error_repr, error_text
+from paxos.group.tasks.completion import NotRun
 from paxos.typed import outcomes
 from paxos.typed.codec.class_codec import ClassCodec
 
 #: Version of the calls in :mod:`paxos.remote.server.server`. A client sends it first.
-VERSION: Final = 11
+VERSION: Final = 12
 #: Largest total size of the values in one call, in bytes. It is the largest ``max_value`` that a node may have.
 MAX_VALUE_BYTES: Final = int(BOUNDS["max_value"].most)
 #: The name of a batch in the call BATCH: the id of the caller, the number, and the watermark.
 NAME: Final = struct.Struct("<16sQQ")
+#: Follows the expiry of a batch that load must not refuse: the rest of a split batch, or one in doubt.
+BEGUN: Final = b" begun"
 
 _ERRORS: Final[dict[str, type[Exception]]] = {
     **{
@@ -32,10 +35,11 @@ _ERRORS: Final[dict[str, type[Exception]]] = {
         if isinstance(kind, type) and issubclass(kind, PaxosError) and kind is not PartialOutcome
     },
     "TypeError": TypeError,
+    "NotRun": NotRun,
 }
 _TABLE: Final = ClassCodec((), {})
 _WAIT: Final = "expected_wait="
-_LIMITS: Final = struct.Struct("<QQII?")
+_LIMITS: Final = struct.Struct("<QQIII?")
 _BREAK: Final = "\N{LINE SEPARATOR}"  # stands for a line break in the text of an error
 _BYTES: Final = {bytes}
 _SHORT_RESULT_BYTES: Final = 256  # a result of this many bytes takes no more room than an error in its place
@@ -52,6 +56,8 @@ class Limits(NamedTuple):
     """The maximum number of bytes in a batch of several values."""
     values: int
     """The maximum number of values in a batch."""
+    advised_values: int
+    """The number of values that fit into the slice of a commit, at their recent cost. At most ``values``."""
     refused: bool
     """Whether the node has refused the batch of this reply, because of bad values."""
 

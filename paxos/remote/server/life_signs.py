@@ -29,6 +29,7 @@ class _Attempt(Struct, gc=False):
     more: float  # seconds by which the attempt may exceed `timeout` while it makes progress
     advanced_at: float
     group: GroupRuntime | None = None
+    applied: int = -1  # the last instance of the group at the last check
 
 
 class LifeSigns:
@@ -61,7 +62,7 @@ class LifeSigns:
         """Records the group of an attempt, on any thread. Returns the seconds by which the attempt may exceed its timeout."""
         if (attempt := self._attempts.get(reply)) is None:
             return 0.0
-        attempt.group = group
+        attempt.group, attempt.applied = group, group.applier.applied
         return attempt.more
 
     def close(self) -> None:
@@ -79,16 +80,18 @@ class LifeSigns:
             self._node.tasks.background.soon(partial(self._look, list(self._attempts.values()), now))
 
     def _look(self, attempts: list[_Attempt], now: float) -> None:
-        """Runs on the applying thread, and needs new bytes from the native thread. So no sign is sent if either thread hangs."""
+        """Runs on the applying thread, and needs news from the native thread. So no sign is sent if either thread hangs."""
         if self._node.first.closed:
             return
         status = self._node.first.engine.status()
         before, self._received = self._received, status.bytes_received
-        if before in (None, status.bytes_received):
-            return
+        has_received = before not in (None, status.bytes_received)
         reached = {status.node_id, *[id_ for id_, connected in status.peers.items() if connected]}
         for attempt in attempts:
-            if (group := attempt.group) and group.leadership.leader_id in reached and not group.applier.applying:
-                attempt.advanced_at = now
+            if (group := attempt.group) and group.leadership.leader_id in reached:
+                # Under load, a group may always be applying. And a single node receives nothing.
+                if group.applier.applied > attempt.applied or (has_received and not group.applier.applying):
+                    attempt.advanced_at = now
+                attempt.applied = group.applier.applied
         if any(attempt.advanced_at == now for attempt in attempts):
             self._send(b"0")

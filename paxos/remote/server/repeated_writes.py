@@ -113,5 +113,5 @@ def _reply(group: GroupRuntime, latest: Expiry, outcomes: Outcomes, *, refused: 
     size, count = group.proposals.chunk_limits
     keys = (group.proposals.max_value - _HEAD_BYTES) // KeyedCalls.CALL_BYTES  # the record is a value, too
     size, count = max(min(size - _HEAD_BYTES, MOST_BYTES), 0), max(min(count - 1, MOST_VALUES, keys), 1)
-    outcomes.insert(0, Limits(*latest, size, count, refused).encode())
+    outcomes.insert(0, Limits(*latest, size, count, min(count, group.proposals.batch_calls), refused).encode())
     return outcomes

@@ -51,6 +51,7 @@ from paxos.errors import (
     VersionRefused,
     error_repr,
 )
+from paxos.group.calls.caller_numbers import MOST_VALUES
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.completion import Completion, Then, nanoseconds
 from paxos.group.tasks.runner import run_call
@@ -61,7 +62,7 @@ from paxos.node.calls.proposing import Proposing
 from paxos.node.cluster.lookups import Reference
 from paxos.remote.rpc.addresses import give_up
 from paxos.remote.rpc.cluster_identity import Identity, node_tag
-from paxos.remote.rpc.replies import MAX_VALUE_BYTES, VERSION, Outcomes, Raised, encode, final, size_of, unsent
+from paxos.remote.rpc.replies import BEGUN, MAX_VALUE_BYTES, VERSION, Outcomes, Raised, encode, final, size_of, unsent
 from paxos.remote.rpc.rights import ANY_USER, BACKUP, CHANGE, CREATE, EVERYBODY, FOR_PROGRAMS, READ, WRITE
 from paxos.remote.rpc.verbs import VERBS, Scope, Verb
 from paxos.remote.server import repeated_writes
@@ -726,14 +727,19 @@ def _propose_many(
     classes: bytes,
     *values: bytes,
 ) -> None:
+    if len(values) > MOST_VALUES:
+        raise ValueTooLarge(f"a request may have {MOST_VALUES} values, but this one has {len(values)}: send several")
     into = _machine(group, machine, classes, values)
     group.proposals.check_commands(values, into)
     group.proposals.submit_many(Then(reply, Outcomes.of_results), values, timeout, into)
 
 
-def _proposing(client: _Connection, group: GroupRuntime, reply: Completion, timeout: float) -> Proposing:
+def _proposing(
+    client: _Connection, group: GroupRuntime, reply: Completion, timeout: float, expiry: bytes = b""
+) -> Proposing:
     deadline = group.engine.now() + nanoseconds(timeout)
-    return Proposing(client.server.runtime, group, deadline, 0, client.signs.begin(reply, group), not timeout)
+    more = client.signs.begin(reply, group)
+    return Proposing(client.server.runtime, group, deadline, 0, more, not timeout, expiry.endswith(BEGUN))
 
 
 def _limits(client: _Connection, group: GroupRuntime, reply: Completion, timeout: float) -> None:
@@ -752,9 +758,11 @@ def _batch(
     *values: bytes,
 ) -> None:
     into = _machine(group, machine, classes, values)
-    call = _proposing(client, group, reply, timeout)
+    call = _proposing(client, group, reply, timeout, expiry)
     admit = partial(client.admit, group, into, classes)
-    run_call(repeated_writes.batch(call, client.user, int(expiry), into, name, values, admit), reply)
+    run_call(
+        repeated_writes.batch(call, client.user, int(expiry.removesuffix(BEGUN)), into, name, values, admit), reply
+    )
 
 
 def _keyed(
@@ -768,9 +776,9 @@ def _keyed(
     *args: bytes,
 ) -> None:
     into = _machine(group, machine, classes, args[len(args) // 2 :])  # the keys come first
-    call = _proposing(client, group, reply, timeout)
+    call = _proposing(client, group, reply, timeout, expiry)
     admit = partial(client.admit, group, into, classes)
-    run_call(repeated_writes.keyed(call, client.user, int(expiry), into, args, admit), reply)
+    run_call(repeated_writes.keyed(call, client.user, int(expiry.removesuffix(BEGUN)), into, args, admit), reply)
 
 
 def _abandon(

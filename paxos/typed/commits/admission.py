@@ -74,7 +74,7 @@ class Admission:
         return refusal
 
     def keyed(self, record: KeyedCalls, time: int, count: int) -> dict[int, AnswerCode]:
-        """Returns why calls must not run, by their indexes. The caller must run all others."""
+        """Returns why calls must not run, by their indexes. The caller must run or free all others."""
         agreed, refusals = self._system.agreed, {}
         until, room = agreed.keys.until_after_call(record, time), agreed.keys.room(record.user)
         for at in range(count):
@@ -88,15 +88,15 @@ class Admission:
                 refusals[at] = AnswerCode.FULL
         return refusals
 
-    def free_refused(self, record: KeyedCalls, outcomes: list[bytes | int | Refusal]) -> None:
-        """Frees the keys of the refused calls of a batch. A repetition within the batch gets the same refusal."""
-        refused: dict[bytes, Refusal] = {}
+    def free_unused(self, record: KeyedCalls, outcomes: list[bytes | int | Refusal]) -> None:
+        """Frees the keys of the calls that were refused or not run. A repetition within the batch gets the same outcome."""
+        refused: dict[bytes, int | Refusal] = {}
         for at, outcome in enumerate(outcomes):
             start = KeyedCalls.CALL_BYTES * at
             key = record.rest[start : start + KEY_BYTES]
             if key in refused:
                 outcomes[at] = refused[key]
-            elif isinstance(outcome, Refusal):
+            elif isinstance(outcome, Refusal) or outcome is AnswerCode.NOT_RUN:
                 refused[key] = outcome
                 for claims in self._all, self._open:
                     del claims.keys[key]

@@ -9,6 +9,8 @@ from typing import Final
 import msgspec
 
 from paxos.group.system import records as r
+from paxos.group.system.answers import AnswerCode
+from paxos.group.system.caller_table import MOST_VALUES
 from paxos.group.system.machines import Machines
 from paxos.group.system.timers import NEVER_SECONDS, due_ns, has_timers
 from paxos.machine.context import CommitContext
@@ -22,6 +24,10 @@ from paxos.typed.tentative import Tentative
 #: The tentative state shares its blocks anew when so many bytes of them, and 1/DIVERGED_DIVISOR of all, exist twice.
 DIVERGED_BYTES: Final = 16 << 20
 DIVERGED_DIVISOR: Final = 16
+#: A commit begins no further call after its calls have made this many bytes, and none at all after its timers have made that
+#: many. Both together leave room for the largest call; see :mod:`paxos.typed.tentative`. So no call fails for its neighbours.
+FULL_BYTES: Final = 4 << 20
+FULL_OF_TIMERS_BYTES: Final = 31 << 20
 
 
 class PendingCommit(msgspec.Struct):
@@ -56,6 +62,7 @@ class Branch:
     __slots__ = (
         "_admission", "_context", "_failures", "_layouts", "_made_at", "_requests", "_running", "_seen", "_steady", "_system",
         "_time", "_timers", "_tip", "_view", "_wants_page", "is_over", "pending", "pending_bytes", "runs_calls", "states",
+        "timers_bytes",
     )  # fmt: skip
 
     def __init__(self, machines: Machines, since: int, *, runs_calls: bool) -> None:
@@ -72,6 +79,8 @@ class Branch:
         self.pending_bytes = 0
         #: Whether the open commit is the last one. It then takes no further request.
         self.is_over = False
+        #: The bytes that the open commit had before its first call.
+        self.timers_bytes = 0
         self._wants_page = False
         self._layouts: Mapping[int, bytes] = {}
         self._seen: r.ClassesSeen | None = None
@@ -109,14 +118,17 @@ class Branch:
         """Returns about the bytes of the open commit."""
         return sum([state.size for state in self.states.values()])
 
-    def _share_limit(self, machine: int) -> None:
-        """Call this before a state machine runs. No node could join the parts of a commit beyond the limit."""
-        if len(self.states) > 1:
-            self.states[machine].leave_room(self.size() - self.states[machine].size)
+    def _share_limit(self, machine: int) -> int:
+        """Call this before a state machine runs. Returns the bytes of the others, which count for the same limit."""
+        if len(self.states) == 1:
+            return 0
+        others = self.size() - self.states[machine].size
+        self.states[machine].leave_room(others)
+        return others
 
     # -- one commit
 
-    def begin(self, id_: bytes, now: int, wall: int) -> None:
+    def begin(self, id_: bytes, now: int, wall: int, runs_timers: bool) -> None:
         """Lets the time pass, and runs the timers. ``now`` must be read after all requests of the commit have arrived.
 
         ``wall`` is the time that the clocks of a majority have reached, in ns since 1970, or 0.
@@ -124,11 +136,14 @@ class Branch:
         self._steady, self._time = times_after(self._steady, self._time, now - self._made_at, wall)
         self._made_at = now
         self._context.begin(id_, self._time / 1e9, self._steady / 1e9)
-        if self._wants_page:
-            self._do_page()
-        for machine, timers in () if self.is_over else self._timers.items():
-            self._share_limit(machine)
-            timers.run()
+        self.timers_bytes = 0
+        if runs_timers and (self._wants_page or self._timers):
+            if self._wants_page:
+                self._do_page()
+            for machine, timers in () if self.is_over else self._timers.items():
+                self._share_limit(machine)
+                timers.run()
+            self.timers_bytes = self.size()
 
     def _do_page(self) -> None:
         self._wants_page, self._seen = False, self._system.agreed.classes_seen
@@ -136,16 +151,19 @@ class Branch:
             self._share_limit(machine)
             state.do_chores()
 
-    def run(self, into: int, values: list[bytes]) -> None:
-        """Runs the calls of one request, as far as their callers and keys allow. Raises ValueError if it is not valid."""
+    def run(self, into: int, values: list[bytes], until: int | None) -> None:
+        """Runs a prefix of a request, as far as its callers and keys allow. Raises ValueError if it is not valid.
+
+        Only its first call may begin after the time ``until`` in ns. None: its deadline has passed, so no call runs.
+        """
         record = r.decode(values[0]) if into in (r.SYSTEM_ID, r.CALLS_ID) else None
         if type(record) is r.Calls:
             calls = values[1:] or [record.value]
             refusal = self._admission.batch(record, self._steady)
-            outcomes = self._run(record.machine, calls) if refusal is None else [refusal] * len(calls)
+            outcomes = self._run(record.machine, calls, until) if refusal is None else [refusal] * len(calls)
             answered = r.Answered(record.machine, values[0][: r.Calls.LAYOUT.size], outcomes)
         elif type(record) is r.KeyedCalls:
-            answered = self._run_keyed(record, values)
+            answered = self._run_keyed(record, values, until)
         elif type(record) is r.AbandonKey:
             answered = r.Answered(0, values[0], [self._admission.abandon(record, self._steady)])
         elif type(record) is r.Stamp:
@@ -153,7 +171,7 @@ class Branch:
         elif type(record) is r.Chore:
             answered = self._take_chore(record)
         else:
-            answered = r.Answered(into, b"", self._run(into, values))
+            answered = r.Answered(into, b"", self._run(into, values, until))
         self._requests.append(answered)
 
     def _take_chore(self, chore: r.Chore) -> r.Answered:
@@ -164,29 +182,36 @@ class Branch:
             self.end_with(chore.seen, chore.layouts)
         return r.Answered(0, b"", [])
 
-    def _run_keyed(self, record: r.KeyedCalls, values: list[bytes]) -> r.Answered:
+    def _run_keyed(self, record: r.KeyedCalls, values: list[bytes], until: int | None) -> r.Answered:
         calls = values[1:] or [record.rest[r.KeyedCalls.CALL_BYTES :]]
         head_bytes = r.KeyedCalls.LAYOUT.size + r.KeyedCalls.CALL_BYTES * len(calls)
         if len(values[0]) < head_bytes:
             raise ValueError(f"a request has {len(calls)} calls, but fewer keys")
         refusals = self._admission.keyed(record, self._steady, len(calls))
-        results = self._run(record.machine, [call for at, call in enumerate(calls) if at not in refusals])
+        results = self._run(record.machine, [call for at, call in enumerate(calls) if at not in refusals], until)
         remaining = iter(results)
         outcomes: list[bytes | int | r.Refusal] = [refusals.get(at) or next(remaining) for at in range(len(calls))]
-        if any(map(is_refusal, results)):
+        if (results and results[-1] is AnswerCode.NOT_RUN) or any(map(is_refusal, results)):
             for at, outcome in enumerate(outcomes):
                 if isinstance(outcome, bytes) and is_refusal(outcome):
                     outcomes[at] = r.Refusal(refusal_text(calls[at], outcome))
-            self._admission.free_refused(record, outcomes)
+            self._admission.free_unused(record, outcomes)
         return r.Answered(record.machine, values[0][:head_bytes], outcomes)
 
-    def _run(self, machine: int, calls: list[bytes]) -> Sequence[bytes | int]:
+    def _run(self, machine: int, calls: list[bytes], until: int | None) -> Sequence[bytes | int]:
         if machine not in self.states:
             raise ValueError(f"a request has calls for state machine {machine}, which this group does not have")
-        self._share_limit(machine)
-        return self.states[machine].run(self._running.track(machine, calls))
+        if len(calls) > MOST_VALUES:
+            raise ValueError(f"a request has {len(calls)} calls, but the limit is {MOST_VALUES}")
+        if until is None:
+            return [AnswerCode.NOT_RUN] * len(calls)
+        full_bytes = self.timers_bytes + FULL_BYTES - self._share_limit(machine)
+        outcomes = self.states[machine].run(self._running.track(machine, calls), until, full_bytes)
+        if not_run := len(calls) - len(outcomes):
+            return [*outcomes, *[AnswerCode.NOT_RUN] * not_run]
+        return outcomes
 
-    def end(self, now: int) -> bytes:
+    def end(self, now: int, calls_ns: int) -> bytes:
         """Returns the bytes of the commit, and adds it to ``pending``."""
         first, pauses, changes, checksums = NEVER_SECONDS, {}, {}, []
         for machine, timers in self._timers.items():
@@ -208,7 +233,9 @@ class Branch:
             checksums.append(state.checksum())
         base, self._tip = self._tip, self._context.commit_id
         requests, self._requests = self._requests, []
-        commit = r.Commit(base, self._tip, self._steady, self._time, due, requests, changes, pauses, seen).encode()
+        commit = r.Commit(
+            base, self._tip, self._steady, self._time, due, requests, changes, pauses, seen, calls_ns
+        ).encode()
         claims, failures = self._admission.end_commit(), self._failures.take()
         self.pending.append(
             PendingCommit(base, self._tip, self._made_at, now, len(commit), checksums, claims, failures)

@@ -56,8 +56,8 @@ class CommitSender:
     def hand_over(self, entry: Completion | ChunkCompletion, values: Sequence[bytes], deadline: int, into: int) -> None:
         (record,) = values
         is_last = record.startswith(JoinParts.PREFIX)
-        self.proposals.await_record(
-            entry, self._engine.submit_commit(record, self._receipts if is_last else [], deadline), deadline
+        self.proposals.add_waiting(
+            self._engine.submit_commit(record, self._receipts if is_last else [], deadline), entry, deadline
         )
         if is_last:
             self._receipts = []

@@ -23,10 +23,11 @@ from paxos.group.calls.proposals import give_back
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.kind_classes import KindClasses
 from paxos.group.system.machines import ValueHeld
-from paxos.group.system.records import COMMIT_ID_BYTES, SYSTEM_ID, Chore, Commit
+from paxos.group.system.records import CALLS_ID, COMMIT_ID_BYTES, SYSTEM_ID, Calls, Chore, Commit, KeyedCalls
 from paxos.group.system.timers import how_to_resume
+from paxos.machine.statemachine import urgent_calls
 from paxos.native.engine.engine_events import GivenRequest
-from paxos.typed.commits.branch import Branch
+from paxos.typed.commits.branch import FULL_BYTES, FULL_OF_TIMERS_BYTES, Branch
 from paxos.typed.commits.commit_applier import commits_of
 from paxos.typed.commits.commit_sender import CommitSender
 from paxos.typed.releases.standing import Standing
@@ -34,6 +35,8 @@ from paxos.typed.releases.standing import Standing
 #: A commit takes no further request after this many ns or bytes. The disks then work while the leader runs the next one.
 COMMIT_NS: Final = 2_000_000
 COMMIT_BYTES: Final = 128 << 10
+#: A commit begins no further call after this many ns. The owner of the batch sends its rest again (rule 88).
+SLICE_NS: Final = 50_000_000
 #: The leader runs no calls while its pending commits have more bytes. Short calls may change many rows.
 PENDING_BYTES: Final = 16 << 20
 #: A group without commits for this many seconds frees its tentative state.
@@ -44,6 +47,20 @@ KEEP_SECONDS: Final = 2
 KEEP_EVERY_SECONDS: Final = 10
 #: The same failure of a call raises its alarm at most once in this many ns.
 QUIET_NS: Final = 60 * 10**9
+
+
+def _may_overtake(request: GivenRequest, urgent: tuple[bytes, ...]) -> bool:
+    """Whether a request has only ``urgent`` commands, or none at all."""
+    calls = request.values
+    if request.into == CALLS_ID:
+        calls = calls[1:]
+    elif request.into == SYSTEM_ID:
+        if calls[0].startswith(Calls.PREFIX):
+            return calls[0].startswith(urgent, Calls.LAYOUT.size)
+        if calls[0].startswith(KeyedCalls.PREFIX):
+            return calls[0].startswith(urgent, KeyedCalls.LAYOUT.size + KeyedCalls.CALL_BYTES)
+        return True
+    return all(call.startswith(urgent) for call in calls)
 
 
 class Committer:
@@ -66,6 +83,9 @@ class Committer:
         self._since, self._restores = engine.now(), applier.restores  # when the applied time was known to have passed
         self._keeps_since: int | None = None
         self._watches_idle = self._has_run_calls = False
+        self._sorted_at = 0
+        self._timers_ns = 0  # how long the timers of the last commit have run
+        self._timers_wait = False  # whether they have left no room for a call
         self._alarmed: dict[str, int] = {}
         commits_of(self._system).watchers.append(self._note_applied)
         applier.give_requests_to(self.inbox, self.run)
@@ -126,8 +146,18 @@ class Committer:
             elif not self._applier.timed_calls(self._commit, self.standing.may_run):
                 return
             elif self.inbox and self._engine.now() >= until:
+                self._put_urgent_first()
                 self._engine.poke()
                 return
+
+    def _put_urgent_first(self) -> None:
+        """Lets leases and the library's own requests overtake a backlog (rule 91)."""
+        if (now := self._engine.now()) - self._sorted_at >= SLICE_NS:
+            urgent = urgent_calls(self._applier.by_id.values())
+            ordered = sorted(self.inbox, key=lambda request: not _may_overtake(request, urgent))
+            self._sorted_at = now
+            self.inbox.clear()
+            self.inbox.extend(ordered)
 
     def _put_chore_first(self) -> bool:
         """Returns whether a chore waits. It needs no class, so it overtakes the calls that this leader cannot run."""
@@ -162,9 +192,9 @@ class Committer:
         try:
             if (branch := self._branch_for(runs_calls)) is None:
                 return False
-            self._fill(branch, receipts)
+            calls_ns = self._fill(branch, receipts)
             ended = self._sender.proposals.meter.call_begins(self._engine.now())  # the wait for the log begins now
-            self._sender.send(branch.end(ended), receipts, self.drop_branch)
+            self._sender.send(branch.end(ended, calls_ns), receipts, self.drop_branch)
         except BaseException as error:  # not an error of a call, which is its outcome
             give_back(self._engine, receipts, has_run=True)
             self._give_back()
@@ -179,6 +209,8 @@ class Committer:
     def _branch_for(self, runs_calls: bool) -> Branch | None:
         branch = self._branch
         if branch is not None and not branch.is_broken():
+            if self._timers_ns >= COMMIT_NS and branch.pending:
+                return None  # or the callers of that commit would wait for the next page of the timer, too
             if branch.runs_calls is runs_calls and not (branch.is_over or branch.wastes_memory()):
                 return branch if branch.pending_bytes <= PENDING_BYTES else None
             if branch.pending:
@@ -202,18 +234,30 @@ class Committer:
             self._background.later(IDLE_SECONDS, self._free_if_idle)
         return self._branch
 
-    def _fill(self, branch: Branch, receipts: list[bytes]) -> None:
-        """Runs timers and requests. Adds the receipt of each request that it takes."""
+    def _fill(self, branch: Branch, receipts: list[bytes]) -> int:
+        """Runs timers, and then requests for at least as long. Adds their receipts, and returns the ns that they have run."""
         inbox, now, offset = self.inbox, self._engine.now(), self.inbox[-1].wall_offset
-        branch.begin(next(self._ids).to_bytes(COMMIT_ID_BYTES), now, 0 if offset is None else now + offset)
-        while not branch.is_over:
+        id_, wall = next(self._ids).to_bytes(COMMIT_ID_BYTES), 0 if offset is None else now + offset
+        branch.begin(id_, now, wall, not self._timers_wait)
+        begun = self._engine.now()
+        self._timers_ns, self._timers_wait = begun - now, branch.timers_bytes >= FULL_OF_TIMERS_BYTES
+        if self._timers_ns < COMMIT_NS:
+            most_ns, most_bytes, slice_end = COMMIT_NS, COMMIT_BYTES, begun + SLICE_NS
+        else:
+            most_ns, most_bytes, slice_end = self._timers_ns, FULL_BYTES, begun + max(self._timers_ns, SLICE_NS)
+        now = begun
+        while not (branch.is_over or self._timers_wait):
             request = inbox.popleft()
             receipts.append(request.receipt)
-            branch.run(request.into, request.values)
+            branch.run(
+                request.into, request.values, min(request.deadline, slice_end) if now < request.deadline else None
+            )
+            now = self._engine.now()
             if not inbox or inbox[0].after > self._applier.applied + 1 or not branch.runs_calls:
                 break
-            if self._engine.now() - now >= COMMIT_NS or branch.size() >= COMMIT_BYTES:
+            if now - begun >= most_ns or branch.size() - branch.timers_bytes >= most_bytes:
                 break
+        return now - begun
 
     def _free_if_idle(self) -> None:
         left = IDLE_SECONDS - (self._engine.now() - self._since) / 1e9

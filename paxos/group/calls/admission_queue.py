@@ -1,0 +1,266 @@
+"""Admission control: calls wait at their node while the state machine of their group has enough to do (rule 91).
+
+    a call --> in flight: at the leader, or chosen and not applied yet --> its answer
+       |           ^
+       |           |  when half of the window is free
+       +--> AdmissionQueue --> Overloaded, if the expected wait exceeds the time that is left
+
+The *window* is the work that a node may have in flight: the number of calls times their recent cost. So the leader's queue stays
+short, and each node gets an equal share of it. A call in this queue was certainly not executed.
+
+A wrong cost only changes the window. A refusal needs more evidence: the queue measures how fast its calls really finish.
+Slow disks and links are the subject of native/engine/_admission.pxd. They never fill the window, because waiting costs no work.
+"""
+
+from __future__ import annotations
+
+import enum
+import math
+from collections import Counter, deque
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from paxos.config import Tuning
+from paxos.errors import NotAvailable, Overloaded, PaxosError
+from paxos.group.calls.deadlines import batch_length, not_run_in_time
+from paxos.group.system.answers import Answer, AnswerCode
+from paxos.group.tasks.background import Background
+from paxos.group.tasks.completion import ChunkCompletion, Completion, fail
+from paxos.native.engine._node_engine import GroupEngine
+from paxos.native.engine._receiver import Callers
+
+#: Seconds between two looks at the deadlines.
+POLL_SECONDS: Final = 0.05
+#: A sample of the queue's speed ends after this many ns of work. The queue keeps so many samples.
+SAMPLE_NS: Final = 200_000_000
+KEPT_SAMPLES: Final = 5
+#: The expected wait may take this share of the time that is left. Without a margin, every second call would be late.
+WAIT_SHARE: Final = 0.75
+
+_NO_PROGRESS: Final = "the calls before this one have got no answer in time; the value was not executed"
+
+
+class Priority(enum.Enum):
+    """What load may do to a chunk."""
+
+    #: It neither waits here, nor is it refused: a record of the library, or the renewal of a lease.
+    URGENT = enum.auto()
+    #: It waits ahead of new calls, until its deadline: the rest of a split batch, or a call in doubt.
+    BEGUN = enum.auto()
+    #: It is refused if it would miss its deadline.
+    NEW = enum.auto()
+    #: It is also refused if it would wait longer than ``max_wait``.
+    SINGLE_ATTEMPT = enum.auto()
+
+
+class Chunk(msgspec.Struct):
+    """The ``values`` of one submission for the id ``into``. ``calls`` are the user's calls in them. Times are in ns."""
+
+    entry: Completion | ChunkCompletion
+    values: Sequence[bytes]
+    deadline: int
+    into: int
+    calls: Sequence[bytes]
+    priority: Priority
+    arrived_at: int
+    command: bytes = b""
+    """The name of its first command. Only a queued chunk has it."""
+
+
+def is_hopeless(error: BaseException) -> bool:
+    """Whether the queue has refused a call, so that a retry would not be in time either."""
+    return hasattr(error, "_is_hopeless")
+
+
+def _hopeless(error: PaxosError) -> PaxosError:
+    vars(error)["_is_hopeless"] = True  # not a subclass, because callers and clients get this very error
+    return error
+
+
+class AdmissionQueue:
+    """The waiting chunks of one group. It exists only under load, as ``callers.queue``. ``callers.lock`` protects it.
+
+    ``send`` hands a chunk to the engine, or raises its error.
+    """
+
+    def __init__(
+        self,
+        callers: Callers,
+        engine: GroupEngine,
+        background: Background,
+        tuning: Tuning,
+        send: Callable[[Chunk], None],
+    ) -> None:
+        self._callers, self._engine, self._background, self._tuning, self._send = (
+            callers,
+            engine,
+            background,
+            tuning,
+            send,
+        )
+        self._begun: deque[Chunk] = deque()
+        self._new: deque[Chunk] = deque()
+        self._calls_by_command: Counter[bytes] = Counter()
+        self._calls = self._bytes = 0
+        # The cost is that of these commands. Others count as free, so a few slow calls cannot fail many quick ones behind them.
+        self._sent_commands: set[bytes] = set()
+        self._samples: deque[float] = deque(maxlen=KEPT_SAMPLES)
+        self._sample_begun_at = self._answered_at = 0
+        self._sample_ns = 0.0
+        #: The time that passes for each ns of work. Other nodes, groups and timers make it more than 1. 0: not measured yet.
+        self._slowdown = 0.0
+        self._will_advance = False
+        background.later(POLL_SECONDS, self._poll)
+
+    @property
+    def batch_calls(self) -> int:
+        """The number of calls that the next batch should have."""
+        return batch_length(self._callers.batch_calls, self._calls)
+
+    # -- arrivals
+
+    def add(self, chunk: Chunk) -> None:
+        """Sends or queues a chunk, or raises its error. The caller must hold the lock."""
+        if not (self._begun or self._new) and self._has_room(chunk):
+            self._send(chunk)
+            return
+        if chunk.priority is Priority.BEGUN:
+            self._begun.append(chunk)
+        else:
+            self._check_new(chunk)
+            self._new.append(chunk)
+        self._count(chunk, 1)
+
+    def _check_new(self, chunk: Chunk) -> None:
+        ahead = self._callers.in_flight + sum([self._calls_by_command[each] for each in self._sent_commands])
+        wait = (ahead + 1) * self._callers.call_ns * self._slowdown
+        if (error := _refusal(wait, chunk.deadline - chunk.arrived_at)) is not None:
+            raise error
+        if chunk.priority is Priority.SINGLE_ATTEMPT:
+            if wait > self._callers.max_wait:
+                raise _too_long(wait, f"max_wait={self._callers.max_wait / 1e9:g} s")
+            if len(self._new) >= self._tuning.max_pending or self._bytes >= self._tuning.max_pending_bytes:
+                raise Overloaded(f"{self._calls} writes are waiting already: try again later, or write less at once")
+
+    def _count(self, chunk: Chunk, sign: int) -> None:
+        self._calls += sign * len(chunk.calls)
+        self._calls_by_command[chunk.command] += sign * len(chunk.calls)
+        self._bytes += sign * sum(map(len, chunk.values))
+
+    def _has_room(self, chunk: Chunk | None, share: float = 1) -> bool:
+        """Whether less than ``share`` of the window is in use. A short timeout needs a small window."""
+        callers, timeout = self._callers, math.inf if chunk is None else chunk.deadline - chunk.arrived_at
+        return callers.in_flight * callers.call_ns < share * callers.window_ns(timeout)
+
+    # -- the applying thread
+
+    def note_answer(self, calls: int, results: Sequence[Any]) -> None:
+        """Takes the answer to a chunk that was in flight, with this number of calls."""
+        if not calls:
+            return
+        outcomes = results[0].result or () if type(results[0]) is Answer else results
+        not_run = sum([each is AnswerCode.NOT_RUN for each in outcomes])
+        self._measure((calls - not_run) * self._callers.call_ns)
+        if not self._will_advance:  # later, so that the rest of this chunk comes first
+            self._will_advance = True
+            self._background.soon(self._advance)
+
+    def _measure(self, work_ns: float) -> None:
+        self._answered_at = now = self._engine.now()
+        if not self._sample_begun_at:
+            self._sample_begun_at = now
+            return
+        self._sample_ns += work_ns
+        if self._sample_ns >= SAMPLE_NS:
+            self._samples.append((now - self._sample_begun_at) / self._sample_ns)
+            self._sample_begun_at, self._sample_ns = now, 0
+            if usual := sorted(self._samples)[:-1]:  # the slowest sample may be an election, or a pause
+                self._slowdown = max(sum(usual) / len(usual), 1)
+
+    def _advance(self) -> None:
+        """Fills the window, if half of it is free. The calls then share instances, whose fixed cost would else stay high."""
+        self._will_advance = False
+        callers, failed = self._callers, []
+        with callers.lock:
+            if callers.queue is not self or not self._has_room(next(iter(self._begun or self._new), None), share=0.5):
+                return
+            if not (self._begun or self._new):
+                callers.queue = None
+                return
+            callers.gather(True)
+            try:
+                while (waiting := self._begun or self._new) and self._has_room(waiting[0]):
+                    chunk = waiting.popleft()
+                    self._count(chunk, -1)
+                    if (error := self._release(chunk)) is not None:
+                        failed.append((chunk, error))
+            finally:
+                callers.gather(False)
+        self._fail(failed)
+
+    def _release(self, chunk: Chunk) -> PaxosError | None:
+        if (error := self._reason_to_drop(chunk, 0, self._engine.now())) is not None:
+            return error
+        try:
+            self._send(chunk)
+        except PaxosError as refusal:
+            return refusal
+        self._sent_commands.add(chunk.command)
+        return None
+
+    def _poll(self) -> None:
+        if self._callers.queue is self:
+            self._background.later(POLL_SECONDS, self._poll)
+            self._callers.distance = self._engine.distance()
+            self._drop_late()
+            self._advance()  # a chunk that fails frees its room without an answer
+
+    def _drop_late(self) -> None:
+        now, ahead, failed = self._engine.now(), 0, []
+        with self._callers.lock:
+            for waiting in self._begun, self._new:
+                for _ in range(len(waiting)):
+                    chunk = waiting.popleft()
+                    if (error := self._reason_to_drop(chunk, ahead, now)) is None:
+                        waiting.append(chunk)
+                        ahead += len(chunk.calls) if chunk.command in self._sent_commands else 0
+                    else:
+                        self._count(chunk, -1)
+                        failed.append((chunk, error))
+        self._fail(failed)
+
+    def _reason_to_drop(self, chunk: Chunk, ahead: int, now: int) -> PaxosError | None:
+        """Judges a chunk behind ``ahead`` queued calls. These count without the slowdown, which may end before their turn."""
+        if now >= chunk.deadline:
+            return _hopeless(not_run_in_time()) if self._answered_at > chunk.arrived_at else NotAvailable(_NO_PROGRESS)
+        if chunk.priority is Priority.BEGUN or not self._slowdown:
+            return None
+        calls = (self._callers.in_flight + 1) * self._slowdown + ahead
+        return _refusal(calls * self._callers.call_ns, chunk.deadline - now)
+
+    def _fail(self, failed: list[tuple[Chunk, PaxosError]]) -> None:
+        """Call this without the lock, because a caller may go on at once."""
+        for chunk, error in failed:
+            fail(chunk.entry, self._callers.counted(error))
+
+    def end(self, make_error: Callable[[], PaxosError]) -> None:
+        """Refuses all chunks."""
+        with self._callers.lock:
+            self._callers.queue = None
+        self._fail([(chunk, make_error()) for chunk in (*self._begun, *self._new)])
+
+
+def _refusal(wait_ns: float, left_ns: int) -> PaxosError | None:
+    if wait_ns <= WAIT_SHARE * max(left_ns, 0):
+        return None
+    return _hopeless(_too_long(wait_ns, f"the {left_ns / 1e9:.1f} s that are left of its timeout"))
+
+
+def _too_long(wait_ns: float, limit: str) -> Overloaded:
+    return Overloaded(
+        f"the group is busy, so the write was not executed. It would wait for about {wait_ns / 1e9:.1f} s, which is too long for "
+        f"{limit}: try again later, or write less",
+        wait_ns / 1e9,
+    )
