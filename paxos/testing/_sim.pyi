@@ -61,6 +61,14 @@ class World:
         """Stops the whole process for ``duration`` ns, like SIGSTOP."""
     def pause_python(self, index: int, paused: bool) -> None:
         """Stops or continues only the Python side of a node, as if a thread held the GIL."""
+    def take_time(self, index: int, duration: int) -> None:
+        """Lets the Python code that a node runs now take ``duration`` ns.
+
+        That code sees the later time at once. The engine and the other nodes keep running. The Python side gets no
+        further turn, and its proposals do not leave, until they have reached that time.
+        """
+    def must_wait(self, index: int) -> bool:
+        """Whether the Python side of a node is paused or busy. If so, ``on_python`` is called when it can go on."""
     def stand(self, index: int, group: int = 0) -> None:
         """Makes a node stand for election in one group now.
 

@@ -22,7 +22,7 @@ from paxos.testing._simdisk cimport (
 from paxos.testing._wires cimport Wire
 from paxos.testing._world cimport (
     EVENT_CALL, EVENT_DOWN, EVENT_RESUME, RUN_CALL, RUN_ENDED, RUN_FAILED, RUN_PYTHON, RUN_UNTIL, SimNode,
-    World as CWorld, heap_push, world_addresses, world_ended, world_free, world_hello, world_host, world_init,
+    World as CWorld, heap_push, python_blocked, world_addresses, world_ended, world_free, world_hello, world_host, world_init,
     world_local, world_run, world_stand, world_start, world_wake, world_woken,
 )
 
@@ -174,6 +174,22 @@ cdef class World:
         cdef SimNode *n = self.node(index)
         n.python_paused = paused
         world_wake(n)
+
+    def take_time(self, index, int64_t duration):
+        cdef SimNode *n = self.node(index)
+        if n.host == NULL:
+            return
+        n.busy_until = max(n.busy_until, self.w.now) + duration
+        n.busy_group = n.host.queues.working
+        if n.held_until == 0 or self.w.now < n.held_until:      # else the proposals of earlier work are overdue
+            n.held_until = n.busy_until
+        world_wake(n)
+
+    def must_wait(self, index):
+        cdef SimNode *n = self.node(index)
+        if python_blocked(n):
+            n.python_waits = True
+        return n.python_waits
 
     def stand(self, index, uint32_t group=0):
         if world_stand(self.node(index), group) == RUN_ENDED:

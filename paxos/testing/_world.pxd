@@ -93,6 +93,11 @@ cdef struct SimNode:                # one process and its machine. World.nodes l
     bint writing                    # true during a log write; frames wait until the write ends
     bint paused                     # true while the whole process is stopped
     bint python_paused              # true while only the Python side is stopped
+    bint python_waits               # true if the event loop has callbacks that wait for the Python side
+    int64_t busy_until              # time at which the Python side ends its slow work; see World.take_time
+    int64_t busy_group              # Queues.working during that work
+    int64_t held_until              # the engine takes no submissions before this time; 0 after it has taken them
+    bint in_engine                  # true while the engine runs, and not the Python side
     bint python_due                 # true while an EVENT_PYTHON is scheduled
     bint round_due                  # true while an EVENT_ROUND is scheduled
     bint stopped                    # true after the node has stopped on request
@@ -190,7 +195,14 @@ cdef struct Observer:               # looks at the replicas of all worlds, and c
 cdef Observer observer              # the library's own tests count rare states with it
 cdef bint invariants_ignored        # true while a mutant tests the judge, which must find the bug by itself
 
+cdef inline int64_t world_local_at(const SimNode *n, int64_t at) noexcept nogil:
+    """Returns what the clock of the node shows at the time `at`."""
+    cdef int64_t gone = at - n.clock_since
+    return n.clock_base + gone + gone // 1000 * n.clock_ppm // 1000
+
 cdef inline int64_t world_local(const SimNode *n) noexcept nogil:
     """Returns the time on the clock of the node."""
-    cdef int64_t gone = n.world.now - n.clock_since
-    return n.clock_base + gone + gone // 1000 * n.clock_ppm // 1000
+    return world_local_at(n, n.world.now)
+
+cdef inline bint python_blocked(const SimNode *n) noexcept nogil:
+    return n.paused or n.python_paused or n.world.now < n.busy_until

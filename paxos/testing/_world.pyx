@@ -132,7 +132,9 @@ cdef Event heap_pop(World *w) noexcept nogil:
 # ---- clocks ----
 
 cdef int64_t local_now(void *context) noexcept nogil:
-    return world_local(<SimNode *>context)
+    """Slow Python code runs at once, and the world catches up later. Until then, Python sees the time of its end."""
+    cdef const SimNode *n = <const SimNode *>context
+    return world_local(n) if n.in_engine else world_local_at(n, max(n.world.now, n.busy_until))
 
 
 # ---- the rules about leases (rule 21), which need the clocks of all nodes ----
@@ -597,9 +599,10 @@ cdef void keep(SimNode *n, const Event *e) noexcept nogil:
 
 cdef void schedule_python(SimNode *n) noexcept nogil:
     cdef World *w = n.world
-    if queues_wanted(&n.host.queues) and not n.python_due and not n.python_paused:
+    cdef int64_t free_at = max(w.now, n.busy_until)
+    if (queues_wanted(&n.host.queues) or n.python_waits) and not n.python_due and not n.python_paused:
         n.python_due = True
-        heap_push(w, w.now + random_between(&w.random, 20 * MICROSECOND, 100 * MICROSECOND), EVENT_PYTHON, n.index, 0,
+        heap_push(w, free_at + random_between(&w.random, 20 * MICROSECOND, 100 * MICROSECOND), EVENT_PYTHON, n.index, 0,
                   n.run_number, NULL, 0)
 
 
@@ -679,12 +682,24 @@ cdef void after(SimNode *n) noexcept nogil:
         heap_push(w, n.timer_at, EVENT_TIMER, n.index, 0, n.run_number, NULL, 0)
 
 
+cdef void show_slow_work(SimNode *n) noexcept nogil:
+    """Lets the engine see Python as still at work, although the code has run. What that code has proposed must wait."""
+    if n.busy_until == 0:
+        return
+    n.host.excused = n.host.queues.working = n.busy_group if n.world.now < n.busy_until else 0
+    if n.world.now < n.held_until:
+        n.host.queues.inbox_due = world_local_at(n, n.held_until)
+    else:
+        n.held_until = 0
+
+
 cdef void step_round(void *context) noexcept nogil:
     cdef SimNode *n = <SimNode *>context
     cdef World *w = n.world
     cdef int64_t time
     cdef size_t i
     n.was_silent = n.host.silent
+    show_slow_work(n)
     round_begin(n.host, world_local(n))
     for i in range(n.inbox.count):
         if n.inbox.items[i].kind == EVENT_FRAME:
@@ -736,9 +751,10 @@ cdef void step_start(void *context) noexcept nogil:
 
 
 cdef int live(SimNode *n, void (*step)(void *) noexcept nogil) noexcept nogil:
-    if process_live(&n.exit, step, n) or n.stopped:
-        return RUN_ENDED
-    return RUN_UNTIL
+    n.in_engine = True
+    cdef bint has_ended = process_live(&n.exit, step, n) or n.stopped
+    n.in_engine = False
+    return RUN_ENDED if has_ended else RUN_UNTIL
 
 
 cdef int world_start(SimNode *n) noexcept nogil:
@@ -861,8 +877,11 @@ cdef int happen(World *w, Event *e, uint64_t *which) noexcept nogil:
             return live(n, step_written)
     elif e.kind == EVENT_PYTHON:
         n.python_due = False
-        if not n.paused and not n.python_paused:
+        if not python_blocked(n):
+            n.python_waits = False
             return RUN_PYTHON
+        if w.now < n.busy_until:
+            schedule_python(n)
     elif e.kind == EVENT_SPARE:
         return prepare(n)
     elif e.kind == EVENT_RESUME:
@@ -956,6 +975,8 @@ cdef void world_ended(SimNode *n, bint power) noexcept nogil:
     free_wires(n)
     n.host = NULL
     n.writing = n.paused = n.python_paused = n.python_due = n.round_due = n.write_came = n.spare_due = n.was_silent = False
+    n.python_waits = False
+    n.busy_until = n.held_until = 0
     n.short_since = 0
     n.timer_at = 0
     n.connected = 0

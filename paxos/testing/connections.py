@@ -13,6 +13,7 @@ import os
 import random
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
+from contextvars import copy_context
 from dataclasses import dataclass, field
 from typing import Any, Final, cast
 
@@ -25,6 +26,7 @@ from paxos.remote.server.server import Server
 from paxos.testing.cluster import Violation
 from paxos.testing.loop import SimLoop
 from paxos.testing.simlinks import Link
+from paxos.testing.simthread import RUNNING, SimThread
 
 #: The shortest and the longest delay of a write without faults, in seconds.
 DELAY_SECONDS: Final = 0.00005, 0.0005
@@ -54,7 +56,8 @@ class _Client:
 class _Port:
     """Simulates the listening socket of a node's process."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, thread: SimThread) -> None:
+        self.thread = thread
         self.gate = ServeGate()
         self.ends: dict[_End, None] = {}
         self._node = node
@@ -62,10 +65,14 @@ class _Port:
 
     async def accept(self) -> asyncio.BaseProtocol:
         """Returns the protocol for a new connection. The first connection starts the server."""
-        if self._server is None:
-            self._server = server_of(self._node, [])
-            await self._server.start()
-        return self._server.new_connection(self.gate)
+        token = RUNNING.set(self.thread)  # the timers and tasks of the server belong to its node
+        try:
+            if self._server is None:
+                self._server = server_of(self._node, [])
+                await self._server.start()
+            return self._server.new_connection(self.gate)
+        finally:
+            RUNNING.reset(token)
 
 
 class _End(asyncio.Transport):
@@ -77,6 +84,7 @@ class _End(asyncio.Transport):
         super().__init__()
         self.client = client
         self.port = port  # None at the client
+        self.context = copy_context() if port is None else port.thread.new_context()
         self._net = net
         self._protocol = cast("asyncio.BufferedProtocol", protocol)
         self._coming: deque[tuple[float, bytes | None]] = deque()  # None is the end of the stream
@@ -141,7 +149,7 @@ class _End(asyncio.Transport):
 
     def _wait(self) -> None:
         if self._coming and self._reading and self._timer is None:
-            self._timer = self._net.loop.call_at(self._coming[0][0], self._receive)
+            self._timer = self._net.loop.call_at(self._coming[0][0], self._receive, context=self.context)
             self._net.loop.wake()  # a node may write while the loop waits for the simulated world
 
     def _receive(self) -> None:
@@ -175,7 +183,7 @@ class _End(asyncio.Transport):
             if self.port is not None:
                 self.port.ends.pop(self, None)
             self.peer.post(None, DELAY_SECONDS[1])
-            self._net.loop.call_soon(self._protocol.connection_lost, error)
+            self._net.loop.call_soon(self._protocol.connection_lost, error, context=self.context)
             self._net.loop.wake()
 
 
@@ -215,9 +223,9 @@ class Connections:
 
     # -- the processes of the nodes
 
-    def started(self, id_: int, node: Node) -> None:
+    def started(self, id_: int, node: Node, thread: SimThread) -> None:
         """Lets a new process accept connections."""
-        self._ports[id_] = _Port(node)
+        self._ports[id_] = _Port(node, thread)
         name_address(node, f"unix:{_SERVES}{id_}")
 
     def ended(self, id_: int, end_calls: Callable[[], object], *, killed: bool) -> None:
@@ -252,7 +260,7 @@ class Connections:
         self.hits["connections"] += 1
         self.hits["fail-overs"] += client.node not in (0, node)
         client.node = node
-        serving.connection_made(far)
+        far.context.run(serving.connection_made, far)
         calling.connection_made(near)
         return near, calling
 

@@ -14,6 +14,7 @@ import contextlib
 import itertools
 import math
 import selectors
+from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Executor
 from typing import Any, Final, TypeAlias, TypeVar, TypeVarTuple
@@ -21,6 +22,7 @@ from typing import Any, Final, TypeAlias, TypeVar, TypeVarTuple
 from paxos.errors import PaxosError
 from paxos.group.tasks.completion import complete_with
 from paxos.testing._sim import World
+from paxos.testing.simthread import RUNNING, SimThread
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -130,6 +132,22 @@ class _Selector(selectors.BaseSelector):
         return found
 
 
+class _Ready(deque[asyncio.Handle]):
+    """The callbacks that are due. All nodes share the loop, so it must skip the callbacks of a node that is paused or busy."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._nothing = asyncio.Handle(lambda: None, (), loop)
+        self.thread: SimThread | None = None  # of the running callback; a command has its own context, without RUNNING
+
+    def popleft(self) -> asyncio.Handle:
+        handle = super().popleft()
+        thread = self.thread = handle._context.get(RUNNING)  # type: ignore[attr-defined]
+        return self._nothing if thread is not None and thread.defers(handle) else handle
+
+    def end_iteration(self) -> None:
+        self.thread = None
+
+
 class SimLoop(asyncio.SelectorEventLoop):
     """The event loop of one simulated world. The code that creates the loop must also close it. A closed loop cannot be
     used again.
@@ -145,6 +163,7 @@ class SimLoop(asyncio.SelectorEventLoop):
         self.failure: BaseException | None = None
         self._connect: Connect | None = None
         super().__init__(self._sim)
+        self._ready = _Ready(self)
         self._sim.refuse_real_descriptors()
         self.set_exception_handler(self._unseen)
 
@@ -202,12 +221,26 @@ class SimLoop(asyncio.SelectorEventLoop):
         """Makes the loop handle the callbacks that were scheduled while the simulated world was running."""
         self._sim.wake()
 
+    def resume(self, thread: SimThread) -> None:
+        """Runs the callbacks that have waited for the thread of a node, before its newer ones."""
+        self._ready.extendleft(reversed(thread.take_deferred()))
+        self.wake()
+
     def simulate_clients(self, connect: Connect, random_bytes: Callable[[int], bytes]) -> None:
         """Gives the clients in this loop their connections, and the source of their ids."""
         self._connect = connect
         self.random_bytes = random_bytes
 
+    @property
+    def running_thread(self) -> SimThread | None:
+        """The thread of the node whose callback runs now."""
+        return self._ready.thread
+
     # -- differences from asyncio's loop
+
+    def _run_once(self) -> None:
+        self._ready.end_iteration()
+        super()._run_once()  # type: ignore[misc]
 
     async def create_unix_connection(  # type: ignore[override]
         self, protocol_factory: Callable[[], Any], path: str, **options: Any
@@ -237,6 +270,16 @@ class SimLoop(asyncio.SelectorEventLoop):
             self.default_exception_handler(context)
         elif self.failure is None and not isinstance(error, PaxosError):
             self.failure = error
+
+
+def take_time(seconds: float) -> None:
+    """Like ``time.sleep`` in a command, a timer or ``apply``, but in simulated time. See ``World.take_time``.
+
+    It does nothing outside the thread of a node of a ``SimCluster``. With ``own_thread``, use ``hang_while``.
+    """
+    loop = asyncio._get_running_loop()
+    if seconds and isinstance(loop, SimLoop) and loop.running_thread is not None:
+        loop.running_thread.take_time(seconds)
 
 
 def _location(work: asyncio.Future[Any]) -> str:

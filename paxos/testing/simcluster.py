@@ -47,6 +47,7 @@ from paxos.testing.faults import CAMPAIGN_ONLY, GROUPS, KINDS, Fault, Faults, dr
 from paxos.testing.loop import Blocking, SimLoop
 from paxos.testing.simarchive import SimStore
 from paxos.testing.simlinks import Link, Links, each_direction
+from paxos.testing.simthread import SimThread
 from paxos.typed.replicated import Replicated, applied_state
 
 if TYPE_CHECKING:
@@ -146,6 +147,7 @@ class _Process:
         self.replica = replica
         self.handle = handle
         self.number = owner.loop.descriptor()
+        self.thread = SimThread(owner.cluster.world, replica.index)
         self.stopping: Blocking | None = None
         self.gone = False
 
@@ -193,6 +195,7 @@ class _Cluster(Cluster):
     def _on_python(self, index: int) -> None:
         process = self.owner._processes.get(index + 1)
         if process is not None:
+            self.owner.loop.resume(process.thread)
             self.owner.loop.mark_ready(process.number)
         elif index in self.copies:
             super()._on_python(index)
@@ -407,8 +410,8 @@ class SimCluster:
             return
         process = _Process(self, replica, replica.handle)
         self._processes[replica.id] = process
-        self._nodes[replica.id] = Node(process, replica.runtime, self.loop)
-        self.connections.started(replica.id, self._nodes[replica.id])
+        self._nodes[replica.id] = process.thread.new_context().run(Node, process, replica.runtime, self.loop)
+        self.connections.started(replica.id, self._nodes[replica.id], process.thread)
         self.loop.wake()
 
     def _cut_off(self, replica: SimReplica) -> None:
@@ -418,6 +421,8 @@ class SimCluster:
         if process is None or node is None:
             return
         process.gone = True
+        process.thread.end()
+        self.loop.resume(process.thread)
         self.loop.remove_reader(process.number)
         self.connections.ended(replica.id, partial(end_killed, node), killed=process.stopping is None)
         if process.stopping is not None and not process.stopping.done():

@@ -62,16 +62,14 @@ async def roles(cluster: SimCluster) -> list[Any]:
     return sorted(cluster.nodes, key=lambda node: node is not cluster.leader())
 
 
-def test_a_blocked_leader_delays_a_write_by_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_blocked_leader_delays_a_write_by_a_second() -> None:
     async def main() -> None:
         leader, second, third = await roles(cluster)
         for node in leader, second:
             cluster.cluster.world.pause_python(node._runtime.first.node_id - 1, True)
-            monkeypatch.setattr(node._runtime, "drain", lambda: 0)  # a timer of the shared loop calls it, too
         assert await third.execute(Tally.add(), timeout=1.2) == 2
         assert third._runtime.first.leads()
         assert third._runtime.balancer._willing() == [second._runtime.first.node_id]
-        monkeypatch.undo()
         for node in leader, second:
             cluster.cluster.world.pause_python(node._runtime.first.node_id - 1, False)
 
