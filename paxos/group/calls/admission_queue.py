@@ -201,8 +201,14 @@ class AdmissionQueue:
         self._fail(failed)
 
     def _release(self, chunk: Chunk) -> PaxosError | None:
-        if (error := self._reason_to_drop(chunk, 0, self._engine.now())) is not None:
+        now = self._engine.now()
+        if (error := self._reason_to_drop(chunk, 0, now)) is not None:
             return error
+        # If each call left just before its deadline, none would get an answer, and the queue would never learn its speed.
+        knows_speed = self._slowdown and self._answered_at > chunk.arrived_at
+        reserve = min((chunk.deadline - chunk.arrived_at) / 2, self._callers.max_wait)
+        if not knows_speed and chunk.priority is not Priority.BEGUN and chunk.deadline - now < reserve:
+            return _hopeless(not_run_in_time())
         try:
             self._send(chunk)
         except PaxosError as refusal:

@@ -47,6 +47,7 @@ cdef bytes STAMP_PREFIX = int(STAMP_KIND).to_bytes(4, "little")
 
 # See group/calls/admission_queue.py.
 cdef double WINDOW_DIVISOR = 4      # a node has this part of `max_wait` in flight, because the other nodes write, too
+cdef double TIMEOUT_DIVISOR = 5     # this part of a short timeout takes the place of `max_wait`
 cdef double BATCH_NS = 40e6         # a batch has about this much work, so that it fits into the slice of a commit
 cdef int64_t SAMPLE_NS = 100_000_000
 cdef int64_t DEAREST_CALL_NS = 250_000_000      # a longer call counts as this long, so that the estimate recovers from it soon
@@ -177,7 +178,7 @@ cdef class Callers:
             self.batch_calls = 1 + <Py_ssize_t>(BATCH_NS / self.call_ns)
 
     cpdef double window_ns(self, double timeout_ns) noexcept:
-        return max(min(<double>self.max_wait, timeout_ns / 2) / WINDOW_DIVISOR, BATCH_NS) + <double>(2 * self.distance)
+        return max(min(<double>self.max_wait, timeout_ns / TIMEOUT_DIVISOR) / WINDOW_DIVISOR, BATCH_NS) + <double>(2 * self.distance)
 
     cpdef bint may_skip_queue(self, double timeout_ns) noexcept:
         cdef double work = <double>self.in_flight * self.call_ns

@@ -1,0 +1,163 @@
+"""Under overload, a group stays busy with calls whose callers still wait, and refuses the others early (rule 91)."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+import paxos
+from paxos.recipes import Lock
+from workshop import CALLERS, Scene, Workshop, kinds, play
+
+WITH_BYTES = [*CALLERS, "node, bytes", "client, bytes"]
+
+
+@pytest.mark.parametrize("how", [*WITH_BYTES, "node, propose", "node, bytes, propose"])
+@pytest.mark.parametrize(("load", "timeout"), [(2, 3), (10, 3), (4, 0.6)])
+def test_goodput_stays_and_refusals_come_early(how: str, load: int, timeout: float) -> None:
+    async def story(scene: Scene) -> None:
+        steady = scene.sim.now + 8
+        floods = await asyncio.gather(
+            *[scene.flood(load / 2, 0.04, timeout, 14, at) for at in (scene.caller, scene.other)]
+        )
+        for calls in floods:  # each node gets its half
+            assert (
+                sum(not call.error and steady < call.begun + call.took < steady + 6 for call in calls) > 0.8 * 3 / 0.04
+            )
+            failed = [call for call in calls if call.error and call.begun > steady]
+            early = [call for call in failed if type(call.error) is paxos.Overloaded and call.took < 0.3]
+            assert len(early) > 0.9 * len(failed)
+        if "propose" in how:  # max_wait is 1
+            assert max(call.took for call in calls if not call.error and call.begun > steady) < 1.5
+
+    play(story, how)
+
+
+@pytest.mark.parametrize("how", WITH_BYTES)
+def test_no_call_of_a_burst_fails_if_it_needs_half_of_the_timeout(how: str) -> None:
+    async def story(scene: Scene) -> None:
+        for _ in "before", "after the cost is known":
+            bursts = scene.together(100, 0.04, 12), scene.together(50, 0.04, 12, scene.other)
+            assert kinds(await bursts[0] + await bursts[1]) == {"result": 150}
+
+    play(story, how)
+
+
+@pytest.mark.parametrize("how", WITH_BYTES)
+def test_the_hopeless_part_of_a_burst_is_refused_early(how: str) -> None:
+    async def story(scene: Scene) -> None:
+        await scene.flood(0.5, 0.04, 30, 1)
+        calls = await scene.together(400, 0.04, 8)
+        assert kinds(calls).keys() == {"result", "Overloaded"} and kinds(calls)["result"] > 140
+        assert sum(bool(call.error) and call.took < 1.5 for call in calls) > 200
+        assert 4 < calls[-1].error.expected_wait < 16 and "left of its timeout" in str(calls[-1].error)
+
+    play(story, how)
+
+
+@pytest.mark.parametrize("how", ["node", "client"])
+def test_the_backlog_of_one_node_does_not_wait_at_the_leader(how: str) -> None:
+    async def story(scene: Scene) -> None:
+        flood = asyncio.ensure_future(scene.flood(3, 0.04, 30, 4))
+        await asyncio.sleep(3)
+        assert (await scene.call(0, at=scene.other)).took < 0.5
+        assert kinds(await flood).keys() == {"result"}
+
+    play(story, how)
+
+
+@pytest.mark.parametrize("how", ["node", "client"])
+def test_slow_calls_do_not_fail_the_quick_ones_behind_them(how: str) -> None:
+    async def story(scene: Scene) -> None:
+        slow = scene.together(12, 0.5)
+        await asyncio.sleep(3)
+        await asyncio.gather(slow, *[scene.caller.execute(Workshop.glance()) for _ in range(1000)])
+        assert scene.proposals.batch_calls > 20, "the estimate has followed"
+
+    play(story, how)
+
+
+@pytest.mark.parametrize(("how", "timeout"), [("node", 14), ("client", 20)])  # the retries of a client wait, too
+def test_an_election_is_no_overload(how: str, timeout: int) -> None:
+    async def story(scene: Scene) -> None:
+        flood = asyncio.ensure_future(scene.flood(2, 0.04, timeout, 6))
+        await asyncio.sleep(2)
+        scene.sim.partition([1], [2], [3])
+        await asyncio.sleep(2)
+        scene.sim.heal()
+        assert kinds(await flood).keys() == {"result"}
+
+    play(story, how)
+
+
+@pytest.mark.parametrize("how", ["node", "client"])
+def test_load_refuses_no_lease_no_record_and_no_rest(how: str) -> None:
+    async def story(scene: Scene) -> None:
+        async with Lock.on(scene.caller, "nightly", lease=2):
+            flood = asyncio.ensure_future(scene.flood(10, 0.04, 8, 12))
+            await asyncio.sleep(5)
+            assert type((await scene.call(0, 1)).error) is paxos.Overloaded
+            assert not (await scene.caller.abandon("order", timeout=0.3)).applied
+            await scene.caller.admin.set_key_limit(1000, timeout=0.3)
+            await asyncio.sleep(2)
+        numbers = list(range(-1, -11, -1))
+        assert await scene.caller.execute_many([Workshop.work(each, 0.04) for each in numbers], timeout=12) == numbers
+        await flood
+
+    play(story, how)
+
+
+@pytest.mark.parametrize("how", ["node, propose", "client, propose"])
+def test_a_lease_overtakes_what_has_reached_the_leader_before_its_cost_was_known(how: str) -> None:
+    async def story(scene: Scene) -> None:
+        async with Lock.on(scene.caller, "nightly", lease=2):
+            assert kinds(await scene.together(110, 0.04)) == {"result": 100, "Overloaded": 10}
+
+    play(story, how, max_pending=100)
+
+
+def test_proposals_in_the_queue_are_limited_and_keep_their_order() -> None:
+    async def story(scene: Scene) -> None:
+        await scene.flood(0.5, 0.04, 30, 1)
+        assert kinds(await scene.together(100, 0.04)) == {"result": 67, "Overloaded": 33}
+        assert scene.done() == sorted(scene.done())
+
+    play(story, "node, propose", max_pending=60)
+
+
+@pytest.mark.parametrize("how", ["node", "client"])
+def test_a_short_timeout_among_long_ones_is_refused_alone(how: str) -> None:
+    async def story(scene: Scene) -> None:
+        flood = asyncio.ensure_future(scene.flood(3, 0.01, 30, 2))
+        await asyncio.sleep(1.9)
+        patient, hasty = await asyncio.gather(scene.call(0, 29), scene.call(0, 1))
+        assert (patient.error, type(hasty.error), hasty.took < 0.1) == (None, paxos.Overloaded, True)
+        await flood
+
+    play(story, how)
+
+
+def test_queued_calls_of_a_node_that_is_cut_off_end_on_time_as_not_executed() -> None:
+    async def story(scene: Scene) -> None:
+        await scene.flood(0.5, 0.04, 30, 1)
+        scene.sim.partition([1], [2], [3])
+        ahead = scene.together(8, 0.04)
+        await asyncio.sleep(0.01)
+        calls = await scene.together(20, 0.04, 2)
+        assert kinds(calls) == {"NotAvailable": 20} and all(2 <= call.took < 2.1 for call in calls)
+        scene.sim.heal()
+        await ahead
+
+    play(story, "node")
+
+
+def test_a_node_that_closes_refuses_its_queued_calls() -> None:
+    async def story(scene: Scene) -> None:
+        await scene.flood(0.5, 0.04, 30, 1)
+        burst = scene.together(300, 0.04, at=scene.other)
+        await asyncio.sleep(0.1)
+        await scene.other.close()
+        assert kinds(await burst)["NodeClosed"] > 200
+
+    play(story, "node")
