@@ -44,6 +44,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="the size of the database in test_large_state.py (default: 500); the disk needs ten times as much",
     )
     parser.addoption(
+        "--benchmark-seconds",
+        type=float,
+        default=10.0,
+        metavar="N",
+        help="the length of each load in test_slow_work.py (default: 10)",
+    )
+    parser.addoption(
         "--benchmark-checkout",
         type=Path,
         metavar="FOLDER",
