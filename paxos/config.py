@@ -291,8 +291,8 @@ class Options:
     """Largest size of a value that is proposed at this node. Larger values are refused with ``InvalidValue``. The node still
     replicates larger values that were proposed at other nodes."""
     max_wait: float = _number(1.0, Bounds(0, 60, "seconds"))
-    """Limit for the expected waiting time of a new proposal. If the node expects a longer wait, it refuses the proposal
-    at once with ``Overloaded``. The error contains the expected time. 0: no limit."""
+    """Limit for the expected waiting time of a new proposal. If the node expects a longer wait, ``propose`` raises
+    ``Overloaded`` at once, and ``execute`` waits at this node while its timeout allows. 0: no limit, and no early refusal."""
     log_budget: int = _number(1 << 30, Bounds(1, 1 << 50, "bytes"))
     """Planned size of the log, at least four times ``tuning.segment_bytes`` and four times the largest value. When the log
     reaches about half of this size, the node makes a checkpoint. It then deletes the part of the log that the checkpoint covers.

@@ -78,8 +78,8 @@ class NotAvailable(Refused):
 class Overloaded(Refused):
     """Too many proposals or reads are waiting. Try again later, or send fewer.
 
-    ``expected_wait`` is the expected waiting time of the proposal in seconds, if that time was above the option
-    ``max_wait``. Otherwise ``expected_wait`` is None.
+    ``expected_wait`` is the expected waiting time of the proposal in seconds, if that time was too long for its
+    timeout, or for the option ``max_wait``. Otherwise ``expected_wait`` is None.
     """
 
     def __init__(self, message: str = "", expected_wait: float | None = None) -> None:
@@ -203,9 +203,9 @@ class Applied(PaxosError):
 class ResultNotKept(Applied):
     """The proposal was executed once, but the cluster no longer has its result. Possible reasons:
 
-    - The result had more than 4096 bytes.
+    - The result for a key had more than 4096 bytes.
     - The result was not plain data.
-    - The result for a key was evicted to make room for newer results.
+    - The result was evicted to make room for other results.
     - The state machine has ``last_applied``, and was restarted after it had executed the proposal.
     """
 

@@ -94,10 +94,11 @@ class Group:
             that more than one state machine accepts.
         :raises CommandFailed: the command has raised an exception that it does not declare. It has changed nothing.
         :raises OutcomeUnknown: the call timed out, or this node has stopped. Call again with the same key, at any node.
-        :raises NotAvailable, Overloaded, DiskFull: this call has executed nothing within ``timeout``.
+        :raises NotAvailable, DiskFull: this call has executed nothing within ``timeout``.
+        :raises Overloaded: this call has executed nothing. It comes early if the group is too busy to keep ``timeout``.
         :raises KeyReused: the key was used for another value.
         :raises Fenced: the key was abandoned; see :meth:`abandon`.
-        :raises ResultNotKept: the value was already executed, but its result is gone, or was not plain data of at most 4 KiB.
+        :raises ResultNotKept: the value was already executed, but its result is gone. A key keeps results of up to 4 KiB.
         :raises VersionRefused: the leader's class does not fit the command, or a row that it uses. Nothing was changed.
         :raises InvalidValue: the value is larger than ``max_value``, or :meth:`StateMachine.validate` has refused it.
         :raises ConfigError: ``machine`` is missing or not valid.
@@ -181,7 +182,7 @@ class Group:
     ) -> Pending[list[Any]]:
         """Proposes values of one state machine, and returns one result for each; see :meth:`propose`.
 
-        Values that fit into one instance are applied in order. A longer list is spread over several instances. Other proposals
+        Values that fit into one instance are applied in order. A longer or slower list takes several instances. Other proposals
         may come between these instances, and a change of the leader may reorder the instances. :meth:`execute_many` always keeps
         the order. A client sends up to 64 MiB in one call.
 

@@ -29,6 +29,7 @@ from proof.mutants_lock import LOCK
 from proof.mutants_marks import MARKS
 from proof.mutants_members import MEMBERS
 from proof.mutants_moves import MOVES
+from proof.mutants_overload import OVERLOAD
 from proof.mutants_pages import PAGES
 from proof.mutants_queue import QUEUE
 from proof.mutants_reads import READING
@@ -757,6 +758,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *PAGES,
     *FLOW,
     *REQUESTS,
+    *OVERLOAD,
     *VFS,
     *TLS,
     *GROUPS,

@@ -80,7 +80,7 @@ def kinds(calls: list[Ended]) -> Counter[str]:
 
 
 class Scene:
-    """``caller`` and ``other`` are the two followers, or their clients. ``how`` may have the words client, keys, bytes and propose."""
+    """``caller`` and ``other`` are the two followers, or their clients. ``how`` may name client, keys, bytes and propose."""
 
     def __init__(self, sim: SimCluster, how: str) -> None:
         self.sim, self.how = sim, how

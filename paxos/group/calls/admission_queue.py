@@ -36,6 +36,8 @@ POLL_SECONDS: Final = 0.05
 #: A sample of the queue's speed ends after this many ns of work. The queue keeps so many samples.
 SAMPLE_NS: Final = 200_000_000
 KEPT_SAMPLES: Final = 5
+#: If calls finish in less than this share of their cost, the cost is out of date, and refuses nothing.
+OUTDATED_SHARE: Final = 0.5
 #: The expected wait may take this share of the time that is left. Without a margin, every second call would be late.
 WAIT_SHARE: Final = 0.75
 
@@ -162,26 +164,30 @@ class AdmissionQueue:
             return
         outcomes = results[0].result or () if type(results[0]) is Answer else results
         not_run = sum([each is AnswerCode.NOT_RUN for each in outcomes])
-        self._measure((calls - not_run) * self._callers.call_ns)
-        if not self._will_advance:  # later, so that the rest of this chunk comes first
+        self._sample_ns += (calls - not_run) * self._callers.call_ns
+        self._answered_at = self._engine.now()
+        if not self._will_advance:
             self._will_advance = True
-            self._background.soon(self._advance)
+            self._background.soon(self._after_answers)
 
-    def _measure(self, work_ns: float) -> None:
-        self._answered_at = now = self._engine.now()
+    def _after_answers(self) -> None:
+        """Runs when the node has given all answers that came together, and has queued their rests."""
+        self._will_advance = False
+        self._measure(self._answered_at)
+        self._advance()
+
+    def _measure(self, now: int) -> None:
         if not self._sample_begun_at:
-            self._sample_begun_at = now
-            return
-        self._sample_ns += work_ns
+            self._sample_begun_at, self._sample_ns = now, 0
         if self._sample_ns >= SAMPLE_NS:
             self._samples.append((now - self._sample_begun_at) / self._sample_ns)
             self._sample_begun_at, self._sample_ns = now, 0
             if usual := sorted(self._samples)[:-1]:  # the slowest sample may be an election, or a pause
-                self._slowdown = max(sum(usual) / len(usual), 1)
+                slowdown = sum(usual) / len(usual)
+                self._slowdown = max(slowdown, 1) if slowdown >= OUTDATED_SHARE else 0
 
     def _advance(self) -> None:
         """Fills the window, if half of it is free. The calls then share instances, whose fixed cost would else stay high."""
-        self._will_advance = False
         callers, failed = self._callers, []
         with callers.lock:
             if callers.queue is not self or not self._has_room(next(iter(self._begun or self._new), None), share=0.5):

@@ -50,6 +50,7 @@ cdef double WINDOW_DIVISOR = 4      # a node has this part of `max_wait` in flig
 cdef double TIMEOUT_DIVISOR = 5     # this part of a short timeout takes the place of `max_wait`
 cdef double BATCH_NS = 40e6         # a batch has about this much work, so that it fits into the slice of a commit
 cdef int64_t SAMPLE_NS = 100_000_000
+cdef int64_t CONVINCING_CALLS = 8   # a slow instance with so many calls replaces all earlier samples
 cdef int64_t DEAREST_CALL_NS = 250_000_000      # a longer call counts as this long, so that the estimate recovers from it soon
 cdef Py_ssize_t UNLIMITED_CALLS = 1 << 30
 
@@ -167,8 +168,12 @@ cdef class Callers:
         cdef Work *samples = self.samples
         if calls <= 0 or self.max_wait == 0:
             return
+        ns = min(ns, calls * DEAREST_CALL_NS)
+        if ns >= SAMPLE_NS and calls >= CONVINCING_CALLS:
+            # Nothing interrupts an instance of bytes. Under overload, each further one would be several times as long.
+            samples[0], samples[1] = Work(0, 0), Work(calls, ns)
         samples[0].calls += calls
-        samples[0].ns += min(ns, calls * DEAREST_CALL_NS)
+        samples[0].ns += ns
         if samples[0].ns >= SAMPLE_NS:
             samples[2], samples[1] = samples[1], samples[0]
             samples[0] = Work(0, 0)

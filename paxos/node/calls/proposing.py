@@ -82,6 +82,10 @@ class Proposing:
                 proposals.submit_record(attempt, chunk[0], left)
             elif self._mixed and not proposals.may_skip_queue(left * 1e9):
                 attempt.set_exception(Overloaded("the group is busy, so the value was not executed: try again later"))
+            elif self._more and not self._extension() and not proposals.may_skip_queue(left * 1e9):
+                attempt.set_exception(
+                    NotAvailable(_NO_MAJORITY)
+                )  # the queue would take `left` for all the client's time
             else:
                 priority = Priority.BEGUN if self._has_begun or self.retry.doubt else Priority.NEW
                 proposals.submit_batch(attempt, chunk, left, machine, calls, priority)

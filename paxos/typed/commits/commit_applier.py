@@ -109,7 +109,7 @@ class CommitApplier:
         outcomes = request.outcomes
         self.calls += len(outcomes)
         if outcomes and type(outcomes[-1]) is int:
-            not_run = outcomes.count(AnswerCode.NOT_RUN)
+            not_run = [*map(type, outcomes)].count(int)  # also repeated calls, which would make calls seem cheap
             self.calls -= not_run
             if not request.record:
                 prefix = outcomes[:-not_run]

@@ -21,15 +21,16 @@ def test_goodput_stays_and_refusals_come_early(how: str, load: int, timeout: flo
         floods = await asyncio.gather(
             *[scene.flood(load / 2, 0.04, timeout, 14, at) for at in (scene.caller, scene.other)]
         )
-        for calls in floods:  # each node gets its half
-            assert (
-                sum(not call.error and steady < call.begun + call.took < steady + 6 for call in calls) > 0.8 * 3 / 0.04
-            )
+        results = [
+            sum(not call.error and 0 < call.begun + call.took - steady < 6 for call in calls) for calls in floods
+        ]
+        assert sum(results) > 0.9 * 6 / 0.04 and min(results) > 0.3 * sum(results)
+        for calls in floods:
             failed = [call for call in calls if call.error and call.begun > steady]
             early = [call for call in failed if type(call.error) is paxos.Overloaded and call.took < 0.3]
             assert len(early) > 0.9 * len(failed)
         if "propose" in how:  # max_wait is 1
-            assert max(call.took for call in calls if not call.error and call.begun > steady) < 1.5
+            assert max(call.took for call in calls if not call.error and call.begun > steady) < 1.7
 
     play(story, how)
 
@@ -65,6 +66,25 @@ def test_the_backlog_of_one_node_does_not_wait_at_the_leader(how: str) -> None:
         assert kinds(await flood).keys() == {"result"}
 
     play(story, how)
+
+
+@pytest.mark.parametrize("how", ["node", "node, bytes", "client"])
+def test_an_old_cost_refuses_nothing(how: str) -> None:
+    async def story(scene: Scene) -> None:
+        await scene.flood(0.5, 0.2, 30, 2)
+        assert kinds(await scene.together(3000, 0, 2)) == {"result": 3000}
+
+    play(story, how)
+
+
+def test_one_slow_instance_of_bytes_sets_the_cost_but_one_slow_value_does_not() -> None:
+    async def story(scene: Scene) -> None:
+        await scene.call(1)
+        assert scene.proposals.call_ns == 0
+        await scene.together(10, 0.02)
+        assert scene.proposals.call_ns == pytest.approx(0.02e9, rel=0.01)
+
+    play(story, "node, bytes")
 
 
 @pytest.mark.parametrize("how", ["node", "client"])

@@ -1,0 +1,117 @@
+"""Mutants of rules 88 and 91: slices, deadlines and admission control."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from proof.mutant import Mutant
+
+_SPLIT: Final = "test group/calls/test_split_batches.py::"
+_QUEUE: Final = "test group/calls/test_admission_queue.py::"
+
+OVERLOAD: Final[tuple[Mutant, ...]] = (
+    Mutant(
+        "batch-without-a-slice",
+        "88: a batch holds the leader until its end",
+        "typed/commits/committer.py:_fill",
+        "min(request.deadline, slice_end)",
+        "request.deadline",
+        hunt=_SPLIT + "test_a_batch_holds_the_leader_for_one_slice_and_its_first_results_come_at_once",
+    ),
+    Mutant(
+        "call-begins-after-its-deadline",
+        "88: the leader runs the calls of callers that have gone",
+        "typed/commits/committer.py:_fill",
+        "now < request.deadline",
+        "now < request.deadline + 10**10",
+        hunt=_SPLIT + "test_no_call_begins_after_its_deadline",
+    ),
+    Mutant(
+        "rest-forgets-its-doubt",
+        "88: a node refuses a call with a key that an earlier attempt may run",
+        "node/calls/keyed.py:_continue",
+        "call.retry.doubt = before.retry.doubt",
+        "call.retry.doubt = False",
+        hunt=_SPLIT + "test_a_rest_with_keys_keeps_its_expiry_and_its_doubt",
+    ),
+    Mutant(
+        "client-rest-forgets-its-doubt",
+        "88: a client refuses a call with a key that an earlier attempt may run",
+        "remote/client/write_attempts.py:for_rest",
+        "True, self.retry.doubt",
+        "True, False",
+        hunt=_SPLIT + "test_a_rest_with_keys_keeps_the_doubt_of_its_client",
+    ),
+    Mutant(
+        "node-hides-its-doubt",
+        "88: a node tells its client only of its last attempt",
+        "node/calls/keyed.py:_take",
+        "self._call.retry.for_caller(NotRun())",
+        "NotRun()",
+        hunt=_SPLIT + "test_a_rest_with_keys_keeps_its_expiry_and_its_doubt",
+    ),
+    Mutant(
+        "timer-takes-the-whole-commit",
+        "88: each page of a timer lets only one request pass",
+        "typed/commits/committer.py:_fill",
+        "self._timers_ns < COMMIT_NS",
+        "self._timers_ns >= 0",
+        hunt=_SPLIT + "test_a_timer_with_a_backlog_gets_half_of_the_time",
+    ),
+    Mutant(
+        "hopeless-call-retried",
+        "91: Overloaded comes only at the deadline",
+        "node/calls/proposing.py:_failed",
+        " or is_hopeless(error)",
+        "",
+        hunt=_QUEUE + "test_the_hopeless_part_of_a_burst_is_refused_early",
+    ),
+    Mutant(
+        "call-leaves-at-its-deadline",
+        "91: each call reaches the leader too late for its answer",
+        "group/calls/admission_queue.py:_release",
+        "now < reserve",
+        "now < 0",
+        hunt=_QUEUE + "test_goodput_stays_and_refusals_come_early",
+    ),
+    Mutant(
+        "pause-counts-as-load",
+        "91: calls are refused because of an election",
+        "group/calls/admission_queue.py:_measure",
+        "sorted(self._samples)[:-1]",
+        "sorted(self._samples)",
+        hunt=_QUEUE + "test_an_election_is_no_overload",
+    ),
+    Mutant(
+        "old-cost-refuses",
+        "91: quick calls are refused because earlier ones were slow",
+        "group/calls/admission_queue.py:_measure",
+        "slowdown >= OUTDATED_SHARE",
+        "slowdown >= 0",
+        hunt=_QUEUE + "test_an_old_cost_refuses_nothing",
+    ),
+    Mutant(
+        "load-refuses-a-rest",
+        "91: the rest of a batch counts as a new call",
+        "node/calls/proposing.py:propose",
+        "self._has_begun or self.retry.doubt",
+        "self.retry.doubt",
+        hunt=_QUEUE + "test_load_refuses_no_lease_no_record_and_no_rest",
+    ),
+    Mutant(
+        "lease-waits-at-its-node",
+        "91: load refuses the renewal of a lock",
+        "group/calls/proposals.py:_is_urgent",
+        "call.startswith(self._urgent)",
+        "False",
+        hunt=_QUEUE + "test_load_refuses_no_lease_no_record_and_no_rest",
+    ),
+    Mutant(
+        "lease-waits-at-the-leader",
+        "91: the renewal of a lock waits behind a burst",
+        "typed/commits/committer.py:_put_urgent_first",
+        "not _may_overtake(request, urgent)",
+        "0",
+        hunt=_QUEUE + "test_a_lease_overtakes_what_has_reached_the_leader_before_its_cost_was_known",
+    ),
+)
