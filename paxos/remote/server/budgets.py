@@ -39,6 +39,9 @@ GRACE_SECONDS: Final = 10.0
 MANY_COMMANDS: Final = 32
 #: In seconds: the minimum charge for a command, and the shortest and the longest time slice of a user in a round.
 _COMMAND_SECONDS, _MIN_SLICE_SECONDS, _MAX_SLICE_SECONDS = 10e-6, 40e-6, 0.01
+#: If other work makes a round this long, the users together get half as much time. Else requests would wait unseen in their
+#: sockets while commands are slow, and could neither be refused early nor overtake others (rule 91).
+_LONG_ROUND_SECONDS: Final = 0.03
 #: Seconds charged per byte of a large request or reply, and per new subscription. A step that costs _HEAVY_SECONDS or more is
 #: heavy.
 SECONDS_PER_BYTE, SUBSCRIPTION_SECONDS, _HEAVY_SECONDS = 4e-9, 20e-6, 200e-6
@@ -134,6 +137,8 @@ class Budgets:
         self._active: dict[Share, float] = {}  # the time of each active user's last request
         self._time_slice = _MAX_SLICE_SECONDS
         self._in_round = False  # whether `_next_round` will be called
+        self._round_begun = 0.0
+        self._served = 0.0  # the seconds of all users in this round
 
     def crowded(self) -> bool:
         """Whether a new stranger (a client that has not logged in) displaces the oldest one."""
@@ -173,12 +178,14 @@ class Budgets:
         if self.alone is not None:
             self._active[self.alone], self.alone = asyncio.get_running_loop().time(), None
         if not self._in_round:
-            self._in_round = True
-            asyncio.get_running_loop().call_soon(self._next_round)
+            loop = asyncio.get_running_loop()
+            self._in_round, self._round_begun, self._served = True, loop.time(), 0.0
+            loop.call_soon(self._next_round)
 
     def _next_round(self) -> None:
         self._in_round = False
-        since = asyncio.get_running_loop().time() - _ACTIVE_SECONDS
+        now = asyncio.get_running_loop().time()
+        since, other_work = now - _ACTIVE_SECONDS, now - self._round_begun - self._served
         self._active = {share: at for share, at in self._active.items() if at > since or share.for_time_slice}
         active, last = list(self._active), self._time_slice
         # The lightest user sets the length of a time slice, so that it waits little. If all users are busy, batches are large.
@@ -186,6 +193,8 @@ class Budgets:
         self._time_slice = (
             min(_MIN_SLICE_SECONDS + least, _MAX_SLICE_SECONDS) if len(active) > 1 else _MAX_SLICE_SECONDS
         )
+        if active and other_work >= _LONG_ROUND_SECONDS:
+            self._time_slice = max(self._time_slice, other_work / 2 / len(active))
         for share in active:
             share.spent = max(share.spent - last, 0)
             while share.for_time_slice and share.spent < self._time_slice and not share.rests:
@@ -194,6 +203,9 @@ class Budgets:
             self.begin_rounds()
         elif len(self._active) == 1 and not (self._in_round or active[0].tight or active[0].rests):
             self.alone = active[0]
+
+    def _note_served(self, seconds: float) -> None:
+        self._served += seconds
 
     def _wake(self, share: Share) -> None:
         share.rests = False
@@ -381,6 +393,7 @@ class Account:
         """Charges the user for the time since ``time_slice``, and for the work that ``owe`` has recorded."""
         budgets, share, now = self._budgets, self.share, self._now()
         share.spent += max(commands * _COMMAND_SECONDS, now - self._begun)
+        budgets._note_served(now - self._begun)
         if self.waits:  # charge `_owed` on resuming, so that waiting connections do not all receive in one round
             return
         if self.heavy and budgets.has_rival(share, work := min(self._owed + now - self._begun, _ACTIVE_SECONDS)):

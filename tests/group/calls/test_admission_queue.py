@@ -24,7 +24,8 @@ def test_goodput_stays_and_refusals_come_early(how: str, load: int, timeout: flo
         results = [
             sum(not call.error and 0 < call.begun + call.took - steady < 6 for call in calls) for calls in floods
         ]
-        assert sum(results) > 0.9 * 6 / 0.04 and min(results) > 0.3 * sum(results)
+        assert sum(results) > 0.9 * 6 / 0.04
+        assert min(results) > 0.3 * sum(results)
         for calls in floods:
             failed = [call for call in calls if call.error and call.begun > steady]
             early = [call for call in failed if type(call.error) is paxos.Overloaded and call.took < 0.3]
@@ -50,9 +51,11 @@ def test_the_hopeless_part_of_a_burst_is_refused_early(how: str) -> None:
     async def story(scene: Scene) -> None:
         await scene.flood(0.5, 0.04, 30, 1)
         calls = await scene.together(400, 0.04, 8)
-        assert kinds(calls).keys() == {"result", "Overloaded"} and kinds(calls)["result"] > 140
+        assert kinds(calls).keys() == {"result", "Overloaded"}
+        assert kinds(calls)["result"] > 140
         assert sum(bool(call.error) and call.took < 1.5 for call in calls) > 200
-        assert 4 < calls[-1].error.expected_wait < 16 and "left of its timeout" in str(calls[-1].error)
+        assert 4 < calls[-1].error.expected_wait < 16
+        assert "left of its timeout" in str(calls[-1].error)
 
     play(story, how)
 
@@ -165,7 +168,8 @@ def test_queued_calls_of_a_node_that_is_cut_off_end_on_time_as_not_executed() ->
         ahead = scene.together(8, 0.04)
         await asyncio.sleep(0.01)
         calls = await scene.together(20, 0.04, 2)
-        assert kinds(calls) == {"NotAvailable": 20} and all(2 <= call.took < 2.1 for call in calls)
+        assert kinds(calls) == {"NotAvailable": 20}
+        assert all(2 <= call.took < 2.1 for call in calls)
         scene.sim.heal()
         await ahead
 

@@ -157,10 +157,10 @@ def test_a_list_ends_at_its_deadline_with_true_outcomes(how: str, method: str) -
         with pytest.raises(paxos.PartialOutcome) as raised:
             await getattr(scene.caller, method)([Workshop.work(-at, 0.1) for at in range(1, 31)], timeout=0.55)
         outcomes = raised.value.outcomes
-        assert outcomes[:5] == [-1, -2, -3, -4, -5] and isinstance(outcomes[5], paxos.OutcomeUnknown)
-        assert len(outcomes) == 30 and all(
-            isinstance(each, paxos.Refused | paxos.OutcomeUnknown) for each in outcomes[6:]
-        )
+        assert outcomes[:5] == [-1, -2, -3, -4, -5]
+        assert isinstance(outcomes[5], paxos.OutcomeUnknown)
+        assert len(outcomes) == 30
+        assert all(isinstance(each, paxos.Refused | paxos.OutcomeUnknown) for each in outcomes[6:])
         await asyncio.sleep(5)
         assert min(scene.done()) == -6
 
