@@ -71,11 +71,11 @@ def test_the_backlog_of_one_node_does_not_wait_at_the_leader(how: str) -> None:
     play(story, how)
 
 
-@pytest.mark.parametrize("how", ["node", "node, bytes", "client"])
+@pytest.mark.parametrize("how", ["node", "node, propose", "node, bytes", "client"])
 def test_an_old_cost_refuses_nothing(how: str) -> None:
     async def story(scene: Scene) -> None:
         await scene.flood(0.5, 0.2, 30, 2)
-        assert kinds(await scene.together(3000, 0, 2)) == {"result": 3000}
+        assert kinds(await scene.together(300, 0.005, 4)) == {"result": 300}
 
     play(story, how)
 
