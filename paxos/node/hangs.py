@@ -1,6 +1,6 @@
 """Names the group whose code blocks the applying thread.
 
-The engine notices that Python is stuck, and gives up all leaderships. But only Python knows which code runs. If that code holds
+The engine notices that Python is stuck, and gives up its leaderships. But only Python knows which code runs. If that code holds
 the GIL, this module cannot run, and the native thread names the call: see ``native/engine/_running.pyx``.
 """
 
@@ -60,20 +60,28 @@ class Hangs:
         self._background.watch(CHECK_AGAIN_SECONDS, partial(self._check, round_, thread, named))
 
     def _sound(self, group: GroupRuntime | None, frame: FrameType) -> None:
+        if group is None:
+            culprit, advice = "code of this program", "Move slow work to another thread"
+        elif timer := group.applier.running.timer:
+            culprit = f"the timer of {timer}"
+            advice = "If it never does, kill this process. A leader that has died twice in a timer pauses it"
+        else:
+            culprit = "the state machine" if group.name else "the first state machine"
+            advice = "Correct the state machine. One of bytes may set own_thread = True, and then holds up only its own group"
         (self._groups.first if group is None else group).alarms.sound(
             "stuck",
             "%s has blocked the thread that applies values for more than %g s (stuck_limit), in %s, line %d. This node has "
-            "given up all its leaderships, except that of a group whose command runs within its time_limit. It serves no group "
-            "until that code returns. %s",
-            "code of this program" if group is None else "the state machine" if group.name else "the first state machine",
-            self._limit, frame.f_code.co_filename, frame.f_lineno,
-            "Move slow work to another thread" if group is None else
-            "Correct the state machine. One of bytes may set own_thread = True, and then holds up only its own group",
+            "given up all its leaderships, except that of a typed group that runs its timer, or a command within its "
+            "time_limit. It serves no group until that code returns. %s",
+            culprit, self._limit, frame.f_code.co_filename, frame.f_lineno, advice,
         )  # fmt: skip
 
     def _group_in(self, frame: FrameType) -> GroupRuntime | None:
         """Returns the group of the state machine whose method runs in ``frame``, or in one of its callers."""
         groups = self._groups.snapshot().values()
+        for each in groups:
+            if each.committer is not None and each.applier.running.phase:  # a leader runs a copy of the state machine
+                return each
         owners = {id(machine): group for group in groups for machine in group.applier.by_id.values()}
         for caller, _ in traceback.walk_stack(frame):
             if caller.f_code.co_varnames[:1] == ("self",) and (group := owners.get(id(caller.f_locals.get("self")))):

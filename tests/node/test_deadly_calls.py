@@ -130,6 +130,7 @@ def test_a_deadly_timer_pauses_and_status_names_the_way_out(make_cluster: MakeCl
     plan(how)
     assert site.until(lambda: site.write("a", "", "after")) == 1
     assert 2 <= len(site.ends) <= 2 * size
+    assert how == "segfault" or site.all_say("a timer of Risky in group 'a' has not returned .* ends with status 75")
     site.until(lambda: site.call(lambda client: client.group("a").read(Risky.ask("")), site.nodes[0]))
     assert "paxos admin resume --group a" in " ".join(printed(3, "status", "--at", site.nodes[0].serve).split())
     plan("short")

@@ -12,7 +12,7 @@ cdef struct Slot:                   # what one thread runs
     int64_t serial, group, instance, phase, part, index     # `serial` rises with each call of the node
     double limit                    # the process must not be ended for this many seconds
     bint taken, apart
-    char call[32]                   # the beginning of a typed call, which has the name of its method
+    char call[32]                   # the beginning of a typed call, which has the name of its method; or the class of a timer
     char title[80]                  # of the group
 
 cdef struct Watch:                  # Python writes the first two fields, and the native thread writes the others
@@ -23,7 +23,7 @@ cdef struct Watch:                  # Python writes the first two fields, and th
     double ages[CALL_SLOTS]         # seconds for which each call has run
     int64_t serials[CALL_SLOTS]
     bint has_progress               # true if the applying thread has begun another call. The host clears this
-    bint is_late                    # true while its call has passed its time limit
+    bint is_late                    # true while its call has passed its time limit, unless that is a timer
     int64_t named                   # the highest serial that was named
 
 @cython.final
@@ -42,6 +42,7 @@ cdef class RunningCall:
     cdef double limit
     cdef public object inquiry
     cdef bint typed
+    cdef str timer_class
 
     # Takes a slot for the present thread. Give the result to `leave`.
     cdef int enter(self, int64_t instance, bint apart) noexcept

@@ -40,12 +40,17 @@ class RunningCall:
     @property
     def phase(self) -> int:
         """The phase of the call that has begun, or 0."""
+    @property
+    def timer(self) -> str | None:
+        """The name of the typed class whose timer runs, if one does."""
     def prove(self, end: int) -> None:
         """Notes that the instances below ``end`` have succeeded, so that they may take any time."""
     def run(self, instance: int, work: Callable[..., _T], arguments: tuple[Any, ...] = (), apart: bool = False) -> _T:
         """Calls ``work``, which may ``begin`` calls. ``apart``: this is not the applying thread."""
     def begin(self, phase: int, part: int = 0, calls: int = 1) -> int:
         """Notes a call of the state machine or the version ``part``. Raises an error if it must not run again."""
+    def begin_timer(self, phase: int, part: int, class_name: str) -> None:
+        """Like ``begin``, for the timer of a typed class. If it hangs, the messages name the class."""
     def end(self) -> None: ...
     def track(self, machine: int, values: list[bytes]) -> list[bytes]:
         """Like ``begin``. Returns a copy for ``apply_batch``: a plain list for one value, and otherwise TrackedValues."""

@@ -3,6 +3,7 @@
 cimport cython
 from cpython.buffer cimport PyBUF_WRITABLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
+from cpython.unicode cimport PyUnicode_AsUTF8AndSize
 from libc.math cimport INFINITY
 from libc.stdint cimport int64_t, uint32_t
 from libc.stdio cimport snprintf
@@ -76,6 +77,10 @@ cdef class RunningCall:
     def phase(self):
         return self.blank.phase     # not that of the slot, which several groups may share
 
+    @property
+    def timer(self):
+        return self.timer_class if self.blank.phase in (TIMER, NEXT_WAKE) else None
+
     def prove(self, int64_t end):
         self.proven = max(self.proven, end)
 
@@ -106,6 +111,14 @@ cdef class RunningCall:
         s.limit = INFINITY if 0 <= s.instance < self.proven else <double>calls * self.limit
         s.part, s.phase, self.blank.phase = part, phase, phase
         return 0
+
+    def begin_timer(self, int phase, int64_t part, str class_name not None):
+        cdef Slot *s = &self.slots.watch.slots[self.at]
+        cdef Py_ssize_t size
+        cdef const char *text = PyUnicode_AsUTF8AndSize(class_name, &size)
+        self.begin(phase, part)
+        self.timer_class = class_name
+        memcpy(s.call, text, min(<size_t>size + 1, sizeof(s.call) - 1))
 
     cdef int begin_queries(self, object queries) except -1:
         cdef Py_ssize_t count = len(queries)
@@ -201,7 +214,8 @@ cdef void watch_calls(Watch *w, uint32_t node, int64_t now, bint stuck) noexcept
             if s.serial != w.serials[at]:
                 w.has_progress = True
             elif w.ages[at] > s.limit + <double>SLACK_SECONDS:
-                w.is_late = True
+                # A command ends with its timeout. A timer has none, and each next leader would run it first (rule 78).
+                w.is_late |= s.phase not in (TIMER, NEXT_WAKE)
         w.ages[at], w.serials[at] = w.ages[at] + passed if s.serial == w.serials[at] else 0, s.serial
         # A call on its own thread blocks the node only with the GIL. Which thread holds the GIL is not known.
         if not (stuck and s.phase) or (s.apart and w.silence <= SLACK_SECONDS):

@@ -234,7 +234,7 @@ cdef struct Host:
     int64_t log_checked_at          # time when this node last checked that its log was not deleted
     int64_t stuck_limit             # Python counts as stuck after this many ns without a drain()
     int64_t stuck_since             # time when the engine noticed that Python is stuck; 0: Python is not stuck
-    int64_t excused                 # like Queues.working, but 0 once a call has passed its time limit
+    int64_t excused                 # like Queues.working, but 0 once a command has passed its time limit
     bint may_lead                   # false if no replica of this node may lead any more, because the node stops
     int64_t stop_at                 # latest time at which this node stops; 0: the node was not told to stop
     bint succeeded                  # true after another node has taken over as leader while this node stops

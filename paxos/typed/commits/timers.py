@@ -81,15 +81,15 @@ class Timers:
     def _is_paused(self, name: str) -> bool:
         return name in self.pauses and self._context.steady < self.pauses[name][0]
 
-    def _begin(self, name: str) -> None:
+    def _begin(self, name: str, owner: type) -> None:
         """Notes the timer for the next process. Raises ValueHeld if two processes have died in it."""
-        self._running.begin(self._phase, zlib.crc32(name.encode(), self._id))
+        self._running.begin_timer(self._phase, zlib.crc32(name.encode(), self._id), owner.__name__)
 
     def _due(self, name: str, owner: Any) -> float:
         if not self._is_paused(name):  # else each commit could wait for the time limit of an endless wake_at()
             machine = self._state.machine
             try:
-                self._begin(name)
+                self._begin(name, owner)
                 return checked_wake_at(machine, self._state.ask(partial(owner.wake_at, machine)))
             except BaseException as error:
                 self._pause(name, "wake_at", error)
@@ -100,7 +100,7 @@ class Timers:
         if self._due(name, owner) <= self._context.steady:
             self._phase = TIMER
             try:
-                self._begin(name)
+                self._begin(name, owner)
                 self._state.wake("wake", partial(owner.wake, self._state.machine))
             except BaseException as error:
                 self._pause(name, "wake", error)
