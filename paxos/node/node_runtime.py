@@ -197,6 +197,8 @@ class NodeRuntime:
                         timed.guard(self.cluster.versions.notice, timed)
             if len(self._unhandled) == 1 and not poked:
                 self._answer_lone_read()
+        else:
+            engine.note_turn()
         if applied and self._unhandled and engine.now() >= until:
             self._yield()
         elif len(self._unhandled) > 1:

@@ -92,6 +92,7 @@ LEFT_OUT: Final[dict[str, str]] = {
     "Replica.last_commit": "no scope has requests",
     "Replica.python_paused": "no scope has requests",
     "Replica.python_works": "no scope has requests",
+    "Replica.host_is_busy": "no scope has requests",
     "Replica.wants_relief": "no scope has requests",
     "Replica.relief_due": "no scope has requests",
     "Replica.spared_until": "no scope has requests",

@@ -80,6 +80,9 @@ class Script(StubEngine):
     def dropped_up_to(self) -> int:
         return 0
 
+    def note_turn(self) -> None:
+        pass
+
     def report_alive(self) -> None:
         """The test does not look for a hanging Python side."""
 

@@ -3,6 +3,7 @@ cimport cython
 from libc.stdint cimport int64_t, uint64_t
 from paxos.native.engine._histogram cimport Histogram
 from paxos.native.engine._queues cimport Clock
+from paxos.native.engine._stalls cimport Stalls
 from paxos.native.engine._state cimport Timings
 from paxos.machine._command_timer cimport CommandTimer
 
@@ -20,7 +21,7 @@ cdef struct Track:                  # a ring buffer of recent samples of a runni
     Sample samples[2048]
 
 @cython.final
-@cython.no_gc_clear                 # `clock` and `timings` are valid only as long as `engine` exists
+@cython.no_gc_clear                 # `clock`, `timings` and `stalls` are valid only as long as `engine` exists
 cdef class Meter:
     cdef Clock clock
     cdef readonly int64_t now       # time when the callers of the newest instance got their results
@@ -33,6 +34,7 @@ cdef class Meter:
     cdef uint64_t moment            # packed timestamps of the instance whose results are being delivered; see `unpack`
     cdef int64_t taken, begun, ended    # when Python took this instance from the engine, and applied it
     cdef const Timings *timings
+    cdef Stalls *stalls
     cdef object engine
     cdef Histogram apply
     cdef Histogram whole

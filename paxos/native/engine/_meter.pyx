@@ -45,6 +45,8 @@ cdef class Meter:
 
     cdef void ran(self, int64_t begun, int64_t now) noexcept:
         self.busy += now - begun
+        if self.stalls != NULL:
+            self.stalls.machine_time += now - begun
         if now >= self.applying.due:
             sample(&self.applying, now, self.busy, now - begun, self.grain)
 

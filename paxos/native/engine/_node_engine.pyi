@@ -87,6 +87,8 @@ class NodeEngine:
 
         Bursts may overlap. The engine then waits for the last burst to end.
         """
+    def note_turn(self) -> None:
+        """Call this in place of drain() if older events come first. Otherwise the thread would seem blocked (rule 78)."""
     def report_alive(self) -> None:
         """Shows the engine that the Python side is alive. Call this between the steps of long work."""
     @property
@@ -218,7 +220,7 @@ class GroupEngine:
     def set_working(self, works: bool) -> None:
         """Says that the applying thread begins or ends making a commit of this group. That causes no hand-over (rule 78)."""
     def offer_relief(self) -> None:
-        """Answers a LeaderBusy event: this node could run the calls now."""
+        """Answers a LeaderBusy event: this node could run the calls now. The engine of a busy host makes no offer."""
     def distance(self) -> int:
         """Returns the ns that a proposal spends in transit on idle links."""
     def admit(self) -> None:

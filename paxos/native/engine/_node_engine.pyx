@@ -18,7 +18,7 @@ from paxos.native.engine._queues cimport (
     ORDER_OFFER, ORDER_PATIENT, ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_STOP_VOTING, ORDER_TIMESTAMPS,
     ORDER_TRANSFER, ORDER_TRIM_LOG, ORDER_WALL, REASON_COUNT, Status, clock_now, queues_add, queues_alive, queues_disk_full,
     queues_forget, queues_gather, queues_group, queues_leased, queues_members, queues_membership, queues_order, queues_poke,
-    queues_remove, queues_share_lease, queues_status,
+    queues_note_turn, queues_remove, queues_share_lease, queues_status,
 )
 from paxos.native.protocol._formation cimport STATE_EMPTY, STATE_FORMED, formation_init
 from paxos.native.log._log_format cimport SEGMENT_FOR_ANY_BYTES, SEGMENT_MAX_BYTES, SEGMENT_MIN_BYTES, RecordRef
@@ -433,6 +433,9 @@ cdef class NodeEngine:
     def report_alive(self):
         queues_alive(&self.host.queues)
 
+    def note_turn(self):
+        queues_note_turn(&self.host.queues)
+
     cdef int poke_group(self, uint32_t id) except -1:
         self.poked.add(id)
         queues_poke(&self.host.queues)
@@ -545,6 +548,7 @@ cdef class NodeEngine:
     def new_meter(self):
         cdef Meter meter = Meter()
         meter.engine, meter.clock, meter.timings = self, self.host.queues.clock, &self.host.timings
+        meter.stalls = &self.host.queues.stalls
         meter.command_timer = meter.new_command_timer()
         return meter
 

@@ -16,6 +16,7 @@ from paxos.native.engine._queues cimport (
     ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_TIMESTAMPS, ORDER_STEP_LOG, ORDER_STOP_VOTING,
     ORDER_TRANSFER, ORDER_ABSTAIN, ORDER_OFFER, ORDER_WALL, ORDER_TRIM_LOG, Order, queues_event, queues_orders,
 )
+from paxos.native.engine._stalls cimport stalls_host_is_free
 from paxos.native.engine._state cimport PEER_BACKLOG_BYTES, HostedGroup, group_of
 from paxos.native.engine._step_log cimport step_log_switch
 from paxos.native.log._log_writer cimport index_chain
@@ -159,8 +160,9 @@ cdef void _for_group(Host *h, HostedGroup *g, const Order *o) noexcept nogil:
         if o.chain or would_keep_leading(g.replica, o.node):
             replica_transfer(g.replica, h.now, o.node)
     elif o.type == ORDER_OFFER:
-        replica_offer(g.replica, h.now)
-        execute_effects(h, &g.replica.out, g)
+        if stalls_host_is_free(&h.queues.stalls, h.now):
+            replica_offer(g.replica, h.now)
+            execute_effects(h, &g.replica.out, g)
     elif o.type == ORDER_PROMOTE_ONLY:
         g.replica.admitted = o.node
     elif o.type == ORDER_LEASE:

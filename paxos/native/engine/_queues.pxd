@@ -13,6 +13,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from paxos.native._kernel cimport Wake
 from paxos.native.engine._admission cimport Admission
 from paxos.native.engine._ids cimport Ids, ids_get
+from paxos.native.engine._stalls cimport Stalls
 from paxos.native.protocol._types cimport Ballot, Value
 
 cdef extern from "<pthread.h>" nogil:
@@ -200,6 +201,7 @@ cdef struct Queues:
     uint64_t inc_hi
     uint64_t inc_lo
     int64_t working                 # id of the group whose calls Python runs now, plus 1; 0: none. Use shared_get and shared_set
+    Stalls stalls
     # mutex
     Event *ring                     # events for Python. ring_size is a power of two; head and tail only grow
     uint64_t ring_size
@@ -312,6 +314,8 @@ cdef bint queues_sleep(Queues *d) noexcept nogil
 
 # Reports that the Python side is alive, even though it is not draining events right now.
 cdef void queues_alive(Queues *d) noexcept nogil
+# Reports a turn of Python that takes no new events. queues_pop() reports the other turns.
+cdef void queues_note_turn(Queues *d) noexcept nogil
 # Returns whether Python should call drain(). wake_python is readable in the same cases.
 cdef bint queues_wanted(const Queues *d) noexcept nogil
 

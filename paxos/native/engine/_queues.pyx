@@ -27,6 +27,7 @@ from paxos.native._kernel cimport Wake, boottime, hide_from_forks, lock_range, w
 from paxos.native._kernel_maps cimport open_again, store_in_map
 from paxos.native.engine._histogram cimport shared_set
 from paxos.native.engine._ids cimport ids_free, ids_put, ids_remove
+from paxos.native.engine._stalls cimport stalls_note_turn
 from paxos.native.protocol._codec cimport crc32c
 from paxos.native.protocol._types cimport Value, value_new, value_ref, value_unref, xalloc, xrealloc, xzalloc
 
@@ -511,6 +512,16 @@ cdef void queues_alive(Queues *d) noexcept nogil:
     unlock(d)
 
 
+cdef inline void _note_turn(Queues *d, int64_t now) noexcept nogil:
+    stalls_note_turn(&d.stalls, d.signalled_at if d.signalled else now, now)
+
+
+cdef void queues_note_turn(Queues *d) noexcept nogil:
+    lock(d)
+    _note_turn(d, clock_now(&d.clock))
+    unlock(d)
+
+
 cdef void queues_stop(Queues *d) noexcept nogil:
     lock(d)
     d.stop = True
@@ -670,6 +681,7 @@ cdef size_t queues_pop(Queues *d, int64_t now, size_t most, Event **events) noex
     cdef bint wake = False
     lock(d)
     d.last_drain = now
+    _note_turn(d, now)
     capacity = min(d.tail - d.head, most)
     events[0] = <Event *>xalloc(capacity * sizeof(Event))
     while count < capacity and values < most:

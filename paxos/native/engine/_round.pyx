@@ -56,6 +56,7 @@ from paxos.native.engine._member_gossip cimport members_heard, members_join, mem
 from paxos.native.protocol._proposer cimport proposer_crowded, proposer_distance
 from paxos.native.engine._old_copies cimport copies_hello, copies_log, copies_restore, copies_tell, copies_told
 from paxos.native.engine._prune cimport prune_full, prune_idle_groups, prune_next, prune_rotates
+from paxos.native.engine._stalls cimport stalls_host_is_busy
 from paxos.native.engine._state cimport (
     PEER_BACKLOG_BYTES, Host, HostedGroup, LinkFigures, arrays_ahead, busy_ahead, group_ahead, group_of, shows_life,
 )
@@ -246,7 +247,7 @@ cdef void round_peer(Host *h, uint32_t index, bint up) noexcept nogil:
 
 cdef void watch_python(Host *h) noexcept nogil:
     """Checks that Python is draining the chosen values. A leader whose Python side is stuck steps down."""
-    cdef char text[256]
+    cdef char text[320]
     cdef int64_t last = h.queues.seen_drain
     if h.stuck_since:
         if not h.queues.seen_signalled or last > h.stuck_since:
@@ -266,7 +267,8 @@ cdef void watch_python(Host *h) noexcept nogil:
         return
     h.stuck_since = h.now
     snprintf(text, sizeof(text), "the Python side has taken nothing for %.1f s (stuck_limit): this node gives up the "
-             "leadership, and does not stand for election until Python continues", <double>(h.now - last) / SECOND)
+             "leadership, and does not stand for election until Python continues. It keeps a typed group that runs its "
+             "timer, or a command within its time_limit", <double>(h.now - last) / SECOND)
     queues_log(&h.queues, 40, text)
     groups_stand(h)
 
@@ -460,6 +462,7 @@ cdef void pump(Host *h) noexcept nogil:
             if requests_wait(g.replica):
                 g.replica.python_paused = not g.delivers
                 g.replica.python_works = shared_get(&h.queues.working) == <int64_t>g.id + 1
+                g.replica.host_is_busy = stalls_host_is_busy(&h.queues.stalls, h.now)
             before = g.replica.next_instance
             replica_pump(g.replica, h.now)
             time_trip(h, g, before)

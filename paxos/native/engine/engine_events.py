@@ -67,7 +67,7 @@ class GivenRequest(GroupEvent):
 
 
 class LeaderBusy(GroupEvent):
-    """Requests have waited for a second at the leader, which looks for a voter that could run them (rule 78)."""
+    """Requests have waited too long at the leader, which looks for a voter that could run them (rule 78)."""
 
     leader: int
     #: The time at which the question reached the engine of this node.

@@ -12,6 +12,7 @@ Calls take effect only through the commit that has their receipt. A leader that 
 has not proposed, even if Python has run them. That is safe, because it proposes a receipt only under the ballot of the request.
 
 **A busy leader (rule 78).** If Python makes no commit for a second while requests wait, the leader asks the voters for relief.
+It asks sooner if its program keeps blocking Python.
 Only the Python code of a voter answers, which shows that its thread is free. The leader hands over to the first one.
 """
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
@@ -30,8 +31,9 @@ from paxos.native.protocol._types cimport (
 )
 
 cdef int64_t BUSY_AFTER_NS = 1_000_000_000      # a leader asks for relief after requests have waited this long for a commit
+cdef int64_t BUSY_AGAIN_NS = 50_000_000         # or this long, if its program keeps blocking Python
 cdef int64_t ASK_EVERY_NS = 250_000_000
-cdef int64_t SPARED_NS = 60_000_000_000         # a relieved leader reports the lowest priority for this long
+cdef int64_t SPARED_NS = 60_000_000_000         # a relieved leader does not want the group back for this long
 
 
 cdef void _append(ChunkList *chunks, Chunk *c) noexcept nogil:
@@ -178,7 +180,7 @@ cdef void requests_watch(Replica *r) noexcept nogil:
         r.relief_due = 0
         r.wants_relief = False
     elif r.relief_due == 0 or r.python_works:
-        r.relief_due = r.now + BUSY_AFTER_NS
+        r.relief_due = r.now + (BUSY_AGAIN_NS if r.host_is_busy else BUSY_AFTER_NS)
         r.wants_relief = False
     elif r.now >= r.relief_due:
         r.relief_due = r.now + ASK_EVERY_NS
@@ -198,5 +200,6 @@ cdef void requests_relieve(Replica *r, uint32_t index, const Relieve *body) noex
 
 
 cdef void requests_offer(Replica *r) noexcept nogil:
-    if remote_leader(r) != NO_ROW:
+    # The load may move with the leadership. The group would then go round for ever.
+    if remote_leader(r) != NO_ROW and r.now >= r.spared_until:
         _send_relieve(r, bit(remote_leader(r)))

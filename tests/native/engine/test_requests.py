@@ -385,3 +385,75 @@ def test_priorities_spare_a_relieved_leader_for_a_minute(world: World) -> None:
     run(world, 58)
     assert second.leads()
     wait(world, leader.leads)
+
+
+def test_a_load_that_moves_with_the_leadership_goes_round_once_in_a_minute(world: World) -> None:
+    first, second, third = start(world)
+    first.commits = second.commits = third.commits = False
+    third.request(b"x", seconds=100)
+    first.offers = second.offers = True
+    wait(world, second.leads)
+    third.offers = True
+    wait(world, third.leads)
+    ballots = world.ballots
+    run(world, 55)
+    assert world.ballots == ballots
+    wait(world, first.leads)
+
+
+def test_a_relieved_leader_takes_the_group_back_from_a_stuck_one(world: World) -> None:
+    leader, second, _ = start(world, (1, 1, 0))
+    leader.commits, second.offers = False, True
+    second.request(b"x")
+    wait(world, second.leads)
+    world.pause_python(second.index, True)
+    wait(world, leader.leads, 20)
+
+
+def block(world: World, nodes: list[Node], writer: Node, seconds: float, times: int = 1, free: float = 0.02) -> None:
+    """The programs of ``nodes`` block their threads while a request waits. After each time they are ``free`` for a while."""
+    for _ in range(times):
+        for node in nodes:
+            world.pause_python(node.index, True)
+            node.group.poke()
+        writer.request(b"x")
+        run(world, seconds)
+        for node in nodes:
+            world.pause_python(node.index, False)
+        run(world, free)
+
+
+@pytest.mark.parametrize(("seconds", "free"), [(0.7, 0.02), (0.15, 0.02), (0.5, 0.5)])
+def test_short_stalls_add_up_to_a_hand_over(world: World, seconds: float, free: float) -> None:
+    leader, second, _ = start(world)
+    second.offers = True
+    block(world, [leader], second, seconds, int(8 / (seconds + free)), free)
+    assert second.leads()
+    assert set(second.outcomes.values()) == {"chosen"}
+
+
+@pytest.mark.parametrize(("seconds", "free"), [(0.08, 0.02), (0.7, 3), (0.3, 1)])
+def test_brief_or_rare_waits_cause_no_hand_over(world: World, seconds: float, free: float) -> None:
+    leader, second, _ = start(world)
+    block(world, [leader], second, seconds, 60, free)
+    assert not second.questions
+
+
+@pytest.mark.parametrize(("seconds", "times", "calm"), [(10, 1, 0.1), (0.7, 60, 7)])
+def test_past_stalls_are_forgotten(world: World, seconds: float, times: int, calm: float) -> None:
+    leader, second, _ = start(world)
+    block(world, [leader], second, seconds, times)
+    run(world, calm)
+    second.offers = True
+    block(world, [leader], second, 0.7)
+    assert leader.leads()
+
+
+def test_a_busy_host_makes_no_offer(world: World) -> None:
+    leader, second, third = start(world)
+    block(world, [leader, second], third, 0.7, 6)
+    second.offers = True
+    block(world, [leader], third, 0.7, 6)
+    assert leader.leads()
+    block(world, [leader], third, 0.7, 8)
+    assert second.leads()
