@@ -1,4 +1,4 @@
-"""A leader that cannot run its calls hands over, but not because of the group's own command (rule 78)."""
+"""A leader that cannot run its calls hands over, but not because of the group's own command or timer (rule 78)."""
 
 from __future__ import annotations
 
@@ -13,8 +13,10 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from typing_extensions import override
 
 import paxos
+from marks import proofs
 from nodes import book
 from paxos.errors import NotAvailable, OutcomeUnknown
 from paxos.group.members.relief import Relief
@@ -93,8 +95,71 @@ def test_a_leader_without_the_code_hands_over_to_a_voter_that_has_it(monkeypatch
         cluster.run(main())
 
 
+@pytest.mark.parametrize(
+    ("kind", "work_ms", "host_ms", "stays"),
+    [("tally", 200, 0, True), ("bytes", 200, 0, True), ("tally", 50, 80, True), ("tally", 50, 200, False)],
+)
+def test_the_load_of_other_groups_makes_no_host_busy(
+    monkeypatch: pytest.MonkeyPatch, kind: str, work_ms: int, host_ms: int, stays: bool
+) -> None:
+    """Each value takes ``work_ms`` at the leader. Its program takes ``host_ms`` after each turn that leaves work undone."""
+
+    class Slow(paxos.StateMachine):
+        @override
+        def apply(self, instance: int, value: bytes) -> None:
+            time.sleep(0)
+
+    async def main() -> None:
+        leader, second, _ = await roles(cluster)
+        runtime, world = leader._runtime, cluster.cluster.world
+        index, drain = runtime.first.node_id - 1, runtime.drain
+        groups = {name: await second.create_group(name, kind=kind) for name in "abcdef"}
+        value = Tally.add() if kind == "tally" else b""
+        for name, group in groups.items():
+            await group.execute(value)
+            if (other := (await group.status()).leader_id) != index + 1:
+                await cluster.node(other).group(name).admin.transfer(index + 1)
+
+        def spend(ms: int) -> None:
+            runtime.first.engine.poke()
+            world.clock(index, jump=ms * MS)
+
+        def slow_turn() -> int:
+            with monkeypatch.context() as patch:
+                patch.setattr(time, "sleep", lambda _: spend(work_ms))
+                applied: int = drain()
+            if runtime.behind:
+                spend(host_ms)
+            return applied
+
+        monkeypatch.setattr(runtime, "drain", slow_turn)
+        with monkeypatch.context() as patch:
+            patch.setattr(Relief, "answer", Mock())  # the load must stay at this node
+            for _ in range(15):
+                world.pause_python(index, True)  # so one turn finds the values of all groups
+                calls = asyncio.gather(*[group.execute(value) for group in groups.values()])
+                await asyncio.sleep(0.03)
+                world.pause_python(index, False)
+                await calls
+        assert runtime.first.leads()
+
+        # Only a busy host hands over after so short a wait.
+        world.pause_python(index, True)
+        monkeypatch.setattr(runtime, "drain", lambda: 0)
+        call = asyncio.ensure_future(second.execute(Tally.add()))
+        await asyncio.sleep(0.5)
+        assert call.done() is not stays
+        monkeypatch.undo()
+        world.pause_python(index, False)
+        assert await call == 2
+
+    monkeypatch.setattr(Balancer, "_give", Mock(return_value=False))
+    with SimCluster(Tally, seed=1, kinds={"tally": Tally, "bytes": Slow}, election_timeout=10) as cluster:
+        cluster.run(main())
+
+
 @contextmanager
-def real_nodes(path: Path, **options: Any) -> Iterator[list[Any]]:
+def real_nodes(path: Path, cls: type[Tally] = Tally, **options: Any) -> Iterator[list[Any]]:
     """Three nodes with a thread each, the leader first. Their long timeouts keep a loaded machine from causing an election."""
     addresses = book()
     with ExitStack() as stack:
@@ -102,7 +167,7 @@ def real_nodes(path: Path, **options: Any) -> Iterator[list[Any]]:
             stack.enter_context(
                 paxos.SyncNode.open(
                     path=path / str(id_),
-                    state_machine=Tally,
+                    state_machine=cls,
                     node_id=id_,
                     cluster=addresses,
                     auto_init=True,
@@ -138,6 +203,54 @@ def test_a_command_that_hangs_beyond_its_limit_costs_the_leadership(
             assert second.status().leader_id != leader._runtime.first.node_id
         finally:
             ends.set()
+
+
+@pytest.mark.parametrize("name", ["", *proofs("shop")])
+@pytest.mark.parametrize("method", ["wake", *proofs("wake_at")])
+def test_a_timer_that_hangs_keeps_its_leader_and_is_named(tmp_path: Path, method: str, name: str) -> None:
+    ends = threading.Event()
+    alarms: list[paxos.Alarm] = []
+    runs: list[str] = []
+
+    def meet(place: str) -> None:
+        if place == method and not ends.is_set():
+            runs.append(place)
+            ends.wait()
+
+    class Timed(Tally):
+        time_limit = 0.5
+        is_due: bool = False
+
+        @paxos.command
+        def remind(self) -> None:
+            self.is_due = True
+
+        @override
+        def wake_at(self) -> float | None:
+            if self.total >= 100:
+                meet("wake_at")
+            return 0 if self.is_due else None
+
+        @override
+        def wake(self) -> None:
+            self.total, self.is_due = 100, False
+            meet("wake")
+
+    with real_nodes(tmp_path, Timed, kinds={"timed": Timed}, stuck_limit=3, on_alarm=alarms.append) as nodes:
+        if name:
+            nodes[0].create_group(name, kind="timed", timeout=30).execute(Timed.add(), timeout=30)
+        groups = [node.group(name) if name else node for node in nodes]
+        group = next(each for each in groups if each.status().role != "leader")
+        try:
+            group.execute(Timed.remind(), timeout=30)
+            alarm = wait_until(lambda: next((each for each in alarms if each.kind == "stuck"), None), "an alarm", 30)
+            time.sleep(1.5)  # time for a wrong hand-over
+        finally:
+            ends.set()
+        assert runs == [method], "another leader has begun the timer"
+        assert alarm.group == (name or None)
+        assert "the timer of Timed has blocked" in alarm.text
+        assert group.execute(Timed.add(), timeout=30) > 0
 
 
 def test_each_call_of_a_batch_is_progress(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
