@@ -455,3 +455,23 @@ async def test_without_users_redis_clients_leave_room_at_the_socket(
         await until(lambda: budgets.budgets_of(node).connections.used >= 42)
         async with paxos.connect(at) as client:
             assert (await client.status()).node_id == 1
+
+
+@pytest.mark.parametrize(
+    ("own", "other", "granted"), [(0, 0.02, 0.01), (0, 0.2, 0.1), (0.2, 0, 0.01), (0.1, 0.1, 0.05)]
+)
+def test_users_get_half_as_much_time_as_slow_work_has_taken(
+    own: float, other: float, granted: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    loop = Mock()
+    monkeypatch.setattr(budgets, "asyncio", Mock(get_running_loop=lambda: loop))
+    shared = budgets.Budgets()
+    account = budgets.Account(shared, "serve", Mock(), Mock())
+    loop.time.return_value = 100
+    account.time_slice(1)
+    loop.time.return_value += own
+    account.spend(1)
+    account._wait_for_time_slice()
+    loop.time.return_value += other
+    shared._next_round()
+    assert shared._time_slice == pytest.approx(granted)
