@@ -339,6 +339,9 @@ class Group:
     ) -> Pending[Any]:
         """Answers several queries of one state machine from the same state. For the parameters and errors, see :meth:`read`.
 
+        Other groups go on between the queries, but this node applies no writes of this group meanwhile. So the call raises
+        ``NotAvailable`` if its queries have taken 5 seconds and a write waits, even with a longer ``timeout``.
+
         A type checker gives all answers to a list one type. If the answers have different types, pass the queries as a tuple.
         """
         done = self._expect(timeout, NotAvailable)

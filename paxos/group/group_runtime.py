@@ -361,6 +361,8 @@ class GroupRuntime:
     def _handle_events(self, until: int) -> tuple[bool, bool]:
         """Handles the queued events. Returns whether all were chosen values or failed chunks, and whether time ran out."""
         events, applier, only_values = self._events, self.applier, True
+        if (paused := self.reads.paused()) and not applier.suspended and self.reads.holds_back(paused, events):
+            return False, False
         # Take one event at a time. If an exception such as Ctrl-C ends this method, later events must not be lost.
         # `apply` may still run on its own thread.
         while events and not applier.applying:

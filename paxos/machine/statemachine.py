@@ -396,7 +396,11 @@ class StateMachine:
         raise NotImplementedError(f"{type(self).__name__} has no read(): define it to read the state")
 
     def read_batch(self, queries: Sequence[Any]) -> Sequence[object]:
-        """Answers queries in order, and returns one answer for each. Override it for speed."""
+        """Answers queries in order, and returns one answer for each.
+
+        Override it for speed, but only if the queries are quick: the node cannot do other work within your method.
+        """
+        # Only iterate here. The node passes an iterator that ends with the time slice.
         read = self.read
         return [read(query) for query in queries]
 

@@ -24,6 +24,23 @@ MAX_WAITING_READS: int
 #: The largest number of queries to answer before the event loop can run other tasks.
 #: The woken tasks then send the next question, while this node answers the other reads.
 READS_AT_ONCE: int
+#: The time slice for the queries of a group. After this many ns, the other groups and the event loop get their turn.
+SLICE_NS: int
+
+@final
+class Progress:
+    """How far a read with several queries has come."""
+
+    @property
+    def position(self) -> int:
+        """The number of instances that were applied when the read last paused."""
+    @property
+    def paused_at(self) -> int:
+        """When the read paused for the first time."""
+    def __iter__(self) -> Progress: ...
+    def __next__(self) -> object: ...
+    def restart(self) -> None:
+        """Forgets all answers."""
 
 @final
 class Read:
@@ -40,6 +57,11 @@ class Read:
     @property
     def queries(self) -> Sequence[object]: ...
     @property
+    def same_state(self) -> bool: ...
+    @property
+    def progress(self) -> Progress:
+        """Use it only for a paused read."""
+    @property
     def local(self) -> bool:
         """Whether the read waits for no other node."""
     @property
@@ -51,7 +73,10 @@ class Read:
 
 @disjoint_base
 class WaitingReads:
-    """A subclass defines ``_ask()``, ``_ask_soon()``, ``_hold()`` and ``_expire_at(deadline)``. Their caller holds the lock."""
+    """A subclass defines ``_ask()``, ``_ask_soon()``, ``_hold()`` and ``_expire_at(deadline)``. Their caller holds the lock.
+
+    It also defines ``_resume(read)``, which returns whether the paused read goes on.
+    """
 
     _engine: GroupEngine
     _state: GroupState
@@ -64,11 +89,14 @@ class WaitingReads:
     #: The reads that wait until this node has applied all instances below their read index. Each entry is (time of the
     #: question, read index, reads). Groups share one object while it is empty, so replace an empty queue before you add to it.
     _ready: deque[tuple[int, int, deque[Read]]]
-    #: The stale reads, which the present state can answer.
+    #: The stale reads, which the present state can answer. A paused read is the first of them.
     _now: deque[Read]
     _waiting: int
     running: RunningCall
     _timer_at: int | None
+    slice_ns: int
+    known: Callable[[], int]
+    unproven: Callable[[], bool]
 
     def __init__(
         self,
@@ -97,21 +125,26 @@ class WaitingReads:
         max_staleness: float | None,
         timeout: float,
         at_once: bool = False,
-        count: Callable[[Sequence[object]], None] | None = None,
+        count: Callable[[int, Sequence[object]], int] | None = None,
+        same_state: bool = True,
     ) -> None:
         """Accepts a read. ``completion`` later receives the answer or an error.
 
         ``timeout`` and ``max_staleness`` are in seconds. ``at_once`` allows an answer within this call. Set it only on
         the applying thread, between two instances. Raises the same errors as :meth:`paxos.Node.read`.
 
-        ``count`` gets the answers in parts, as they are made. It may end the read with an error before they fill the memory.
+        ``count`` gets the size of the answers so far and the next answers, and returns the new size. It may end the read with an
+        error before they fill the memory. Without ``same_state``, later queries may see later instances.
         """
+
+    def paused(self) -> Read | None:
+        """Returns the read that has run only some of its queries. There is at most one."""
 
     def ready(self) -> bool:
         """Whether ``answer`` may have something to do."""
 
     def answer(self) -> None:
-        """Answers reads that the present state can answer, up to a limit. Do not call this while ``apply`` runs.
+        """Answers reads that the present state can answer, for one time slice. Do not call this while ``apply`` runs.
 
         One callback of the event loop wakes all their tasks.
         """

@@ -19,9 +19,11 @@ from paxos.group.tasks.completion import complete_raised, complete_with, nanosec
 cdef tuple CONSISTENCIES = statemachine.CONSISTENCIES
 MAX_WAITING_READS = 65536
 READS_AT_ONCE = 512
+SLICE_NS = 10_000_000
 
 cdef object NO_READS = deque()      # a shared, always empty stand-in for the queues, because most groups have no reads
-cdef object FAILED = object()
+cdef object NO_RESULT = object()
+cdef object PLAIN_READ_BATCH = statemachine.StateMachine.read_batch
 
 cdef enum:
     QUERIES_PER_CHECK = 16          # queries of a client that are answered before the size of the answers is checked
@@ -42,6 +44,43 @@ cdef class Read:
     cdef readonly bint local
     cdef object count
     cdef bint single
+    cdef readonly bint same_state
+    cdef readonly Progress progress
+
+
+@cython.final
+cdef class Progress:
+    """See the stub _reads.pyi. As an iterator, it gives the next queries, up to `end` or until the time `until`."""
+
+    cdef object queries
+    cdef list answers
+    cdef Meter meter
+    cdef Py_ssize_t first, taken, end       # indexes of queries; the present time slice began with `first`
+    cdef Py_ssize_t size                    # of the answers, in bytes
+    cdef int64_t until
+    cdef readonly int64_t position, paused_at
+
+    def __iter__(self):
+        return self
+
+    def __next__(self):
+        if self.taken >= self.end or self.is_out_of_time():
+            raise StopIteration
+        self.taken += 1
+        with cython.boundscheck(True):
+            return self.queries[self.taken - 1]
+
+    cdef bint is_out_of_time(self) noexcept:
+        return self.taken > self.first and clock_now(&self.meter.clock) >= self.until
+
+    def restart(self):
+        self.answers, self.taken, self.size = [], 0, 0
+
+
+cdef int check_count(machine, answers, Py_ssize_t queries) except -1:
+    if len(answers) != queries:
+        raise TypeError(f"{type(machine).__name__}.read_batch returned {len(answers)} answers to {queries} queries")
+    return 0
 
 
 cdef class WaitingReads:
@@ -54,7 +93,11 @@ cdef class WaitingReads:
     cdef readonly int64_t answered
     cdef readonly Callers _callers
     cdef public RunningCall running
-    cdef object machines, known, unproven, acquire, release
+    cdef readonly object known, unproven
+    cdef object machines, acquire, release
+    cdef public int64_t slice_ns
+    cdef int64_t spent              # ns that queries have taken since `answer` last began
+    cdef bint must_yield            # true if no query may run before the next call of `answer`
     cdef object fresh_at            # the state contains everything that was chosen before this time; None: no such time is known
 
     def __init__(self, engine, state, machines, known, unproven, Callers callers not None):
@@ -64,9 +107,10 @@ cdef class WaitingReads:
         self.acquire, self.release = self._lock.acquire, self._lock.release     # `with` takes twice as long
         self._new, self._asked = [], []
         self._ready = self._now = NO_READS
+        self.slice_ns = SLICE_NS
 
     def submit(self, completion, queries, bint single, machine, consistency, max_staleness, timeout, bint at_once=False,
-               count=None):
+               count=None, bint same_state=True):
         cdef bint stale = False, held, by_lease = False
         cdef int64_t leased = -1, now
         cdef Read read = Read.__new__(Read)
@@ -76,7 +120,7 @@ cdef class WaitingReads:
             stale, by_lease = consistency == "stale", consistency == "lease"
         now = self._engine.now()
         read.completion, read.queries, read.single, read.machine, read.count = completion, queries, single, machine, count
-        read.begun = now
+        read.begun, read.same_state = now, same_state
         if now >= self._callers.meter.writing.due:      # skip the call otherwise: it would only allocate an object
             self._callers.meter.call_begins(now)
         if type(timeout) is float and 0 <= <double>timeout < 1e6:
@@ -97,7 +141,7 @@ cdef class WaitingReads:
             if held:
                 self._hold()
             read.local = (stale and not held) or leased >= 0
-            at_once = at_once and not self._now and not held and (stale or 0 <= leased <= self.known())
+            at_once = at_once and not (self._now or held or self.must_yield) and (stale or 0 <= leased <= self.known())
             if not at_once:
                 self.add(read, stale, leased, now)
                 if (held or not stale) and (self._timer_at is None or read.deadline + TIMER_SLACK_NS < <int64_t>self._timer_at):
@@ -105,7 +149,7 @@ cdef class WaitingReads:
         finally:
             self.release()
         if at_once:
-            if (result := self.result_of(read)) is not FAILED:
+            if (result := self.result_of(read)) is not NO_RESULT:
                 complete(completion, result)
         elif stale or leased >= 0:
             self._engine.poke()
@@ -141,21 +185,47 @@ cdef class WaitingReads:
     def ready(self):
         return bool(self._now or self._ready)
 
+    cpdef Read paused(self):
+        if self._now and (<Read>self._now[0]).progress is not None:
+            return self._now[0]
+        return None
+
     def answer(self):
         cdef int64_t last = self.answered + READS_AT_ONCE
         cdef Wakeups wakeups = None
-        while self._now and self.answered < last and not self.unproven():
-            wakeups = self.take(self._now, wakeups)
+        self.spent, self.must_yield = 0, False
+        if (paused := self.paused()) is not None:
+            if self._resume(paused):
+                self.take(self._now, None)
+            self.must_yield = True      # the instances that have waited for this read come before the next one
         while self._ready and self._ready[0][1] <= self.known():
             asked_at, _, reads = self._ready[0]
-            while reads and self.answered < last:
-                wakeups = self.take(reads, wakeups)
+            while reads and self.answered < last and not self.must_yield:
+                wakeups = self.take(self.older(reads), wakeups)
             if reads:
                 break
             self._ready.popleft()
             self.fresh_at = asked_at
-        if self.answered >= last:
+        while self._now and self.answered < last and not self.must_yield and not self.unproven():
+            wakeups = self.take(self._now, wakeups)
+        if self.must_yield and self._now:
+            self.watch_deadlines()
+        if self.must_yield or self.answered >= last:
             self._engine.poke()
+
+    cdef older(self, reads):
+        """Returns `reads` or the stale reads, whichever have waited longer. So neither kind starves the other."""
+        if self._now and (<Read>self._now[0]).begun <= (<Read>reads[0]).begun and not self.unproven():
+            return self._now
+        return reads
+
+    cdef int watch_deadlines(self) except -1:
+        """Sets the timer for stale reads. They get none when they arrive, because they seldom wait."""
+        soon = self._engine.now() + TIMER_SLACK_NS
+        with self._lock:
+            if self._timer_at is None or soon < self._timer_at:
+                self._expire_at(soon)
+        return 0
 
     cdef Wakeups take(self, reads, Wakeups wakeups):
         # Take one read at a time. If an exception such as Ctrl-C ends this method, later reads must not be lost.
@@ -169,35 +239,31 @@ cdef class WaitingReads:
         finally:
             self.release()
         result = self.result_of(read)
-        if result is FAILED:
+        if result is NO_RESULT:
             return None             # start a new batch of wake-ups, so that later tasks wake after this one
         return complete_in_row(wakeups, read.completion, result, None)
 
     cdef result_of(self, Read read):
-        """Runs the queries. Returns FAILED if the read has ended without a result."""
+        """Runs the queries. Returns NO_RESULT if the read has ended without a result, or is paused."""
         if read.completion.done():
-            return FAILED
+            return NO_RESULT
         if (stopped := self.refusal(read.machine)) is not None:
             complete_with(read.completion, stopped)
-            return FAILED
+            return NO_RESULT
         machine = self.machines[read.machine]
         cdef Meter meter = self._callers.meter
         cdef int64_t begun = clock_now(&meter.clock), now
+        cdef Py_ssize_t count = len(read.queries)
+        cdef bint has_ended = True
         cdef int outer = self.running.enter(-1, False)
         try:
             self.running.begin_queries(read.queries)
-            if read.count is None:
-                answers = machine.read_batch(read.queries)
+            if count > 1:
+                answers = self.run_slice(read, machine, begun + self.slice_ns - self.spent)
+                has_ended = len(answers) == count
             else:
-                answers = []
-                for at in range(0, len(read.queries), QUERIES_PER_CHECK):
-                    part = machine.read_batch(read.queries[at : at + QUERIES_PER_CHECK])
-                    read.count(part)
-                    answers.extend(part)
-            if len(answers) != len(read.queries):
-                raise TypeError(
-                    f"{type(machine).__name__}.read_batch returned {len(answers)} answers to {len(read.queries)} queries"
-                )
+                answers = machine.read_batch(read.queries)
+                check_count(machine, answers, count)
             with cython.boundscheck(True):
                 result = answers[0] if read.single else list(answers)
         except BaseException as error:
@@ -207,12 +273,58 @@ cdef class WaitingReads:
             if ends_process(error):
                 self._engine.poke()     # so that the remaining reads are answered, too
                 raise
-            return FAILED
+            return NO_RESULT
         finally:
             self.running.leave(outer)
             now = clock_now(&meter.clock)
             meter.ran(begun, now)
-            if now - begun >= meter.notable or now - read.begun >= meter.limit:
+            self.spent += now - begun
+            self.must_yield = self.spent >= self.slice_ns
+            if now - begun >= meter.notable:
+                ran = read.queries if read.progress is None else read.queries[read.progress.first : read.progress.taken]
+                self._callers.slow_queries(read.machine, ran, begun, now)
+            if has_ended and now - read.begun >= meter.limit:
                 self._callers.slow_read(read, begun, now)
-        self.answered += len(answers)
+        if not has_ended:
+            self.pause(read)
+            return NO_RESULT
+        self.answered += count
         return result
+
+    cdef list run_slice(self, Read read, machine, int64_t until):
+        """Runs the next queries of a read, at least one, up to the time `until`. Returns all its answers so far."""
+        cdef Progress progress = read.progress
+        cdef Py_ssize_t count = len(read.queries), start
+        if progress is None:
+            progress = read.progress = Progress.__new__(Progress)
+            progress.queries, progress.answers, progress.meter = read.queries, [], self._callers.meter
+        progress.first, progress.until = progress.taken, until
+        # The library's own `read_batch` only iterates, so it can stop after each query. That of a user needs a sequence.
+        cdef bint iterates = self.running.typed or type(getattr(machine, "_paxos_guarded", machine)).read_batch is PLAIN_READ_BATCH
+        while progress.taken < count and not progress.is_out_of_time():
+            start = progress.taken
+            progress.end = count if read.count is None else min(start + QUERIES_PER_CHECK, count)
+            if iterates:
+                part = machine.read_batch(progress)
+            else:
+                progress.taken = progress.end
+                part = machine.read_batch(read.queries[start : progress.end])
+            check_count(machine, part, progress.taken - start)
+            if read.count is not None:
+                progress.size = read.count(progress.size, part)
+            progress.answers.extend(part)
+        return progress.answers
+
+    cdef int pause(self, Read read) except -1:
+        """Puts a read with unanswered queries before all others. Like a stale read, it needs no other node any more."""
+        read.progress.position = self.known()
+        read.progress.paused_at = read.progress.paused_at or self._engine.now()
+        with self._lock:            # as in `submit`, `end` must not miss the read
+            if (stopped := self.refusal(read.machine)) is None:
+                self._now = self._now or deque()
+                self._now.appendleft(read)
+                self._waiting += 1
+        if stopped is not None:
+            complete_with(read.completion, stopped)
+        self._engine.poke()
+        return 0

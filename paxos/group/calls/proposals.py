@@ -524,18 +524,18 @@ class Proposals(Callers):
             course = Course(moment, taken, begun, ended, getattr(caller, "gathered", 0), ran)
             self.slow.answered(self._state.name, "write", called, course, now, alone=self._engine.alone)
 
+    def slow_queries(self, machine: int, queries: Sequence[object], begun: int, ended: int) -> None:
+        owner = self.machines[machine].commands_of
+        names = {label_of(owner, query) for query in queries}
+        name = (len(names) == 1 and names.pop()) or "read"
+        self.slow.ran(SlowCommand(self._state.name, name, len(queries), (ended - begun) / 1e9), ended, apart=False)
+
     def slow_read(self, read: Read, begun: int, ended: int) -> None:
-        if ended - begun >= self.meter.notable:
-            owner = self.machines[read.machine].commands_of
-            names = {label_of(owner, query) for query in read.queries}
-            name, calls = (len(names) == 1 and names.pop()) or "read", len(read.queries)
-            self.slow.ran(SlowCommand(self._state.name, name, calls, (ended - begun) / 1e9), ended, apart=False)
-        if ended - read.begun >= self.meter.limit:
-            course = Course(read.moment, read.taken, begun, ended)
-            if read.local:  # even a local read must wait while another thread uses the state machines
-                shared = self._own_thread() or any(map(stores_state, self.machines.values()))
-                course = Course(None, read.begun if shared else begun, begun, ended)
-            self.slow.answered(self._state.name, "read", read.begun, course, ended, alone=self._engine.alone)
+        course = Course(read.moment, read.taken, begun, ended)
+        if read.local:  # even a local read must wait while another thread uses the state machines
+            shared = self._own_thread() or any(map(stores_state, self.machines.values()))
+            course = Course(None, read.begun if shared else begun, begun, ended)
+        self.slow.answered(self._state.name, "read", read.begun, course, ended, alone=self._engine.alone)
 
     def call_failed(self, kind: str, called: int) -> None:
         """Notes that a "write" or a "read" has ended without a result."""

@@ -12,12 +12,16 @@ So with more load, each question covers more reads, and the number of questions 
 index, its state contains everything that was chosen before the node asked for this index. So the age is measured from
 the time of the question, by the clock of this node. Wrong clocks of other nodes and slow messages cannot make the state
 seem newer than it is.
+
+The queries of a group run in time slices, so that other groups go on. A read that has queries left at the end of a slice is
+*paused*. The answers of ``read_many`` must come from one state. So its group holds back chosen instances meanwhile, within
+limits. If the state changes all the same, the read begins again (rule 20).
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -27,6 +31,7 @@ from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import complete_with
 from paxos.machine.statemachine import StateMachine
 from paxos.native.engine._receiver import Callers
+from paxos.native.engine.engine_events import Chosen, EngineEvent
 
 if TYPE_CHECKING:
     from paxos.group.life_cycle.group_state import GroupState
@@ -37,6 +42,10 @@ LEADER_WAIT_SECONDS = 2.0  # seconds after a crash for which stale reads wait fo
 SWEEP_NS = 10 * 10**9
 PIPELINED_REQUESTS = 8  # read-index requests per round trip; at most twice as many are in flight
 MIN_GAP_NS = 10**6  # with a shorter gap between questions, the timers and heartbeats would cost more than they save
+#: A read that first paused this many seconds ago fails if an instance waits for it. This is the default timeout of a read.
+HOLD_SECONDS = 5
+#: The most bytes of chosen values that wait for a paused read.
+HOLD_BYTES = 16 << 20
 
 
 class Reads(WaitingReads):
@@ -141,6 +150,41 @@ class Reads(WaitingReads):
         """Returns the read index of the linearizable read that is being answered."""
         return self._ready[0][1]
 
+    # -- a paused read
+
+    def holds_back(self, read: Read, events: Iterable[EngineEvent]) -> bool:
+        """Returns whether the events of the group must wait for its paused read. Ends a read that has held them too long."""
+        chosen = [event for event in events if type(event) is Chosen]
+        if not (chosen and read.same_state):
+            return False
+        if self._engine.now() - read.progress.paused_at >= HOLD_SECONDS * 10**9:
+            self._end_paused(read, f"took more than {HOLD_SECONDS} s, and writes had to wait for them")
+            return False
+        return sum([sum(map(len, values)) for event in chosen for _, values in event.runs]) <= HOLD_BYTES
+
+    def _resume(self, read: Read) -> bool:
+        """Prepares the next time slice of the paused read, or ends the read. Returns whether it goes on."""
+        if read.deadline <= self._engine.now():
+            self._end_paused(read, "did not end within its timeout")
+            return False
+        if (known := self.known()) != read.progress.position:
+            if known < read.progress.position or self.unproven():
+                self._end_paused(read, "were interrupted, because this node builds its state again")
+                return False
+            if read.same_state:
+                read.progress.restart()
+        return True
+
+    def _end_paused(self, read: Read, why: str) -> None:
+        with self._lock:
+            if self.paused() is not read:  # another thread has called `end`
+                return
+            self._now.popleft()
+            self._waiting -= 1
+        text = f"the {len(read.queries)} queries of this read {why}; nothing was read. Try again with fewer queries at once"
+        complete_with(read.completion, NotAvailable(text))
+        self._failed("read", read.begun)
+
     # -- time limits
 
     def _expire_at(self, deadline: int) -> None:
@@ -185,8 +229,8 @@ class Reads(WaitingReads):
                 read.completion,
                 self._state.explain(
                     NotAvailable(
-                        "no leader has confirmed the read in time, or this node has not caught up; nothing was read. Try "
-                        "again, or try another node. A read with consistency='stale' needs no other node"
+                        "no leader has confirmed the read in time, or this node is busy or has not caught up; nothing was "
+                        "read. Try again, or try another node. A read with consistency='stale' needs no other node"
                     )
                 ),
             )
@@ -194,7 +238,7 @@ class Reads(WaitingReads):
                 self._failed("read", read.begun)
 
     def end_late(self, now: int) -> None:
-        """Ends stale reads whose deadline has passed. Most have no timer, because they only wait while ``apply`` runs."""
+        """Ends stale reads whose deadline has passed. Those that only wait while ``apply`` runs have no timer."""
         with self._lock:
             late = [read for read in self._now if read.deadline <= now]
             if late:

@@ -65,7 +65,7 @@ class Callers:
     def pop_waiting(self, seq: int) -> tuple[Any, int, int | None, int, *tuple[int, ...]] | None: ...
     @property
     def meter(self) -> Meter:
-        """If the meter has limits, a subclass of Callers needs the methods ``slow_apply``, ``slow_write`` and ``slow_read``."""
+        """If the meter has limits, a subclass needs ``slow_apply``, ``slow_write``, ``slow_queries`` and ``slow_read``."""
     def counted(self, error: _E) -> _E:
         """Counts a proposal that ends with this error. Returns the error."""
     def submit_fast_path(self, completion: Any, value: object, timeout: float, machine: int) -> bool:

@@ -667,17 +667,12 @@ def _large_answers(size: int) -> ValueTooLarge:
     )
 
 
-def _answer_limit(most: int) -> Callable[[Sequence[object]], None]:
-    """Returns a function that sums the sizes of one read's answers, and raises ValueTooLarge above ``most`` bytes."""
-    size = 0
-
-    def count(answers: Sequence[object]) -> None:
-        nonlocal size
-        size += size_of(list(answers))
-        if size > most:
-            raise _large_answers(size)
-
-    return count
+def _add_answers(most: int, size: int, answers: Sequence[object]) -> int:
+    """Adds the bytes of further answers of one read to ``size``. Raises ValueTooLarge above ``most`` bytes."""
+    size += size_of(list(answers))
+    if size > most:
+        raise _large_answers(size)
+    return size
 
 
 def _is_write(args: list[bytes]) -> bool:
@@ -811,7 +806,8 @@ def _read(
     done = Then(reply, lambda answers: [final(answers), group.publisher.cursor().encode()]) if shape == b"3" else reply
     group.reads.submit(
         done, queries, shape == b"1", into, consistency.decode(), float(staleness) if staleness else None,
-        timeout, client.server.here and not group.applier.applying, _answer_limit(most) if len(queries) > 1 else None,
+        timeout, client.server.here and not group.applier.applying,
+        partial(_add_answers, most) if len(queries) > 1 else None, shape != b"2",
     )  # fmt: skip
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import time
 from collections.abc import Callable, Sequence
 from typing import Any, cast
 from unittest.mock import Mock
@@ -14,7 +15,7 @@ import pytest
 import paxos
 from campaign.workload import Registers
 from paxos.errors import PaxosError
-from paxos.group.calls._reads import MAX_WAITING_READS, READS_AT_ONCE
+from paxos.group.calls._reads import MAX_WAITING_READS, READS_AT_ONCE, SLICE_NS
 from paxos.group.calls.reads import Reads
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.group_runtime import GroupRuntime
@@ -108,6 +109,7 @@ class World:
             Callers(),
             Mock(),
         )
+        self.reads.slice_ns = 3600 * SECOND  # a time slice follows the real clock here
 
     def later(self, seconds: float, call: Callable[[], object]) -> None:
         self.timers.append((self.engine.time + int(seconds * SECOND), call))
@@ -651,3 +653,66 @@ def test_a_burst_is_answered_in_parts_and_each_part_wakes_its_tasks_in_order() -
         assert woken == list(range(len(tasks))), "also the task of a failed read keeps its place"
 
     asyncio.run(story(), debug=False)
+
+
+# ---- time slices; see also test_read_slices.py ----
+
+
+def sliced_world(slice_ns: int = 0) -> World:
+    """With 0 ns, each slice has one query. A query is the time that it takes."""
+
+    class Slow(paxos.StateMachine):
+        def read(self, query: float) -> int:
+            time.sleep(query)
+            return world.applied
+
+    world = World()
+    world.machines[0] = cast(Machine, Slow())
+    world.reads.slice_ns = slice_ns
+    return world
+
+
+def test_reads_that_are_answered_at_once_share_a_slice() -> None:
+    world = sliced_world(SLICE_NS)
+    calls = [world.read(SLICE_NS / SECOND / 4, consistency="stale", at_once=True) for _ in range(5)]
+    assert (calls[0].done(), calls[-1].done()) == (True, False)
+
+
+def test_a_slow_query_after_quick_ones_ends_the_slice() -> None:
+    world = sliced_world(SLICE_NS)
+    call = world.read(0, 0, 0, SLICE_NS / SECOND, 0, many=True, consistency="stale", at_once=True)
+    assert (call.done(), world.reads.waiting, world.engine.pokes) == (False, 1, 1)
+    while world.reads.ready():
+        world.reads.answer()
+    assert (call.result, world.reads.waiting, world.reads.answered) == ([0] * 5, 0, 5)
+
+
+def test_stale_and_linearizable_reads_run_in_the_order_of_their_arrival() -> None:
+    world, calls = sliced_world(), []
+    for consistency in "stale", "linearizable", "stale", "linearizable":
+        calls.append(world.read(0, consistency=consistency))
+        world.sleep(0.001)
+    for count in range(1, 5):
+        world.readable(0)
+        assert [call.done() for call in calls] == [at < count for at in range(4)]
+
+
+def test_stale_reads_that_wait_for_a_slice_end_at_their_deadlines() -> None:
+    world = sliced_world()
+    calls = [world.read(0, consistency="stale", timeout=seconds) for seconds in (1, 9, 1)]
+    world.reads.answer()
+    world.sleep(1.01)
+    assert not calls[1].done()
+    assert isinstance(calls[2].error, paxos.NotAvailable)
+
+
+@pytest.mark.parametrize(("seconds", "applied", "words"), [(5, 3, "within its timeout"), (0, 2, "its state again")])
+def test_a_paused_read_ends_at_its_deadline_or_with_an_older_state(seconds: int, applied: int, words: str) -> None:
+    world = sliced_world()
+    call, world.applied = world.read(0, 0, many=True), 3
+    world.readable(3)
+    world.engine.time += seconds * SECOND  # no timer has run yet
+    world.applied = applied
+    world.reads.answer()
+    assert words in str(call.error)
+    assert world.reads.waiting == 0

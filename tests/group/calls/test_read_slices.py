@@ -1,0 +1,181 @@
+"""Queries run in time slices (rule 20). A slice of 0 ns has room for one query, so no test depends on a clock."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import pytest
+
+import paxos
+from paxos.testing import SimCluster
+
+MANY = 600  # queries; their slices outlast a write
+#: The state that each query has seen.
+seen: list[int] = []
+
+
+class Typed(paxos.Replicated):
+    total: int = 0
+
+    @paxos.command
+    def add(self) -> None:
+        self.total += 1
+
+    @paxos.query
+    def get(self) -> int:
+        seen.append(self.total)
+        return self.total
+
+
+class Plain(paxos.StateMachine):
+    total = 0
+
+    def apply(self, instance: int, value: bytes) -> None:
+        self.total += 1
+
+    def read(self, query: bytes) -> int:
+        seen.append(self.total)
+        return self.total
+
+
+class OwnThread(Plain):
+    own_thread = True
+
+
+class Batched(Plain):
+    def read_batch(self, queries: Sequence[bytes]) -> Sequence[object]:
+        return [self.read(queries[at]) for at in range(len(queries))]
+
+
+KINDS: dict[str, Any] = {"typed": Typed, "plain": Plain, "thread": OwnThread, "batched": Batched}
+each_caller = pytest.mark.parametrize("remote", [False, True], ids=["node", "client"])
+
+
+@pytest.fixture
+def sim(monkeypatch: pytest.MonkeyPatch) -> Iterator[SimCluster]:
+    monkeypatch.setattr("paxos.group.calls._reads.SLICE_NS", 0)
+    seen.clear()
+    with SimCluster(Plain, kinds=KINDS, seed=1) as cluster:
+        yield cluster
+
+
+async def tenant(sim: SimCluster, kind: str, remote: bool = False) -> tuple[paxos.Group, Any, Any]:
+    """Returns a new group at node 1, a query and a write."""
+    query, write = (Typed.get(), Typed.add()) if kind == "typed" else (b"get", b"add")
+    caller = await sim.connect(1) if remote else sim.node(1)
+    group = await caller.create_group("tenant", kind=kind)
+    await group.execute(write)
+    await sim.settle()
+    return group, query, write
+
+
+async def first_query() -> None:
+    while not seen:
+        await asyncio.sleep(0.0001)
+
+
+@each_caller
+@pytest.mark.parametrize("kind", ["typed", "plain"])
+@pytest.mark.parametrize("consistency", ["linearizable", "stale"])
+@pytest.mark.parametrize("together", [False, True], ids=["read", "read_many"])
+def test_another_group_writes_between_the_queries(
+    sim: SimCluster, kind: str, consistency: Any, together: bool, remote: bool
+) -> None:
+    async def story() -> None:
+        group, query, _ = await tenant(sim, kind, remote)
+        flood: Any
+        if together:
+            flood = group.read_many([query] * MANY, consistency=consistency)
+        else:
+            flood = asyncio.gather(*[group.read(query, consistency=consistency) for _ in range(MANY)])
+        await first_query()
+        await sim.node(1).execute(b"add")
+        assert len(seen) < MANY / 2
+        assert await flood == seen == [1] * MANY
+
+    sim.run(story())
+
+
+@each_caller
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_write_waits_for_one_read_many_but_not_for_the_next(sim: SimCluster, kind: str, remote: bool) -> None:
+    async def story() -> None:
+        group, query, write = await tenant(sim, kind, remote)
+        count = 4 * MANY if kind == "batched" else MANY
+        first, second = group.read_many([query] * count), group.read_many([query] * count)
+        await first_query()
+        await group.execute(write)
+        assert await first == [1] * count
+        # A `read_batch` of the user gets all queries of a local call at once.
+        assert await second == [2] * count or (kind, remote) == ("batched", False)
+        assert len(seen) == 2 * count
+
+    sim.run(story())
+
+
+def test_a_write_does_not_wait_for_separate_reads_that_share_a_request(sim: SimCluster) -> None:
+    async def story() -> None:
+        group, query, write = await tenant(sim, "typed", remote=True)
+        reads = asyncio.gather(*[group.read(query) for _ in range(250)])
+        await first_query()
+        await group.execute(write)
+        assert await reads == seen
+        assert (seen[0], seen[-1]) == (1, 2)
+
+    sim.run(story())
+
+
+@each_caller
+def test_a_read_begins_again_if_too_many_bytes_wait(
+    sim: SimCluster, monkeypatch: pytest.MonkeyPatch, remote: bool
+) -> None:
+    async def story() -> None:
+        group, query, _ = await tenant(sim, "plain", remote)
+        read = group.read_many([query] * MANY)
+        await first_query()
+        await group.execute(bytes(2000))
+        assert await read == [2] * MANY
+
+    monkeypatch.setattr("paxos.group.calls.reads.HOLD_BYTES", 1000)
+    sim.run(story())
+
+
+def test_a_long_read_fails_only_if_a_write_waits(sim: SimCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story() -> None:
+        group, query, write = await tenant(sim, "plain")
+        assert await group.read_many([query] * MANY) == [1] * MANY
+        seen.clear()
+        read = group.read_many([query] * MANY)
+        await first_query()
+        await group.execute(write)
+        with pytest.raises(paxos.NotAvailable, match="writes had to wait"):
+            await read
+
+    monkeypatch.setattr("paxos.group.calls.reads.HOLD_SECONDS", 0.01)
+    sim.run(story())
+
+
+@pytest.mark.parametrize("end", ["deadline", "disconnect", "cancel", "drop"])
+def test_no_query_runs_after_its_read_has_ended(sim: SimCluster, end: str) -> None:
+    async def story() -> None:
+        group, query, write = await tenant(sim, "typed")
+        client = await sim.connect(1)
+        reader = group if end == "cancel" else client.group("tenant")
+        read = reader.read_many([query] * MANY, timeout=0.01 if end == "deadline" else 5)
+        await first_query()
+        if end == "disconnect":
+            await client.close()
+        elif end == "cancel":
+            read.cancel()
+        if end == "drop":
+            await sim.node(1).drop_group("tenant")
+        else:
+            await group.execute(write)
+        with pytest.raises((paxos.PaxosError, asyncio.CancelledError)):
+            await read
+        await sim.sleep(1)
+        assert len(seen) < MANY
+
+    sim.run(story())
