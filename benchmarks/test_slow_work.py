@@ -34,7 +34,7 @@ each_work = pytest.mark.parametrize("work", [0.001, 0.04], ids=["1ms", "40ms"])
 
 
 class Cluster:
-    """Three nodes that serve clients. At first, one node leads all groups. ``stack`` ends the processes."""
+    """Three nodes that serve clients. One node leads all named groups. ``stack`` ends the processes."""
 
     def __init__(self, stack: contextlib.ExitStack, folder: Path, machine: type, group_count: int) -> None:
         self._stack = stack
@@ -43,8 +43,10 @@ class Cluster:
         each = {number: {"serve": address} for number, address in self.addresses.items()}
         self.nodes = stack.enter_context(Nodes(folder, machine, group_count=group_count, each=each))
         self.leader = self.nodes.members[self.nodes.leader()]
-        for group in self.nodes.groups:
-            self.nodes.call_at(self.addresses, slow_work.hand_over, group=group, leader=self.leader.node_id)
+        # The balancer spares only a leader that an operator has chosen. So each group first goes to another node.
+        for to in self.nodes.follower(), self.leader.node_id:
+            for group in self.nodes.groups:
+                self.nodes.call_at(self.addresses, slow_work.hand_over, group=group, leader=to)
         self._before = self.nodes.counters()
 
     def client(self, node_id: int, tenant: str = "") -> Member:

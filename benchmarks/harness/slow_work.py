@@ -103,6 +103,7 @@ async def offer(
 
 async def hand_over(node: paxos.Node, group: str, leader: int) -> None:
     """Makes ``leader`` the leader of a group, if this node leads it."""
+    await node.group(group).read_many((), timeout=PATIENT_SECONDS)  # so this node knows the leader
     status = await node.group(group).status()
     if status.node_id == status.leader_id != leader:
         await node.group(group).admin.transfer(leader, PATIENT_SECONDS)
