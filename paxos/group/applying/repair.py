@@ -143,14 +143,14 @@ class ReadGuard(StateMachine):
     """Wraps a state machine for the reads of a group with marks, and starts a repair if a read finds the state damaged."""
 
     def __init__(self, machine: StateMachine, applier: Applier) -> None:
-        self._paxos_guarded, self._applier = machine, applier
+        self._paxos_wrapped, self._applier = machine, applier
 
     def read_batch(self, queries: Sequence[Any]) -> Sequence[object]:
         applier = self._applier
         if applier.machines.damage is None:
             try:
                 caught_damage()
-                answers = computed(self._paxos_guarded.read_batch, queries)
+                answers = computed(self._paxos_wrapped.read_batch, queries)
                 if (caught := caught_damage()) is None:
                     return answers
                 applier.damaged(caught)  # the query caught DamagedState and returned an answer anyway

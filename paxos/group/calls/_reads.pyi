@@ -28,7 +28,7 @@ READS_AT_ONCE: int
 SLICE_NS: int
 
 @final
-class Progress:
+class ReadProgress:
     """How far a read with several queries has come."""
 
     @property
@@ -37,7 +37,7 @@ class Progress:
     @property
     def paused_at(self) -> int:
         """When the read paused for the first time."""
-    def __iter__(self) -> Progress: ...
+    def __iter__(self) -> ReadProgress: ...
     def __next__(self) -> object: ...
     def restart(self) -> None:
         """Forgets all answers."""
@@ -59,7 +59,7 @@ class Read:
     @property
     def same_state(self) -> bool: ...
     @property
-    def progress(self) -> Progress:
+    def progress(self) -> ReadProgress:
         """Use it only for a paused read."""
     @property
     def local(self) -> bool:

@@ -45,11 +45,11 @@ cdef class Read:
     cdef object count
     cdef bint single
     cdef readonly bint same_state
-    cdef readonly Progress progress
+    cdef readonly ReadProgress progress
 
 
 @cython.final
-cdef class Progress:
+cdef class ReadProgress:
     """See the stub _reads.pyi. As an iterator, it gives the next queries, up to `end` or until the time `until`."""
 
     cdef object queries
@@ -185,7 +185,7 @@ cdef class WaitingReads:
     def ready(self):
         return bool(self._now or self._ready)
 
-    cpdef Read paused(self):
+    def paused(self):
         if self._now and (<Read>self._now[0]).progress is not None:
             return self._now[0]
         return None
@@ -194,7 +194,7 @@ cdef class WaitingReads:
         cdef int64_t last = self.answered + READS_AT_ONCE
         cdef Wakeups wakeups = None
         self.spent, self.must_yield = 0, False
-        if (paused := self.paused()) is not None:
+        if self._now and (paused := self.paused()) is not None:
             if self._resume(paused):
                 self.take(self._now, None)
             self.must_yield = True      # the instances that have waited for this read come before the next one
@@ -293,14 +293,15 @@ cdef class WaitingReads:
 
     cdef list run_slice(self, Read read, machine, int64_t until):
         """Runs the next queries of a read, at least one, up to the time `until`. Returns all its answers so far."""
-        cdef Progress progress = read.progress
+        cdef ReadProgress progress = read.progress
         cdef Py_ssize_t count = len(read.queries), start
         if progress is None:
-            progress = read.progress = Progress.__new__(Progress)
+            progress = read.progress = ReadProgress.__new__(ReadProgress)
             progress.queries, progress.answers, progress.meter = read.queries, [], self._callers.meter
         progress.first, progress.until = progress.taken, until
         # The library's own `read_batch` only iterates, so it can stop after each query. That of a user needs a sequence.
-        cdef bint iterates = self.running.typed or type(getattr(machine, "_paxos_guarded", machine)).read_batch is PLAIN_READ_BATCH
+        own = getattr(machine, "_paxos_wrapped", machine)       # see ReadGuard
+        cdef bint iterates = self.running.typed or type(own).read_batch is PLAIN_READ_BATCH
         while progress.taken < count and not progress.is_out_of_time():
             start = progress.taken
             progress.end = count if read.count is None else min(start + QUERIES_PER_CHECK, count)

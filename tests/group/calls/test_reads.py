@@ -673,8 +673,8 @@ def sliced_world(slice_ns: int = 0) -> World:
 
 
 def test_reads_that_are_answered_at_once_share_a_slice() -> None:
-    world = sliced_world(SLICE_NS)
-    calls = [world.read(SLICE_NS / SECOND / 4, consistency="stale", at_once=True) for _ in range(5)]
+    world = sliced_world(SECOND // 10)
+    calls = [world.read(0.025, consistency="stale", at_once=True) for _ in range(5)]
     assert (calls[0].done(), calls[-1].done()) == (True, False)
 
 
