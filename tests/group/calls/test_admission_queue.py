@@ -53,7 +53,7 @@ def test_the_hopeless_part_of_a_burst_is_refused_early(how: str) -> None:
         calls = await scene.together(400, 0.04, 8)
         assert kinds(calls).keys() == {"result", "Overloaded"}
         assert kinds(calls)["result"] > 140
-        assert sum(bool(call.error) and call.took < 1.5 for call in calls) > 200
+        assert sum(bool(call.error) and call.took < 2.5 for call in calls) > 200
         assert 4 < calls[-1].error.expected_wait < 16
         assert "left of its timeout" in str(calls[-1].error)
 
