@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from paxos.errors import ConfigError
 from paxos.machine._calls import Query
 from paxos.machine.calls import Command, calls_of, wrong_machine
-from paxos.machine.statemachine import StateMachine
+from paxos.machine.statemachine import StateMachine, validates
 
 
 def machine_id(machine: object) -> int:
@@ -25,13 +25,15 @@ def class_names(values: Iterable[object]) -> set[str]:
 class Choice:
     """Chooses among the state machines of one group. It compares classes by name, because a client sends only names."""
 
-    __slots__ = ("_found", "_machines", "only")
+    __slots__ = ("_found", "_machines", "only", "validating")
 
     def __init__(self, machines: Mapping[int, StateMachine]) -> None:
         self._machines = machines
         self._found: dict[type, int] = {}  # by the class of a single command or query
         #: The id of the state machine, if there is only one.
         self.only = next(iter(machines)) if len(machines) == 1 else None
+        #: The ids of the state machines that have ``validate``.
+        self.validating = frozenset(id_ for id_, machine in machines.items() if validates(machine))
 
     def of(self, values: Sequence[object], machine: int | None) -> int:
         """Returns the id of the state machine for all values or queries of a call. ``machine`` is the caller's choice.

@@ -54,7 +54,6 @@ from paxos.machine.statemachine import (
     command_check,
     stores_state,
     urgent_calls,
-    validates,
 )
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine._receiver import Callers, raw_size
@@ -104,7 +103,6 @@ class Proposals(Callers):
         "_rider",
         "_state",
         "_urgent",
-        "_validating",
         "background",
         "choice",
         "collector",
@@ -140,7 +138,6 @@ class Proposals(Callers):
         self._no_room: str | None = None  # why this node refuses values for the user's state machines
         self._rider: tuple[Completion, bytes] | None = None  # a record to piggyback on the next proposal
         self._names = map(f"{run_id} {{}}".format, itertools.count())
-        self._validating = frozenset(id_ for id_, machine in machines.items() if validates(machine))
         self.large = LargeValues(self, engine, state.node_id, run_id, budget, background, are_requests=agreed.is_typed)
         #: The open batch of ``execute``, and the numbers of all batches; see :mod:`paxos.node.calls.execute`.
         self.collector, self.numbers = CallCollector(shared=not FREE_THREADED), Numbers()
@@ -168,7 +165,8 @@ class Proposals(Callers):
         """Enables or disables the fast path to match the group's state, which the fast path does not check itself."""
         fast = self._state.serves and self._no_room is None and self._rider is None
         limit = min(self.max_value, self.large.above) if fast else -1
-        self.batch_limit, self.fast_limit = limit, -1 if FREE_THREADED or self.machine in self._validating else limit
+        self.batch_limit = limit
+        self.fast_limit = -1 if FREE_THREADED or self.machine in self.choice.validating else limit
 
     def refuse_values(self, why: str | None) -> None:
         """Makes new values fail with DiskFull; the library's own records still pass. ``why=None`` accepts values again."""
@@ -223,7 +221,7 @@ class Proposals(Callers):
             raise
         if len(value) > self._options.max_value:
             raise self._too_large(value)
-        if machine in self._validating:
+        if machine in self.choice.validating:
             (value,) = self.validate((value,), machine)
         if (refusal := self._refusal(machine)) is not None:
             raise self.counted(refusal)
@@ -246,7 +244,7 @@ class Proposals(Callers):
                 self.counted(error)
                 raise
         values = list(values)  # another thread may change the caller's list
-        if machine in self._validating:
+        if machine in self.choice.validating:
             values = list(self.validate(self._sized(values), machine))
         if self._agreed.is_typed:
             size, count = self.chunk_limits
@@ -382,7 +380,7 @@ class Proposals(Callers):
 
         The record of ``execute`` will add ``head`` bytes to each value. Raises ValueTooLarge if a value is then too large.
         """
-        if machine not in self._validating:
+        if machine not in self.choice.validating:
             return values
         values = validated(self.machines[machine], values)
         if (size := max(map(len, values), default=0)) > self.max_value - head:
@@ -418,7 +416,7 @@ class Proposals(Callers):
 
     def validates(self, machine: int) -> bool:
         """Returns whether a state machine has a method ``validate``."""
-        return machine in self._validating
+        return machine in self.choice.validating
 
     def submit_cluster_record(self, completion: Completion, record: bytes, timeout: float) -> None:
         """Like ``submit_record``, for a record about the cluster. The first group applies these even after it has failed."""

@@ -27,6 +27,10 @@ class Retry:
         self.doubt = False
         self._pause = FIRST_PAUSE_SECONDS
 
+    def inherit_doubt(self, earlier: Retry) -> None:
+        """Call this if an attempt of an ``earlier`` write may still execute the calls of this one."""
+        self.doubt |= earlier.doubt
+
     def after(self, error: BaseException, now: float, *, final: bool = False) -> float:
         """Returns the seconds until the next attempt, or raises the caller's error. ``final``: no attempt can succeed."""
         self.doubt |= isinstance(error, OutcomeUnknown)

@@ -189,7 +189,7 @@ class _KeyedSender(Sender):
         if self._group.engine.now() >= deadline:
             raise before.retry.for_caller(self._group.proposals.counted(not_run_in_time()))
         call = Proposing(self._node, self._group, deadline, has_begun=True)
-        call.retry.doubt = before.retry.doubt
+        call.retry.inherit_doubt(before.retry)
         return await self._resume(call, rest, None, expiry, None)
 
 

@@ -65,7 +65,9 @@ class Attempts:
     def span(self, deadlines: Collection[float]) -> None:
         """Sets the deadlines of the calls that share this write. Call this before ``send``."""
         *self._earlier, last = sorted(set(deadlines))
-        self.retry.until, self.mixed = last, bool(self._earlier)
+        retry = Retry(last)
+        retry.inherit_doubt(self.retry)
+        self.retry, self.mixed = retry, bool(self._earlier)
 
     def for_part(self) -> Attempts:
         """Returns the attempts for one part of this write, which was split just after its expiry was chosen."""
@@ -78,7 +80,8 @@ class Attempts:
         rest = Attempts(self.link, self.group, self.retry.until, self._keyed, self.moves, is_rest=True)
         rest.expiry = self.expiry
         if self._keyed:  # an earlier attempt may still run them
-            rest._renewed, rest.retry.doubt = True, self.retry.doubt
+            rest._renewed = True
+            rest.retry.inherit_doubt(self.retry)
         return rest
 
     def anew(self, group: TargetGroup) -> Attempts:
