@@ -199,6 +199,17 @@ def test_without_a_majority_proposals_for_about_one_max_wait_are_accepted(load: 
     assert int(load.leader.status().pending_chunks) == 0
 
 
+def test_an_admitted_chunk_passes_max_wait(load: Load) -> None:
+    cut_off(load)
+    assert load.leader.group is not None
+    engine = load.leader.group.engine
+    deadline, pending = engine.now() + SECOND, engine.status().pending_chunks
+    with pytest.raises(paxos.Overloaded, match="max_wait"):
+        engine.submit(0, [b"set:k1:new:"], deadline)
+    engine.submit(0, [b"set:k1:admitted:"], deadline, is_admitted=True)
+    assert engine.status().pending_chunks == pending + 1
+
+
 @pytest.mark.parametrize("many", [False, True])
 def test_a_stalled_leader_accepts_one_proposal_as_a_probe(load: Load, many: bool) -> None:
     _, taken = cut_off(load)

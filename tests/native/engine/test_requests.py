@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable, Iterator
+from itertools import permutations
 
 import pytest
 
-from frames import COMMITS_ID
+from frames import COMMITS_ID, REQUEST_ID
 from paxos.errors import Overloaded, ValueTooLarge
 from paxos.native.engine.engine_events import Chosen, ChunkFailed, GivenRequest, LeaderBusy
 from paxos.testing._sim import SimEngine, World
@@ -118,6 +120,45 @@ def test_a_request_brings_the_wall_clock_of_the_majority(world: World) -> None:
     assert leader.given[0].wall_offset == pytest.approx(expected, abs=SECOND)
 
 
+@pytest.mark.parametrize("waits", [False, True], ids=["at once", "after waiting for a leader"])
+@pytest.mark.parametrize("hours", [(5, 0, 9), (5, 9, 0)])
+def test_a_request_brings_its_time_left_whatever_the_clocks_show(
+    world: World, hours: tuple[int, ...], waits: bool
+) -> None:
+    for index, ahead in enumerate(hours):
+        world.clock(index, jump=ahead * 3600 * SECOND)
+    nodes = start(world)
+    if waits:
+        for source, target in permutations(range(3), 2):
+            world.cut(source, target)
+        run(world, 5)
+        assert not any(node.group.leader_id() for node in nodes)
+    deadlines = {node: node.group.now() + 60 * SECOND for node in nodes}
+    assert max(deadlines.values()) - min(deadlines.values()) > 3600 * SECOND
+    for node in nodes:
+        node.request(b"x", 60)
+    run(world, 7)
+    world.heal()
+    wait(world, lambda: sum(len(node.given) for node in nodes) == 3)
+    for node in nodes:
+        for request in node.given:
+            assert request.deadline == pytest.approx(deadlines[node], abs=SECOND // 10)
+
+
+@pytest.mark.parametrize(
+    ("deadline", "has_passed"),
+    [(-(2**63), True), (-1, True), (1, True), (0, False), (2**62, False), (2**63 - 1, False)],
+)
+def test_an_extreme_deadline_does_not_overflow(world: World, deadline: int, has_passed: bool) -> None:
+    world.clock(0, jump=3600 * SECOND)
+    leader, second, _ = start(world, (9, 1, 1))
+    assert leader.group.now() > second.group.now()
+    second.group.submit(REQUEST_ID, [struct.pack("<Iq", 7, deadline), b"x"], second.group.now() + SECOND)
+    wait(world, lambda: second.outcomes == {1: "chosen"})
+    (request,) = leader.given
+    assert request.deadline <= leader.group.now() if has_passed else request.deadline > 2**61
+
+
 def test_a_commit_is_never_forwarded(world: World) -> None:
     leader, second, _ = start(world)
     second.commit()
@@ -194,6 +235,41 @@ def test_limits_refuse_requests_but_no_commits(world: World) -> None:
     leader.request(b"commits take none of its room")
     run(world)
     assert third.records == [bytes(9000)] * 3
+
+
+@pytest.mark.parametrize("method", ["submit", "submit_request"])
+def test_an_admitted_chunk_passes_max_pending(world: World, method: str) -> None:
+    leader, *_ = start(world, max_pending=1)
+    submit, deadline = getattr(leader.group, method), leader.group.now() + SECOND
+    submit(7, [b"first"], deadline)
+    with pytest.raises(Overloaded, match="1 writes are waiting"):
+        submit(7, [b"new"], deadline)
+    number = submit(7, [b"admitted"], deadline, is_admitted=True)
+    wait(world, lambda: leader.outcomes.get(number) == "chosen")
+
+
+@pytest.mark.parametrize("method", ["submit", "submit_request"])
+def test_small_admitted_chunks_may_use_the_reserve_of_bytes_but_no_more(world: World, method: str) -> None:
+    leader, *_ = start(world, max_pending_bytes=80_000, max_value=20_000, batch_bytes=20_000)
+    submit, deadline = getattr(leader.group, method), leader.group.now() + SECOND
+    for _ in range(4):
+        submit(7, [bytes(19_900)], deadline)
+    for size, is_admitted in (4000, False), (1, False), (5000, True):  # the first refusal makes the node crowded
+        with pytest.raises(Overloaded, match="bytes are waiting"):
+            submit(7, [bytes(size)], deadline, is_admitted)
+    numbers = [submit(7, [bytes(4000)], deadline, is_admitted=True) for _ in range(2)]
+    with pytest.raises(Overloaded, match="bytes are waiting"):
+        submit(7, [bytes(4000)], deadline, is_admitted=True)
+    wait(world, lambda: all(leader.outcomes.get(number) == "chosen" for number in numbers))
+
+
+def test_an_admitted_chunk_needs_a_free_number(world: World) -> None:
+    leader, *_ = start(world)
+    deadline = leader.group.now() + SECOND
+    for _ in range(65535):
+        leader.group.submit(7, [b""], deadline, is_admitted=True)
+    with pytest.raises(Overloaded):
+        leader.group.submit(7, [b""], deadline, is_admitted=True)
 
 
 def test_requests_leave_numbers_for_their_commits(world: World) -> None:

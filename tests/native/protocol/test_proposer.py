@@ -308,7 +308,8 @@ def test_a_forwarded_chunk_is_taken_once_under_the_right_ballot() -> None:
 
 
 @pytest.mark.parametrize(
-    ("machine", "values"), [(COMMITS_ID, [b"rows"]), (REQUEST_ID, [bytes(4)]), (REQUEST_ID, [bytes(9), b"call"])]
+    ("machine", "values"),
+    [(COMMITS_ID, [b"rows"]), (REQUEST_ID, [bytes(12)]), *[(REQUEST_ID, [bytes(n), b"call"]) for n in (4, 11, 13)]],
 )
 def test_a_forward_brings_no_commit_and_no_malformed_request(machine: int, values: list[bytes]) -> None:
     core = leader()
@@ -317,10 +318,18 @@ def test_a_forward_brings_no_commit_and_no_malformed_request(machine: int, value
     assert core.pump(T) == []
 
 
+@pytest.mark.parametrize(("machine", "sent"), [(REQUEST_ID, 1990 * MS), (0, T + 2000 * MS)])
+def test_a_forward_has_the_time_left_of_a_request_and_leaves_other_chunks_alone(machine: int, sent: int) -> None:
+    core = follower()
+    core.submit(T, 1, [struct.pack("<Iq", 7, T + 2000 * MS), b"call"], T + 2000 * MS, machine)
+    (forward,) = short(core.pump(T + 10 * MS))
+    assert forward[-1] == chunk(1, 1, [struct.pack("<Iq", 7, sent), b"call"], machine=machine)
+
+
 def test_a_request_waits_for_room_in_the_window() -> None:
     core = leader(window=1)
     core.submit(T, 1, [b"a"], T + 2000 * MS)
-    core.submit(T, 2, [bytes(4), b"call"], T + 2000 * MS, REQUEST_ID)
+    core.submit(T, 2, [bytes(12), b"call"], T + 2000 * MS, REQUEST_ID)
     assert "request" not in [effect[0] for effect in core.pump(T)]
     agree(core, 1, T)
     assert ("request", 2, 1) in core.pump(T)
