@@ -170,6 +170,8 @@ def _judge_request(request: Request, places: dict[int, int]) -> None:
             raise Violation(f"an error says that the value was applied, but it was not: {request}")
         if isinstance(outcome, Applied) and _kind_of(request.value) != _LONG:
             raise Violation(f"the group has lost a short result: {request}")
+        if isinstance(outcome, Applied) and request.key is None:
+            raise Violation(f"the group has lost the result of a call without a key: {request}")
     if place is None:
         return
     refusals = [each for each in request.outcomes if isinstance(each, Refused)]

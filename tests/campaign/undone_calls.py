@@ -59,10 +59,10 @@ def straining_hosts(cluster: Cluster) -> Iterator[None]:
         for replica in cluster.replicas:
             replica.call_clock.line_seconds = line_seconds
 
-    def run_slowly(branch: Branch, into: int, values: list[bytes]) -> None:
+    def run_slowly(branch: Branch, into: int, values: list[bytes], until: int | None) -> None:
         set_speed(LINE_SECONDS if any(STRAINED.encode() in value for value in values) else usual)
         try:
-            run(branch, into, values)
+            run(branch, into, values, until)
         finally:
             set_speed(usual)
 

@@ -115,6 +115,7 @@ KEYED = replace(ONE, key="k", outcomes=[OutcomeUnknown()])
         (Notes([replace(ONE, outcomes=[paxos.PaxosError()])]), [], "does not tell"),
         (Notes([LONG]), [], "was applied, but it was not"),
         (Notes([replace(LONG, value=b"<1>s")]), [1], "lost a short result"),
+        (Notes([LONG]), [1], "lost the result of a call without a key"),
         (Notes([replace(ONE, least=1)]), [1], "began after 1 entries"),
         (Notes([replace(ONE, after=TWO), TWO]), [1, 2], "another order"),
         (Notes([KEYED, replace(TWO, key="k")]), [1, 2], "two values with one key"),
