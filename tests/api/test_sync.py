@@ -57,7 +57,7 @@ def test_a_result_waits_for_a_caller_that_has_lost_the_gil(tmp_path: Path, monke
 
     with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Journal, **PATIENT) as node:
         node.propose(b"first", timeout=DEADLINE)
-        node._calls.group.proposals.waiting.update({Slow(seq): (NOBODY, 1 << 62, None) for seq in range(100)})
+        node._calls.group.proposals.waiting.update({Slow(seq): (NOBODY, 1 << 62, None, 0) for seq in range(100)})
         assert node.propose(b"second", timeout=DEADLINE) == 1
         assert sought.is_set()
 

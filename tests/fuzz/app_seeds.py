@@ -38,7 +38,7 @@ from paxos.machine.context import Context
 from paxos.offline.backups.backup_reader import groups_in_backup
 from paxos.remote.metrics.page import PATHS
 from paxos.remote.rpc.events import Added, Request
-from paxos.remote.rpc.replies import NAME, VERSION
+from paxos.remote.rpc.replies import BEGUN, NAME, VERSION
 from paxos.remote.rpc.verbs import VERBS
 from paxos.typed.codec.class_codec import stands_for
 from paxos.typed.declarations import rules_of
@@ -244,6 +244,7 @@ def serve() -> list[bytes]:
         _call(b"PROPOSE", b"0", b"Box", put), _call(b"PROPOSEMANY", b"", b"", put, put), _call(b"ABANDON", expiry, b"key"),
         _call(b"PROPOSE", b"", b"Shop", Shop.place(1, Order()).data, group=b"shop"),
         _call(b"KEYED", expiry, b"", b"Box", b"key", put), _call(b"BATCH", expiry, b"", b"", NAME.pack(b"", 1, 0), put),
+        _call(b"BATCH", expiry + BEGUN, b"", b"", NAME.pack(b"", 2, 0), put, put),
         _call(b"READ", b"", b"Box", b"linearizable", b"", b"1", Box.echo([1]).data),
         _call(b"READ", b"0", b"", b"stale", b"1.5", b"3", Box.echo(Key()).data),
         _call(b"EVENTS", msgspec.msgpack.encode(Request(1, True, [Added(1, b"t", None, 0, ("Box",))], [2]))),
@@ -296,7 +297,7 @@ def _from_node_2(frame: bytes, kind: int = 0) -> bytes:
 def _hello() -> bytes:
     high, low = struct.unpack("<QQ", b"".join(SECRETS[:2]))
     return _from_node_2(
-        f.frame(f.HELLO, 2, sig_hi=high, sig_lo=low, to=1, restart_count=1, state=2, oldest=10, newest=10)
+        f.frame(f.HELLO, 2, sig_hi=high, sig_lo=low, to=1, restart_count=1, state=2, oldest=11, newest=11)
     )
 
 
@@ -311,7 +312,7 @@ def peers() -> list[bytes]:
     ]
     whole = f.frame(f.LEARNED, 2)
     frames.append(_from_node_2(f.frame(f.PIECE, 2, lane=1, total=len(whole), data=whole)))
-    strangers = [f.frame(f.HELLO, 3, oldest=10, newest=10, address=address) for address in (b"init/", b"127.0.0.1:1")]
+    strangers = [f.frame(f.HELLO, 3, oldest=11, newest=11, address=address) for address in (b"init/", b"127.0.0.1:1")]
     return [_hello() + CUT + each for each in frames] + [each[:8] + bytes(4) + each[12:] for each in strangers]
 
 

@@ -20,6 +20,9 @@ def frames() -> list[bytes]:
     made += [f.frame(kind, 2, sig_lo=1, alpha=64, data=f.membership(ROWS, 1)) for kind in (f.WELCOME, f.MEMBERS)]
     made.append(f.frame(f.MEMBERS, 2, sig_lo=1, data=f.membership([f.row(node) for node in range(1, 32)], 1)))
     made.append(f.frame(f.FORWARD, 2, ballot=f.ballot(1, 1), restart_count=1, count=1, data=CHUNK))
+    for left_ns in -(2**63), 10**9, 2**63 - 1:
+        request = f.chunk(2, 1, [struct.pack("<Iq", 0, left_ns), b"call"], machine=f.REQUEST_ID)
+        made.append(f.frame(f.FORWARD, 2, ballot=f.ballot(1, 1), restart_count=1, count=1, data=request))
     made.append(f.frame(f.FORWARD_REFUSED, 2, ballot=BALLOT, reason=f.OVERLOADED, count=1, data=bytes(8)))
     for head, data in VALUES:
         made += [f.frame(kind, 2, ballot=BALLOT, value=head, data=data) for kind in (f.ACCEPT, f.PROMISE_VALUE)]
@@ -80,7 +83,7 @@ def segments() -> list[bytes]:
     def segment(number: int, *flags: int) -> bytes:
         """Has one write for each of the flags. Flag 1 ends the segment."""
         durable = (number - 1) * size + block
-        blocks = [struct.pack("<4sIII6QII", b"PXS1", 0, 10, 1, number, size, 7, 11, durable, 1, 0, 0)]
+        blocks = [struct.pack("<4sIII6QII", b"PXS1", 0, 11, 1, number, size, 7, 11, durable, 1, 0, 0)]
         for index, flag in enumerate(flags, 1):
             position = number * size + index * block
             write = struct.pack("<8xIBBH8xQQ4I", 24, 1, 1, flag, position, position, 1, block, 2, 1)

@@ -113,9 +113,9 @@ class HandledAtOnce:
 )
 def test_a_result_that_arrives_during_the_call_is_not_lost(call: Callable[[GroupRuntime, Any], None]) -> None:
     class Fast(Script):
-        def submit(self, machine: int, values: Sequence[bytes], deadline_ns: int) -> int:
+        def submit(self, machine: int, values: Sequence[bytes], deadline_ns: int, is_admitted: bool = False) -> int:
             self.events = [[Chosen(0, 0, 7, [(machine, list(values))], [(1, 0, 0, len(values))])]]
-            return super().submit(machine, values, deadline_ns)
+            return super().submit(machine, values, deadline_ns, is_admitted)
 
     g = group(Fast())
     g.proposals.lock = HandledAtOnce(g)  # type: ignore[assignment]
@@ -282,10 +282,10 @@ def test_one_invalid_value_refuses_all_of_propose_many() -> None:
 
 def test_propose_many_reports_each_outcome_if_the_node_closes() -> None:
     class Closing(Script):
-        def submit(self, machine: int, values: Sequence[bytes], deadline_ns: int) -> int:
+        def submit(self, machine: int, values: Sequence[bytes], deadline_ns: int, is_admitted: bool = False) -> int:
             if self.submitted:
                 raise paxos.NodeClosed("closed")
-            return super().submit(machine, values, deadline_ns)
+            return super().submit(machine, values, deadline_ns, is_admitted)
 
     script = Closing()
     g = group(script)

@@ -69,10 +69,10 @@ async def test_a_refused_call_keeps_its_name_and_its_outcome(sim: Archiving, key
 def call_before_each_layout(monkeypatch: pytest.MonkeyPatch) -> None:
     run = Branch.run
 
-    def run_both(branch: Branch, into: int, values: list[bytes]) -> None:
+    def run_both(branch: Branch, into: int, values: list[bytes], until: int | None) -> None:
         if isinstance(record := decode(values[0]), Chore) and record.layouts and branch.runs_calls:
-            run(branch, 0, [Bank.pay("ada").data])
-        run(branch, into, values)
+            run(branch, 0, [Bank.pay("ada").data], until)
+        run(branch, into, values, until)
 
     monkeypatch.setattr(Branch, "run", run_both)
 

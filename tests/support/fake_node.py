@@ -71,7 +71,7 @@ def hang_up(words: list[bytes]) -> bytes:
 
 def told(*outcomes: object, now: int = 10**12, key_expiry: int = 10**15, refused: bool = False) -> bytes:
     """Returns the reply to LIMITS, or to a write with these outcomes."""
-    return encode([Limits(now, key_expiry, 1 << 17, 1024, refused).encode(), *outcomes])
+    return encode([Limits(now, key_expiry, 1 << 17, 1024, 1024, refused).encode(), *outcomes])
 
 
 def done(words: list[bytes]) -> bytes:

@@ -276,7 +276,7 @@ def frame(
     """A valid frame. Fields that are not given are zero. ``data`` determines the value head: one value, or a no-op."""
     body = pack(LAYOUTS[kind], dict(fields), data)
     inc_hi, inc_lo = incarnation(sender) if inc is None else inc
-    rest = struct.pack("<BBHIIQQQQII", 10, kind, 0, group, sender, signature, inc_hi, inc_lo, chosen, chain, 0) + body
+    rest = struct.pack("<BBHIIQQQQII", 11, kind, 0, group, sender, signature, inc_hi, inc_lo, chosen, chain, 0) + body
     return struct.pack("<III", 0x31465850, 12 + len(rest), crc(rest)) + rest
 
 
@@ -308,7 +308,7 @@ def parse(raw: bytes) -> Message:
     magic, length, check, version, kind, flags, _, sender, _, inc_hi, inc_lo, chosen, chain_at, zero = HEAD.unpack_from(
         raw
     )
-    assert (magic, length, version, flags, zero) == (0x31465850, len(raw), 10, 0, 0)
+    assert (magic, length, version, flags, zero) == (0x31465850, len(raw), 11, 0, 0)
     assert check == crc(raw[12:])
     assert (inc_hi, inc_lo) in (incarnation(sender), OTHER_INCARNATION)
     fields, data = unpack(LAYOUTS[kind], raw[HEAD.size :])

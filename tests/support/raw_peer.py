@@ -18,7 +18,7 @@ def frame(
     body: bytes,
     *,
     sender: int = 2,
-    version: int = 10,
+    version: int = 11,
     length: int | None = None,
     group: int = 0,
     signature: int = 0,
@@ -46,8 +46,8 @@ def hello(
     state: int = 2,
     inc: tuple[int, int] | None = None,
     config: int = 0,
-    versions: tuple[int, int] = (10, 10),
-    named: int = 10,
+    versions: tuple[int, int] = (11, 11),
+    named: int = 11,
     address: bytes = b"",
     more: bytes = b"",
 ) -> bytes:
@@ -76,9 +76,9 @@ def answering(
     to: int = 1,
     sig: int = 0,
     state: int = 0,
-    versions: tuple[int, int] = (10, 10),
+    versions: tuple[int, int] = (11, 11),
     more: bytes = b"",
-    version: int = 10,
+    version: int = 11,
 ) -> bytes:
     """Returns the HELLO with which node 2 answers node ``to``. Without options, node 2 is empty."""
     body = struct.pack("<QQIIIIII", sig >> 64, sig & (2**64 - 1), to, 1, state, 0, *versions) + bytes(352) + more

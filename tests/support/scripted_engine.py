@@ -36,7 +36,7 @@ class Script(StubEngine):
         self.heard = 1 << 40
         self.poked: set[int] = set()
 
-    def submit(self, machine: int, values: Sequence[bytes], deadline_ns: int) -> int:
+    def submit(self, machine: int, values: Sequence[bytes], deadline_ns: int, is_admitted: bool = False) -> int:
         assert deadline_ns < 1 << 63
         self.submitted += 1
         return self.submitted

@@ -40,8 +40,8 @@ class Order(Script):
         self.given: list[tuple[int, int, tuple[bytes, ...]]] = []
         self.instance = 0
 
-    def submit(self, machine: int, values: Sequence[bytes], deadline_ns: int) -> int:
-        self.given.append((super().submit(machine, values, deadline_ns), machine, tuple(values)))
+    def submit(self, machine: int, values: Sequence[bytes], deadline_ns: int, is_admitted: bool = False) -> int:
+        self.given.append((super().submit(machine, values, deadline_ns, is_admitted), machine, tuple(values)))
         return self.submitted
 
     def choose(self, g: GroupRuntime, at: int = 0) -> None:

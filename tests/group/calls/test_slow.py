@@ -238,9 +238,10 @@ def test_lines_have_a_bounded_rate_and_other_nodes_show_them(caplog: pytest.LogC
         with caplog.at_level(logging.WARNING, "paxos"):
             for _ in range(5):
                 await s.group.execute(Bank.audit("x"))
-            await s.group.execute_many(
-                [Bank.deposit(1), *[Bank.audit("x")] * 3, Bank.deposit(1)]
-            )  # more than twice as slow
+            # More than twice as slow. A slow call ends its commit, so only the last one takes time.
+            delays = iter([0, 0, 3 * NS])
+            STALL[:] = [lambda machine: s.world.clock(s.index, jump=next(delays))]
+            await s.group.propose_many([Bank.deposit(1), *[Bank.audit("x")] * 3, Bank.deposit(1)])
         lines = [line for line in caplog.messages if "slow" in line]
         assert [line.startswith(f"node {s.at}: a slow write in group 'tenant' took 0.") for line in lines] == [True] * 2
         assert lines[1].endswith("apply 0.750 s; Bank.audit in group 'tenant' took 0.750 s for 3 calls")

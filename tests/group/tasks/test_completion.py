@@ -31,7 +31,8 @@ def test_each_value_gets_its_outcome_whatever_happens_to_each_batch() -> None:
     }
 
     async def check(story: tuple[Any, ...]) -> None:
-        async def send(batch: list[bytes]) -> list[bytes]:
+        async def send(batch: list[bytes], is_rest: bool) -> list[bytes]:
+            assert is_rest is bool(sent)
             sent.extend(batch)
             if error := story[batch[0][0] // 2]:
                 raise error
@@ -40,7 +41,7 @@ def test_each_value_gets_its_outcome_whatever_happens_to_each_batch() -> None:
         values, sent = [bytes([n]) for n in range(2 * len(story))], list[bytes]()
         tried = story[: next((at + 1 for at, each in enumerate(story) if each not in (None, partly)), None)]
         wanted = [kind for each in tried for kind in fates[each]]
-        (got,) = await asyncio.gather(in_batches(values, [2, 4, 6][: len(story)], send), return_exceptions=True)
+        (got,) = await asyncio.gather(in_batches(values, lambda: (1000, 2), send), return_exceptions=True)
         assert sent == values[: len(wanted)]
         if not any(story):
             assert got == values

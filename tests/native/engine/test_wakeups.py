@@ -25,14 +25,15 @@ def together(callers: Sequence[Any], gather: Any = None) -> None:
     """Gives each caller its index, as the result of one instance."""
     waiting = Callers()
     waiting.gather = gather or Mock()
-    waiting.waiting = {seq: (caller, 0, None) for seq, caller in enumerate(callers)}
+    for seq, caller in enumerate(callers):
+        waiting.add_waiting(seq, caller, 0)
     waiting.answer_all([range(len(callers))], [(seq, 0, seq, 1) for seq in range(len(callers))])
 
 
 @pytest.mark.parametrize("place", [(1, 0), (0, 2)])
 def test_results_that_lack_the_place_of_a_caller_are_an_error(place: tuple[int, int]) -> None:
     waiting = Callers()
-    waiting.waiting = {0: (Mock(), 0, None)}
+    waiting.add_waiting(0, Mock(), 0)
     with pytest.raises(IndexError):
         waiting.answer_all([["a", "b"]], [(0, *place, 1)])
 

@@ -184,9 +184,9 @@ def test_two_nodes_use_the_highest_version_that_both_speak(
 @kinds
 def test_only_the_handshake_is_read_whatever_version_its_header_names(kind: int) -> None:
     frame = bytearray(valid(kind))
-    frame[12] = 11
+    frame[12] = 12
     assert check_frame(resealed(frame))[0] == (OK if kind in (HELLO, REFUSE) else VERSION)
-    assert check_frame(resealed(frame), version=11)[0] == OK
+    assert check_frame(resealed(frame), version=12)[0] == OK
 
 
 @pytest.mark.parametrize("kind", [HELLO, REFUSE])

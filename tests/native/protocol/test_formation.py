@@ -263,12 +263,12 @@ def test_a_formed_node_refuses_a_wrong_hello_with_a_reason(sender: object, reaso
 
 
 @pytest.mark.parametrize(
-    ("versions", "reason"), [((1, 11), NONE), ((0, 10), NONE), ((11, 12), NO_VERSION), ((9, 9), NO_VERSION)]
+    ("versions", "reason"), [((1, 12), NONE), ((0, 11), NONE), ((12, 13), NO_VERSION), ((10, 10), NO_VERSION)]
 )
 def test_a_hello_names_the_versions_that_its_sender_speaks(versions: tuple[int, int], reason: int) -> None:
     world = formed()
     hello = bytearray(world.members[2].core.hello(0) + b"of a later release")
-    assert struct.unpack_from("<II", hello, 96) == (10, 10)
+    assert struct.unpack_from("<II", hello, 96) == (11, 11)
     hello[96:104] = struct.pack("<II", *versions)
     assert world.members[1].core.receive(world.now, resealed(hello)) == (reason, [])
 
@@ -277,7 +277,7 @@ def test_nodes_that_have_no_version_in_common_form_no_cluster() -> None:
     a = FormationCore(1, [1, 2], (1, 1), (1, 1))
     b = FormationCore(2, [1, 2], (2, 2), (1, 1))
     hello = bytearray(b.hello(0))
-    hello[96:104] = struct.pack("<II", 11, 12)
+    hello[96:104] = struct.pack("<II", 12, 13)
     assert a.receive(0, resealed(hello)) == (NO_VERSION, [])
     assert a.receive(0, b.hello(0))[1], "else it is formed now"
 

@@ -40,7 +40,7 @@ def test_a_leader_without_work_sleeps_until_a_frame_arrives() -> None:
 
 
 def test_a_leader_stays_awake_while_python_has_a_request() -> None:
-    request = chunk(2, 1, [bytes(4), b"call"], machine=REQUEST_ID)
+    request = chunk(2, 1, [bytes(12), b"call"], machine=REQUEST_ID)
     with pytest.raises(AssertionError, match="does not fall asleep"):
         sleeping_leader(frame(FORWARD, 2, ballot=ballot(1, 1), restart_count=1, count=1, data=request))
 

@@ -272,7 +272,8 @@ def test_all_attempts_have_one_name_and_one_expiry(keys: bool, tmp_path: Path) -
             for transport in node.transports:
                 transport.abort()
             assert await outcomes(calls) == [b"a", b"b"]
-            assert attempts[0] == attempts[1]
+            expiry, *others = attempts[0]
+            assert attempts[1] == [expiry + b" begun", *others]
 
     def answer(args: list[bytes]) -> bytes | None:
         if args[-1] == b"other":

@@ -116,7 +116,9 @@ def test_the_link_repeats_the_same_write(
     assert pair.client.execute(b"w", key=key) == b"w"
     assert pair.nodes[1].calls
     assert len(pair.seen) > 1
-    assert len({(words[3], *words[5:]) for words in pair.seen}) == 1
+    (name, expiry, *others), *later = [(words[3], *words[5:]) for words in pair.seen]
+    assert {(each[0], each[1].removesuffix(b" begun"), *each[2:]) for each in later} == {(name, expiry, *others)}
+    assert fault is CLOSED or later[-1][1] == expiry + b" begun"
 
 
 def test_a_lost_attempt_leaves_doubt_and_a_refusal_leaves_none(pair: Pair) -> None:

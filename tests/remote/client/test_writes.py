@@ -32,7 +32,7 @@ class Echo(paxos.Replicated):
 
 def limits(size: int = 10_000, values: int = 10, *, refused: bool = False) -> bytes:
     """The group's time is 1000 s, and keys live for 100 s."""
-    return Limits(1000 * SECOND, 1100 * SECOND, size, values, refused).encode()
+    return Limits(1000 * SECOND, 1100 * SECOND, size, values, values, refused).encode()
 
 
 def execute(group: RemoteGroup, *values: bytes, keys: bool = False, timeout: float = 20.0) -> list[Future[Any]]:
@@ -54,6 +54,11 @@ def values_in(sent: Sent) -> list[bytes]:
     values = sent.args[(len(sent.args) + 3) // 2 :]
     assert sent.args[3 : -len(values)] == [b"key " + value for value in values]
     return values
+
+
+def in_doubt(first: Sent) -> list[bytes]:
+    """Returns the arguments of an attempt that follows one with an unknown outcome."""
+    return [first.args[0] + b" begun", *first.args[1:]]
 
 
 def echo(sent: Sent) -> None:
@@ -109,7 +114,7 @@ def test_each_part_of_a_divided_batch_meets_a_broken_connection(
     assert len({sent.args[3] for sent in first}) == len(lengths)
     first[0].socket.abort()
     again = net.requests(0.01)
-    assert sorted(sent.args for sent in again) == sorted(sent.args for sent in first)
+    assert sorted(sent.args for sent in again) == sorted(map(in_doubt, first))
     for sent in again[::-1]:
         echo(sent)
     assert [*map(outcome, calls)] == values
@@ -136,9 +141,11 @@ def test_a_patient_call_outlives_a_hasty_one_in_the_same_fault(
     assert (short.timeout, long.timeout) == (1, 2)
     short.answer(fault("late"))
     long.answer(fault("late"))
+    args = in_doubt(long) if fault is OutcomeUnknown else long.args
     for pause, timeout, takes in ((0.005, 4, 1.9), (0.01, 4, 2.1), (0.02, 6.964, 0)):
         sent = net.request(pause)
-        assert (sent.timeout, sent.args[0]) == (timeout, long.args[0])
+        assert (sent.timeout, sent.args[0]) == (timeout, args[0])
+        args = in_doubt(long)
         net.advance(takes)
         sent.answer(OutcomeUnknown("late")) if takes else echo(sent)
     assert (outcome(hasty), outcome(patient)) == (fault, b"b")
@@ -399,11 +406,11 @@ def test_a_mixed_batch_in_doubt_stays_whole(net: Net, group: RemoteGroup, keys: 
     tell_limits(net)
     (first := net.request()).socket.abort()
     (second,) = net.requests(1.1)
-    assert second.args == first.args
+    assert second.args == in_doubt(first)
     second.answer(paxos.Overloaded("full"))
     (third,) = net.requests(0.1)
     assert values_in(third) == [b"9"], "nobody waits for the other call (rule 64)"
-    assert keys or third.args[:-1] == first.args[:-2]
+    assert keys or third.args[:-1] == second.args[:-2]
     echo(third)
     assert [*map(outcome, calls)] == [OutcomeUnknown, b"9"]
 

@@ -110,7 +110,7 @@ def test_a_refused_call_uses_up_neither_its_key_nor_room() -> None:
     admission, record, refusal = Admission(system), keyed([1, 2, 1], 9), Refusal("why")
     assert admission.keyed(record, 1, 3) == {2: AnswerCode.REPEATED}
     outcomes: list[bytes | int | Refusal] = [refusal, b"b", AnswerCode.REPEATED]
-    admission.free_refused(record, outcomes)
+    admission.free_unused(record, outcomes)
     assert system.agreed.keys.take_outcomes(record, 1, outcomes).result == [refusal, b"b", refusal]
     admission.release(admission.end_commit())
     assert admission.keyed(keyed([1, 2, 3], 9), 1, 3) == {1: AnswerCode.REPEATED, 2: AnswerCode.FULL}

@@ -93,11 +93,13 @@ def test_an_invalid_request_or_commit_is_refused() -> None:
     async def story() -> None:
         with mock.patch.object(Branch, "run", autospec=True, side_effect=Branch.run) as run:
             await cluster.node(1).execute(Tally.add(), key="a")
-        branch, _, (head, *_) = run.call_args.args
+        branch, _, (head, *_), until = run.call_args.args
         with pytest.raises(ValueError, match="100 calls, but fewer keys"):
-            branch.run(CALLS_ID, [head, *[Tally.add().data] * 100])
+            branch.run(CALLS_ID, [head, *[Tally.add().data] * 100], until)
         with pytest.raises(ValueError, match="state machine 7"):
-            branch.run(7, [Tally.add().data])
+            branch.run(7, [Tally.add().data], until)
+        with pytest.raises(ValueError, match="1025 calls, but the limit is 1024"):
+            branch.run(0, [Tally.add().data] * 1025, until)
         with pytest.raises(ValueError, match="instance 9 has a commit that cannot be read"):
             branch._system.commits.apply_batch(9, [head])
 

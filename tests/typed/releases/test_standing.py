@@ -385,7 +385,8 @@ def test_a_leader_fills_its_own_index_while_calls_wait() -> None:
         assert await sim.node(1).propose(Old.put(1, "b")) == "Unique"
         assert await sim.node(2).read(Old.count()) == 5002
 
-    Shops().play(story)
+    # A chore overtakes only the calls that Python has got, and the engine gives it at most `batch_bytes` of them.
+    Shops(tuning=paxos.Tuning(batch_bytes=4096)).play(story)
 
 
 def test_a_node_shows_the_index_that_it_waits_for_and_the_next_leader_fills_it() -> None:
