@@ -22,15 +22,16 @@ from paxos.errors import (
     ValueTooLarge,
 )
 from paxos.group.calls._batches import CallCollector
+from paxos.group.calls._caller import Numbers
 from paxos.group.calls._reads import Read
 from paxos.group.calls.admission_queue import AdmissionQueue, Chunk, Priority
-from paxos.group.calls.caller_numbers import MOST_VALUES, Numbers
 from paxos.group.calls.deadlines import not_run_in_time
 from paxos.group.calls.large_values import InOrder, LargeValueBudget, LargeValues
 from paxos.group.calls.slow_calls import Course, SlowCalls, SlowCommand
 from paxos.group.life_cycle.group_state import GroupState, node_closed
 from paxos.group.system.agreed import Agreed
 from paxos.group.system.answers import AnswerCode
+from paxos.group.system.caller_table import MOST_VALUES
 from paxos.group.system.records import ASK_TIME, CALLS_ID, REQUESTS, SKIPS_ID, SYSTEM_ID, GiveBack
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import (

@@ -25,7 +25,16 @@ from paxos.group.system.answers import MALFORMED, Answer, AnswerCode, Given, Giv
 from paxos.group.system.records import Calls
 from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachine
 
-__all__ = ["MOST_VALUES", "NODES", "WINDOW_BATCHES", "CallerTable", "client_name"]
+__all__ = [
+    "MARGIN_NS",
+    "MAX_EXPIRY_NS",
+    "MOST_BYTES",
+    "MOST_VALUES",
+    "NODES",
+    "WINDOW_BATCHES",
+    "CallerTable",
+    "client_name",
+]
 
 #: A group keeps this many bytes of results. Above that, it drops the results of the largest callers of the largest user.
 RESULT_BUDGET_BYTES: Final = 64 << 20
@@ -34,6 +43,12 @@ MOST_CALLERS: Final = 1 << 17
 MOST_BATCHES: Final = 1 << 19
 #: A batch, and any other request, has at most this many values.
 MOST_VALUES: Final = 1024
+#: A batch has at most this many bytes, unless it has only one value.
+MOST_BYTES: Final = 128 << 10
+#: A record expires this many ns after its call's timeout, because a chosen value may be delayed.
+MARGIN_NS: Final = 10 * 10**9
+#: A batch expires after at most this many ns, so that the group forgets a caller that has died.
+MAX_EXPIRY_NS: Final = 3600 * 10**9
 
 _TABLE: Final = struct.Struct("<I")  # callers
 _CALLER: Final = struct.Struct("<16sQQQI")  # name, until, due, watermark, batches

@@ -22,12 +22,11 @@ from paxos.errors import (
     ValueTooLarge,
 )
 from paxos.group.calls._batches import FastSender, Together
-from paxos.group.calls._caller import deliver
-from paxos.group.calls.caller_numbers import MARGIN_NS, MAX_EXPIRY_NS, MOST_BYTES, MOST_VALUES, Ticket
+from paxos.group.calls._caller import Ticket, deliver
 from paxos.group.calls.deadlines import Deadlines, batches_of_rest, not_run_in_time, still_wanted, under_way
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.answers import Answer, AnswerCode
-from paxos.group.system.caller_table import NODES
+from paxos.group.system.caller_table import MARGIN_NS, MAX_EXPIRY_NS, MOST_BYTES, MOST_VALUES, NODES
 from paxos.group.system.records import Calls
 from paxos.group.tasks.completion import (
     Completion,

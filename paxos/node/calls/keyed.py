@@ -22,7 +22,7 @@ from paxos.errors import (
     VersionRefused,
 )
 from paxos.group.calls._batches import Together
-from paxos.group.calls.caller_numbers import Ticket
+from paxos.group.calls._caller import Ticket
 from paxos.group.calls.deadlines import not_run_in_time
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.answers import Answer, AnswerCode

@@ -7,9 +7,9 @@ from typing import Final, NamedTuple
 
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, PaxosError
 from paxos.group.calls.admission_queue import Priority, is_hopeless
-from paxos.group.calls.caller_numbers import MARGIN_NS
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.answers import Answer
+from paxos.group.system.caller_table import MARGIN_NS
 from paxos.group.system.records import ASK_TIME
 from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Future

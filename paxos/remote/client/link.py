@@ -35,7 +35,7 @@ from paxos.errors import (
     UnknownGroup,
     VersionRefused,
 )
-from paxos.group.calls.caller_numbers import Numbers
+from paxos.group.calls._caller import Numbers
 from paxos.group.calls.deadlines import Deadlines
 from paxos.group.tasks._pending import is_foreign
 from paxos.group.tasks.completion import Completion, complete, complete_raised, complete_with

@@ -9,9 +9,9 @@ from typing import Any, ClassVar, Final, Protocol
 
 from paxos.config import CATCH_UP_SECONDS, voter_ids
 from paxos.errors import InvalidValue, ValueTooLarge
-from paxos.group.calls.caller_numbers import MOST_VALUES
 from paxos.group.events.feed import Feed
 from paxos.group.members.member_table import Members
+from paxos.group.system.caller_table import MOST_VALUES
 from paxos.group.system.group_names import checked_name
 from paxos.group.tasks.completion import Completion, Then, ThenEach, nanoseconds
 from paxos.group.tasks.subscriptions import NextChange

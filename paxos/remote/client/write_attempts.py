@@ -16,8 +16,9 @@ from dataclasses import replace
 from typing import Any, Final
 
 from paxos.errors import NotAvailable, NotHere, OutcomeUnknown, PaxosError, Refused, ValueTooLarge, error_repr
-from paxos.group.calls.caller_numbers import MARGIN_NS, MAX_EXPIRY_NS, Ticket
+from paxos.group.calls._caller import Ticket
 from paxos.group.calls.deadlines import not_run_in_time
+from paxos.group.system.caller_table import MARGIN_NS, MAX_EXPIRY_NS
 from paxos.group.tasks.completion import BatchRefused, Completion
 from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Future

@@ -28,8 +28,8 @@ from paxos.errors import (
     VersionRefused,
 )
 from paxos.group.calls._caller import deliver
-from paxos.group.calls.caller_numbers import MOST_BYTES, MOST_VALUES
 from paxos.group.calls.deadlines import batch_length, batches_of_rest, still_wanted, under_way
+from paxos.group.system.caller_table import MOST_BYTES, MOST_VALUES
 from paxos.group.tasks.completion import (
     ENDED,
     BatchRefused,

@@ -10,9 +10,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from paxos.errors import AccessDenied, InvalidValue, NotAvailable, PartialOutcome, PaxosError
-from paxos.group.calls.caller_numbers import MAX_EXPIRY_NS, MOST_BYTES, MOST_VALUES
 from paxos.group.group_runtime import GroupRuntime
-from paxos.group.system.caller_table import client_name
+from paxos.group.system.caller_table import MAX_EXPIRY_NS, MOST_BYTES, MOST_VALUES, client_name
 from paxos.group.system.records import KeyedCalls
 from paxos.group.tasks.completion import FOREVER_NS
 from paxos.node.calls.execute import HEAD_BYTES, checked, send_batch

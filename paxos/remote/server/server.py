@@ -51,8 +51,8 @@ from paxos.errors import (
     VersionRefused,
     error_repr,
 )
-from paxos.group.calls.caller_numbers import MOST_VALUES
 from paxos.group.group_runtime import GroupRuntime
+from paxos.group.system.caller_table import MOST_VALUES
 from paxos.group.tasks.completion import Completion, Then, nanoseconds
 from paxos.group.tasks.runner import run_call
 from paxos.logger import logger

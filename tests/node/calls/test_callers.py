@@ -20,7 +20,7 @@ from fake_node import Fake, told
 from marks import first_seeds, proofs
 from nodes import Cluster, Journal, book, run, until
 from paxos.errors import ValueTooLarge
-from paxos.group.calls.caller_numbers import Numbers
+from paxos.group.calls._caller import Numbers
 from paxos.group.system import caller_table as callers
 from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.machines import Machines
