@@ -183,7 +183,7 @@ def test_a_refused_record_is_proposed_again(at: int) -> None:
     timers = Timers(g)
     submit, count = script.submit, 0
 
-    def full(machine: int, values: Sequence[bytes], deadline: int) -> int:
+    def full(machine: int, values: Sequence[bytes], deadline: int, is_admitted: bool) -> int:
         nonlocal count
         count += 1
         if count == at + 1:
@@ -229,7 +229,7 @@ def test_an_interrupt_does_not_stop_later_large_values() -> None:
     script, g, journal = made()
     submit = script.submit
 
-    def interrupted(machine: int, values: Sequence[bytes], deadline: int) -> int:
+    def interrupted(machine: int, values: Sequence[bytes], deadline: int, is_admitted: bool) -> int:
         script.submit = submit  # type: ignore[method-assign]
         raise KeyboardInterrupt
 
