@@ -193,6 +193,7 @@ cdef class Callers:
         self.waiting[seq] = caller, deadline, begun, calls
         self.in_flight += calls
 
+    @cython.boundscheck(True)
     cpdef tuple pop_waiting(self, object seq):
         cdef tuple entry = self.waiting.pop(seq, None)
         if entry is not None:

@@ -17,6 +17,8 @@ from collections import deque
 from hashlib import blake2b
 from typing import Final
 
+from msgspec.structs import replace
+
 from paxos.alarm import ends_process
 from paxos.errors import SchemaDiffers
 from paxos.group.calls.proposals import give_back
@@ -146,18 +148,30 @@ class Committer:
             elif not self._applier.timed_calls(self._commit, self.standing.may_run):
                 return
             elif self.inbox and self._engine.now() >= until:
-                self._put_urgent_first()
+                self._sort_backlog()
                 self._engine.poke()
                 return
 
-    def _put_urgent_first(self) -> None:
-        """Lets leases and the library's own requests overtake a backlog (rule 91)."""
-        if (now := self._engine.now()) - self._sorted_at >= SLICE_NS:
-            urgent = urgent_calls(self._applier.by_id.values())
-            ordered = sorted(self.inbox, key=lambda request: not _may_overtake(request, urgent))
-            self._sorted_at = now
-            self.inbox.clear()
-            self.inbox.extend(ordered)
+    def _sort_backlog(self) -> None:
+        """Lets leases and the library's own requests overtake. Returns batches beyond ``max_wait`` as not run (rule 91).
+
+        The nodes have sent these before they knew their cost. Nobody would send a proposal again, so it stays.
+        """
+        if (now := self._engine.now()) - self._sorted_at < SLICE_NS:
+            return
+        proposals, urgent = self._sender.proposals, urgent_calls(self._applier.by_id.values())
+        first, others, wait_ns = [], [], 0.0
+        for request in self.inbox:
+            if request.deadline <= now or _may_overtake(request, urgent):
+                first.append(request)
+            elif wait_ns > proposals.max_wait and request.into in (SYSTEM_ID, CALLS_ID):
+                first.append(replace(request, deadline=now))
+            else:
+                others.append(request)
+                wait_ns += min(len(request.values) * proposals.call_ns, SLICE_NS + proposals.call_ns)
+        self._sorted_at = now
+        self.inbox.clear()
+        self.inbox.extend(first + others)
 
     def _put_chore_first(self) -> bool:
         """Returns whether a chore waits. It needs no class, so it overtakes the calls that this leader cannot run."""

@@ -80,6 +80,20 @@ def test_an_old_cost_refuses_nothing(how: str) -> None:
     play(story, how)
 
 
+@pytest.mark.parametrize("how", CALLERS)
+def test_the_leader_returns_a_burst_that_came_before_its_cost_was_known(how: str) -> None:
+    async def story(scene: Scene) -> None:
+        burst = []
+        for _ in range(150):
+            burst.append(asyncio.ensure_future(scene.call(0.04)))
+            await asyncio.sleep(1e-4)
+        await asyncio.sleep(0.6)
+        assert (await scene.call(0, at=scene.other)).took < 1.2
+        assert kinds(await asyncio.gather(*burst)) == {"result": 150}
+
+    play(story, how)
+
+
 def test_one_slow_instance_of_bytes_sets_the_cost_but_one_slow_value_does_not() -> None:
     async def story(scene: Scene) -> None:
         await scene.call(1)
