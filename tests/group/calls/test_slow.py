@@ -80,7 +80,7 @@ class Scene:
         await self.sim.sleep(6)
         await self.group.execute(self.bank.deposit(1))
         second = self.runtime.hangs._round
-        while self.runtime.hangs._round == second:  # the timer of a node takes events, although Python is paused
+        while self.runtime.hangs._round == second:  # only the regular work forgets slow calls
             await self.sim.sleep(0.1)
         assert self.recent() == Slowness()
 
@@ -152,8 +152,11 @@ def test_each_delay_is_blamed_on_its_part(bank: type[Bank], way: str) -> None:
             s.world.network(delay=(1000, 1000))
             await s.rest()
 
-            s.world.pause_python(s.index, True)
             waiting = asyncio.ensure_future(call())
+            group = s.runtime.groups.get(s.name) if s.name else s.runtime.first
+            while not (group.proposals.waiting or group.reads.waiting):  # a paused node would not read a client's call
+                await asyncio.sleep(0)
+            s.world.pause_python(s.index, True)
             await s.sim.sleep(0.005)
             assert not waiting.done()
             s.world.clock(s.index, jump=NS)
