@@ -511,21 +511,11 @@ class GroupRuntime:
 
     # -- calls of the program
 
-    def ready(self, completion: Completion) -> None:
-        """``completion`` gets its result when this node knows a leader that has taken over, or when the group has failed."""
-
-        def is_ready() -> bool:
-            return self.leadership.settled or self.state.error is not None
-
-        async def wait() -> None:
-            # Wake up every second, because a sleeping task does not notice that its caller has cancelled.
-            while not is_ready():
-                await self._readiness.wait(self.engine.now() + 10**9)
-
-        if self.applier.thread is not None and is_ready() and not self.closed:  # a task would wait for `applier.thread`
-            complete(completion, None)
-        else:
-            self.tasks.start(wait(), completion)
+    async def await_leader(self) -> None:
+        """Waits until this node knows a leader that has taken over, or the group has failed."""
+        # Wake up every second, because a sleeping task does not notice that its caller has cancelled.
+        while not self.leadership.settled and self.state.error is None:
+            await self._readiness.wait(self.engine.now() + 10**9)
 
     def checkpoint(self, completion: Completion, *, for_backup: bool = False) -> None:
         """Makes a checkpoint. ``completion`` receives the number of instances that the checkpoint holds.

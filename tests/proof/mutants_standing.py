@@ -131,4 +131,20 @@ STANDING: Final = (
         "pass",
         hunt=f"{_TEST}a_sleeping_group_learns_that_a_long_check_has_passed",
     ),
+    Mutant(
+        "ready-before-catching-up",
+        "89: wait_ready returns as soon as a group of bytes has a leader",
+        "node/cluster/readiness.py:_wait",
+        " and not _is_behind(group, chosen)",
+        "",
+        hunt="test node/cluster/test_readiness.py::test_a_stale_read_after_wait_ready_shows_what_the_node_has_missed",
+    ),
+    Mutant(
+        "ready-before-named-groups",
+        "89: a node that has started does not wait for its named groups of bytes",
+        "node/cluster/readiness.py:_wait",
+        "await self._catch_up_groups()",
+        "pass",
+        hunt="test node/cluster/test_readiness.py::test_a_stale_read_after_wait_ready_shows_what_the_node_has_missed",
+    ),
 )

@@ -28,7 +28,7 @@ from paxos.native.engine.engine_events import UNKNOWN_CODE, EngineEvent, Intake,
 
 T = TypeVar("T")
 
-#: After this many ns of applying, the event loop gets its turn, between two instances. A simulated clock stands still meanwhile.
+#: After this many ns of applying, the event loop gets its turn, between two instances.
 TURN_NS: Final = 10_000_000
 #: Take the digests for a mirror only if that costs less than this many ns: the purpose of a mirror is to avoid pauses.
 QUICK_DIGEST_NS: Final = 25_000_000
@@ -142,6 +142,10 @@ class Applier(Receiver):
         """Stops applying delivered instances, because the next ones to apply are, or may soon be, trimmed from the log."""
         self.intake = Intake.SUSPENDED
         self._engine.poke()
+
+    def visible_instances(self) -> int:
+        """Returns the number of instances that a stale read will see at least, if it begins now."""
+        return self.applied + 1
 
     def pass_over(self, instance: int, settled: Settled) -> None:
         """Saves the waiting proposals of a deferred instance, because the engine lists them only in its first delivery."""

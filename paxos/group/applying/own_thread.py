@@ -196,6 +196,7 @@ class ThreadApplier(Applier):
         self._stuck_ns = int(stuck_limit * 1e9)
         self._begun = 0  # time when the present method began, or last made progress
         self._progress: Callable[[], int] | None = None  # progress function of the running method; None while idle
+        self._has_instance = False  # whether the present method applies an instance
         self._seen = self._looked = 0  # the last result of `_progress`, and when it was sampled
         self._deferred: list[EngineEvent] = []  # events that have arrived during the present method
         self._deferred_bytes = 0
@@ -328,6 +329,7 @@ class ThreadApplier(Applier):
             return
 
         def done(results: list[Sequence[object]] | None, error: BaseException | None) -> None:
+            self._has_instance = False
             if self.state.error is not None:
                 return  # the group has stopped in the meantime, and has ended all calls
             if results is not None:
@@ -337,7 +339,11 @@ class ThreadApplier(Applier):
             self._not_applied(instance, error, settled)
 
         apply = self.machines.apply if self.marked is None else partial(self.marked.apply_marked, chain)
+        self._has_instance = True
         self.run(partial(self.timed, apply, instance, runs, apart=True), done)
+
+    def visible_instances(self) -> int:
+        return self.applied + (2 if self._has_instance else 1)  # a read waits for the present method
 
     def report_left_behind(self, seconds: float) -> None:
         if self.thread is None:  # only the applying thread hangs

@@ -2,6 +2,8 @@
 
 A deployment stops the next node when this one is ready. So a node that has just started waits for all its groups. Later it looks
 only at the first group, because one broken group must not keep callers away from all others.
+
+``wait_ready`` also waits until the node has caught up, with a typed class or without. ``/readyz`` has its own limit for the lag.
 """
 
 from __future__ import annotations
@@ -43,12 +45,25 @@ def obstacle_in(group: GroupRuntime) -> Obstacle | None:
     return Obstacle(name + text, refusal and name + refusal)
 
 
+def _known_chosen(group: GroupRuntime) -> int:
+    """Returns the number of chosen instances that this node has, or has heard of."""
+    return group.engine.backlog()[0]
+
+
+def _is_behind(group: GroupRuntime, chosen: int) -> bool:
+    """Whether a stale read could miss one of the first ``chosen`` instances, in a group that serves."""
+    state = group.state
+    if state.stopped or state.outside is not None:
+        return False
+    return state.needs_checkpoint or group.applier.visible_instances() < chosen
+
+
 class Readiness:
     """Any thread may call the methods."""
 
     def __init__(self, groups: Groups, versions: Versions, tasks: Tasks) -> None:
         self._groups, self._first, self._versions, self._tasks = groups, groups.first, versions, tasks
-        self._was_ready = False
+        self._was_ready = self._groups_caught_up = False
         self._opened_at = tasks.now()
         self._found: Obstacle | None = None
         self._search_at = self._elected_at = self._opened_at
@@ -98,26 +113,58 @@ class Readiness:
 
     def wait(self, group: GroupRuntime, completion: Completion) -> None:
         """Begins ``wait_ready``."""
-        if self.obstacle(group) is None:
-            group.ready(completion)
-        else:
-            group.upkeep.start(self._wait(group), completion)
+        group.upkeep.start(self._wait(group), completion)
+
+    def _awaits_groups(self, group: GroupRuntime) -> bool:
+        serves = not group.state.stopped and group.state.outside is None
+        return group is self._first and serves and not self._groups_caught_up
 
     async def _wait(self, group: GroupRuntime) -> None:
+        chosen = sys.maxsize
         async for _ in self._tasks.attempts(FOREVER_NS, *PAUSE_SECONDS):
-            has_leader = self._tasks.future()
-            group.ready(has_leader)
-            await has_leader
-            if (obstacle := self.obstacle(group)) is None:
-                return
-            if obstacle.refusal:
+            await group.await_leader()
+            chosen = min(chosen, _known_chosen(group))  # a busy group would never reach a goal that moves
+            obstacle = self.obstacle(group)
+            if obstacle is not None and obstacle.refusal:
                 raise SchemaDiffers(obstacle.refusal)
+            if obstacle is None and not _is_behind(group, chosen):
+                break
+        if self._awaits_groups(group):
+            await self._catch_up_groups()
+
+    async def _catch_up_groups(self) -> None:
+        """Waits for the named groups of bytes. ``obstacle`` has covered the typed ones."""
+        async for _ in self._tasks.attempts(FOREVER_NS, *PAUSE_SECONDS):
+            if not self._awaits_groups(self._first):
+                return
+            if not (self._versions.starting or self._groups.starting):
+                break
+        elected_at = self._tasks.now()
+        for group in self._groups.snapshot().values():
+            if group is not self._first and group.committer is None:
+                had_leader = group.leadership.settled
+                await self._catch_up(group, elected_at + ELECTION_NS)
+                if group.leadership.settled and not had_leader:
+                    elected_at = self._tasks.now()
+        self._groups_caught_up = True
+
+    async def _catch_up(self, group: GroupRuntime, leader_by: int) -> None:
+        """Gives up if the group hangs, or lacks a leader after the time ``leader_by``."""
+        chosen = sys.maxsize
+        async for _ in self._tasks.attempts(FOREVER_NS, *PAUSE_SECONDS):
+            if group.leadership.settled:
+                chosen = min(chosen, _known_chosen(group))
+            elif self._tasks.now() >= leader_by:
+                return
+            if group.state.hangs or not _is_behind(group, chosen):
+                return
 
     def late(self, group: GroupRuntime, timeout: float) -> NotAvailable:
         """Returns the error of ``wait_ready`` after its timeout."""
-        if group.leadership.settled and (obstacle := self.obstacle(group)) is not None:
-            return NotAvailable(f"not ready within {timeout} s: {obstacle.text}")
-        return no_leader(timeout, group.engine.node)
+        if not group.leadership.settled:
+            return no_leader(timeout, group.engine.node)
+        obstacle = self.obstacle(group) or Obstacle("this node is catching up")
+        return NotAvailable(f"not ready within {timeout} s: {obstacle.text}")
 
     def is_opening(self) -> bool:
         """Whether ``open`` must wait. Raises SchemaDiffers if the node is alone, and the stored data refuse its class."""

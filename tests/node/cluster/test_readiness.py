@@ -1,0 +1,85 @@
+"""After ``wait_ready``, a node has caught up, also with a state machine of bytes (rule 89)."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+import paxos
+from paxos.testing import Link, SimCluster
+from paxos.testing.simbackground import hang_while
+
+ENTRIES = 40
+
+
+class Tally(paxos.StateMachine):
+    total = 0
+
+    def apply(self, instance: int, value: bytes) -> None:
+        self.total += 1
+
+    def read(self, query: object) -> int:
+        return self.total
+
+    def snapshot(self, writer: Any) -> None:
+        writer.write(b"%d" % self.total)
+
+    def restore(self, reader: Any) -> None:
+        self.total = int(reader.read(20))
+
+
+class OnThread(Tally):
+    own_thread = True
+
+
+async def return_late(sim: SimCluster, name: str = "") -> paxos.Node:
+    """Starts node 3 after it has missed all entries of a group."""
+    group = await sim.node(1).create_group(name, kind="tally") if name else sim.node(1)
+    await asyncio.sleep(2)
+    await sim.crash(3)
+    for _ in range(ENTRIES):
+        await group.execute(bytes(5000))
+    return await sim.start(3)
+
+
+@pytest.mark.parametrize("cls", [Tally, OnThread])
+@pytest.mark.parametrize("way", ["first group", "client", "named group", "all groups"])
+def test_a_stale_read_after_wait_ready_shows_what_the_node_has_missed(cls: type[Tally], way: str) -> None:
+    async def main() -> None:
+        name = "tenant" if way in ("named group", "all groups") else ""
+        node: Any = await return_late(sim, name)
+        if way == "client":
+            node = await sim.connect(3)
+        group = node.group(name) if name else node
+        await (node if way == "all groups" else group).wait_ready(30)
+        assert await group.read(b"", consistency="stale") == ENTRIES
+
+    with SimCluster(cls, kinds={"tally": cls}, seed=1, links=Link(round_trip=0.02, rate=500_000)) as sim:
+        sim.run(main())
+
+
+def test_a_timeout_says_that_the_node_is_catching_up() -> None:
+    class Hanging(OnThread):
+        def apply(self, instance: int, value: bytes) -> None:
+            hang_while(lambda: len(sim.nodes) == 3)
+
+    async def main() -> None:
+        node = await return_late(sim)
+        with pytest.raises(paxos.NotAvailable, match="not ready within 3 s: this node is catching up"):
+            await node.wait_ready(3)
+
+    with SimCluster(Hanging, seed=1) as sim:
+        sim.run(main())
+
+
+def test_a_group_without_a_majority_does_not_keep_its_node_from_being_ready() -> None:
+    async def main() -> None:
+        await sim.node(1).create_group("tenant", kind="tally", voters=[2, 3])
+        await asyncio.sleep(2)
+        await sim.crash(2)
+        await (await sim.deploy(3)).wait_ready(30)
+
+    with SimCluster(Tally, kinds={"tally": Tally}, seed=1) as sim:
+        sim.run(main())
