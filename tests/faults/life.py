@@ -179,6 +179,8 @@ class Life:
                 self.counts[f"calls {call.outcome}"][call.caller] += 1
             if call.note.startswith("CommandFailed"):
                 self.counts["failed commands"][call.note.partition(" has raised ")[2].partition(":")[0]] += 1
+            if call.kind.startswith("slow"):
+                self.counts["calls in bursts"][f"{call.kind}, {call.outcome}"] += 1
             if call.kind == "long":
                 self.counts["long calls"]["failed" if call.note.startswith("CommandFailed") else call.outcome] += 1
         judge.judge(self.cluster.base.parent / "porcupine", calls, self.cluster.base, self.counts)

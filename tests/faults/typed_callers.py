@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import itertools
 import os
@@ -18,6 +19,10 @@ from paxos.recipes import Lock, LockBusy, LockLost
 
 READS = ("linearizable", "linearizable", "lease", "stale")
 WRITES = ("execute", "execute", "propose", "keyed", "abandon", "undo")
+BURSTS = ("slow execute", "slow keyed", "slow propose", "slow many")
+#: The mean time between the bursts of one caller, for each machine. So more machines do not keep the leaders busier.
+BURST_EVERY_SECONDS = 5
+BURST_CALLS = 6
 
 
 class InThread:
@@ -54,7 +59,11 @@ class Typed(Caller):
         return BROKEN
 
     async def work(self) -> None:
+        burst_at = self.next_burst()
         while True:
+            if self.model != "lock" and time.monotonic() > burst_at and self.may_call():
+                await self.burst(self.choose.choice(BURSTS))
+                burst_at = self.next_burst()
             if self.may_call():
                 kind = self.choose.choice(next(self.kinds))
                 # A long call delays all groups of its leader. So only one caller of a machine makes them.
@@ -81,21 +90,55 @@ class Typed(Caller):
                 call.step("read", key, text)
         return call
 
+    def begin_append(self, call: Call) -> Any:
+        """Records a write, and returns its command."""
+        keys = self.choose.sample(KEYS, self.choose.randint(1, 3))
+        for key in keys:
+            call.step("append", key, call.item)
+        self.record(call)
+        return self.machine.append(call.part, keys, call.item, call.kind)
+
+    def next_burst(self) -> float:
+        return time.monotonic() + self.choose.expovariate(1 / (BURST_EVERY_SECONDS * len(self.place.sockets)))
+
+    async def burst(self, kind: str) -> None:
+        """Makes slow calls that share a batch, so that the leader must split it."""
+        if kind == "slow many":
+            await self.write_many(kind)
+        else:
+            await asyncio.gather(*[self.write(kind) for _ in range(BURST_CALLS)])
+
+    async def write_many(self, kind: str) -> None:
+        """Each value counts as a call of its own, with its own outcome."""
+        attempts = [contextlib.ExitStack() for _ in range(BURST_CALLS)]
+        calls = [attempt.enter_context(self.attempt(kind)) for attempt in attempts]
+        commands = [self.begin_append(call) for call in calls]
+        try:
+            outcomes = await self.group.execute_many(commands, timeout=self.choose.choice([0.1, 3]))
+        except paxos.PartialOutcome as error:
+            outcomes = error.outcomes
+        except Exception as error:
+            outcomes = [error] * BURST_CALLS
+        for at, (attempt, call, outcome) in enumerate(zip(attempts, calls, outcomes, strict=True)):
+            with attempt:
+                if isinstance(outcome, Exception):
+                    raise outcome
+                for key, text in enumerate(outcome[0]):
+                    call.step("read", key, text)
+                    early = [later.token for later in calls[at + 1 :] if later.token in text.split()]
+                    assert not early, f"execute_many has applied {early} before {call.token}"
+
     async def write(self, kind: str) -> None:
         with self.attempt(kind) as call:
-            keys = self.choose.sample(KEYS, self.choose.randint(1, 3))
-            for key in keys:
-                call.step("append", key, call.item)
-            self.record(call)
-            command = self.machine.append(call.part, keys, call.item, kind)
+            command = self.begin_append(call)
             if kind == "long":
                 texts, ticket = await self.group.execute(
                     command, key=self.choose.choice([None, call.token]), timeout=30
                 )
-            elif kind in ("keyed", "abandon"):
+            elif kind in ("keyed", "slow keyed", "abandon"):
                 texts, ticket = await self.settle(call, command)
             else:
-                send = self.group.propose if kind == "propose" else self.group.execute
+                send = self.group.propose if kind.endswith("propose") else self.group.execute
                 texts, ticket = await send(command, timeout=self.choose.choice([0.3, 3]))
             for key, text in enumerate(texts):
                 call.step("read", key, text)
