@@ -3,6 +3,8 @@
 Each request has a number, and each group lists the numbers that it has applied. The callers note how each call has ended. After
 the last late request has arrived, ``judge`` compares these notes with the lists. ``judge_history`` compares them with the
 calls that ``paxos inspect history`` finds in the write sets.
+
+Half of the runs also have overload: bursts of slow calls with short timeouts, and slow timers.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ import random
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 from unittest.mock import patch
@@ -23,13 +25,24 @@ import msgspec
 from campaign.callers import FIRST, MAX_VALUE_BYTES, PART_BYTES, Caller, Callers, CallersCluster
 from campaign.member_changes import REQUEST_SECONDS
 from paxos import Table, Tuning
-from paxos.errors import Applied, Fenced, KeyReused, OutcomeUnknown, PartialOutcome, PaxosError, Refused, VersionRefused
+from paxos.errors import (
+    Applied,
+    Fenced,
+    KeyReused,
+    NotAvailable,
+    OutcomeUnknown,
+    PartialOutcome,
+    PaxosError,
+    Refused,
+    VersionRefused,
+)
 from paxos.group.system.answers import MAX_RESULT_BYTES
 from paxos.group.system.records import Commit
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
 from paxos.offline.commit_history import CallReader, CommittedCall, RowChange
 from paxos.testing.cluster import Violation
 from paxos.testing.faults import Fault
+from paxos.testing.loop import take_time
 from paxos.testing.simlinks import Links
 from paxos.typed.commands import command, query
 from paxos.typed.replicated import Replicated
@@ -40,6 +53,12 @@ __all__ = ["ClientCalls", "ClientsCluster", "Notes", "Request", "few_places", "j
 ENDED_WITHIN_SECONDS: Final = 1.5
 #: The time limits of calls, in seconds.
 TIMEOUT_SECONDS: Final = 0.001, 0.02, 0.3, 1.0, 3.0, 3.0, 8.0
+#: The mean time between two bursts, and the time limits of their calls.
+BURST_EVERY_SECONDS: Final = 3.0
+BURST_TIMEOUT_SECONDS: Final = 0.03, 0.1, 0.3, 1.0, 3.0
+#: A value takes this long for each ``_SLOW`` in it.
+SLOW_SECONDS: Final = 0.01
+_SLOW: Final = b"~"
 #: The beginning of a value: the number of the request, and a letter for the kind of its result.
 _VALUE: Final = re.compile(rb"<(\d+)>")
 _SHORT, _LONG, _DECLINED, _DOUBTFUL = b"s", b"l", b"d", b"v"
@@ -66,9 +85,27 @@ class Journal(Replicated):
     """Lists the requests that it has applied."""
 
     entries: Table[int, int]
+    pages: int = 0  # the backlog of the timer
+    page_seconds: float = 0.0
+
+    @command
+    def set_backlog(self, pages: int, page_seconds: float) -> None:
+        self.pages, self.page_seconds = pages, page_seconds
+
+    def wake_at(self) -> float | None:
+        return 0.0 if self.pages else None
+
+    def wake(self) -> None:
+        take_time(self.page_seconds)
+        self.pages -= 1
+
+    @query
+    def backlog(self) -> int:
+        return self.pages
 
     @command(raises=Declined)
     def enter(self, value: bytes) -> bytes:
+        take_time(SLOW_SECONDS * value.count(_SLOW))
         result = _result(value, place := len(self.entries))
         self.entries[place] = _number_of(value)
         if _kind_of(value) == _DECLINED:
@@ -89,6 +126,8 @@ class PlainJournal(StateMachine):
         self.entries: list[int] = []
 
     def apply(self, instance: int, value: bytes) -> bytes:
+        if not self.own_thread:  # the simulator gives such methods their own durations
+            take_time(SLOW_SECONDS * value.count(_SLOW))
         self.entries.append(_number_of(value))
         return _result(value, len(self.entries) - 1)
 
@@ -181,7 +220,9 @@ def _judge_request(request: Request, places: dict[int, int]) -> None:
         raise Violation(f"a value has the place {place}, but began after {request.least} entries: {request}")
     # After an unknown outcome, a value may still arrive late.
     before = request.after
-    if before is not None and _place_in(before.outcomes[0], before) is not None and places[before.number] > place:
+    while before is not None and _place_in(before.outcomes[0], before) is None:
+        before = before.after
+    if before is not None and places[before.number] > place:
         raise Violation(f"the values of one call were applied in another order: {before} and {request}")
 
 
@@ -246,6 +287,10 @@ def few_places(few: bool) -> AbstractContextManager[object]:
     return patch.multiple("paxos.group.system.caller_table", MOST_CALLERS=5, MOST_BATCHES=6) if few else nullcontext()
 
 
+def has_overload(seed: int) -> bool:
+    return seed % 2 == 0
+
+
 class ClientsCluster(CallersCluster):
     """The cluster of this workload. The ``first`` nodes form it."""
 
@@ -260,6 +305,7 @@ class ClientsCluster(CallersCluster):
         archive: str | None = None,
     ) -> None:
         dice = random.Random(f"clients options {seed}")
+        max_wait = random.Random(f"max_wait {seed}").choice([0, 0.1, 1]) if has_overload(seed) else 0
         super().__init__(
             KINDS,
             dice.choice(["typed", "typed", "typed", "bytes", "validate", "own_thread"]),
@@ -270,6 +316,7 @@ class ClientsCluster(CallersCluster):
             schedule=schedule,
             links=links,
             archive=archive,
+            max_wait=max_wait,
             tuning=Tuning(
                 batch_bytes=dice.choice([1 << 10, 1 << 14]),
                 log_hold=dice.choice([0, 1000]),
@@ -322,7 +369,7 @@ class ClientCalls:
         sim, callers = self._sim, self._callers
         await asyncio.gather(
             callers.end_faults(), callers.upset_leaders(), self._make_groups(), *map(self._make_calls, callers.all),
-            *(callers.live(client, self._take_up_keys, 2) for client in callers.clients),
+            *(callers.live(client, self._take_up_keys, 2) for client in callers.clients), self._overload(),
         )  # fmt: skip
         await callers.finish()
         await asyncio.sleep(
@@ -371,6 +418,44 @@ class ClientCalls:
                 if dice.random() < 0.1:
                     sim.loop.call_later(dice.choice([0, 0.0003, 0.002, 0.1]), task.cancel)
 
+    # -- overload
+
+    async def _overload(self) -> None:
+        """From time to time, gives a group more work than it can do within the time limits of the calls."""
+        sim, dice = self._sim, self._dice
+        mean = min(BURST_EVERY_SECONDS, sim.seconds / 2)
+        while has_overload(sim.seed) and sim.now + (pause := dice.uniform(0, 2 * mean)) < sim.seconds:
+            await asyncio.sleep(pause)
+            group = dice.choice(list(self._kinds))
+            if self._is_typed(group) and dice.random() < 0.4:
+                self._callers.start(self._callers.at_nodes, self._start_slow_timer(group))
+            for caller in dice.choices(self._callers.all, k=3):
+                if caller.up:
+                    self._burst(caller, group)
+                await asyncio.sleep(dice.choice([0, 0.01, 0.1]))
+
+    def _burst(self, caller: Caller, group: str) -> None:
+        """Begins slow calls at once, so that they share a batch. Most batches take longer than one commit may."""
+        dice = self._dice
+        how = dice.choice(["execute", "execute with a key", "execute_many", "propose", "propose_many"])
+        self.hits[f"bursts of {how} at {'clients' if caller.is_client else 'nodes'}"] += 1
+        timeouts, slowest = dice.choices(BURST_TIMEOUT_SECONDS, k=2), dice.choice([2, 4, 7])
+        paddings = [_SLOW * dice.randint(0, slowest) for _ in range(dice.choice([4, 8, 14]))]
+        if how.endswith("_many"):
+            self._callers.start(caller, self._write_many(caller, group, how, paddings, timeouts[0]))
+            return
+        operation = {"execute": self._execute, "execute with a key": self._with_key, "propose": self._propose}[how]
+        for padding in paddings:
+            task = self._callers.start(caller, operation(caller, group, dice.choice(timeouts), padding))
+            if dice.random() < 0.05:
+                self._sim.loop.call_later(dice.uniform(0, 0.2), task.cancel)
+
+    async def _start_slow_timer(self, group: str) -> None:
+        backlog = Journal.set_backlog(*self._dice.choice([(10, 0.01), (5, 0.08), (1, 1.2)]))
+        with suppress(Refused, OutcomeUnknown):
+            await self._callers.handle(self._callers.at_nodes, group).propose(backlog, timeout=3)
+            self.hits["slow timers"] += 1
+
     # -- one call
 
     def _is_typed(self, group: str) -> bool:
@@ -392,12 +477,14 @@ class ClientCalls:
                 late = self._sim.now - until + ENDED_WITHIN_SECONDS
                 raise Violation(f"{method}() of {caller.name} has ended {late:.1f} s after its timeout={timeout}")
 
-    def _new_request(self, caller: Caller, group: str, method: str, key: str | None = None) -> Request:
+    def _new_request(
+        self, caller: Caller, group: str, method: str, key: str | None = None, padding: bytes | None = None
+    ) -> Request:
         """The larger values travel in parts, and the largest ones are refused."""
         dice, number, notes = self._dice, next(self._numbers), self._notes[group]
         (kind,) = dice.choices([_SHORT, _LONG, _DECLINED, _DOUBTFUL], [15, 1, self._is_typed(group), 3])
         (size,) = dice.choices([0, 20, 700, MAX_VALUE_BYTES], [150, 100, 49, 1])
-        value = b"<%d>%b%b" % (number, kind, b"." * size)
+        value = b"<%d>%b%b" % (number, kind, b"." * size if padding is None else padding)
         request = Request(number, value, f"{method} at {caller.name}", key, notes.length)
         notes.requests.append(request)
         if method.startswith("execute") and key is None and caller.client is not None:
@@ -436,31 +523,36 @@ class ClientCalls:
 
     # -- the operations
 
-    async def _execute(self, caller: Caller, group: str, timeout: float) -> None:
-        await self._write(caller, group, "execute", [self._new_request(caller, group, "execute")], timeout)
+    async def _execute(self, caller: Caller, group: str, timeout: float, padding: bytes | None = None) -> None:
+        request = self._new_request(caller, group, "execute", padding=padding)
+        await self._write(caller, group, "execute", [request], timeout)
 
-    async def _propose(self, caller: Caller, group: str, timeout: float) -> None:
-        await self._write(caller, group, "propose", [self._new_request(caller, group, "propose")], timeout)
+    async def _propose(self, caller: Caller, group: str, timeout: float, padding: bytes | None = None) -> None:
+        request = self._new_request(caller, group, "propose", padding=padding)
+        await self._write(caller, group, "propose", [request], timeout)
 
     async def _execute_many(self, caller: Caller, group: str, timeout: float) -> None:
-        requests = [self._new_request(caller, group, "execute_many") for _ in range(self._dice.choice([1, 3, 8]))]
-        for before, request in itertools.pairwise(requests):
-            request.after = before
-        await self._write(caller, group, "execute_many", requests, timeout)
+        await self._write_many(caller, group, "execute_many", [None] * self._dice.choice([1, 3, 8]), timeout)
 
     async def _propose_many(self, caller: Caller, group: str, timeout: float) -> None:
-        requests = [self._new_request(caller, group, "propose_many") for _ in range(self._dice.choice([1, 3, 8]))]
-        if sum(len(request.value) + 8 for request in requests) < PART_BYTES:  # only one instance has a certain order
+        await self._write_many(caller, group, "propose_many", [None] * self._dice.choice([1, 3, 8]), timeout)
+
+    async def _write_many(
+        self, caller: Caller, group: str, method: str, paddings: Sequence[bytes | None], timeout: float
+    ) -> None:
+        requests = [self._new_request(caller, group, method, padding=padding) for padding in paddings]
+        # Proposals have a certain order only within one instance.
+        if method == "execute_many" or sum(len(request.value) + 8 for request in requests) < PART_BYTES:
             for before, request in itertools.pairwise(requests):
                 request.after = before
-        await self._write(caller, group, "propose_many", requests, timeout)
+        await self._write(caller, group, method, requests, timeout)
 
-    def _new_key(self, caller: Caller, group: str) -> Request:
-        return self._new_request(caller, group, "execute with a key", f"k{next(self._numbers)}")
+    def _new_key(self, caller: Caller, group: str, padding: bytes | None = None) -> Request:
+        return self._new_request(caller, group, "execute with a key", f"k{next(self._numbers)}", padding)
 
-    async def _with_key(self, caller: Caller, group: str, timeout: float) -> None:
+    async def _with_key(self, caller: Caller, group: str, timeout: float, padding: bytes | None = None) -> None:
         """Makes a call with a key. If the outcome is unknown, this process or its successor settles the key."""
-        request = self._new_key(caller, group)
+        request = self._new_key(caller, group, padding)
         if self._lifetime is None:
             self._unsettled[caller][request] = group
         await self._write(caller, group, "execute", [request], timeout)
@@ -538,6 +630,12 @@ class ClientCalls:
             if isinstance(error := request.outcomes[0], Refused | OutcomeUnknown):
                 raise error
 
+        async def check_timer() -> None:
+            if pages := await self._call(self._callers.at_nodes, group, "read", Journal.backlog(), 5.0):
+                raise NotAvailable(f"{pages} pages are left")
+
+        if self._is_typed(group):
+            await self._callers.repeat(f"the timer of group {group!r}", check_timer)
         damaged = any(replica.damaged for replica in self._sim.cluster.replicas)  # it may be the only node of a client
         for caller in [self._callers.at_nodes] if damaged else clients:
             await self._callers.repeat(f"execute() of {caller.name} in group {group!r}", lambda: write(caller))  # noqa: B023

@@ -21,7 +21,12 @@ FEATURES = (
     "keys abandoned too late", "full tables ended with Overloaded", "full tables ended with OutcomeUnknown",
     *(f"ended with {name}" for name in ("CancelledError", "Fenced", "KeyReused", "NotAvailable", "OutcomeUnknown")),
     *(f"ended with {name}" for name in ("InvalidValue", "NodeClosed", "ResultNotKept", "ValueTooLarge", "VersionRefused")),
-    "histories checked",
+    "histories checked", "slow timers",
+    *(
+        f"bursts of {call} at {where}"
+        for call in ("execute", "execute with a key", "execute_many", "propose", "propose_many")
+        for where in ("clients", "nodes")
+    ),
     *(
         f"{call} at {where}"
         for call in ("execute", "execute with a key", "execute_many", "propose", "propose_many", "abandon", "read")
@@ -97,6 +102,7 @@ def test_wrong_ways_to_connect_are_refused() -> None:
 
 ONE = Request(1, b"<1>s", "execute", outcomes=[b"1 0"])
 TWO = Request(2, b"<2>s", "execute", outcomes=[b"2 1"])
+OVERLOADED = Request(3, b"<3>s", "execute_many", after=TWO, outcomes=[paxos.Overloaded()])
 LONG = replace(ONE, value=b"<1>l", outcomes=[ResultNotKept()])
 DECLINED = replace(ONE, value=b"<1>d", key="k", outcomes=[Declined("1 0")])
 KEYED = replace(ONE, key="k", outcomes=[OutcomeUnknown()])
@@ -118,6 +124,8 @@ KEYED = replace(ONE, key="k", outcomes=[OutcomeUnknown()])
         (Notes([LONG]), [1], "lost the result of a call without a key"),
         (Notes([replace(ONE, least=1)]), [1], "began after 1 entries"),
         (Notes([replace(ONE, after=TWO), TWO]), [1, 2], "another order"),
+        (Notes([replace(ONE, after=OVERLOADED), OVERLOADED, TWO]), [1, 2], "another order"),
+        (Notes([OVERLOADED]), [3], "never applied, but it was"),
         (Notes([KEYED, replace(TWO, key="k")]), [1, 2], "two values with one key"),
         (Notes([KEYED], [("k", False)]), [1], "applied=False"),
         (Notes([KEYED], [("k", True)]), [], "applied=True"),
