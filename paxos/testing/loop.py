@@ -14,9 +14,11 @@ import contextlib
 import itertools
 import math
 import selectors
+from asyncio import _get_running_loop  # asyncio exports it; it returns None outside a loop
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Executor
+from operator import attrgetter
 from typing import Any, Final, TypeAlias, TypeVar, TypeVarTuple
 
 from paxos.errors import PaxosError
@@ -35,6 +37,9 @@ SECOND: Final = 1_000_000_000
 ITERATION_NS: Final = 1_000
 #: Simulated nodes get file descriptors from this number on. Real file descriptors are always lower.
 FIRST_DESCRIPTOR: Final = 1 << 30
+
+# Python 3.11 lacks the public method.
+_context_of = getattr(asyncio.Handle, "get_context", attrgetter("_context"))
 
 
 class NotEnded(AssertionError):
@@ -141,7 +146,7 @@ class _Ready(deque[asyncio.Handle]):
 
     def popleft(self) -> asyncio.Handle:
         handle = super().popleft()
-        thread = self.thread = handle._context.get(RUNNING)  # type: ignore[attr-defined]
+        thread = self.thread = _context_of(handle).get(RUNNING)
         return self._nothing if thread is not None and thread.defers(handle) else handle
 
     def end_iteration(self) -> None:
@@ -277,7 +282,7 @@ def take_time(seconds: float) -> None:
 
     It does nothing outside the thread of a node of a ``SimCluster``. With ``own_thread``, use ``hang_while``.
     """
-    loop = asyncio._get_running_loop()
+    loop = _get_running_loop()
     if seconds and isinstance(loop, SimLoop) and loop.running_thread is not None:
         loop.running_thread.take_time(seconds)
 
