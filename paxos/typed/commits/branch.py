@@ -128,16 +128,17 @@ class Branch:
 
     # -- one commit
 
-    def begin(self, id_: bytes, now: int, wall: int, runs_timers: bool) -> None:
+    def begin(self, id_: bytes, now: int, wall: int, full_of_timers: bytes | None) -> None:
         """Lets the time pass, and runs the timers. ``now`` must be read after all requests of the commit have arrived.
 
         ``wall`` is the time that the clocks of a majority have reached, in ns since 1970, or 0.
+        If the base is the commit ``full_of_timers``, the calls have their turn, and no timer runs.
         """
         self._steady, self._time = times_after(self._steady, self._time, now - self._made_at, wall)
         self._made_at = now
         self._context.begin(id_, self._time / 1e9, self._steady / 1e9)
         self.timers_bytes = 0
-        if runs_timers and (self._wants_page or self._timers):
+        if self._tip != full_of_timers and (self._wants_page or self._timers):
             if self._wants_page:
                 self._do_page()
             for machine, timers in () if self.is_over else self._timers.items():

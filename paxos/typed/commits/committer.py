@@ -87,7 +87,7 @@ class Committer:
         self._watches_idle = self._has_run_calls = False
         self._sorted_at = 0
         self._timers_ns = 0  # how long the timers of the last commit have run
-        self._timers_wait = False  # whether they have left no room for a call
+        self._full_of_timers: bytes | None = None  # the id of the last commit in which they left no room for a call
         self._alarmed: dict[str, int] = {}
         commits_of(self._system).watchers.append(self._note_applied)
         applier.give_requests_to(self.inbox, self.run)
@@ -252,15 +252,18 @@ class Committer:
         """Runs timers, and then requests for at least as long. Adds their receipts, and returns the ns that they have run."""
         inbox, now, offset = self.inbox, self._engine.now(), self.inbox[-1].wall_offset
         id_, wall = next(self._ids).to_bytes(COMMIT_ID_BYTES), 0 if offset is None else now + offset
-        branch.begin(id_, now, wall, not self._timers_wait)
+        branch.begin(id_, now, wall, self._full_of_timers)
         begun = self._engine.now()
-        self._timers_ns, self._timers_wait = begun - now, branch.timers_bytes >= FULL_OF_TIMERS_BYTES
+        self._timers_ns = begun - now
+        if branch.timers_bytes >= FULL_OF_TIMERS_BYTES:
+            self._full_of_timers = id_
+            return 0
         if self._timers_ns < COMMIT_NS:
             most_ns, most_bytes, slice_end = COMMIT_NS, COMMIT_BYTES, begun + SLICE_NS
         else:
             most_ns, most_bytes, slice_end = self._timers_ns, FULL_BYTES, begun + max(self._timers_ns, SLICE_NS)
         now = begun
-        while not (branch.is_over or self._timers_wait):
+        while not branch.is_over:
             request = inbox.popleft()
             receipts.append(request.receipt)
             branch.run(
