@@ -133,8 +133,8 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "client-holds-the-watermark",
         "39: a cancelled batch of a client stays open for ever",
         "remote/client/writes.py:_execute",
-        "    finally:\n",
-        "    except ZeroDivisionError:\n        pass\n    else:\n",
+        "    finally:\n        attempts.close()",
+        "    except ZeroDivisionError:\n        pass\n    else:\n        attempts.close()",
         hunt="test remote/client/test_batches.py::test_a_cancelled_batch_frees_the_watermark",
     ),
     Mutant(

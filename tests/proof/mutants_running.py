@@ -207,9 +207,9 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "result-before-its-caller",
         "liveness: the result of a system record is lost if it arrives before the call has returned",
-        "group/calls/proposals.py:hand_over",
-        "            self.waiting[seq] = entry, deadline, begun\n",
-        "        self.waiting[seq] = entry, deadline, begun\n",
+        "group/calls/proposals.py:_send",
+        "self.add_waiting(",
+        "self.lock.__exit__(None, None, None)\n        self.lock.__enter__()\n        self.add_waiting(",
         hunt="test group/test_group.py::test_a_result_that_arrives_during_the_call_is_not_lost",
     ),
     Mutant(
