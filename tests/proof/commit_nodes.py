@@ -13,6 +13,7 @@ from typing import Any
 
 import paxos
 from paxos.group.calls.large_values import LargeValueBudget
+from paxos.group.system.caller_table import RESULT_BUDGET_BYTES
 from paxos.group.system.extension import class_of
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.kind_classes import KindClasses, RecordedClass
@@ -29,6 +30,19 @@ SECOND = 10**9
 LEASE_SECONDS = 10
 #: A larger commit travels in parts. A call may change twice as much.
 PART_BYTES = 3000
+#: These replace the limits in ``paxos.typed.commits.branch``.
+FULL_BYTES = 1000
+FULL_OF_TIMERS_BYTES = 2000
+#: The size of the row that a verb writes. "bulky" fills a commit, and "huge" exceeds the limit of a call.
+ROW_BYTES = {"bulky": FULL_BYTES, "large": PART_BYTES, "huge": 2 * PART_BYTES}
+#: The size of the result of "loud". It is just within the limit of a call, and too large for a key.
+LOUD_BYTES = 5600
+#: These verbs give the timer an endless backlog with pages of this size, or end it. "flood" leaves no room for "loud".
+PAGE_BYTES = {"trickle": 1500, "flood": 4000, "drain": 0}
+#: A page takes this long. No other code takes time.
+PAGE_NS = SECOND // 10
+#: The ns that pages have taken since the last reading of the clock.
+time_taken: list[int] = []
 
 
 class Overdrawn(Exception):
@@ -47,7 +61,7 @@ def act(state: Any, verb: str, draw: int) -> str:
     facts = state.paxos
     seen = f"{state.last} {state.money} {sorted(state.rows)} {facts.epoch} {facts.quota} {facts.paused} {facts.steady}"
     state.last = draw
-    text = str(draw).ljust({"large": PART_BYTES, "huge": 2 * PART_BYTES}.get(verb, 0))
+    text = str(draw).ljust(ROW_BYTES.get(verb, 0))
     state.rows[draw % 4] = Row(datetime.fromtimestamp(draw % 1000, UTC), text)
     state.emit("draws", draw)
     if verb == "add":
@@ -64,11 +78,25 @@ def act(state: Any, verb: str, draw: int) -> str:
         state.lease_end = facts.steady + LEASE_SECONDS
     elif verb == "jam":
         state.is_jammed = not state.is_jammed
-    return seen
+    elif verb in PAGE_BYTES:
+        state.page_bytes = PAGE_BYTES[verb]
+    return seen.ljust(LOUD_BYTES if verb == "loud" else 0)
+
+
+def timer_due(state: Any) -> float | None:
+    return 0.0 if state.page_bytes else state.lease_end
+
+
+def run_timer(state: Any) -> None:
+    if state.lease_end is not None and state.lease_end <= state.paxos.steady:
+        state.lease_end = None
+    if state.page_bytes:
+        state.last += 1
+        state.rows[4] = Row(datetime.fromtimestamp(0, UTC), str(state.last).ljust(state.page_bytes))
 
 
 class Desk(paxos.Replicated):
-    """Its timer ends a lease. That fails while the desk is jammed."""
+    """Its timer ends a lease, and writes a page of its backlog. That fails while the desk is jammed."""
 
     emits = int
     rows: paxos.Table[int, Row]
@@ -78,6 +106,7 @@ class Desk(paxos.Replicated):
     last: int = 0
     lease_end: float | None = None
     is_jammed: bool = False
+    page_bytes: int = 0
 
     def __init__(self) -> None:
         self.last = 1
@@ -88,10 +117,12 @@ class Desk(paxos.Replicated):
         return draw, act(self, verb, draw)
 
     def wake_at(self) -> float | None:
-        return self.lease_end
+        return timer_due(self)
 
     def wake(self) -> None:
-        self.lease_end = None
+        run_timer(self)
+        if self.page_bytes:
+            time_taken.append(PAGE_NS)
         if self.is_jammed:
             raise OSError("bad luck")
 
@@ -142,6 +173,14 @@ def restore(machines: Machines, checkpoint: bytes) -> None:
     machines.system.commits.show()
 
 
+def evict_results(machines: Machines) -> None:
+    """Gives each caller a result beyond the budget, so that the table evicts all results."""
+    table = machines.system.callers
+    for caller in table.callers.values():
+        for batch in caller.batches.values():
+            table.store(batch, [bytes(RESULT_BUDGET_BYTES)])
+
+
 @dataclass(slots=True, eq=False)
 class Proposal:
     """A record on its way into the log. Only those for ``COMMITS_ID`` have a ``node``."""
@@ -162,7 +201,12 @@ class Node:
     def __init__(self, id_: int, clock: Callable[[], int], proposed: list[Proposal], release: str = "first") -> None:
         self.id, self._clock, self._proposed, self._born = id_, clock, proposed, clock()
         self.release, self.machines = release, machines_of(RELEASES[release]())
+        self.by_id = self.machines.machines
         self.applied, self.restores = -1, 0
+        #: The last instance of the checkpoint from which its state comes, or 0.
+        self.restored = 0
+        #: The receipts of the requests whose turn came after their deadlines.
+        self.overdue: set[bytes] = set()
         #: The round of its ballot while the engine leads, or 0.
         self.round = 0
         #: The receipts that the engine has given out under this ballot, and has not proposed yet.
@@ -200,7 +244,7 @@ class Node:
         for timer in [each for each in self.timers if each[0] <= self.now()]:
             self.timers.remove(timer)
             timer[1]()
-        self.committer.run(self.now() + SECOND)
+        self.committer.run(self.now() + PAGE_NS // 2)
 
     def fail(self, seq: int, error: paxos.PaxosError) -> None:
         if seq in self.awaited:
@@ -233,12 +277,16 @@ class Node:
     # -- the other parts
 
     def timed_calls(self, work: Callable[..., bool], *arguments: object) -> bool:
-        return work(*arguments)
+        waiting = [*self.committer.inbox]
+        has_worked = work(*arguments)
+        # Calls take no time, so the clock still shows when they began.
+        self.overdue.update(each.receipt for each in waiting if each.deadline <= self.now())
+        return has_worked
 
     def unique(self) -> str:
         return f"{self.id} {self._born}"
 
-    def await_record(self, entry: object, seq: int, deadline: int) -> None:
+    def add_waiting(self, seq: int, entry: object, deadline: int) -> None:
         self.awaited[seq] = entry
 
     def later(self, seconds: float, call: Callable[[], object]) -> None:

@@ -7,6 +7,7 @@ tries each fault before each step. ``Walks`` draws long stories at random, and s
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import count, product
@@ -19,26 +20,33 @@ import paxos
 from paxos.group.system import caller_table as callers
 from paxos.group.system import records as r
 from paxos.group.system.answers import DONE, Runs
+from paxos.group.system.machines import Machines
 from paxos.group.tasks.completion import complete
 from paxos.native.engine.engine_events import GivenRequest, RequestEnd
 from paxos.testing import Violation
 from paxos.typed import tentative
+from paxos.typed.commits import branch as branches
+from paxos.typed.commits import committer
 from paxos.typed.tables import chores
 from paxos.typed.tables.applied_state import AppliedState
 from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tables.stored import stores_in
-from proof.commit_judge import Call, Truth, is_refusal
+from proof.commit_judge import NOT_RUN, Attempt, Call, Command, Rare, Truth, is_refusal, results_of
 from proof.commit_nodes import (
     CHECKSUMS,
+    FULL_BYTES,
+    FULL_OF_TIMERS_BYTES,
     PART_BYTES,
     RELEASES,
     SECOND,
     Desk,
     Node,
     Proposal,
+    evict_results,
     machines_of,
     restore,
     saved,
+    time_taken,
 )
 from proof.explore_groups import Result, Schedule
 from proof.explore_votes import alternatives, require
@@ -47,8 +55,14 @@ from proof.explore_votes import alternatives, require
 MOST_CALLERS = 2
 CALLERS = {"n": bytes(16)} | {name: callers.client_name(b"user", False, name.encode()) for name in "abc"}
 STEP_NS = 1000
+MOST_CALL_BYTES = 2 * PART_BYTES
+MOST_COMMIT_BYTES = FULL_OF_TIMERS_BYTES + FULL_BYTES + MOST_CALL_BYTES
 #: In the step "load", a proposal needs so many rounds to reach the log.
 DELAY_ROUNDS = 2
+#: The step "flow" must end within so many rounds. Beside a timer with a backlog, one call may need four.
+MOST_ROUNDS = 1000
+#: After the faults, a call must end within so many further attempts.
+MOST_RETRIES = 3
 RECORDS = {
     "pause": r.NewEpoch(0, paused=True), "resume": r.Resume(), "quota": r.Quota(7), "no-quota": r.Quota(0),
     "short-keys": r.Lifetime(5 * SECOND), "long-keys": r.Lifetime(40 * SECOND), "one-key": r.KeyLimit(1),
@@ -62,6 +76,14 @@ class Instance:
     runs: Runs
     results: list[Sequence[object]]
     truth: Truth
+    #: Whether the table of callers evicts its results after this instance.
+    evicts: bool = False
+
+    def apply(self, machines: Machines, number: int) -> list[Sequence[object]]:
+        results = machines.apply(number, self.runs)
+        if self.evicts:
+            evict_results(machines)
+        return results
 
 
 class World:
@@ -71,7 +93,7 @@ class World:
         self.now, self.numbers = 0, count(1)
         self.calls: list[Call] = []
         self.requests: list[bytes] = []  # the receipts of the attempts in the network
-        self.attempts: dict[bytes, Call] = {}  # by receipt
+        self.attempts: dict[bytes, Attempt] = {}  # by receipt
         self.chores: dict[Call, bytes] = {}
         self.settled: set[bytes] = set()
         self.proposed: list[Proposal] = []
@@ -79,17 +101,22 @@ class World:
         self.checkpoint: tuple[int, bytes] | None = None
         self.deposed: set[Node | None] = set()  # a real log loses a proposal only if the ballot of its leader ends
         self.is_damaged = False
-        self.nodes = {name: Node(int(name), lambda: self.now, self.proposed) for name in "12"}
+        self.nodes = {name: Node(int(name), self.clock, self.proposed) for name in "12"}
         self.commits: list[tuple[r.Commit, bool]] = []
         self.begin_tool()
         self.choose([Proposal(r.AddClass("", 0, 0, 1, [], (0,), CHECKSUMS["first"], "", "").encode(), [])])
         self.do("apply 1, apply 2, elect 1")
 
+    def clock(self) -> int:
+        while time_taken:
+            self.now += time_taken.pop()
+        return self.now
+
     def begin_tool(self) -> None:
         """The tool applies each instance at once, and without the class."""
         self.tool = machines_of(AppliedState())
         for number, instance in enumerate(self.log):
-            self.tool.apply(number, instance.runs)
+            instance.apply(self.tool, number)
         self.tool.system.commits.watchers.append(lambda _, commit, is_valid: self.commits.append((commit, is_valid)))
 
     def do(self, steps: str) -> None:
@@ -118,9 +145,12 @@ class World:
             if each.record.startswith((r.Commit.PREFIX, r.JoinParts.PREFIX)) and result is DONE:
                 commit, is_valid = next(commits)
                 if is_valid:
-                    calls = [self.attempts[receipt] for receipt in each.receipts]
-                    truth.take_commit(commit, calls, answers, self.now, self.calls)
+                    attempts = [self.attempts[receipt] for receipt in each.receipts]
+                    for receipt in each.node.overdue.intersection(each.receipts):
+                        self.attempts[receipt].is_overdue = True
+                    truth.take_commit(commit, attempts, answers, self.now, self.calls)
                     continue
+                truth.note(Rare.SPLIT_IN_VOID_COMMIT, any(NOT_RUN in request.outcomes for request in commit.requests))
             require(all(map(has_no_outcome, answers)), "a caller gets an outcome without a valid commit")
         require(tables <= state.present().tables.keys(), "a layout has lost a table")
         require(len(keys) <= max(keys.limit, keys_before), "the group has too many keys")
@@ -149,23 +179,34 @@ class World:
         if receipt in self.settled:
             return
         self.settled.add(receipt)
-        call = self.attempts[receipt]
-        if answer is None or is_refusal(answer):
-            call.attempts -= 1
-            require(call.attempts or call not in self.log[-1].truth.outcomes, "a call is refused, but it has run")
-        if call.head is None or not (answer is None or has_no_outcome(answer)):
+        attempt = self.attempts[receipt]
+        call, rest = attempt.call, []
+        # Attempts leave out commands at the front. So the results line up at the end, whichever attempt was applied.
+        for command, result in zip(reversed(attempt.commands), reversed(results_of(attempt, answer)), strict=False):
+            if is_refusal(result):
+                command.attempts -= 1
+                require(
+                    command.attempts or command not in self.log[-1].truth.outcomes, "a call is refused, but it has run"
+                )
+            if result is NOT_RUN:
+                rest.insert(0, command)
+        if call.is_open and (call.head is None or not (answer is None or has_no_outcome(answer))):
             call.is_open = False
+            if rest:
+                self.send_rest(call, rest)
 
     def finish(self) -> None:
         """After the faults, each late attempt arrives. Then each open call must end, and a new one must run."""
         self.do("calm, execute n add 1000")
-        for _ in range(3):
-            for call in self.calls:
-                if call.is_open and call.head is not None:
-                    self.send(call)
+        last = self.calls[-1]
+        retries: Counter[Call] = Counter()  # the rest of a batch is a new call, with retries of its own
+        while calls := [each for each in self.calls if each.is_open and each.head is not None]:
+            for call in calls:
+                require(retries[call] < MOST_RETRIES, "a call never ends")
+                retries[call] += 1
+                self.send(call)
             self.do("flow")
-        require(not any(call.is_open and call.head for call in self.calls), "a call never ends")
-        require(self.calls[-1] in self.log[-1].truth.outcomes, "the group runs no more calls")
+        require(self.log[-1].truth.has_run(last), "the group runs no more calls")
         require(not self.nodes["1"].taken, "the leader keeps a receipt for ever")
         applied = self.tool.system.commits.states[0].checksum()
         for node in self.nodes.values():
@@ -176,36 +217,49 @@ class World:
 
     # -- steps of the callers. They see what node 1 has applied
 
-    def call(self, verbs: list[str], head: object, key: bytes = b"") -> None:
-        self.calls.append(Call(verbs, head, self.now, key))
+    def commands(self, verbs: str) -> list[Command]:
+        return [Command(verb, self.now) for verb in verbs.split("+")]
+
+    def call(self, commands: list[Command], head: object) -> None:
+        self.calls.append(Call(commands, head, self.now))
         self.send(self.calls[-1])
 
     def send(self, call: Call) -> None:
-        call.attempts += 1
-        self.requests.append(r.RECEIPT + b"%d" % next(self.numbers))
-        self.attempts[self.requests[-1]] = call
+        attempt = Attempt(call, call.commands[call.left_out :], next(self.numbers))
+        for command in attempt.commands:
+            command.attempts += 1
+        self.requests.append(r.RECEIPT + b"%d" % attempt.number)
+        self.attempts[self.requests[-1]] = attempt
+
+    def send_rest(self, call: Call, rest: list[Command]) -> None:
+        """The rest of a batch gets a new number. Calls with keys keep their expiry."""
+        self.call(rest, self.next_head(call.head.caller, "30") if isinstance(call.head, r.Calls) else call.head)
+        self.calls[-1].is_rest = True
 
     def times(self, seconds: str) -> tuple[int, int]:
         """Returns the start of a key's lifetime, and the expiry of its call."""
         agreed = self.nodes["1"].machines.agreed
         return agreed.times.steady, agreed.times.steady + min(int(seconds) * SECOND, agreed.keys.lifetime)
 
-    def do_execute(self, caller: str, verbs: str, seconds: str = "30") -> None:
-        own = [each for each in self.calls if getattr(each.head, "caller", None) == CALLERS[caller]]
+    def next_head(self, caller: bytes, seconds: str) -> r.Calls:
+        own = [each for each in self.calls if getattr(each.head, "caller", None) == caller]
         watermark = min([each.head.number for each in own if each.is_open], default=len(own))
-        expiry, names = self.times(seconds)[0] + int(seconds) * SECOND, verbs.split("+")
-        self.call(names, r.Calls(0, 0, len(names), CALLERS[caller], len(own), watermark, expiry, b""))
+        return r.Calls(0, 0, 0, caller, len(own), watermark, self.times(seconds)[0] + int(seconds) * SECOND, b"")
 
-    def do_keyed(self, name: str, verb: str, seconds: str = "30") -> None:
-        key = name.encode() * 16
-        self.call([verb], r.KeyedCalls(0, 0, 1, *self.times(seconds), 0, key + key), key)
+    def do_execute(self, caller: str, verbs: str, seconds: str = "30") -> None:
+        self.call(self.commands(verbs), self.next_head(CALLERS[caller], seconds))
+
+    def do_keyed(self, names: str, verbs: str, seconds: str = "30") -> None:
+        """Each letter of ``names`` is the key of one verb."""
+        pairs = zip(names, verbs.split("+"), strict=True)
+        commands = [Command(verb, self.now, name.encode() * 16) for name, verb in pairs]
+        self.call(commands, r.KeyedCalls(0, 0, 0, *self.times(seconds), 0, b""))
 
     def do_abandon(self, name: str) -> None:
-        key = name.encode() * 16
-        self.call([], r.AbandonKey(*self.times("30"), 0, key), key)
+        self.call([], r.AbandonKey(*self.times("30"), 0, name.encode() * 16))
 
     def do_propose(self, verbs: str) -> None:
-        self.call(verbs.split("+"), None)
+        self.call(self.commands(verbs), None)
 
     def do_ask(self) -> None:
         self.call([], None)
@@ -213,6 +267,24 @@ class World:
     def do_retry(self, index: str = "-1") -> None:
         if calls := [each for each in self.calls if each.is_open and each.head is not None]:
             self.send(calls[int(index) % len(calls)])
+
+    def do_miss(self) -> None:
+        """The callers get no answers to their attempts so far."""
+        self.settled.update(self.attempts)
+
+    def do_shorten(self) -> None:
+        """A caller gives up the first command of a batch. It repeats the others, and awaits only this attempt."""
+        for call in reversed(self.calls):
+            if call.is_open and call.head is not None and call.left_out + 1 < len(call.commands):
+                self.settled.update(receipt for receipt, each in self.attempts.items() if each.call is call)
+                call.left_out += 1
+                self.send(call)
+                return
+
+    def do_hurry(self, seconds: str = "0") -> None:
+        """The newest request reaches its leader with only so much time left."""
+        if self.requests:
+            self.attempts[self.requests[-1]].left_ns = int(float(seconds) * SECOND)
 
     def do_quit(self) -> None:
         """The callers give up. Their attempts are still on the way."""
@@ -262,17 +334,20 @@ class World:
         node = self.nodes[name]
         if not (self.requests and node.round):
             return
-        call = self.attempts[receipt := self.requests.pop(int(index) % len(self.requests))]
-        values = [Desk.call(verb).data for verb in call.verbs]
-        if call.head is None:
-            into, values = (0, values) if values else (r.SYSTEM_ID, [self.chores.get(call, r.ASK_TIME)])
-        elif len(values) == 1:
-            into, values = r.SYSTEM_ID, [replace(call.head, count=0).encode() + values[0]]
+        attempt = self.attempts[receipt := self.requests.pop(int(index) % len(self.requests))]
+        head, values = attempt.call.head, [Desk.call(each.verb).data for each in attempt.commands]
+        if isinstance(head, r.KeyedCalls):
+            head = replace(head, rest=b"".join(each.key * 2 for each in attempt.commands))
+        if head is None:
+            into, values = (0, values) if values else (r.SYSTEM_ID, [self.chores.get(attempt.call, r.ASK_TIME)])
+        elif len(values) <= 1:
+            into, values = r.SYSTEM_ID, [b"".join([head.encode(), *values])]
         else:
-            into, values = r.CALLS_ID if values else r.SYSTEM_ID, [call.head.encode(), *values]
+            into, values = r.CALLS_ID, [replace(head, count=len(values)).encode(), *values]
         node.taken.add(receipt)
         wall = self.now + (100 - 20 * node.id) * SECOND
-        node.events.append(GivenRequest(0, into, values, receipt, node.applied + 1, wall - node.now()))
+        deadline = node.now() + attempt.left_ns
+        node.events.append(GivenRequest(0, into, values, receipt, node.applied + 1, wall - node.now(), deadline))
 
     def do_record(self, name: str) -> None:
         self.proposed.append(Proposal(RECORDS[name].encode(), []))
@@ -286,6 +361,12 @@ class World:
         if self.proposed:
             self.choose([*self.proposed])
             self.proposed.clear()
+
+    def do_evict(self) -> None:
+        self.choose([])
+        evict_results(self.tool)
+        instance = self.log[-1]
+        instance.evicts, instance.truth.evicted = True, frozenset(instance.truth.batches)
 
     def do_double(self) -> None:
         self.proposed += self.proposed[-1:]
@@ -307,15 +388,21 @@ class World:
     def do_apply(self, name: str, most: str = "1000") -> None:
         node = self.nodes[name]
         for instance in self.log[node.applied + 1 :][: int(most)]:
-            results = node.machines.apply(node.applied + 1, instance.runs)
+            results = instance.apply(node.machines, node.applied + 1)
             node.applied += 1
             require(results == instance.results, "two nodes give different answers")
             self.look_at(node)
             for proposal, (result, *answers) in zip(instance.proposals, results, strict=False):
                 if proposal.node is node and proposal.seq in node.awaited:
                     complete(node.awaited.pop(proposal.seq), result)
-                for receipt, answer in zip(proposal.receipts, answers, strict=True) if name == "1" else ():
-                    self.settle(receipt, answer)
+                for receipt, answer in zip(proposal.receipts, answers, strict=True):
+                    attempt = self.attempts[receipt]
+                    if attempt.call in self.log[node.restored].truth.batches:
+                        instance.truth.note(
+                            Rare.SPLIT_REPEATED_AFTER_CHECKPOINT, NOT_RUN in results_of(attempt, answer)
+                        )
+                    if name == "1":
+                        self.settle(receipt, answer)
 
     def do_save(self) -> None:
         self.checkpoint = len(self.log) - 1, saved(self.tool)
@@ -326,21 +413,22 @@ class World:
         if self.checkpoint is not None and self.checkpoint[0] > node.applied:
             passed = self.log[node.applied + 1 : self.checkpoint[0] + 1]
             restore(node.machines, self.checkpoint[1])
-            node.applied, node.restores = self.checkpoint[0], node.restores + 1
+            node.applied = node.restored = self.checkpoint[0]
+            node.restores += 1
             for proposal in [each for instance in passed for each in instance.proposals if each.node is node]:
                 node.fail(proposal.seq, paxos.OutcomeUnknown("a checkpoint covers the record"))
             self.look_at(node)
 
     def do_restart(self, name: str, release: str = "") -> None:
         self.nodes[name].round = 0
-        self.nodes[name] = Node(int(name), lambda: self.now, self.proposed, release or self.nodes[name].release)
+        self.nodes[name] = Node(int(name), self.clock, self.proposed, release or self.nodes[name].release)
         self.do(f"fetch {name}, elect {name}")
 
     def do_restore(self, lost: str) -> None:
         """A new cluster begins without the last instances. The proposals of the old one still arrive."""
         del self.log[max(1, len(self.log) - int(lost)) :]
         self.do_quit()
-        self.settled.update(self.attempts)
+        self.do_miss()
         self.requests, self.checkpoint = [], None
         self.begin_tool()
         self.choose([Proposal(r.NewEpoch(1000 * next(self.numbers)).encode(), [])])
@@ -372,8 +460,9 @@ class World:
 
     def do_flow(self) -> None:
         """Node 1 gets all requests, and works until nothing is on its way."""
-        for _ in range(100):
-            self.do("apply 1, " + "deliver 1 0, " * len(self.requests) + "hear 1, run 1")
+        for _ in range(MOST_ROUNDS):
+            self.do("apply 1")
+            self.do("deliver 1 0, " * len(self.requests) + "hear 1, run 1")
             if not self.proposed:
                 return self.do("apply 2")
             self.do("batch")
@@ -390,6 +479,11 @@ class World:
         if self.nodes["1"].machines.system.commits.view.extended:  # another release has made the first state
             self.do("enter first, flow, " * 6)
 
+    def do_crowd(self) -> None:
+        """Requests arrive one by one, and nothing is chosen. A slow timer must not run a page for each."""
+        self.do("calm, begin, propose trickle, flow, " + "propose add, lead 1, " * 3)
+        require(len(self.proposed) == 1, "the callers of a commit wait for further pages of a timer")
+
     def do_load(self, verb: str, record: str) -> None:
         """While commits are always on their way, a record overtakes them. A later call must run at its first attempt."""
         self.do("calm, begin")
@@ -402,8 +496,8 @@ class World:
                 if born.setdefault(proposal, round_) + DELAY_ROUNDS <= round_:
                     self.do("choose")
             self.do("apply 1")
-        require(self.calls[8 - 20] in self.log[-1].truth.outcomes, "under load, commits stay void")
-        require(self.calls[9 - 20] in self.log[-1].truth.outcomes, "a commit has overtaken its base")
+        require(self.log[-1].truth.has_run(self.calls[8 - 20]), "under load, commits stay void")
+        require(self.log[-1].truth.has_run(self.calls[9 - 20]), "a commit has overtaken its base")
 
 
 def has_no_outcome(answer: object) -> bool:
@@ -412,7 +506,9 @@ def has_no_outcome(answer: object) -> bool:
 
 @patch.multiple(callers, MOST_CALLERS=MOST_CALLERS, MOST_BATCHES=2 * MOST_CALLERS)
 @patch.object(chores, "PAGE_ROWS", 2)
-@patch.object(tentative, "MOST_CALL_BYTES", 2 * PART_BYTES)
+@patch.multiple(tentative, MOST_CALL_BYTES=MOST_CALL_BYTES, MOST_COMMIT_BYTES=MOST_COMMIT_BYTES)
+@patch.object(branches, "FULL_BYTES", FULL_BYTES)
+@patch.multiple(committer, COMMIT_BYTES=FULL_BYTES, FULL_BYTES=FULL_BYTES, FULL_OF_TIMERS_BYTES=FULL_OF_TIMERS_BYTES)
 def log_of(story: str) -> list[Instance]:
     """Plays a story with small limits. Raises Violation."""
     world = World()
@@ -431,13 +527,16 @@ def violation_in(steps: Sequence[str]) -> str | None:
 
 def play(steps: list[str], result: Result) -> None:
     """Raises Violation with the steps that the violation needs."""
-    if (violation := violation_in(steps)) is not None:
+    try:
+        log = log_of(", ".join(steps))
+    except Violation as violation:
         for size in 32, 8, 1, 1:
             for at in reversed(range(0, len(steps), size)):
-                if violation_in(fewer := steps[:at] + steps[at + size :]) == violation:
+                if violation_in(fewer := steps[:at] + steps[at + size :]) == str(violation):
                     steps = fewer
-        raise Violation(f"{violation} ({', '.join(steps)})")
+        raise Violation(f"{violation} ({', '.join(steps)})") from None
     result.runs += 1
+    result.reached.update(log[-1].truth.reached)
 
 
 def variants(*stories: str) -> list[str]:
@@ -488,9 +587,10 @@ class Walks:
 FAULTS = variants(
     "lose", "double", "choose -1", "quit", "retry", "wait 40", "damage|stumble 1", "elect|restart 1", "save, restart|fetch 1",
     "restore 1", "record pause|short-keys|one-key, choose -1", "elect 2, apply 2, retry, lead|commit 2", "abandon k, lead 1",
-    "enter sorted, lead 1",
+    "enter sorted, lead 1", "hurry", "shorten", "miss, evict",
 )
 VERBS = "add|pay|gamble|clear|lock|jam"
+SPLIT = "bulky+add+pay|add+bulky+gamble|bulky+bulky+add"
 #: The steps of a walk, with their weights.
 WORK = {"lead 1": 8, "lead 1 0": 1, "choose": 6, "apply 1 1|1|9": 6, "ask": 1}
 TROUBLE = {
@@ -501,12 +601,16 @@ TROUBLE = {
     "save?, fetch 1|2": 1, "restart 1|2": 0.3, "restore 0|1|3": 0.2, "damage 1|2": 0.3, f"record {'|'.join(RECORDS)}": 2,
     "record short-keys|long-keys|resume": 1, "quit": 2, "stumble 1": 0.5,
     "enter sorted|sorted|wide, lead 1|1|2?": 5, "forget, lead 1?": 0.5, "restart 2 first|sorted|wide": 0.5,
+    f"execute a|n {SPLIT}|loud+loud, retry|shorten?, lead 1?": 4, f"propose {SPLIT}": 1, "hurry 0|0|0.05": 2,
+    f"keyed klm|kll|mkk|lkl {SPLIT} 3|30, retry?, hurry?, lead 1?": 3, "shorten": 1, "miss?, evict?": 1.5,
+    "propose trickle|flood|drain|drain, lead 1": 0.5,
 }
 SHORT = (
     "execute a add, lead 1, choose, apply 1, run 1",  # the first state
     "begin, execute a pay, retry, lead 1, propose add, lead 1, batch, apply 1",  # a late attempt of a failed call
     "begin, keyed k gamble, lead 1, retry, lead 1, choose, apply 1",
     "begin, execute a large, lead 1, batch, apply 1, choose",
+    "begin, execute a bulky+bulky+add, retry, lead 1, choose, apply 1",
 )
 STORIES = (
     *SHORT,
@@ -526,6 +630,17 @@ STORIES = (
     "begin, record short-keys, flow?, keyed k add 3, retry, lead 1, wait 6, lead 1",
     "begin, keyed k add, lead 1?, abandon k, lead 1, lead 1",
     "record short-keys, begin, keyed k add, retry, commit 1, wait 4, ask, commit 1, keyed k add, retry, lead 1, wait 2",
+    # split batches
+    "begin, elect 2, execute a bulky+add, lead 1, retry, hurry?, commit 2",
+    "begin, execute a bulky+bulky+add, shorten, lead 1 0|-1, choose, evict?, save, fetch 1",
+    "begin, execute a add+add, retry, hurry, lead 1, lead 1",
+    "begin, propose bulky+add+add, hurry?, lead 1",
+    "begin, execute a loud+loud, retry, propose loud",
+    "begin, keyed kll|klk bulky+add+add, retry, lead 1, abandon l?, lead 1",
+    "record one-key, begin, keyed k add, retry, hurry, lead|commit 1, lead 1",
+    # timers with a backlog
+    "begin, propose trickle|flood, commit 1, execute a add+loud, hurry 0.05?, lead 1, propose loud",
+    "begin, propose flood, commit 1, execute a add, lead 1, lose, elect 1",
     # leases and timers
     "begin, wait 5, propose lock, commit 1, wait 6, ask, commit 1, wait 5, ask, commit 1",
     "begin, elect 2, propose lock, commit 2, wait 9.995, ask, commit 2",
@@ -537,7 +652,8 @@ STORIES = (
     "begin, propose lock, flow, restart 2 sorted, apply 2, ask, lead 2, enter sorted, commit 2, propose add",
 )
 SMALL = (
-    Stories("commits", "two leaders, late attempts, keys, leases and timers", (*STORIES, "load add|large quota|other"), 0),
+    Stories("commits", "two leaders, late attempts, keys, split batches, leases and timers",
+            (*STORIES, "load add|large quota|other", "crowd"), 0),
     Walks("commits-walks", "random steps of callers, leaders and the log", range(10)),
 )
 PROOFS = (

@@ -18,10 +18,10 @@ from __future__ import annotations
 
 import sys
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from itertools import combinations, count, product
 from typing import Any, Protocol
@@ -285,6 +285,8 @@ class Result:
     runs: int = 0
     torn: int = 0
     """The number of runs in which a crash has left a part of a write on a disk."""
+    reached: Counter[str] = field(default_factory=Counter)
+    """The number of runs that have reached each rare state."""
     complete: bool = False
     seconds: float = 0.0
     violation: str | None = None
@@ -293,7 +295,8 @@ class Result:
     def __str__(self) -> str:
         state = "VIOLATION" if self.violation else "complete" if self.complete else "not complete"
         torn = f" {self.torn:,} of them with a torn write," if self.torn else ""
-        return f"{self.scope.name}: {state}, {self.runs:,} runs,{torn} {self.seconds:.1f} s"
+        reached = "".join(f"\n{runs:>9,} with {name}" for name, runs in sorted(self.reached.items()))
+        return f"{self.scope.name}: {state}, {self.runs:,} runs,{torn} {self.seconds:.1f} s{reached}"
 
 
 def play(scope: Scope, faults: tuple[Fault, ...]) -> tuple[list[int], bool] | None:
