@@ -241,7 +241,8 @@ async def test_a_call_that_is_not_sent_yet_ends_when_the_client_closes(keys: boo
         assert node.calls.count(b"KEYED" if keys else b"BATCH") == 1
 
 
-def test_a_cancelled_batch_frees_the_watermark(tmp_path: Path) -> None:
+@pytest.mark.parametrize("first_reply", [told(b"ok"), encode(paxos.Overloaded())], ids=["result", "error"])
+def test_a_cancelled_batch_frees_the_watermark(first_reply: bytes, tmp_path: Path) -> None:
     async def body() -> None:
         async with faked(tmp_path, answer) as (client, _):
             calls.extend(begun(client, [b"a"], False))
@@ -253,7 +254,7 @@ def test_a_cancelled_batch_frees_the_watermark(tmp_path: Path) -> None:
     def answer(args: list[bytes]) -> bytes:
         calls[0].cancel()
         seen.append(NAME.unpack(args[8])[1:])
-        return told(b"ok")
+        return first_reply if len(seen) == 1 else told(b"ok")
 
     calls: list[Any] = []
     seen: list[tuple[int, ...]] = []
