@@ -36,7 +36,7 @@ from paxos.errors import (
     Refused,
     VersionRefused,
 )
-from paxos.group.system.answers import MAX_RESULT_BYTES
+from paxos.group.system.answers import MAX_RESULT_BYTES, AnswerCode
 from paxos.group.system.records import Commit
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
 from paxos.offline.commit_history import CallReader, CommittedCall, RowChange
@@ -360,6 +360,9 @@ class ClientCalls:
         def collect(node: int, group: int, instance: int, commit: Commit, checksums: Mapping[int, int] | None) -> None:
             if checksums is not None and (group, instance, commit.id) not in cluster.commits:
                 self._histories[group].add(commit)
+                for request in commit.requests:
+                    if not_run := request.outcomes.count(AnswerCode.NOT_RUN):
+                        self.hits["batches split" if not_run < len(request.outcomes) else "batches not begun"] += 1
             compare(node, group, instance, commit, checksums)
 
         cluster.compare_commit = collect  # type: ignore[method-assign]
