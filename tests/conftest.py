@@ -128,6 +128,30 @@ def mirror_niceness(small_logs: None) -> int:
 
 
 @pytest.fixture(scope="session", autouse=True)
+def whole_batches() -> None:
+    """A pause of this process neither splits a batch of a real node nor counts as its cost. Else it would reorder calls.
+
+    Simulated nodes and other processes stay as they are. A test may set ``slice_ns`` and ``max_wait`` again.
+    """
+    from paxos.group.calls.proposals import Proposals
+    from paxos.native.network._engine import Engine
+    from paxos.typed.commits.committer import Committer
+
+    def set_at_real_nodes(kind: Any, name: str, value: int) -> None:
+        init = kind.__init__
+
+        def init_and_set(part: Any, *args: Any, **options: Any) -> None:
+            init(part, *args, **options)
+            if isinstance(getattr(part._engine, "node", None), Engine):
+                setattr(part, name, value)
+
+        kind.__init__ = init_and_set
+
+    set_at_real_nodes(Committer, "slice_ns", 3600 * 10**9)
+    set_at_real_nodes(Proposals, "max_wait", 0)
+
+
+@pytest.fixture(scope="session", autouse=True)
 def ctrl_c() -> None:
     """Tests and their processes hear Ctrl-C, although a shell that runs pytest in the background ignores it."""
     signal.signal(signal.SIGINT, signal.default_int_handler)

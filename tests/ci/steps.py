@@ -117,7 +117,7 @@ LONG: Final = [
          (*CORE, *JUDGES, *compiled("paxos/native/engine", "paxos/native/log"), "paxos/group/checks/*.py",
           "paxos/group/members/*.py", "paxos/group/system/**/*.py", "paxos/group/tasks/*.py",
           "tests/proof/bare_nodes.py", "tests/proof/explore_*.py", EXPLORED_NODES)),
-    Step("explore-commits", 100, f'{PROOFS} PART="not nightly" TESTS={EXPLORED_COMMITS}',
+    Step("explore-commits", 200, f'{PROOFS} PART="not nightly" TESTS={EXPLORED_COMMITS}',
          ("paxos/typed/commits/*.py", "paxos/typed/releases/*.py", "paxos/group/system/*.py", "paxos/typed/tentative.py",
           *compiled("paxos/group", "paxos/typed/tables"), "tests/proof/commit_*.py", "tests/proof/explore_commits.py",
           EXPLORED_COMMITS)),

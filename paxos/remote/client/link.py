@@ -672,7 +672,9 @@ class ClientLink:
                 await self._greet(wire, "AUTH", *args)
             begun = self.loop.time()
             self.named(wire, Identity.of(await self._greet(wire, "HELLO", VERSION)))
-            wire.round_trip = self.loop.time() - begun  # measure again: a nearby proxy may have accepted the connect
+            # Measure again, because a nearby proxy may have accepted the connect. But the node may also have been busy, and
+            # the round trip extends each timeout on this connection.
+            wire.round_trip = min(self.loop.time() - begun, wire.round_trip + GRACE_SECONDS)
         except TimeoutError:
             self.failures.reasons[address] = _SILENT
         except ssl.SSLError as error:

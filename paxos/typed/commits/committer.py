@@ -85,7 +85,7 @@ class Committer:
         self._since, self._restores = engine.now(), applier.restores  # when the applied time was known to have passed
         self._keeps_since: int | None = None
         self._watches_idle = self._has_run_calls = False
-        self._sorted_at = 0
+        self.slice_ns, self._sorted_at = SLICE_NS, 0
         self._timers_ns = 0  # how long the timers of the last commit have run
         self._full_of_timers: bytes | None = None  # the id of the last commit in which they left no room for a call
         self._alarmed: dict[str, int] = {}
@@ -259,9 +259,9 @@ class Committer:
             self._full_of_timers = id_
             return 0
         if self._timers_ns < COMMIT_NS:
-            most_ns, most_bytes, slice_end = COMMIT_NS, COMMIT_BYTES, begun + SLICE_NS
+            most_ns, most_bytes, slice_end = COMMIT_NS, COMMIT_BYTES, begun + self.slice_ns
         else:
-            most_ns, most_bytes, slice_end = self._timers_ns, FULL_BYTES, begun + max(self._timers_ns, SLICE_NS)
+            most_ns, most_bytes, slice_end = self._timers_ns, FULL_BYTES, begun + max(self._timers_ns, self.slice_ns)
         now = begun
         while not branch.is_over:
             request = inbox.popleft()

@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
 import paxos
+from nodes import DEADLINE
 from paxos.recipes import Lock
+from ports import free_port
 from workshop import CALLERS, Scene, Workshop, kinds, play
 
 WITH_BYTES = [*CALLERS, "node, bytes", "client, bytes"]
@@ -199,3 +204,41 @@ def test_a_node_that_closes_refuses_its_queued_calls() -> None:
         assert kinds(await burst)["NodeClosed"] > 200
 
     play(story, "node")
+
+
+def test_a_busy_node_does_not_extend_the_timeouts_of_a_client_that_connects() -> None:
+    async def story(scene: Scene) -> None:
+        scene.sim.cluster.world.take_time(scene.at - 1, 2 * 10**9)
+        client = await scene.sim.connect(scene.at, timeout=30)
+        scene.sim.cluster.world.take_time(scene.at - 1, 5 * 10**9)
+        assert (await scene.call(0, 1, client)).took < 2.3
+
+    play(story, "node")
+
+
+class Sleeper(paxos.Replicated):
+    runs: int = 0
+
+    @paxos.command
+    def nap(self) -> int:
+        time.sleep(0.004)
+        self.runs += 1
+        return self.runs
+
+
+def test_threads_pass_the_queue_of_a_real_node_and_each_call_runs_once(tmp_path: Path) -> None:
+    cluster, serve = {1: f"127.0.0.1:{free_port()}"}, f"127.0.0.1:{free_port()}"
+    with (
+        paxos.SyncNode.open(tmp_path, node_id=1, cluster=cluster, serve=serve, state_machine=Sleeper) as node,
+        paxos.connect_sync(serve) as client,
+        ThreadPoolExecutor(40) as threads,
+    ):
+        group = node._calls.group
+        group.committer.slice_ns, group.proposals.max_wait = 0, 1  # each batch is split, and the window is smallest
+
+        def call(number: int) -> int:
+            caller = client if number % 2 else node
+            return caller.execute(Sleeper.nap(), key=None if number % 3 else str(number), timeout=10 * DEADLINE)
+
+        assert sorted(threads.map(call, range(200))) == list(range(1, 201))
+        assert group.proposals.in_flight == 0

@@ -43,7 +43,7 @@ everywhere = pytest.mark.parametrize("where", ["node", "client"])
 @pytest.fixture(autouse=True)
 def fast_path(monkeypatch: pytest.MonkeyPatch) -> None:
     """The simulator gives each state machine a method ``validate``, which would close the fast path."""
-    monkeypatch.setattr("paxos.group.calls.proposals.validates", lambda machine: False)
+    monkeypatch.setattr("paxos.machine.choice.validates", lambda machine: False)
 
 
 @pytest.fixture
