@@ -31,6 +31,7 @@ AnySubscription: TypeAlias = Subscription | SyncSubscription
 Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0.1, le=365 * 86400)]
 #: The errors after which a waiting recipe retries.
 TEMPORARY_ERRORS: Final = DiskFull, NotAvailable, OutcomeUnknown, Overloaded
+OVERLOAD_PAUSE_SECONDS: Final = 0.25
 
 
 def is_number(value: object) -> bool:
@@ -69,6 +70,19 @@ class Handle:
     async def _execute(self, call: Command[R], key: str | bytes | None = None) -> R:
         called = self._group.execute(call, key=key, timeout=self._timeout, machine=self._machine)
         return cast("R", await self._runner.result(called))
+
+    async def _execute_patiently(self, call: Command[R]) -> R:
+        """For a caller that has come to wait, such as a worker. Overload ends it only at its timeout, with NotAvailable."""
+        left, until = self._timeout, self._runner.now() + self._timeout
+        while True:
+            try:
+                return cast(
+                    "R", await self._runner.result(self._group.execute(call, timeout=left, machine=self._machine))
+                )
+            except Overloaded as error:
+                if (left := until - self._runner.now() - OVERLOAD_PAUSE_SECONDS) <= 0:
+                    raise NotAvailable(f"the group has had no room for {self._timeout:g} s: {error}") from error
+            await self._runner.sleep(OVERLOAD_PAUSE_SECONDS)
 
     async def _read(self, call: Query[R]) -> R:
         called = self._group.read(call, timeout=self._timeout, machine=self._machine)

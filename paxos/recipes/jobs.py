@@ -123,7 +123,7 @@ class JobMachine(Recipe, Generic[T]):
     """The base of :class:`Queue` and :class:`Outbox`. Their handles call these commands and queries."""
 
     emits: ClassVar[Any] = JobReady
-    _paxos_urgent: ClassVar[tuple[bytes, ...]] = (b"extend_job(",)
+    _paxos_urgent: ClassVar[tuple[bytes, ...]] = b"extend_job(", b"delete_job(", b"nack_job(", b"void_ticket("
 
     _jobs: Table[int, _StoredJob]
     _job_items: Table[int, Any]  # apart from the jobs, because an item may be large, and its job changes often

@@ -449,7 +449,7 @@ class _Claim(Handle):
             call = Lock.acquire(terms.name, self._id, terms.lease, terms.wait > 0, self._number)
             self._unsure = True
             try:
-                token = await self._execute(call)
+                token = await self._execute_patiently(call)
             except OutcomeUnknown as error:  # the claim is withdrawn, so the outcome does not matter to the caller
                 raise NotAvailable(
                     f"the lock {terms.name!r:.80} was not taken, because no answer came in time"

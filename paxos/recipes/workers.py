@@ -169,7 +169,7 @@ class Worker(Jobs):
     async def _ask(self, ticket: str, wait: bool) -> Job[Any] | int | None:
         """Returns the next job, or only its id if this process or the leader cannot read it."""
         try:
-            job = await self._execute(self._request(ticket, wait))
+            job = await self._execute_patiently(self._request(ticket, wait))
         except Applied as error:
             if type(error) is not Applied:
                 raise

@@ -195,7 +195,7 @@ class Node:
     """One process. For its ``Committer`` and its ``CommitSender``, it plays the engine and the rest of a group."""
 
     applying = suspended = False
-    max_wait = call_ns = 0
+    max_wait = 0
     meter = SimpleNamespace(call_begins=int)
     state = SimpleNamespace(stopped=False, closed=False, needs_checkpoint=False, watch=bool)
 
@@ -273,7 +273,7 @@ class Node:
     def poke(self, *_: object) -> None:
         """The schedule decides when a node runs."""
 
-    set_working = give_requests_to = note_run = transfer = poke
+    set_working = give_requests_to = note_run = note_work = transfer = poke
 
     # -- the other parts
 

@@ -64,7 +64,7 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
         "node/calls/proposing.py:_failed",
         " or is_hopeless(error)",
         "",
-        hunt=_QUEUE + "test_the_hopeless_part_of_a_burst_is_refused_early",
+        hunt=_QUEUE + "test_the_hopeless_part_of_a_burst_is_refused_at_half_time",
     ),
     Mutant(
         "call-leaves-at-its-deadline",
@@ -85,10 +85,10 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
     Mutant(
         "old-cost-refuses",
         "91: quick calls are refused because earlier ones were slow",
-        "group/calls/admission_queue.py:_measure",
-        "slowdown >= OUTDATED_SHARE",
-        "slowdown >= 0",
-        hunt=_QUEUE + "test_an_old_cost_refuses_nothing",
+        "group/calls/admission_queue.py:_refusal",
+        "2 * self._longest_wait_ns",
+        "10**18",
+        hunt=_QUEUE + "test_slow_calls_do_not_fail_the_quick_ones_behind_them",
     ),
     Mutant(
         "load-refuses-a-rest",
@@ -118,8 +118,8 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
         "burst-stays-at-the-leader",
         "91: the calls of all nodes wait behind the burst of one",
         "typed/commits/committer.py:_sort_backlog",
-        "wait_ns > proposals.max_wait",
-        "wait_ns < 0",
+        "> proposals.max_wait / 2",
+        "< 0",
         hunt=_QUEUE + "test_the_leader_returns_a_burst_that_came_before_its_cost_was_known",
     ),
 )

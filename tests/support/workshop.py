@@ -10,14 +10,14 @@ from itertools import count
 from typing import Any
 
 import paxos
-from paxos.recipes import Lock
+from paxos.recipes import Lock, Queue
 from paxos.testing import SimCluster
 from paxos.testing.loop import take_time
 
 CALLERS = ["node", "node, keys", "client", "client, keys"]
 
 
-class Workshop(Lock):
+class Workshop(Lock, Queue[int]):
     done: paxos.Table[int, int]
     pages_left: int = 0
     page_seconds: float = 0.0

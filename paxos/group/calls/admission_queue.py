@@ -8,7 +8,9 @@
 The *window* is the work that a node may have in flight: the number of calls times their recent cost. So the leader's queue stays
 short, and each node gets an equal share of it. A call in this queue was certainly not executed.
 
-A wrong cost only changes the window. A refusal needs more evidence: the queue measures how fast its calls really finish.
+The waiting calls may be much cheaper than the recent ones. So the estimate refuses nothing until some call has really waited for
+half of the timeout. No burst that needs less can then fail, whatever its calls are.
+
 Slow disks and links are the subject of native/engine/_admission.pxd. They never fill the window, because waiting costs no work.
 """
 
@@ -16,7 +18,7 @@ from __future__ import annotations
 
 import enum
 import math
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
@@ -36,8 +38,8 @@ POLL_SECONDS: Final = 0.05
 #: A sample of the queue's speed ends after this many ns of work. The queue keeps so many samples.
 SAMPLE_NS: Final = 200_000_000
 KEPT_SAMPLES: Final = 5
-#: If calls finish in less than this share of their cost, the cost is out of date, and refuses nothing.
-OUTDATED_SHARE: Final = 0.5
+#: An empty queue keeps what it has measured for this many ns after its last refusal.
+LINGER_NS: Final = 10**9
 #: The expected wait may take this share of the time that is left. Without a margin, every second call would be late.
 WAIT_SHARE: Final = 0.75
 
@@ -67,8 +69,6 @@ class Chunk(msgspec.Struct):
     calls: Sequence[bytes]
     priority: Priority
     arrived_at: int
-    command: bytes = b""
-    """The name of its first command. Only a queued chunk has it."""
 
 
 def is_hopeless(error: BaseException) -> bool:
@@ -104,10 +104,8 @@ class AdmissionQueue:
         )
         self._begun: deque[Chunk] = deque()
         self._new: deque[Chunk] = deque()
-        self._calls_by_command: Counter[bytes] = Counter()
         self._calls = self._bytes = 0
-        # The cost is that of these commands. Others count as free, so a few slow calls cannot fail many quick ones behind them.
-        self._sent_commands: set[bytes] = set()
+        self._longest_wait_ns = self._lingers_until = 0
         self._samples: deque[float] = deque(maxlen=KEPT_SAMPLES)
         self._sample_begun_at = self._answered_at = 0
         self._sample_ns = 0.0
@@ -136,19 +134,31 @@ class AdmissionQueue:
         self._count(chunk, 1)
 
     def _check_new(self, chunk: Chunk) -> None:
-        ahead = self._callers.in_flight + sum([self._calls_by_command[each] for each in self._sent_commands])
-        wait = (ahead + 1) * self._callers.call_ns * self._slowdown
-        if (error := _refusal(wait, chunk.deadline - chunk.arrived_at)) is not None:
+        wait = self._expected_wait(self._calls)
+        if (error := self._refusal(chunk, wait, chunk.arrived_at)) is not None:
             raise error
         if chunk.priority is Priority.SINGLE_ATTEMPT:
-            if wait > self._callers.max_wait:
+            if wait > self._callers.max_wait and 2 * self._longest_wait_ns > self._callers.max_wait:
+                self._lingers_until = chunk.arrived_at + LINGER_NS
                 raise _too_long(wait, f"max_wait={self._callers.max_wait / 1e9:g} s")
             if len(self._new) >= self._tuning.max_pending or self._bytes >= self._tuning.max_pending_bytes:
                 raise Overloaded(f"{self._calls} writes are waiting already: try again later, or write less at once")
 
+    def _expected_wait(self, ahead: int) -> float:
+        """Returns the ns until a call behind so many queued calls has its answer. 0: not known."""
+        return (self._callers.in_flight + ahead + 1) * self._callers.call_ns * self._slowdown
+
+    def _refusal(self, chunk: Chunk, wait_ns: float, now: int) -> PaxosError | None:
+        left_ns = max(chunk.deadline - now, 0)
+        if wait_ns <= WAIT_SHARE * left_ns or 2 * self._longest_wait_ns <= chunk.deadline - chunk.arrived_at:
+            return None
+        self._lingers_until = now + LINGER_NS
+        return _hopeless(
+            _too_long(wait_ns, f"{WAIT_SHARE:.0%} of the {left_ns / 1e9:.1f} s that are left of its timeout")
+        )
+
     def _count(self, chunk: Chunk, sign: int) -> None:
         self._calls += sign * len(chunk.calls)
-        self._calls_by_command[chunk.command] += sign * len(chunk.calls)
         self._bytes += sign * sum(map(len, chunk.values))
 
     def _has_room(self, chunk: Chunk | None, share: float = 1) -> bool:
@@ -183,8 +193,7 @@ class AdmissionQueue:
             self._samples.append((now - self._sample_begun_at) / self._sample_ns)
             self._sample_begun_at, self._sample_ns = now, 0
             if usual := sorted(self._samples)[:-1]:  # the slowest sample may be an election, or a pause
-                slowdown = sum(usual) / len(usual)
-                self._slowdown = max(slowdown, 1) if slowdown >= OUTDATED_SHARE else 0
+                self._slowdown = sum(usual) / len(usual)
 
     def _advance(self) -> None:
         """Fills the window, if half of it is free. The calls then share instances, whose fixed cost would else stay high."""
@@ -193,7 +202,9 @@ class AdmissionQueue:
             if callers.queue is not self or not self._has_room(next(iter(self._begun or self._new), None), share=0.5):
                 return
             if not (self._begun or self._new):
-                callers.queue = None
+                self._sample_begun_at = 0  # idle time says nothing about the speed
+                if self._engine.now() >= self._lingers_until:
+                    callers.queue = None
                 return
             callers.gather(True)
             try:
@@ -219,7 +230,6 @@ class AdmissionQueue:
             self._send(chunk)
         except PaxosError as refusal:
             return refusal
-        self._sent_commands.add(chunk.command)
         return None
 
     def _poll(self) -> None:
@@ -237,20 +247,20 @@ class AdmissionQueue:
                     chunk = waiting.popleft()
                     if (error := self._reason_to_drop(chunk, ahead, now)) is None:
                         waiting.append(chunk)
-                        ahead += len(chunk.calls) if chunk.command in self._sent_commands else 0
+                        ahead += len(chunk.calls)
                     else:
                         self._count(chunk, -1)
                         failed.append((chunk, error))
         self._fail(failed)
 
     def _reason_to_drop(self, chunk: Chunk, ahead: int, now: int) -> PaxosError | None:
-        """Judges a chunk behind ``ahead`` queued calls. These count without the slowdown, which may end before their turn."""
+        """Judges a chunk behind ``ahead`` queued calls. Its margin is smaller than on arrival, so noise does not drop it."""
+        self._longest_wait_ns = max(self._longest_wait_ns, now - chunk.arrived_at)
         if now >= chunk.deadline:
             return _hopeless(not_run_in_time()) if self._answered_at > chunk.arrived_at else NotAvailable(_NO_PROGRESS)
-        if chunk.priority is Priority.BEGUN or not self._slowdown:
+        if chunk.priority is Priority.BEGUN:
             return None
-        calls = (self._callers.in_flight + 1) * self._slowdown + ahead
-        return _refusal(calls * self._callers.call_ns, chunk.deadline - now)
+        return self._refusal(chunk, self._expected_wait(int(WAIT_SHARE * ahead)), now)
 
     def _fail(self, failed: list[tuple[Chunk, PaxosError]]) -> None:
         """Call this without the lock, because a caller may go on at once."""
@@ -264,15 +274,9 @@ class AdmissionQueue:
         self._fail([(chunk, make_error()) for chunk in (*self._begun, *self._new)])
 
 
-def _refusal(wait_ns: float, left_ns: int) -> PaxosError | None:
-    if wait_ns <= WAIT_SHARE * max(left_ns, 0):
-        return None
-    return _hopeless(_too_long(wait_ns, f"the {left_ns / 1e9:.1f} s that are left of its timeout"))
-
-
 def _too_long(wait_ns: float, limit: str) -> Overloaded:
     return Overloaded(
-        f"the group is busy, so the write was not executed. It would wait for about {wait_ns / 1e9:.1f} s, which is too long for "
+        f"the group is busy, so the write was not executed. It would wait for about {wait_ns / 1e9:.1f} s, which is more than "
         f"{limit}: try again later, or write less",
         wait_ns / 1e9,
     )

@@ -251,7 +251,7 @@ class Proposals(Callers):
             size, count = self.chunk_limits
             send = partial(self._propose_commands, self._engine.now() + nanoseconds(timeout), machine)
             run_call(
-                in_batches(self._sized(values), lambda: (size, min(count, MOST_VALUES)), send),
+                in_batches(self._sized(values), size, min(count, MOST_VALUES), send),
                 Uncancellable(completion),
             )
             return
@@ -318,10 +318,8 @@ class Proposals(Callers):
 
     def _enqueue(self, chunk: Chunk) -> None:
         chunk.values = list(map(bytes, chunk.values))  # the caller may change a bytearray
-        if self._agreed.is_typed:
-            chunk.command = chunk.calls[0][: chunk.calls[0].find(b"(")]
-            if self._urgent and any(map(self._is_urgent, chunk.calls)):
-                chunk.priority = Priority.BEGUN
+        if self._urgent and any(map(self._is_urgent, chunk.calls)):
+            chunk.priority = Priority.BEGUN
         if self.queue is None:
             self.queue = AdmissionQueue(self, self._engine, self.background, self._options.tuning, self._send_queued)
         self.queue.add(chunk)

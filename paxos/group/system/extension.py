@@ -68,9 +68,8 @@ class TypedDrops(Protocol):
 class TypedState(Protocol):
     """The typed state of one group, on a node or in a tool. Only commits change it."""
 
-    #: The number of calls in the valid commits of the last instance, and how long they have run at the leader.
+    #: The number of calls in the valid commits of the last instance.
     calls: int
-    calls_ns: int
     #: The ids of the state machines that have tables, and so may grow to gigabytes.
     large: set[int]
     #: Whether reads must wait, because the class of this process does not show the state.

@@ -217,6 +217,8 @@ COMMIT_ID_BYTES: Final = 16
 RECEIPT: Final = _prefix(27)
 #: The end and the length of each pause in seconds of steady time, by the name of the timer.
 TimerPauses = dict[str, tuple[float, float]]
+#: By the node that has sent them: the number of calls that have run, and their ns.
+Work = dict[int, tuple[_Unsigned32, Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]]]
 
 _CommitId = Annotated[bytes, msgspec.Meta(min_length=COMMIT_ID_BYTES, max_length=COMMIT_ID_BYTES)]
 _Time = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
@@ -282,8 +284,8 @@ class Commit(msgspec.Struct, array_like=True, gc=False):
     pauses: dict[int, TimerPauses] = {}
     seen: ClassesSeen | None = None
     """Set in the first commit of a group, and in each commit with a chore."""
-    calls_ns: Annotated[int, msgspec.Meta(ge=0, lt=1 << 50)] = 0
-    """How long its calls have run. Only admission control reads this."""
+    work: Work = {}
+    """Only admission control reads this."""
 
     def encode(self) -> bytes:
         """Returns the bytes of the record."""

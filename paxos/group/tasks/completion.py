@@ -25,6 +25,7 @@ T = TypeVar("T")
 
 #: asyncio treats these exceptions as the end of a coroutine. A caller would wait for ever, get None, or seem cancelled.
 _SIGNALS: Final = StopIteration, GeneratorExit, asyncio.CancelledError
+GROWTH_FACTOR: Final = 4  # after a split, the next batch of a list has about this many times as many values as have run
 FOREVER_NS = 10**17  # a time in ns that is longer than any time limit, but easily fits into 64 bits
 
 
@@ -285,19 +286,21 @@ class NotRun(PaxosError):
 
 async def in_batches(
     values: list[bytes],
-    limits: Callable[[], tuple[int, int]],
+    most_bytes: int,
+    most_values: int,
     send: Callable[[list[bytes], bool], Awaitable[Sequence[object]]],
 ) -> list[object]:
     """Sends a list of values in batches, one at a time, waiting for each outcome. Returns all results.
 
-    ``limits`` returns the most bytes and values of the next batch. ``send`` gets a batch, and whether an earlier one was sent. It
-    raises PartialOutcome if the batch lacks some results.
+    ``send`` gets a batch, and whether an earlier one was sent. It raises PartialOutcome if the batch lacks some results.
     """
     outcomes: list[object] = []
-    partial, end = False, 0
-    while (start := len(outcomes)) < len(values):
-        size, count = limits()
-        is_rest, end = end > 0, start + cuts(values[start : start + count], size, count, size)[0]
+    partial, start, end = False, 0, 0
+    while len(outcomes) < len(values):
+        # If the leader runs only a few values of each batch, a long rest would travel again and again.
+        is_rest, ran, start = end > 0, len(outcomes) - start, len(outcomes)
+        count = min(GROWTH_FACTOR * (ran + 1), most_values) if start < end else most_values
+        end = start + cuts(values[start : start + count], most_bytes, count, most_bytes)[0]
         try:
             outcomes += await send(values[start:end], is_rest)
             continue

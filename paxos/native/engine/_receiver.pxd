@@ -29,7 +29,7 @@ cdef class Callers:
     cdef public object queue
     cdef Work samples[3]            # the first one is still open
 
-    cdef void note_work(self, int64_t calls, int64_t ns) noexcept
+    cpdef void note_work(self, int64_t calls, int64_t ns) noexcept
     cpdef double window_ns(self, double timeout_ns) noexcept
     cpdef bint may_skip_queue(self, double timeout_ns) noexcept
     cpdef tuple pop_waiting(self, object seq)
@@ -56,6 +56,7 @@ cdef class Receiver:
     cdef object commits             # of a typed group, or None
     cdef object inbox, run_requests
     cdef int64_t begun, ended       # start and end time of applying the newest instance on the general path
+    cdef Py_ssize_t values          # the number of its values
 
     cdef bint takes(self, const Event *e) noexcept
     cdef int take(self, Queues *d, const Event *e) except -1

@@ -54,10 +54,12 @@ class Callers:
         """The number of the user's calls in ``waiting``."""
     @property
     def call_ns(self) -> float:
-        """The mean time of the group's recent commands at the leader, or of its values in ``apply``. 0: not known."""
+        """The mean time of this node's recent commands at the leader, or of its values in ``apply``. 0: not known."""
     @property
     def batch_calls(self) -> int:
         """The number of such calls that a batch should have."""
+    def note_work(self, calls: int, ns: int) -> None:
+        """Notes that calls of this node have taken so long. Those of other nodes may be of quite another kind."""
     def window_ns(self, timeout_ns: float) -> float:
         """Returns how much work may be in flight ahead of a call with this timeout."""
     def may_skip_queue(self, timeout_ns: float) -> bool: ...

@@ -163,7 +163,7 @@ cdef class Callers:
             self.meter.errors[type(error)] = self.meter.errors.get(type(error), 0) + 1
         return error
 
-    cdef void note_work(self, int64_t calls, int64_t ns) noexcept:
+    cpdef void note_work(self, int64_t calls, int64_t ns) noexcept:
         """Updates the cost of a call. A sample ends after an amount of work, so many cheap calls cannot hide a slowdown."""
         cdef Work *samples = self.samples
         if calls <= 0 or self.max_wait == 0:
@@ -216,6 +216,8 @@ cdef class Callers:
         cdef Meter meter = self.meter
         meter.now, meter.moment = clock_now(&meter.clock), 0
         meter.begun, meter.ended = (meter.now, meter.now) if receiver is None else (receiver.begun, receiver.ended)
+        if receiver is not None and receiver.commits is None and self.in_flight:
+            Callers.note_work(self, receiver.values, receiver.ended - receiver.begun)
         for seq, run, start, count in settled:
             wakeups = self.answer_any(wakeups, seq, results[run], start, count)
 
@@ -294,10 +296,7 @@ cdef class Receiver:
             count += self.commits.calls
         self.ended = clock_now(&meter.clock)
         self.busy += self.ended - self.begun
-        if self.commits is None:
-            self.callers.note_work(count, self.ended - self.begun)
-        elif COMMITS_ID in [run[0] for run in runs]:
-            self.callers.note_work(self.commits.calls, self.commits.calls_ns)
+        self.values = count
         if not apart:
             meter.ran(self.begun, self.ended)
         self.callers.applied(self.begun, self.ended, count)
@@ -409,10 +408,8 @@ cdef class Receiver:
         self.chain = <uint32_t>e.a
         now = clock_now(&d.clock)
         self.busy += now - begun
-        if self.commits is None:
-            self.callers.note_work(len(values), now - begun)
-        else:
-            self.callers.note_work(self.commits.calls, self.commits.calls_ns)
+        if own and self.commits is None:
+            Callers.note_work(self.callers, len(values), now - begun)
         meter.ran(begun, now)
         if meter.counts or now - begun >= meter.notable:
             self.callers.applied(begun, now, len(values) if self.commits is None else self.commits.calls)

@@ -64,6 +64,8 @@ class GivenRequest(GroupEvent):
     wall_offset: int | None
     #: After this time of ``engine.now()``, no caller waits for the calls any more.
     deadline: int
+    #: The id of the node that has sent the request.
+    origin: int = 0
 
 
 class LeaderBusy(GroupEvent):

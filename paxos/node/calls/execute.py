@@ -269,4 +269,4 @@ def execute_many(
     values = checked(group, values, machine)
     size, count = limits(group)
     send = partial(_send_new, node, group, until, machine)
-    run_call(in_batches(values, lambda: (size, min(count, group.proposals.batch_calls)), send), completion)
+    run_call(in_batches(values, size, count, send), completion)

@@ -280,14 +280,11 @@ async def _prepare(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...])
             _send_batch(attempts.for_part(), part, args)
 
 
-def _advised_values(group: TargetGroup) -> int:
-    return MOST_VALUES if group.heard is None else group.heard.limits.advised_values
-
-
 def _send_rest(attempts: Attempts, callers: _Callers, outcomes: list[Any], args: tuple[Arg, ...]) -> None:
     """Moves the calls that the leader has not run to new batches, and sends these."""
     rest = [index for index, outcome in enumerate(outcomes) if type(outcome) is NotRun]
-    for indexes in batches_of_rest(rest, callers.deadlines, _advised_values(attempts.group)):
+    heard = attempts.group.heard
+    for indexes in batches_of_rest(rest, callers.deadlines, heard.limits.advised_values if heard else MOST_VALUES):
         _send_batch(attempts.for_rest(), callers.move_out(indexes), args)
 
 
@@ -408,7 +405,7 @@ async def _execute_many(
             raise PartialOutcome("some values have no result; see .outcomes", outcomes)
         return outcomes
 
-    return await in_batches(values, lambda: (limits.size, min(limits.values, _advised_values(group))), send)
+    return await in_batches(values, limits.size, limits.values, send)
 
 
 # ---- propose_many ----
@@ -442,7 +439,7 @@ def propose_in_batches(
             raise OutcomeUnknown(f"the reply of the node has {len(outcomes)} results for {len(batch)} values")
         return proposed_results(outcomes)
 
-    run_call(in_batches(values, lambda: (MAX_VALUE_BYTES, MOST_VALUES), send), Uncancellable(completion))
+    run_call(in_batches(values, MAX_VALUE_BYTES, MOST_VALUES, send), Uncancellable(completion))
 
 
 # ---- abandon ----

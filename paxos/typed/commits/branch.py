@@ -60,8 +60,27 @@ class Branch:
     """
 
     __slots__ = (
-        "_admission", "_context", "_failures", "_layouts", "_made_at", "_requests", "_running", "_seen", "_steady", "_system",
-        "_time", "_timers", "_tip", "_view", "_wants_page", "is_over", "pending", "pending_bytes", "runs_calls", "states",
+        "_admission",
+        "_context",
+        "_failures",
+        "_layouts",
+        "_made_at",
+        "_requests",
+        "_running",
+        "_seen",
+        "_steady",
+        "_system",
+        "_time",
+        "_timers",
+        "_tip",
+        "_view",
+        "_wants_page",
+        "calls_run",
+        "is_over",
+        "pending",
+        "pending_bytes",
+        "runs_calls",
+        "states",
         "timers_bytes",
     )  # fmt: skip
 
@@ -79,6 +98,8 @@ class Branch:
         self.pending_bytes = 0
         #: Whether the open commit is the last one. It then takes no further request.
         self.is_over = False
+        #: The number of calls that this branch has run.
+        self.calls_run = 0
         #: The bytes that the open commit had before its first call.
         self.timers_bytes = 0
         self._wants_page = False
@@ -208,11 +229,12 @@ class Branch:
             return [AnswerCode.NOT_RUN] * len(calls)
         full_bytes = self.timers_bytes + FULL_BYTES - self._share_limit(machine)
         outcomes = self.states[machine].run(self._running.track(machine, calls), until, full_bytes)
+        self.calls_run += len(outcomes)
         if not_run := len(calls) - len(outcomes):
             return [*outcomes, *[AnswerCode.NOT_RUN] * not_run]
         return outcomes
 
-    def end(self, now: int, calls_ns: int) -> bytes:
+    def end(self, now: int, work: r.Work) -> bytes:
         """Returns the bytes of the commit, and adds it to ``pending``."""
         first, pauses, changes, checksums = NEVER_SECONDS, {}, {}, []
         for machine, timers in self._timers.items():
@@ -235,7 +257,7 @@ class Branch:
         base, self._tip = self._tip, self._context.commit_id
         requests, self._requests = self._requests, []
         commit = r.Commit(
-            base, self._tip, self._steady, self._time, due, requests, changes, pauses, seen, calls_ns
+            base, self._tip, self._steady, self._time, due, requests, changes, pauses, seen, work
         ).encode()
         claims, failures = self._admission.end_commit(), self._failures.take()
         self.pending.append(

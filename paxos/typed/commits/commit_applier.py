@@ -29,7 +29,7 @@ NOT_RUN: Final = RequestEnd(NOT_AVAILABLE_CODE)
 class CommitApplier:
     """Takes the values for ``COMMITS_ID``, as a state machine would. Use it on the applying thread only."""
 
-    __slots__ = ("_emit", "_system", "calls", "calls_ns", "large", "states", "view", "waits", "watchers")
+    __slots__ = ("_emit", "_system", "calls", "large", "states", "view", "waits", "watchers")
 
     def __init__(self, machines: Mapping[int, StateMachine], system: SystemMachine) -> None:
         self._system = system
@@ -42,8 +42,8 @@ class CommitApplier:
         self.waits = True
         self.large = {id_ for id_, machine in machines.items() if tables_in(machine)}
         self._emit = {id_: partial(system.events.add, id_) for id_ in machines}
-        #: The number of calls in the valid commits of the last instance, and how long they have run at the leader.
-        self.calls = self.calls_ns = 0
+        #: The number of calls in the valid commits of the last instance.
+        self.calls = 0
         #: Called after each commit with its instance, the commit, and whether it was valid.
         self.watchers: list[Callable[[int, r.Commit, bool], object]] = []
 
@@ -59,7 +59,7 @@ class CommitApplier:
         """Applies records, each followed by its receipts. The result of a receipt is the answer to its request."""
         results: list[object] = []
         answers: Iterator[object] = iter(())
-        self.calls = self.calls_ns = 0
+        self.calls = 0
         for value in values:
             if value.startswith(r.RECEIPT):
                 results.append(next(answers, VOID))  # also the receipts of a skipped commit end here
@@ -102,14 +102,13 @@ class CommitApplier:
                 system.results.tally.add(instance, id_, [state.checksum() >> 1])
                 if not state.is_shown:
                     self.show()
-        self.calls_ns += commit.calls_ns
         return [self._answer(request, commit.steady) for request in commit.requests]
 
     def _answer(self, request: r.Answered, time: int) -> object:
         outcomes = request.outcomes
         self.calls += len(outcomes)
         if outcomes and type(outcomes[-1]) is int:
-            not_run = [*map(type, outcomes)].count(int)  # also repeated calls, which would make calls seem cheap
+            not_run = outcomes.count(AnswerCode.NOT_RUN)
             self.calls -= not_run
             if not request.record:
                 prefix = outcomes[:-not_run]

@@ -17,7 +17,7 @@ class CommitSender:
     """The commits of one group on their way into the log. Use it on the applying thread only."""
 
     def __init__(self, engine: GroupEngine, proposals: Proposals, node_id: int) -> None:
-        self._engine, self.proposals = engine, proposals
+        self._engine, self.proposals, self.node_id = engine, proposals, node_id
         self._receipts: list[bytes] = []  # of the large commit, until its last part takes them along
         #: Whether a commit travels in parts. The next one must wait, or it would overtake its base.
         self.is_busy = False

@@ -25,7 +25,7 @@ from paxos.group.calls.proposals import give_back
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.kind_classes import KindClasses
 from paxos.group.system.machines import ValueHeld
-from paxos.group.system.records import CALLS_ID, COMMIT_ID_BYTES, SYSTEM_ID, Calls, Chore, Commit, KeyedCalls
+from paxos.group.system.records import CALLS_ID, COMMIT_ID_BYTES, SYSTEM_ID, Calls, Chore, Commit, KeyedCalls, Work
 from paxos.group.system.timers import how_to_resume
 from paxos.machine.statemachine import urgent_calls
 from paxos.native.engine.engine_events import GivenRequest
@@ -86,6 +86,7 @@ class Committer:
         self._keeps_since: int | None = None
         self._watches_idle = self._has_run_calls = False
         self.slice_ns, self._sorted_at = SLICE_NS, 0
+        self._work: Work = {}  # of the last commit
         self._timers_ns = 0  # how long the timers of the last commit have run
         self._full_of_timers: bytes | None = None  # the id of the last commit in which they left no room for a call
         self._alarmed: dict[str, int] = {}
@@ -153,22 +154,27 @@ class Committer:
                 return
 
     def _sort_backlog(self) -> None:
-        """Lets leases and the library's own requests overtake. Returns batches beyond ``max_wait`` as not run (rule 91).
+        """Lets leases and the library's own requests overtake. Returns a node's excess batches as not run (rule 91).
 
-        The nodes have sent these before they knew their cost. Nobody would send a proposal again, so it stays.
+        The node has sent these before it knew their cost. Nobody would send a proposal again, so it stays.
         """
         if (now := self._engine.now()) - self._sorted_at < SLICE_NS:
             return
         proposals, urgent = self._sender.proposals, urgent_calls(self._applier.by_id.values())
-        first, others, wait_ns = [], [], 0.0
+        costs = {origin: ns / calls for origin, (calls, ns) in self._work.items() if calls and proposals.max_wait}
+        first, others, waits = [], [], dict.fromkeys(costs, 0.0)
         for request in self.inbox:
             if request.deadline <= now or _may_overtake(request, urgent):
                 first.append(request)
-            elif wait_ns > proposals.max_wait and request.into in (SYSTEM_ID, CALLS_ID):
+            elif request.origin not in costs:
+                others.append(request)
+            elif waits[request.origin] > proposals.max_wait / 2 and request.into in (SYSTEM_ID, CALLS_ID):
                 first.append(replace(request, deadline=now))
             else:
                 others.append(request)
-                wait_ns += min(len(request.values) * proposals.call_ns, SLICE_NS + proposals.call_ns)
+                waits[request.origin] += min(
+                    len(request.values) * costs[request.origin], SLICE_NS + costs[request.origin]
+                )
         self._sorted_at = now
         self.inbox.clear()
         self.inbox.extend(first + others)
@@ -206,9 +212,9 @@ class Committer:
         try:
             if (branch := self._branch_for(runs_calls)) is None:
                 return False
-            calls_ns = self._fill(branch, receipts)
+            self._fill(branch, receipts)
             ended = self._sender.proposals.meter.call_begins(self._engine.now())  # the wait for the log begins now
-            self._sender.send(branch.end(ended, calls_ns), receipts, self.drop_branch)
+            self._sender.send(branch.end(ended, self._work), receipts, self.drop_branch)
         except BaseException as error:  # not an error of a call, which is its outcome
             give_back(self._engine, receipts, has_run=True)
             self._give_back()
@@ -248,16 +254,16 @@ class Committer:
             self._background.later(IDLE_SECONDS, self._free_if_idle)
         return self._branch
 
-    def _fill(self, branch: Branch, receipts: list[bytes]) -> int:
-        """Runs timers, and then requests for at least as long. Adds their receipts, and returns the ns that they have run."""
+    def _fill(self, branch: Branch, receipts: list[bytes]) -> None:
+        """Runs timers, and then requests for at least as long. Adds the receipt of each request that it takes."""
         inbox, now, offset = self.inbox, self._engine.now(), self.inbox[-1].wall_offset
         id_, wall = next(self._ids).to_bytes(COMMIT_ID_BYTES), 0 if offset is None else now + offset
         branch.begin(id_, now, wall, self._full_of_timers)
         begun = self._engine.now()
-        self._timers_ns = begun - now
+        self._timers_ns, self._work = begun - now, {}
         if branch.timers_bytes >= FULL_OF_TIMERS_BYTES:
             self._full_of_timers = id_
-            return 0
+            return
         if self._timers_ns < COMMIT_NS:
             most_ns, most_bytes, slice_end = COMMIT_NS, COMMIT_BYTES, begun + self.slice_ns
         else:
@@ -266,15 +272,17 @@ class Committer:
         while not branch.is_over:
             request = inbox.popleft()
             receipts.append(request.receipt)
+            before, calls_before = now, branch.calls_run
             branch.run(
                 request.into, request.values, min(request.deadline, slice_end) if now < request.deadline else None
             )
             now = self._engine.now()
+            calls, ns = self._work.get(request.origin, (0, 0))
+            self._work[request.origin] = calls + branch.calls_run - calls_before, ns + now - before
             if not inbox or inbox[0].after > self._applier.applied + 1 or not branch.runs_calls:
                 break
             if now - begun >= most_ns or branch.size() - branch.timers_bytes >= most_bytes:
                 break
-        return now - begun
 
     def _free_if_idle(self) -> None:
         left = IDLE_SECONDS - (self._engine.now() - self._since) / 1e9
@@ -288,6 +296,8 @@ class Committer:
 
     def _note_applied(self, instance: int, commit: Commit, is_valid: bool) -> None:
         branch = self._branch
+        if (work := commit.work.get(self._sender.node_id)) is not None:
+            self._sender.proposals.note_work(*work)
         if commit.seen is not None:
             self.standing.update()
             self._engine.poke()  # else the node would not notice, after the fast path

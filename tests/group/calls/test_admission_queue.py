@@ -11,7 +11,7 @@ import pytest
 
 import paxos
 from nodes import DEADLINE
-from paxos.recipes import Lock
+from paxos.recipes import Lock, Queue
 from ports import free_port
 from workshop import CALLERS, Scene, Workshop, kinds, play
 
@@ -52,14 +52,14 @@ def test_no_call_of_a_burst_fails_if_it_needs_half_of_the_timeout(how: str) -> N
 
 
 @pytest.mark.parametrize("how", WITH_BYTES)
-def test_the_hopeless_part_of_a_burst_is_refused_early(how: str) -> None:
+def test_the_hopeless_part_of_a_burst_is_refused_at_half_time(how: str) -> None:
     async def story(scene: Scene) -> None:
         await scene.flood(0.5, 0.04, 30, 1)
         calls = await scene.together(400, 0.04, 8)
         assert kinds(calls).keys() == {"result", "Overloaded"}
         assert kinds(calls)["result"] > 140
-        assert sum(bool(call.error) and call.took < 2.5 for call in calls) > 200
-        assert 4 < calls[-1].error.expected_wait < 16
+        assert sum(bool(call.error) and call.took < 5 for call in calls) > 200
+        assert 2 < calls[-1].error.expected_wait < 16
         assert "left of its timeout" in str(calls[-1].error)
 
     play(story, how)
@@ -99,6 +99,28 @@ def test_the_leader_returns_a_burst_that_came_before_its_cost_was_known(how: str
     play(story, how)
 
 
+@pytest.mark.parametrize("how", ["node", "client", "client, bytes"])
+def test_the_slow_calls_of_one_node_do_not_shrink_the_window_of_another(how: str) -> None:
+    async def story(scene: Scene) -> None:
+        flood = asyncio.ensure_future(scene.flood(2, 0.1, 30, 4, scene.other))
+        await asyncio.sleep(1)
+        assert max(call.took for call in await scene.flood(0.001, 1e-5, 30, 3)) < 1.5
+        await flood
+
+    play(story, how)
+
+
+@pytest.mark.parametrize("how", ["node", "client", "client, bytes"])
+def test_a_slow_neighbour_does_not_shrink_the_batches_of_a_list(how: str) -> None:
+    async def story(scene: Scene) -> None:
+        flood = asyncio.ensure_future(scene.flood(1, 0.05, 30, 3))
+        await asyncio.sleep(1)
+        await scene.caller.execute_many([scene.work(-1, 0.0)] * 3000, timeout=1.5)
+        await flood
+
+    play(story, how)
+
+
 def test_one_slow_instance_of_bytes_sets_the_cost_but_one_slow_value_does_not() -> None:
     async def story(scene: Scene) -> None:
         await scene.call(1)
@@ -114,7 +136,7 @@ def test_slow_calls_do_not_fail_the_quick_ones_behind_them(how: str) -> None:
     async def story(scene: Scene) -> None:
         slow = scene.together(12, 0.5)
         await asyncio.sleep(3)
-        await asyncio.gather(slow, *[scene.caller.execute(Workshop.glance()) for _ in range(1000)])
+        assert kinds(await scene.together(1000, 0) + await slow) == {"result": 1012}
         assert scene.proposals.batch_calls > 20, "the estimate has followed"
 
     play(story, how)
@@ -157,6 +179,24 @@ def test_a_lease_overtakes_what_has_reached_the_leader_before_its_cost_was_known
             assert kinds(await scene.together(110, 0.04)) == {"result": 100, "Overloaded": 10}
 
     play(story, how, max_pending=100)
+
+
+def test_a_worker_ends_its_job_under_load_and_waits_for_the_next() -> None:
+    async def story(scene: Scene) -> None:
+        jobs = Queue.on(scene.caller, "mails", timeout=2)
+        for item in 1, 2:
+            await jobs.put(item)
+        async with jobs.job():
+            burst = scene.together(140, 0.04)
+            await asyncio.sleep(2)
+        begun = scene.sim.now
+        with pytest.raises(paxos.NotAvailable, match="no room for 2 s"):
+            await jobs.get()
+        assert scene.sim.now - begun > 1.7
+        async with Lock.on(scene.caller, "nightly", timeout=2):
+            await burst
+
+    play(story, "node")
 
 
 def test_proposals_in_the_queue_are_limited_and_keep_their_order() -> None:
