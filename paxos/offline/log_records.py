@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from paxos.group.members.member_table import ALPHA, CHANGE, HEAD, ROLES, ROW
 from paxos.group.system import records
+from paxos.group.system.answers import AnswerCode
 from paxos.native.protocol._codec import checksum
 
 #: The name of each type of record, by its number.
@@ -60,7 +61,7 @@ def purpose_of(machine: int, data: bytes) -> str:
     if machine != records.COMMITS_ID:
         return f"state machine {machine}"
     if data.startswith(records.Commit.PREFIX) and isinstance(commit := records.decode(data), records.Commit):
-        calls = sum(len(each.outcomes) for each in commit.requests)
+        calls = sum(len(each.outcomes) - each.outcomes.count(AnswerCode.NOT_RUN) for each in commit.requests)
         return f"commit {commit.id.hex()} on base {commit.base.hex()}, calls={calls}"
     return _BESIDE_COMMITS.get(data[:4], "a commit that cannot be read")
 

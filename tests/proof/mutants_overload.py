@@ -46,7 +46,7 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
         "node-hides-its-doubt",
         "88: a node tells its client only of its last attempt",
         "node/calls/keyed.py:_take",
-        "self._call.retry.for_caller(NotRun())",
+        "in_doubt(not_run_in_time())",
         "NotRun()",
         hunt=_SPLIT + "test_a_rest_with_keys_keeps_its_expiry_and_its_doubt",
     ),

@@ -26,6 +26,7 @@ cdef object NO_RESULT = object()
 cdef object PLAIN_READ_BATCH = statemachine.StateMachine.read_batch
 
 cdef enum:
+    EXTRA_SLICE_FACTOR = 4
     QUERIES_PER_CHECK = 16          # queries of a client that are answered before the size of the answers is checked
     TIMER_SLACK_NS = 50_000_000     # a read may exceed its deadline by this many ns, so that several reads can share a timer
 
@@ -57,7 +58,7 @@ cdef class ReadProgress:
     cdef Meter meter
     cdef Py_ssize_t first, taken, end       # indexes of queries; the present time slice began with `first`
     cdef Py_ssize_t size                    # of the answers, in bytes
-    cdef int64_t until
+    cdef int64_t until, yielded_at
     cdef readonly int64_t position, paused_at
 
     def __iter__(self):
@@ -196,6 +197,8 @@ cdef class WaitingReads:
         self.spent, self.must_yield = 0, False
         if self._now and (paused := self.paused()) is not None:
             if self._resume(paused):
+                # Writes may wait for this read. So it gets as much time as others have just taken, up to the slice of a commit.
+                self.spent = -min(self._engine.now() - (<Read>paused).progress.yielded_at, EXTRA_SLICE_FACTOR * self.slice_ns)
                 self.take(self._now, None)
             self.must_yield = True      # the instances that have waited for this read come before the next one
         while self._ready and self._ready[0][1] <= self.known():
@@ -319,7 +322,8 @@ cdef class WaitingReads:
     cdef int pause(self, Read read) except -1:
         """Puts a read with unanswered queries before all others. Like a stale read, it needs no other node any more."""
         read.progress.position = self.known()
-        read.progress.paused_at = read.progress.paused_at or self._engine.now()
+        read.progress.yielded_at = self._engine.now()
+        read.progress.paused_at = read.progress.paused_at or read.progress.yielded_at
         with self._lock:            # as in `submit`, `end` must not miss the read
             if (stopped := self.refusal(read.machine)) is None:
                 self._now = self._now or deque()

@@ -42,6 +42,8 @@ KEPT_SAMPLES: Final = 5
 LINGER_NS: Final = 10**9
 #: The expected wait may take this share of the time that is left. Without a margin, every second call would be late.
 WAIT_SHARE: Final = 0.75
+#: After a new batch, begun calls get at most so many slices in a row.
+DEBT_FACTOR: Final = 8
 
 _NO_PROGRESS: Final = "the calls before this one have got no answer in time; the value was not executed"
 
@@ -51,7 +53,7 @@ class Priority(enum.Enum):
 
     #: It neither waits here, nor is it refused: a record of the library, or the renewal of a lease.
     URGENT = enum.auto()
-    #: It waits ahead of new calls, until its deadline: the rest of a split batch, or a call in doubt.
+    #: It takes turns with new calls, until its deadline: the rest of a split batch, or a call in doubt.
     BEGUN = enum.auto()
     #: It is refused if it would miss its deadline.
     NEW = enum.auto()
@@ -105,6 +107,7 @@ class AdmissionQueue:
         self._begun: deque[Chunk] = deque()
         self._new: deque[Chunk] = deque()
         self._calls = self._bytes = 0
+        self._credit_of_new = 0  # so many new calls go before the next begun one
         self._longest_wait_ns = self._lingers_until = 0
         self._samples: deque[float] = deque(maxlen=KEPT_SAMPLES)
         self._sample_begun_at = self._answered_at = 0
@@ -199,7 +202,7 @@ class AdmissionQueue:
         """Fills the window, if half of it is free. The calls then share instances, whose fixed cost would else stay high."""
         callers, failed = self._callers, []
         with callers.lock:
-            if callers.queue is not self or not self._has_room(next(iter(self._begun or self._new), None), share=0.5):
+            if callers.queue is not self or not self._has_room(next(iter(self._whose_turn()), None), share=0.5):
                 return
             if not (self._begun or self._new):
                 self._sample_begun_at = 0  # idle time says nothing about the speed
@@ -208,14 +211,26 @@ class AdmissionQueue:
                 return
             callers.gather(True)
             try:
-                while (waiting := self._begun or self._new) and self._has_room(waiting[0]):
+                while (waiting := self._whose_turn()) and self._has_room(waiting[0]):
                     chunk = waiting.popleft()
                     self._count(chunk, -1)
+                    self._note_turn(chunk)
                     if (error := self._release(chunk)) is not None:
                         failed.append((chunk, error))
             finally:
                 callers.gather(False)
         self._fail(failed)
+
+    def _whose_turn(self) -> deque[Chunk]:
+        """Begun and new calls get equal shares. Otherwise a few long lists would starve all other callers."""
+        return self._new if self._new and (self._credit_of_new > 0 or not self._begun) else self._begun
+
+    def _note_turn(self, chunk: Chunk) -> None:
+        calls, per_slice = len(chunk.calls), self._callers.batch_calls
+        if chunk.priority is Priority.BEGUN:
+            self._credit_of_new = min(self._credit_of_new, 0) + min(calls, per_slice)
+        else:  # a long batch also pays for its rest, or more would begin than can end
+            self._credit_of_new = max(self._credit_of_new, 0) - min(calls, DEBT_FACTOR * per_slice)
 
     def _release(self, chunk: Chunk) -> PaxosError | None:
         now = self._engine.now()

@@ -32,7 +32,7 @@ from paxos.group.life_cycle.group_state import GroupState, node_closed
 from paxos.group.system.agreed import Agreed
 from paxos.group.system.answers import AnswerCode
 from paxos.group.system.caller_table import MOST_VALUES
-from paxos.group.system.records import ASK_TIME, CALLS_ID, REQUESTS, SKIPS_ID, SYSTEM_ID, GiveBack
+from paxos.group.system.records import ASK_TIME, CALLS_ID, REQUESTS, SKIPS_ID, SYSTEM_ID, GiveBack, ValuePart
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import (
     FOREVER_NS,
@@ -292,20 +292,25 @@ class Proposals(Callers):
 
     def hand_over(self, entry: Completion | ChunkCompletion, values: Sequence[bytes], deadline: int, into: int) -> None:
         """Hands values to the engine. ``deadline`` is on the engine's clock, in ns. ``entry`` receives the results."""
-        self._admit(entry, values, deadline, into, values, Priority.SINGLE_ATTEMPT)
+        if into != SYSTEM_ID:
+            self._admit(entry, values, deadline, into, values, Priority.SINGLE_ATTEMPT)
+        else:  # of a large value, only the last record makes work for the state machine
+            self._admit(
+                entry, values, deadline, into, () if values[0].startswith(ValuePart.PREFIX) else values, Priority.NEW
+            )
 
     def _admit(
         self, entry: Completion | ChunkCompletion, values: Sequence[bytes], deadline: int, into: int, calls: Sequence[bytes],
         priority: Priority,
     ) -> None:  # fmt: skip
         """Sends a chunk, or lets it wait for room. For the parameters, see :class:`Chunk`."""
-        if not calls or (self._urgent and all(map(self._is_urgent, calls))):
+        if self._urgent and calls and all(map(self._is_urgent, calls)):
             priority = Priority.URGENT
         now = self._engine.now()
         chunk = Chunk(entry, values, deadline, into, calls, priority, now)
         with self.lock:
             try:
-                if priority is Priority.URGENT or self.may_skip_queue(deadline - now):
+                if priority is Priority.URGENT or not calls or self.may_skip_queue(deadline - now):
                     self._send(chunk, priority is Priority.URGENT)
                 else:
                     self._enqueue(chunk)

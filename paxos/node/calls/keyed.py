@@ -148,7 +148,9 @@ class _KeyedBatch:
             if (
                 outcome is AnswerCode.NOT_RUN
             ):  # a client must learn of this node's doubt, and then sends the call again, too
-                self._outcomes[index] = NotRun() if self._local else self._call.retry.for_caller(NotRun())
+                self._outcomes[index] = (
+                    in_doubt(not_run_in_time()) if self._call.retry.doubt and not self._local else NotRun()
+                )
             elif type(outcome) is AnswerCode:
                 self.fail(index, _error(outcome, self._requests[index][0]))
             elif type(outcome) is Refusal:  # an earlier attempt may still reach a leader that takes the call

@@ -22,9 +22,9 @@ WITH_BYTES = [*CALLERS, "node, bytes", "client, bytes"]
 @pytest.mark.parametrize(("load", "timeout"), [(2, 3), (10, 3), (4, 0.6)])
 def test_goodput_stays_and_refusals_come_early(how: str, load: int, timeout: float) -> None:
     async def story(scene: Scene) -> None:
-        steady = scene.sim.now + 8
+        steady = scene.sim.now + 10  # bytes that were chosen before their cost was known take seconds
         floods = await asyncio.gather(
-            *[scene.flood(load / 2, 0.04, timeout, 14, at) for at in (scene.caller, scene.other)]
+            *[scene.flood(load / 2, 0.04, timeout, 16, at) for at in (scene.caller, scene.other)]
         )
         results = [
             sum(not call.error and 0 < call.begun + call.took - steady < 6 for call in calls) for calls in floods
@@ -119,6 +119,30 @@ def test_a_slow_neighbour_does_not_shrink_the_batches_of_a_list(how: str) -> Non
         await flood
 
     play(story, how)
+
+
+@pytest.mark.parametrize("method", ["execute_many", "propose_many"])
+def test_long_lists_take_turns_with_other_calls(method: str) -> None:
+    async def story(scene: Scene) -> None:
+        lists = asyncio.gather(
+            *[getattr(scene.caller, method)([scene.work(-1, 0.01)] * 80, timeout=30) for _ in range(8)]
+        )
+        await asyncio.sleep(1)
+        assert max(call.took for call in await scene.flood(0.3, 0.01, 30, 3)) < 0.5
+        await lists
+
+    play(story, "node")
+
+
+def test_a_large_value_waits_in_the_queue_only_once() -> None:
+    async def story(scene: Scene) -> None:
+        scene.proposals.large.above = scene.proposals.large.part_size = 1000
+        flood = asyncio.ensure_future(scene.flood(2, 0.04, 3, 10))
+        await asyncio.sleep(4)
+        assert await scene.caller.execute(b"-1 0".ljust(10_000), timeout=6) == -1
+        await flood
+
+    play(story, "node, bytes")
 
 
 def test_one_slow_instance_of_bytes_sets_the_cost_but_one_slow_value_does_not() -> None:

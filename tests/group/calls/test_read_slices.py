@@ -10,6 +10,7 @@ import pytest
 
 import paxos
 from paxos.testing import SimCluster
+from paxos.testing.loop import take_time
 
 MANY = 600  # queries; their slices outlast a write
 #: The state that each query has seen.
@@ -179,3 +180,27 @@ def test_no_query_runs_after_its_read_has_ended(sim: SimCluster, end: str) -> No
         assert len(seen) < MANY
 
     sim.run(story())
+
+
+class Slow(paxos.StateMachine):
+    def apply(self, instance: int, value: bytes) -> None:
+        take_time(0.04)
+
+    def read(self, query: bytes) -> None:
+        take_time(0.001)
+
+
+def test_a_paused_read_gets_half_of_the_time_beside_a_busy_group() -> None:
+    async def story() -> None:
+        async def write() -> None:
+            while not read.done():
+                await client.execute(b"work")
+
+        client = await cluster.connect(1)
+        group = await client.create_group("tenant", kind="slow")
+        read, begun = group.read_many([b"get"] * 1000, timeout=60), cluster.now
+        await asyncio.gather(read, write(), write())
+        assert cluster.now - begun < 2.5
+
+    with SimCluster(Slow, kinds={"slow": Slow}, seed=1) as cluster:
+        cluster.run(story())
