@@ -14,8 +14,8 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
         "batch-without-a-slice",
         "88: a batch holds the leader until its end",
         "typed/commits/committer.py:_fill",
-        "min(request.deadline, slice_end)",
-        "request.deadline",
+        "request.deadline < slice_end",
+        "slice_end",
         hunt=_SPLIT + "test_a_batch_holds_the_leader_for_one_slice_and_its_first_results_come_at_once",
     ),
     Mutant(

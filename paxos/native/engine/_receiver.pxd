@@ -27,6 +27,7 @@ cdef class Callers:
     cdef readonly double call_ns
     cdef public int64_t max_wait, distance
     cdef public object queue
+    cdef double timeout_share
     cdef Work samples[3]            # the first one is still open
 
     cpdef void note_work(self, int64_t calls, int64_t ns) noexcept

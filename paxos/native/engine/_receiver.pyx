@@ -47,7 +47,9 @@ cdef bytes STAMP_PREFIX = int(STAMP_KIND).to_bytes(4, "little")
 
 # See group/calls/admission_queue.py.
 cdef double WINDOW_DIVISOR = 4      # a node has this part of `max_wait` in flight, because the other nodes write, too
-cdef double TIMEOUT_DIVISOR = 5     # this part of a short timeout takes the place of `max_wait`
+# This part of a short timeout takes the place of `max_wait`. Bytes get less, because one instance may have the windows of all
+# nodes, and no node can refuse a call while it applies that instance.
+cdef double TYPED_TIMEOUT_SHARE = 0.2, BYTES_TIMEOUT_SHARE = 0.1
 cdef double BATCH_NS = 40e6         # a batch has about this much work, so that it fits into the slice of a commit
 cdef int64_t SAMPLE_NS = 100_000_000
 cdef int64_t CONVINCING_CALLS = 8   # a slow instance with so many calls replaces all earlier samples
@@ -183,7 +185,7 @@ cdef class Callers:
             self.batch_calls = 1 + <Py_ssize_t>(BATCH_NS / self.call_ns)
 
     cpdef double window_ns(self, double timeout_ns) noexcept:
-        return max(min(<double>self.max_wait, timeout_ns / TIMEOUT_DIVISOR) / WINDOW_DIVISOR, BATCH_NS) + <double>(2 * self.distance)
+        return max(min(<double>self.max_wait, timeout_ns * self.timeout_share) / WINDOW_DIVISOR, BATCH_NS) + <double>(2 * self.distance)
 
     cpdef bint may_skip_queue(self, double timeout_ns) noexcept:
         cdef double work = <double>self.in_flight * self.call_ns
@@ -276,6 +278,7 @@ cdef class Receiver:
         self.commits = commits
         self.timeline = timeline
         self.callers = callers
+        callers.timeout_share = BYTES_TIMEOUT_SHARE if commits is None else TYPED_TIMEOUT_SHARE
         self.machine = callers.machine if commits is None else COMMITS_ID
         self.applied = self.since = -1
 
