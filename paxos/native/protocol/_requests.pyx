@@ -35,6 +35,10 @@ cdef int64_t BUSY_AGAIN_NS = 50_000_000         # or this long, if its program k
 cdef int64_t ASK_EVERY_NS = 250_000_000
 cdef int64_t SPARED_NS = 60_000_000_000         # a relieved leader does not want the group back for this long
 
+cdef enum:
+    FEW_VALUES = 256                # small requests may overtake while Python has fewer values than this
+    SMALL_REQUEST_BYTES = 256       # or batch_bytes / FEW_VALUES, if that is more. So small ones never use up the credit
+
 
 cdef void _append(ChunkList *chunks, Chunk *c) noexcept nogil:
     c.next = NULL
@@ -84,24 +88,34 @@ cdef void requests_add(Replica *r, Chunk *c) noexcept nogil:
     _append(&r.requests, c)
 
 
-cdef void requests_give(Replica *r) noexcept nogil:
-    cdef Chunk *c
+cdef void _give(Replica *r, Chunk *c) noexcept nogil:
     cdef Pending *p
-    cdef Effect *e
+    if _head(c).origin == r.options.node:
+        p = pending_at(r, _head(c).seq)
+        if p == NULL:
+            _drop(c)                # its caller was told that it was not executed (rule 18)
+            return
+        p.state = CHUNK_PROPOSED
+        p.ballot = r.ballot
+    _append(&r.given, c)
+    cdef Effect *e = out_effect(&r.out, EFFECT_REQUEST)
+    e.instance = r.chosen
+    e.end = r.ballot.round
+    e.value = value_ref(c.bytes)
+
+
+cdef void requests_give(Replica *r) noexcept nogil:
     while r.requests.head != NULL and r.given.bytes < r.options.batch_bytes and r.given.values < r.options.batch_values:
-        c = _remove(&r.requests, NULL)
-        if _head(c).origin == r.options.node:
-            p = pending_at(r, _head(c).seq)
-            if p == NULL:
-                _drop(c)            # its caller was told that it was not executed (rule 18)
-                continue
-            p.state = CHUNK_PROPOSED
-            p.ballot = r.ballot
-        _append(&r.given, c)
-        e = out_effect(&r.out, EFFECT_REQUEST)
-        e.instance = r.chosen
-        e.end = r.ballot.round
-        e.value = value_ref(c.bytes)
+        _give(r, _remove(&r.requests, NULL))
+    # A few large calls may have used up the credit. Python must still see the renewal of a lease that waits behind more (rule 91).
+    cdef Chunk *before = NULL
+    cdef Chunk *c = r.requests.head
+    while c != NULL and r.given.values < FEW_VALUES and r.given.values < r.options.batch_values:
+        if c.bytes.size <= SMALL_REQUEST_BYTES or c.bytes.size <= r.options.batch_bytes // FEW_VALUES:
+            _give(r, _remove(&r.requests, before))
+        else:
+            before = c
+        c = r.requests.head if before == NULL else before.next
 
 
 cdef void requests_note_given(Replica *r, uint64_t round) noexcept nogil:

@@ -195,8 +195,20 @@ def test_python_gets_requests_only_within_its_credit(world: World, limit: dict[s
         assert len(leader.given) == given
 
 
+def test_small_requests_overtake_only_while_python_has_few(world: World) -> None:
+    leader, second, _ = start(world, (1, 1, 1), batch_bytes=2000, batch_values=4096)
+    leader.commits = False
+    for value in [bytes(1000)] * 4 + [b"small"] * 200:
+        second.request(value)
+    run(world)
+    assert [each.values for each in leader.given] == [[bytes(1000)]] * 2 + [[b"small"]] * 126
+    leader.commit(*leader.given)
+    run(world)
+    assert [each.values for each in leader.given[128:]] == [[bytes(1000)]] * 2 + [[b"small"]] * 74
+
+
 def test_a_commit_that_expires_in_the_queue_returns_its_credit(world: World) -> None:
-    leader, second, _ = start(world, batch_bytes=1)
+    leader, second, _ = start(world, batch_values=2)
     leader.commits = False
     second.request(b"a")
     second.request(b"b")
@@ -210,7 +222,7 @@ def test_a_commit_that_expires_in_the_queue_returns_its_credit(world: World) -> 
 
 
 def test_only_a_request_that_python_has_got_expires_as_unknown(world: World) -> None:
-    leader, *_ = start(world, batch_bytes=1)
+    leader, *_ = start(world, batch_values=2)
     leader.commits = False
     leader.request(b"given", 0.1)
     leader.request(b"waits", 0.1)
