@@ -465,7 +465,8 @@ class GroupRuntime:
         self.guard(self.members.refresh)
         if not self.applier.own_thread:  # else a digest would be taken during the reads
             self.checks.follow_objections()
-        self.reads.answer()
+        if not (self._events and self.reads.gives_way(self._events)):
+            self.reads.answer()
         self._end_late()
 
     def _end_late(self) -> None:

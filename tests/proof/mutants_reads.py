@@ -199,4 +199,12 @@ READING: Final[tuple[Mutant, ...]] = (
         "< 0",
         hunt="test group/calls/test_read_slices.py::test_a_long_read_fails_only_if_a_write_waits",
     ),
+    Mutant(
+        "next-read-holds-the-same-writes",
+        "20: one long read after the other starves the writes",
+        "group/calls/reads.py:gives_way",
+        "first.instance < self._held_until",
+        "False",
+        hunt="test group/calls/test_read_slices.py::test_one_long_read_after_the_other_does_not_starve_the_writes",
+    ),
 )

@@ -82,6 +82,7 @@ class Reads(WaitingReads):
         self._token = 0  # identifies the newest read-index request
         self._gap = 0  # ns between two pipelined read-index requests
         self._poked = False  # whether the timer that ends the wait for a leader has been set
+        self._held_until = 0  # the instances below this one have waited for a paused read
 
     @property
     def waiting(self) -> int:
@@ -160,7 +161,13 @@ class Reads(WaitingReads):
         if self._engine.now() - read.progress.paused_at >= HOLD_SECONDS * 10**9:
             self._end_paused(read, f"took more than {HOLD_SECONDS} s, and writes had to wait for them")
             return False
+        self._held_until = chosen[-1].instance + 1
         return sum([sum(map(len, values)) for event in chosen for _, values in event.runs]) <= HOLD_BYTES
+
+    def gives_way(self, events: Iterable[EngineEvent]) -> bool:
+        """Returns whether all reads must wait, because an ended read has held back some of these events."""
+        first = next((event for event in events if type(event) is Chosen), None)
+        return first is not None and first.instance < self._held_until and self.paused() is None
 
     def _resume(self, read: Read) -> bool:
         """Prepares the next time slice of the paused read, or ends the read. Returns whether it goes on."""

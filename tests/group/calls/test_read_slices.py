@@ -204,3 +204,51 @@ def test_a_paused_read_gets_half_of_the_time_beside_a_busy_group() -> None:
 
     with SimCluster(Slow, kinds={"slow": Slow}, seed=1) as cluster:
         cluster.run(story())
+
+
+class SlowTyped(paxos.Replicated):
+    @paxos.command
+    def add(self) -> None:
+        take_time(0.005)
+
+    @paxos.query
+    def get(self) -> None:
+        take_time(0.01)
+
+
+class SlowPlain(paxos.StateMachine):
+    def apply(self, instance: int, value: bytes) -> None:
+        take_time(0.005)
+
+    def read(self, query: bytes) -> None:
+        take_time(0.01)
+
+
+class SlowOwnThread(SlowPlain):
+    own_thread = True
+
+
+@pytest.mark.parametrize("machine", [SlowTyped, SlowPlain, SlowOwnThread])
+@pytest.mark.parametrize("consistency", ["linearizable", "stale"])
+def test_one_long_read_after_the_other_does_not_starve_the_writes(machine: Any, consistency: Any) -> None:
+    async def story() -> None:
+        async def read() -> int:
+            count = 0
+            while cluster.now < end:
+                await client.read_many([query] * 50, consistency=consistency, timeout=30)
+                count += 1
+            return count
+
+        await cluster.execute(write)
+        await cluster.settle()
+        client, end = await cluster.connect(cluster.leader().status().result().node_id), cluster.now + 10
+        readers, writes = asyncio.gather(read(), read()), []
+        while cluster.now < end:
+            writes += [asyncio.ensure_future(node.execute(write, timeout=5)) for node in cluster.nodes]
+            await asyncio.sleep(0.075)
+        await asyncio.gather(*writes)
+        assert sum(await readers) >= 8
+
+    query, write = (SlowTyped.get(), SlowTyped.add()) if machine is SlowTyped else (b"get", b"add")
+    with SimCluster(machine, seed=1, max_wait=1) as cluster:
+        cluster.run(story())
