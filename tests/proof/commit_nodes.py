@@ -195,7 +195,7 @@ class Node:
     """One process. For its ``Committer`` and its ``CommitSender``, it plays the engine and the rest of a group."""
 
     applying = suspended = False
-    max_wait, queue = 0, None
+    max_wait = 0
     meter = SimpleNamespace(call_begins=int)
     state = SimpleNamespace(stopped=False, closed=False, needs_checkpoint=False, watch=bool)
 

@@ -39,8 +39,6 @@ COMMIT_NS: Final = 2_000_000
 COMMIT_BYTES: Final = 128 << 10
 #: A commit begins no further call after this many ns. The owner of the batch sends its rest again (rule 88).
 SLICE_NS: Final = 50_000_000
-#: A commit reports no work if its only request took less than this many ns. The report would cost a lone call 2 %.
-QUICK_NS: Final = 200_000
 #: The leader runs no calls while its pending commits have more bytes. Short calls may change many rows.
 PENDING_BYTES: Final = 16 << 20
 #: A group without commits for this many seconds frees its tentative state.
@@ -275,8 +273,6 @@ class Committer:
             until = request.deadline if request.deadline < slice_end else slice_end
             branch.run(request.into, request.values, until if now < request.deadline else None)
             now = self._engine.now()
-            if not (inbox or self._work) and now - before < QUICK_NS:
-                break
             calls, ns = self._work.get(request.origin, (0, 0))
             self._work[request.origin] = calls + branch.calls_run - calls_before, ns + now - before
             if not inbox or inbox[0].after > self._applier.applied + 1 or not branch.runs_calls:
@@ -299,8 +295,8 @@ class Committer:
 
     def _note_applied(self, instance: int, commit: Commit, is_valid: bool) -> None:
         branch = self._branch
-        if commit.work or self._sender.proposals.queue is not None:
-            self._note_work(commit)
+        if (work := commit.work.get(self._sender.node_id)) is not None:
+            self._sender.proposals.note_work(*work)
         if commit.seen is not None:
             self.standing.update()
             self._engine.poke()  # else the node would not notice, after the fast path
@@ -312,14 +308,6 @@ class Committer:
             self._confirm(branch, instance)
         else:
             self._since = self._engine.now()
-
-    def _note_work(self, commit: Commit) -> None:
-        if not commit.work:  # a quick request, perhaps of this node: its window may have room for only one
-            self._sender.proposals.note_work(
-                sum([type(each) is bytes for one in commit.requests for each in one.outcomes]), 0
-            )
-        elif (work := commit.work.get(self._sender.node_id)) is not None:
-            self._sender.proposals.note_work(*work)
 
     def _confirm(self, branch: Branch, instance: int) -> None:
         own = branch.pending[0]
