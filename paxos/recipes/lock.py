@@ -114,7 +114,7 @@ class Lock(Recipe):
 
     emits: ClassVar[Any] = Grant
     _paxos_upkeep = True  # leases must expire even in a paused copy, where the holders never release their locks
-    _paxos_urgent: ClassVar[tuple[bytes, ...]] = b"renew(name,token", b"release(name,claim"
+    _paxos_urgent: ClassVar[tuple[bytes, ...]] = b"acquire(name,claim", b"renew(name,token", b"release(name,claim"
 
     _lines: Table[str, _Line]
     _lock_claims: Table[tuple[str, bytes], _Entry]
@@ -449,7 +449,7 @@ class _Claim(Handle):
             call = Lock.acquire(terms.name, self._id, terms.lease, terms.wait > 0, self._number)
             self._unsure = True
             try:
-                token = await self._execute_patiently(call)
+                token = await self._execute(call)
             except OutcomeUnknown as error:  # the claim is withdrawn, so the outcome does not matter to the caller
                 raise NotAvailable(
                     f"the lock {terms.name!r:.80} was not taken, because no answer came in time"

@@ -115,6 +115,22 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
         hunt=_QUEUE + "test_a_lease_overtakes_what_has_reached_the_leader_before_its_cost_was_known",
     ),
     Mutant(
+        "lease-waits-in-the-engine",
+        "91: the renewal of a lock waits behind large requests that Python has not got yet",
+        "native/protocol/_requests.pyx:requests_give",
+        "r.given.values < FEW_VALUES",
+        "False",
+        hunt=_QUEUE + "test_a_lease_overtakes_large_calls_that_wait_in_the_engine",
+    ),
+    Mutant(
+        "lease-waits-in-its-socket",
+        "91: the large calls of a client fill its connection",
+        "remote/client/link.py:send",
+        "self._window_bytes >= WRITE_WINDOW_BYTES",
+        "False",
+        hunt=_QUEUE + "test_the_large_calls_of_a_client_do_not_fill_its_connection",
+    ),
+    Mutant(
         "burst-stays-at-the-leader",
         "91: the calls of all nodes wait behind the burst of one",
         "typed/commits/committer.py:_sort_backlog",

@@ -29,6 +29,10 @@ class Workshop(Lock, Queue[int]):
         return number
 
     @paxos.command
+    def work_on(self, data: bytes, seconds: float) -> None:
+        take_time(seconds)
+
+    @paxos.command
     def glance(self) -> int:
         return self.pages_left
 

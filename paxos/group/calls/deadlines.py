@@ -33,7 +33,7 @@ def still_wanted(deadlines: Sequence[float], now: float) -> list[int]:
 def not_run_in_time() -> PaxosError:
     """Returns the error of a write that has waited for its turn until its deadline."""
     return Overloaded(
-        "the group was busy with other calls for too long, so the value was not executed: try again later, or write less"
+        "the value has waited for its turn until its timeout, so it was not executed: write less, or use a longer timeout"
     )
 
 

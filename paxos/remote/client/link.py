@@ -14,7 +14,7 @@ import socket
 import ssl
 import sys
 from asyncio import _get_running_loop  # asyncio exports it; it returns None outside a loop
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple, Protocol
@@ -36,7 +36,7 @@ from paxos.errors import (
     VersionRefused,
 )
 from paxos.group.calls._caller import Numbers
-from paxos.group.calls.deadlines import Deadlines
+from paxos.group.calls.deadlines import Deadlines, not_run_in_time
 from paxos.group.tasks._pending import is_foreign
 from paxos.group.tasks.completion import Completion, complete, complete_raised, complete_with
 from paxos.group.tasks.runner import Future
@@ -58,6 +58,10 @@ _DIAL_SECONDS: Final = 1.0  # the timeout of each step of connecting to a node, 
 _PAUSE_SECONDS: Final = 0.02, 0.5  # shortest and longest time between two attempts to reach any node
 #: TCP keepalive settings. A call may have no timeout, so TCP must detect a dead machine. This takes 10 + 3 * 5 seconds.
 KEEPALIVE: Final = 10, 5, 3
+#: Large writes wait at the client while a connection has so many bytes of them in flight. At twice as many, the node would stop
+#: reading, and the renewal of a lease could not pass (rule 91).
+WRITE_WINDOW_BYTES: Final = 32 << 20
+_LARGE_WRITE_BYTES: Final = 4096
 _MOST_NAMES: Final = 10_000  # the maximum number of group names that a link caches
 _THIN: Final = "has not answered in time, but data was still on its way. A slow network needs a longer timeout="
 _SILENT: Final = "no answer"
@@ -188,6 +192,7 @@ class Call:
     follows: Call | None = None  # an earlier call; this call must use the same connection
     wire: Wire | None = None  # with `watches`: the connection on which the call was last sent
     forms: Sequence[Callable[[Any], object] | None] = ()  # of a read: they decode the answers
+    window_bytes: int = 0  # what it takes of WRITE_WINDOW_BYTES while it is in flight
 
     def packed(self, number: int, timeout: float) -> bytes:
         """Returns the request. Raises TypeError."""
@@ -499,13 +504,16 @@ class ClientLink:
         for wire in list(self._wires):
             late = [number for number, call in wire.calls.items() if now > call.until and wire.is_late(call, now)]
             for number in late:
-                self._end_late(wire, wire.calls.pop(number), now < wire.moved_at + GRACE_SECONDS)
+                self._end_late(wire, wire.pop(number), now < wire.moved_at + GRACE_SECONDS)
+            if wire.queued:
+                wire.end_late_queued(now)
         self._checking = bool(self._unsent() or any(wire.calls for wire in self._wires))
         if self._checking:
             self.loop.call_later(_CHECK_EVERY_SECONDS, self._end_late_calls)
 
     def _unsent(self) -> list[Call]:
-        return [*self._waiting, *(self.routes.waiting() if self.routes else ())]
+        queued = [call for wire in self._wires for call in wire.queued]
+        return [*self._waiting, *queued, *(self.routes.waiting() if self.routes else ())]
 
     def _end_late(self, wire: Wire, call: Call, thin: bool) -> None:
         kind = OutcomeUnknown if call.changes else NotAvailable
@@ -762,6 +770,8 @@ class Wire(asyncio.BufferedProtocol):
         self.link = link
         self.address = address
         self.calls: dict[int, Call] = {}
+        self.queued: deque[Call] = deque()  # large writes that wait for room in the window
+        self._window_bytes = 0
         self._number = 0  # the number of the newest call
         self.transport: Any = None  # an asyncio.Transport after connection_made()
         self._parser: Any = hiredis.Reader(replyError=decode_error)
@@ -829,6 +839,12 @@ class Wire(asyncio.BufferedProtocol):
         except TypeError as error:
             call.end(TypeError(f"an argument has a wrong type: {error}"))
             return
+        if call.changes and len(data) > _LARGE_WRITE_BYTES:
+            if self._window_bytes >= WRITE_WINDOW_BYTES:
+                self.queued.append(call)
+                return
+            call.window_bytes = len(data)
+            self._window_bytes += len(data)
         if not self.calls:
             self.transport.write(data)
         else:  # calls of the same iteration of the event loop share a write
@@ -838,6 +854,29 @@ class Wire(asyncio.BufferedProtocol):
         self.calls[self._number] = call
         if call.watches:
             call.wire = self
+
+    def pop(self, number: int) -> Call:
+        """Returns a call that is no longer in flight."""
+        call = self.calls.pop(number)
+        self._window_bytes -= call.window_bytes
+        return call
+
+    def _send_queued(self) -> None:
+        """Sends the queued writes for which the window has room."""
+        while self.queued and self.open and self._window_bytes < WRITE_WINDOW_BYTES:
+            call, now = self.queued.popleft(), self.link.loop.time()
+            if (left := call.until + call.more - now) <= 0:
+                call.end(not_run_in_time())
+                continue
+            timeout = min(call.timeout, left)  # the attempt begins only now
+            call.until, call.more = now + timeout, left - timeout if call.more else 0
+            self.send(call, timeout)
+
+    def end_late_queued(self, now: float) -> None:
+        late = [call for call in self.queued if now >= call.until + call.more]
+        self.queued = deque([call for call in self.queued if now < call.until + call.more])
+        for call in late:
+            call.end(not_run_in_time())
 
     def _flush(self) -> None:
         out, self._out = self._out, []
@@ -852,8 +891,8 @@ class Wire(asyncio.BufferedProtocol):
         self.received_at = self.link.loop.time()
         while self.open and (reply := self._reply()) is not False:
             if type(reply) is list and 2 <= len(reply) <= 3:
-                call = self.calls.pop(reply[0], None)
-                if call is not None:
+                if reply[0] in self.calls:
+                    call = self.pop(reply[0])
                     if len(reply) == 3:
                         call.group.bind(reply[2])
                     self.link.answered(self, call, reply[1])
@@ -872,6 +911,8 @@ class Wire(asyncio.BufferedProtocol):
                 self.end(f"this is not a node that was opened with serve=; its answer is {reply!r:.200}")
         if self._parser.has_data():
             self.moved_at = self.received_at
+        if self.queued:
+            self._send_queued()
         if self.left and not self.calls:
             self.end()
 
@@ -887,6 +928,11 @@ class Wire(asyncio.BufferedProtocol):
         self.left = True
         if not self.calls:
             self.end()
+        queued, self.queued = self.queued, deque()
+        for call in queued:
+            error = NotAvailable(f"the client has left the node at {self.address} before it could send the value")
+            error.__cause__ = ConnectionError()  # so `execute` tries again
+            call.end(NodeClosed("this client was closed") if self.link.closed else error)
 
     def end(self, why: str = "") -> None:
         self.open = False

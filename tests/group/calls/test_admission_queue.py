@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -205,6 +206,76 @@ def test_a_lease_overtakes_what_has_reached_the_leader_before_its_cost_was_known
     play(story, how, max_pending=100)
 
 
+@pytest.mark.parametrize("how", ["node", "client"])
+def test_a_lease_overtakes_large_calls_that_wait_in_the_engine(how: str) -> None:
+    async def story(scene: Scene) -> None:
+        async with Lock.on(scene.caller, "nightly", lease=2):
+            await asyncio.gather(*[scene.other.execute(Workshop.work_on(bytes(40_000), 0.04)) for _ in range(100)])
+
+    play(story, how)
+
+
+def test_the_large_calls_of_a_client_do_not_fill_its_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The node would stop reading. The lease would then wait in the socket, and so would calls whose time runs out."""
+
+    async def story(scene: Scene) -> None:
+        async with Lock.on(scene.caller, "nightly", lease=2):
+            calls = [scene.caller.execute(Workshop.work_on(bytes(40_000), 0.04), timeout=5) for _ in range(200)]
+            outcomes = Counter(map(type, await asyncio.gather(*calls, return_exceptions=True)))
+        assert outcomes[type(None)] > 0.8 * 5 / 0.04
+        assert outcomes[paxos.Overloaded] > 60
+
+    monkeypatch.setattr("paxos.remote.server.server._CALL_BYTES", 800_000)
+    monkeypatch.setattr("paxos.remote.client.link.WRITE_WINDOW_BYTES", 600_000)
+    play(story, "client")
+
+
+@pytest.mark.parametrize("end", ["close", "crash"])
+def test_writes_that_wait_for_their_connection_outlast_it(monkeypatch: pytest.MonkeyPatch, end: str) -> None:
+    async def story(scene: Scene) -> None:
+        client = await scene.sim.connect(third := 6 - scene.at - scene.leader, scene.at)
+        await client.execute(Workshop.glance())
+        calls = [client.execute(Workshop.work_on(bytes(40_000), 0.1)) for _ in range(10)]
+        ended = asyncio.gather(*calls, return_exceptions=True)
+        await asyncio.sleep(0.05)
+        await (client.close() if end == "close" else scene.sim.crash(third))
+        outcomes = Counter(map(type, await ended))
+        assert outcomes.keys() == ({type(None)} if end == "crash" else {paxos.OutcomeUnknown, paxos.NodeClosed})
+
+    monkeypatch.setattr("paxos.remote.client.link.WRITE_WINDOW_BYTES", 1)
+    play(story, "client")
+
+
+@pytest.mark.parametrize("how", ["node", "client"])
+def test_a_waiter_gets_its_lock_under_load(how: str) -> None:
+    async def wait(scene: Scene) -> None:
+        async with Lock.on(scene.caller, "nightly", timeout=1):
+            pass
+
+    async def story(scene: Scene) -> None:
+        async with Lock.on(scene.caller, "nightly", lease=2):
+            waiter = asyncio.ensure_future(wait(scene))
+            await asyncio.sleep(0.1)
+            burst = scene.together(200, 0.04)
+            await asyncio.sleep(3)
+        await waiter
+        assert not burst.done()
+        await burst
+
+    play(story, how)
+
+
+def test_the_quick_calls_of_another_node_do_not_lower_the_cost() -> None:
+    async def story(scene: Scene) -> None:
+        flood = asyncio.ensure_future(scene.flood(4, 0.04, 3, 6))
+        await asyncio.sleep(2)
+        while not flood.done():
+            await scene.call(0, at=scene.other)
+            assert scene.proposals.call_ns > 0.039e9
+
+    play(story, "node")
+
+
 def test_a_worker_ends_its_job_under_load_and_waits_for_the_next() -> None:
     async def story(scene: Scene) -> None:
         jobs = Queue.on(scene.caller, "mails", timeout=2)
@@ -217,8 +288,7 @@ def test_a_worker_ends_its_job_under_load_and_waits_for_the_next() -> None:
         with pytest.raises(paxos.NotAvailable, match="no room for 2 s"):
             await jobs.get()
         assert scene.sim.now - begun > 1.7
-        async with Lock.on(scene.caller, "nightly", timeout=2):
-            await burst
+        await burst
 
     play(story, "node")
 
