@@ -54,9 +54,9 @@ async def resolved(result: Any) -> Any:
     return await result if inspect.isawaitable(result) else result
 
 
-def client_settings(address: str, threads: bool = False, **login: str) -> str:
+def client_settings(address: str | list[str], threads: bool = False, loop: str = "asyncio", **login: str) -> str:
     """Returns the argument of a program that has a client of the node at ``address``, in place of a node."""
-    return json.dumps({"connect": address, "threads": threads, "login": login, "loop": "asyncio"})
+    return json.dumps({"connect": address, "threads": threads, "login": login, "loop": loop})
 
 
 async def open_node(given: dict[str, Any]) -> Any:
@@ -78,16 +78,21 @@ async def open_node(given: dict[str, Any]) -> Any:
     )
 
 
-async def serve(given: dict[str, Any]) -> None:
+async def answer_requests(subject: object) -> None:
+    """Says that the process is ready. Then calls each requested function with ``subject``, until stdin ends."""
     requests = asyncio.StreamReader()
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(requests), sys.stdin)
+    print("null", flush=True)
+    while line := await requests.readline():
+        name, arguments = json.loads(line)
+        print(json.dumps(await resolved(pkgutil.resolve_name(name)(subject, **arguments))), flush=True)
+
+
+async def serve(given: dict[str, Any]) -> None:
     connect = paxos.connect_sync if given["threads"] else paxos.connect
     node = await resolved(connect(given["connect"], **given["login"]) if "connect" in given else open_node(given))
     try:
-        print("null", flush=True)
-        while line := await requests.readline():
-            name, arguments = json.loads(line)
-            print(json.dumps(await resolved(pkgutil.resolve_name(name)(node, **arguments))), flush=True)
+        await answer_requests(node)
     finally:
         await resolved(node.close())
 

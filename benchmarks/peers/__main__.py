@@ -140,6 +140,7 @@ Examples:
   make peers ARGS="--tpcc --publish"
   make peers ARGS="--tpcc alone,1 --scale 0.1"
   make peers ARGS="--loads long --long 60"
+  make peers ARGS="--loads workers,workers-sync --seconds 5"
   make peers ARGS="--systems asyncio,uvloop,dragonboat --loads 1,1000"
   make peers ARGS="--checkout ../before --systems asyncio,other-asyncio"
   make peers ARGS="--option tuning.window=16 --systems uvloop,tuned-uvloop"
@@ -152,7 +153,8 @@ Examples:
 @click.option("--links", is_flag=True, help="Measure only distance and thin links, beside etcd. Takes only --data.")
 @click.option("--tpcc", is_flag=False, flag_value=",".join(TPCC_PARTS), metavar="[A,B]",
               help="Measure only TPC-C, or some of its parts: alone (beside sqlite3), 1 and 4 (warehouses).")  # fmt: skip
-@click.option("--scale", type=click.FloatRange(0.001, 1), default=1, show_default=True, help="Size of a warehouse.")
+@click.option("--scale", type=click.FloatRange(0.001, 1), default=1, show_default=True,
+              help="Size of a warehouse, and of the table of the workers.")  # fmt: skip
 @click.option("--checkout", type=click.Path(exists=True, file_okay=False, path_type=Path),
               help="Add another built checkout, as the systems other-asyncio, other-serve-asyncio and so on.")  # fmt: skip
 @click.option("--option", multiple=True, metavar="NAME=VALUE",
@@ -196,7 +198,7 @@ def main(
                 refuse_options(chosen, "--tpcc has its own systems and loads.")
                 results = new_results(seconds)
             else:
-                results = Run(select(**chosen), windows, seconds, warmup, long, data, file).measure()
+                results = Run(select(**chosen), windows, seconds, warmup, long, scale, data, file).measure()
             if not any(chosen.values()):
                 results.tpcc = TpccRun(pick("--tpcc", tpcc, TPCC_PARTS), scale, windows, seconds, data).measure()
                 results.save(file)

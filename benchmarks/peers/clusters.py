@@ -30,6 +30,7 @@ from .programs import redis_program
 from .results import median
 
 NODES = 3
+LONGEST_LINE_BYTES = 64 << 20
 
 
 def addresses() -> dict[int, str]:
@@ -52,8 +53,9 @@ class Cluster:
         with self._output.open("ab") as output:
             # As in `paxos bench`: Ctrl-C goes to this process only, and the scheduler treats the nodes alike.
             process = await asyncio.create_subprocess_exec(
-                *(command or self.command), *arguments, stdin=PIPE, stdout=PIPE, stderr=output, start_new_session=True
-            )
+                *(command or self.command), *arguments, stdin=PIPE, stdout=PIPE, stderr=output, start_new_session=True,
+                limit=LONGEST_LINE_BYTES,
+            )  # fmt: skip
         self._processes.append(process)
         return process
 
@@ -61,7 +63,7 @@ class Cluster:
         with self._sockets:
             await asyncio.gather(*map(kill, self._processes))
 
-    async def _result(self, process: asyncio.subprocess.Process, limit: float) -> Any:
+    async def result(self, process: asyncio.subprocess.Process, limit: float) -> Any:
         try:
             line = await asyncio.wait_for(process.stdout.readline(), limit)
         except TimeoutError:
@@ -69,6 +71,17 @@ class Cluster:
         if not line:
             raise BenchFailed(f"the process {process.pid} has ended")
         return json.loads(line)
+
+    async def call(
+        self, process: asyncio.subprocess.Process, limit: float, function: Callable[..., object], **arguments: object
+    ) -> Any:
+        """Sends a request of ``harness.worker``, and returns its result."""
+        process.stdin.write(request(function, **arguments))
+        return await self.result(process, limit)
+
+    async def end(self, process: asyncio.subprocess.Process) -> None:
+        await kill(process)
+        self._processes.remove(process)
 
     def tail(self) -> str:
         """The last lines that the nodes have printed."""
@@ -154,31 +167,26 @@ class Harness(Cluster):
     def _address(self, number: int) -> str:
         return f"unix:{self._sockets.name}/{number}"
 
+    def _options_of(self, number: int) -> dict[str, Any]:
+        return {"kinds": {groups.KIND: self._machine}, "serve": self._address(number), **self.options}
+
     async def start(self) -> None:
         cluster, machine = addresses(), self._machine
         for number in cluster:
-            options = {"kinds": {groups.KIND: machine}, "serve": self._address(number), **self.options}
             self._nodes[number] = await self.spawn(
-                settings(number, cluster, self.directory / str(number), machine, **options)
+                settings(number, cluster, self.directory / str(number), machine, **self._options_of(number))
             )
         for node in self._nodes.values():
-            await self._result(node, STEP_SECONDS)
+            await self.result(node, STEP_SECONDS)
         for node in self._nodes.values():
-            await self._call(node, 2 * STEP_SECONDS, probes.wait_ready, timeout=STEP_SECONDS)
+            await self.call(node, 2 * STEP_SECONDS, probes.wait_ready, timeout=STEP_SECONDS)
         if machine is Store:
-            await self._call(self._nodes[await self._leader()], STEP_SECONDS, fill)
-
-    async def _call(
-        self, process: asyncio.subprocess.Process, limit: float, function: Callable[..., object], **arguments: object
-    ) -> Any:
-        process.stdin.write(request(function, **arguments))
-        return await self._result(process, limit)
+            await self.call(self._nodes[await self._leader()], STEP_SECONDS, fill)
 
     async def _leader(self) -> int:
         for _ in range(int(STEP_SECONDS / 0.05)):
             found = [
-                await self._call(node, STEP_SECONDS, probes.status, names=["leader_id"])
-                for node in self._nodes.values()
+                await self.call(node, STEP_SECONDS, probes.status, names=["leader_id"]) for node in self._nodes.values()
             ]
             named = {status["leader_id"] for status in found}
             if len(named) == 1 and named <= self._nodes.keys():
@@ -190,9 +198,7 @@ class Harness(Cluster):
         self, process: asyncio.subprocess.Process, function: Callable[..., object], load: Load, **arguments: Any
     ) -> dict[str, float]:
         call, limit = load.call or self._write, 2 * (arguments["warmup"] + arguments["seconds"]) + STEP_SECONDS
-        result = await self._call(
-            process, limit, function, call=call, clients=load.clients, size=load.size, **arguments
-        )
+        result = await self.call(process, limit, function, call=call, clients=load.clients, size=load.size, **arguments)
         errors = result.pop("errors")
         result["refused"] = errors.pop(
             "Overloaded", 0
@@ -205,14 +211,14 @@ class Harness(Cluster):
         leader = await self._leader()
         caller = self._nodes[leader]
         if load.groups:
-            await self._call(caller, 4 * STEP_SECONDS, groups.make, count=load.groups)
+            await self.call(caller, 4 * STEP_SECONDS, groups.make, count=load.groups)
             for node in self._nodes.values():
-                await self._call(node, 2 * STEP_SECONDS, groups.wait_ready, count=load.groups, timeout=STEP_SECONDS)
+                await self.call(node, 2 * STEP_SECONDS, groups.wait_ready, count=load.groups, timeout=STEP_SECONDS)
             # The first call in a group takes longer, and the warm-up may be too short for the first calls of all groups.
             await self._load(caller, run, load, seconds=0, warmup=0, groups=groups.names(load.groups))
         if load.remote:
             caller = await self.spawn(client_settings(self._address(leader)))
-            await self._result(caller, STEP_SECONDS)
+            await self.result(caller, STEP_SECONDS)
         before, _ = self.usage()
         result = await self._load(caller, run, load, seconds=seconds, warmup=warmup, groups=groups.names(load.groups))
         after, memory = self.usage()

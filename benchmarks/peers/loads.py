@@ -19,6 +19,12 @@ class Load:
     """Whether the callers use a client in another process."""
     groups: int = 0
     """The number of named groups that share the callers. 0: they use the first group."""
+    rows: int = 0
+    """If set, each caller is a process of ``harness.orders``, and the table has so many rows."""
+    threads: bool = False
+    """Whether those processes use blocking calls."""
+    checkpoint: bool = False
+    """Whether all nodes begin a checkpoint with the window."""
 
 
 LOADS = {
@@ -39,6 +45,10 @@ LOADS = {
     "groups1000": Load("1,000 calls under way in 1,000 groups", 1000, groups=1000),
     "web1": Load("bookings over HTTP, 1 connection", 1),
     "web64": Load("bookings over HTTP, 64 connections", 64),
+    "workers": Load("8 worker processes, asyncio", 8, rows=1_000_000),
+    "workers-sync": Load("8 worker processes, blocking calls", 8, rows=1_000_000, threads=True),
+    "workers-checkpoint": Load("8 worker processes, during a checkpoint", 8, rows=1_000_000, checkpoint=True),
+    "workers-tls": Load("8 worker processes, with TLS", 8, rows=1_000_000),
     "long": Load("1,000 calls under way for minutes, with checkpoints", 1000),
     "set1": Load("SET, 1 connection", 1, pipeline=1),
     "set50": Load("SET, 50 connections", 50, pipeline=1),
@@ -49,6 +59,7 @@ SMALL = ("1", "10", "100", "1000")
 CALLS = (*SMALL, "1k", "16k", "256k")
 GROUPS = tuple(name for name, load in LOADS.items() if load.groups)
 WEB = ("web1", "web64")
+WORKERS = ("workers", "workers-sync")
 #: This load runs only once, after all rounds, on a cluster of its own.
 LONG = "long"
 

@@ -37,7 +37,7 @@ class Results(msgspec.Struct):
     problems: list[str] = msgspec.field(default_factory=list)
     systems: dict[str, Measured] = msgspec.field(default_factory=dict)
     scale: float = 1
-    """The size of a warehouse of TPC-C, as a share of the specified one."""
+    """The size of a warehouse of TPC-C or of the workers' table, as a share of the full one."""
     tpcc: Results | None = None
     """TPC-C can be measured and published alone, so it has its own date and conditions."""
 

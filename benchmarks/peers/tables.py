@@ -29,6 +29,8 @@ SERVICES = (
     ("groups1000", "execute", "dragonboat-groups"),
     ("web1", "web", "postgresql"),
     ("web64", "web", "postgresql"),
+    ("workers", "workers", "postgresql-workers"),
+    ("workers-sync", "workers", "postgresql-workers"),
 )
 #: All systems, each with a load, that the table of calls needs.
 CALL_WINDOWS = {window for row in CALL_RATIOS for window in row[1:3]}

@@ -55,7 +55,7 @@ class WebNodes(Harness):
 
     async def start(self) -> None:
         await super().start()
-        self._port = await self._call(self._nodes[await self._leader()], STEP_SECONDS, booking.with_node)
+        self._port = await self.call(self._nodes[await self._leader()], STEP_SECONDS, booking.with_node)
 
     async def window(self, load: Load, seconds: float, warmup: float) -> dict[str, float]:
         return await bookings(self, self._port, load, seconds, warmup)
@@ -66,7 +66,7 @@ class WebPostgreSQL(PostgreSQL):
 
     async def start(self) -> None:
         await super().start()
-        self._port = await self._result(
+        self._port = await self.result(
             await self.spawn(self._sockets.name, command=[sys.executable, "-m", booking.__name__]), STEP_SECONDS
         )
 

@@ -79,6 +79,19 @@ def test_each_load_of_the_harness_runs(tmp_path: Path) -> None:
 
 @pytest.mark.programs
 @pytest.mark.processes
+def test_workers_run_beside_postgresql(tmp_path: Path) -> None:
+    done = peers(tmp_path, "--loads=workers,workers-sync,workers-checkpoint,workers-tls", "--scale=0.001")
+    assert done.returncode == 0, done.stderr
+    systems = json.loads((tmp_path / "results.json").read_text())["systems"]
+    assert {name: list(system["windows"]) for name, system in systems.items()} == {
+        "workers": ["workers", "workers-sync", "workers-checkpoint"],
+        "workers-tls": ["workers-tls"],
+        "postgresql-workers": ["workers", "workers-sync"],
+    }
+
+
+@pytest.mark.programs
+@pytest.mark.processes
 def test_tpcc_runs_beside_postgresql(tmp_path: Path) -> None:
     done = peers(tmp_path, "--tpcc=alone,4", "--scale=0.002")
     assert done.returncode == 0, done.stderr

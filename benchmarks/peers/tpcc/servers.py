@@ -63,11 +63,11 @@ class OnTables(Harness):
 
     async def run_at_leader(self, count: int, seconds: float, **workload: Any) -> dict[str, float]:
         leader = self._nodes[self._at]
-        return await self._call(leader, seconds + STEP_SECONDS, run_at_node, count=count, seconds=seconds, **workload)
+        return await self.call(leader, seconds + STEP_SECONDS, run_at_node, count=count, seconds=seconds, **workload)
 
     async def _at_all(self, probe: Any, **arguments: object) -> list[Any]:
         return await asyncio.gather(
-            *(self._call(node, 6 * STEP_SECONDS, probe, **arguments) for node in self._nodes.values())
+            *(self.call(node, 6 * STEP_SECONDS, probe, **arguments) for node in self._nodes.values())
         )
 
     async def _applied(self) -> list[int]:
