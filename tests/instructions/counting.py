@@ -18,11 +18,11 @@ from typing import Any, TypedDict
 
 import click
 
-from instructions.loads import LOADS
+from instructions.loads import CALLS_BY_CALLERS, RUNS
 
 HERE = Path(__file__).resolve().parent
 COMPILER = (environ.get("CC") or sysconfig.get_config_var("CC") or "cc").split()
-#: The call and the side that each row counts. On the native side only some modules count, because the simulator runs there.
+#: The load and the side that each row counts. On the native side only some modules count, because the simulator runs there.
 ROWS = {
     "core step": ("propose", "native", ("paxos._core.", "paxos.native.protocol.")),
     "engine and log": ("propose", "native", ("paxos.native.engine.", "paxos.native.log.")),
@@ -33,6 +33,12 @@ ROWS = {
     "with a key: send and settle": ("keyed", "leader", ()),
     "with a key: apply": ("keyed", "follower", ()),
     "typed read": ("read", "leader", ()),
+    "client's execute: client": ("client execute", "client", ()),
+    "client's execute: node": ("client execute", "leader", ()),
+    "client's read: client": ("client read", "client", ()),
+    "client's read: node": ("client read", "leader", ()),
+    "20 fields, 3 indexes": ("indexed", "leader", ()),
+    "20 fields, pydantic": ("pydantic", "leader", ()),
 }
 
 #: Runs a script after it has used some memory for names, and some version numbers of classes.
@@ -140,9 +146,13 @@ def count(tree: Path, *, moved: bool = False) -> dict[str, Row]:
         texts = [file.read_text() for file in Path(folder).glob("profile.*")]
     profiles = {re.search(r"Client Request: (.+)", text)[1]: text for text in texts}
     rows = {}
-    for part, (call, side, modules) in ROWS.items():
-        for callers, values in LOADS.items():
-            name, profile = f"{part}, {callers} under way", profiles[f"{call} {callers} {side}"]
+    for part, (load, side, modules) in ROWS.items():
+        for run in [run for run in RUNS if (run.load, run.side) == (load, side)]:
+            name, profile, values = (
+                f"{part}, {run.callers} under way",
+                profiles[str(run)],
+                CALLS_BY_CALLERS[run.callers],
+            )
             functions: Counter[str] = Counter()
             for function, instructions in costs(profile):
                 if function.startswith(modules or ""):
@@ -153,7 +163,7 @@ def count(tree: Path, *, moved: bool = False) -> dict[str, Row]:
             rows[name] = Row(
                 total=round(total / values, 1),
                 instructions=per_value(functions, values),
-                bytecodes=per_value(bytecodes.get(f"{call} {callers} {side}", {}), values),
+                bytecodes=per_value(bytecodes.get(str(run), {}), values),
             )
     return rows
 

@@ -1,9 +1,10 @@
-"""The program whose instructions are counted. Tasks call ``propose``, ``execute`` or ``read`` at the leader of three nodes.
+"""The program whose instructions are counted. Tasks make calls at the leader of three nodes, or at a client of that leader.
 
-The cluster is simulated. It has no threads and no real clock, so the load of the machine cannot change what it does.
+The cluster is simulated. It has no threads and no real clock, so the load of the machine cannot change what it does. The work of
+the simulator itself is not counted.
 
-With the path of the compiled requests.c as its argument, the program makes callgrind write a profile for each load and
-side. Without an argument, it prints the bytecodes of each Python function, because callgrind sees only the interpreter.
+With the path of the compiled requests.c as its argument, the program makes callgrind write a profile for each run. Without an
+argument, it prints the bytecodes of each Python function, because callgrind sees only the interpreter.
 """
 
 from __future__ import annotations
@@ -15,26 +16,33 @@ import itertools
 import json
 import sys
 from collections import Counter
-from collections.abc import Callable
-from contextlib import AbstractContextManager
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from dataclasses import dataclass, make_dataclass
 from functools import partial
 from types import FrameType
-from typing import Any
+from typing import Any, NamedTuple
 from unittest.mock import patch
+
+import pydantic
 
 import paxos
 from paxos.testing import SimCluster
-from paxos.testing.loop import SimLoop
+from paxos.testing.connections import _End
+from paxos.testing.simthread import RUNNING
+from paxos.typed._call_limit import CallClock
 
-VALUE = b"v" * 100
-#: The number of values for each number of callers. One caller shows the cost of an instance, many that of a value.
-LOADS = {1: 300, 1000: 5000}
-#: The native threads of all nodes, the event loop of the leader, and that of one other node.
-SIDES = ("native", "leader", "follower")
-#: The sides that are counted for each call. The native threads do the same work for all calls.
-CALLS = {"propose": SIDES, "execute": SIDES[1:], "keyed": SIDES[1:], "read": ("leader",)}
+#: The number of calls for each number of callers. One caller shows the cost of an instance, many that of a call.
+CALLS_BY_CALLERS = {1: 300, 100: 1000, 1000: 5000}
+#: The number of rows. The calls replace them in a scattered order, each with other bytes than it had.
+ROWS = 1009
+FIELDS = (
+    {"owner": str, "state": str, "rank": int} | {f"n{at}": int for at in range(8)} | {f"s{at}": str for at in range(9)}
+)
 
 Counted = Callable[[Callable[[], Any]], Any]
+Wide = make_dataclass("Wide", FIELDS.items(), namespace={"__module__": __name__})
+Model = pydantic.create_model("Model", __module__=__name__, **{name: (kind, ...) for name, kind in FIELDS.items()})
 
 
 class Machine(paxos.StateMachine):
@@ -52,33 +60,118 @@ class Store(paxos.Replicated):
 
     @paxos.query
     def get(self, key: int) -> bytes:
-        return self.items.get(key, VALUE)
+        return self.items[key]
 
 
-async def load(
-    node: paxos.Node, call: str, callers: int, counting: AbstractContextManager[object], end: Callable[[], object]
+class IndexedStore(paxos.Replicated):
+    items: paxos.Table[int, Wide]
+    by_owner = paxos.Index[Wide]("items", "owner")
+    by_state = paxos.Index[Wide]("items", "state")
+    by_rank = paxos.Index[Wide]("items", "rank")
+
+    @paxos.command
+    def put(self, key: int, value: Wide) -> bytes:
+        self.items[key] = value
+        return b"done"
+
+
+class ModelStore(paxos.Replicated):
+    items: paxos.Table[int, Model]
+
+    @paxos.command
+    def put(self, key: int, value: Model) -> bytes:
+        self.items[key] = value
+        return b"done"
+
+
+def bytes_row(number: int) -> bytes:
+    return b"%0100d" % number
+
+
+def wide_row(kind: type, number: int) -> object:
+    indexed = {"owner": f"owner-{number * 7919 % 10007}", "state": f"state-{number % 5}", "rank": number * 7919}
+    return kind(**{name: 1000 if hint is int else "some text" for name, hint in FIELDS.items()} | indexed)
+
+
+@dataclass(frozen=True)
+class Load:
+    machine: Any
+    call: str
+    row: Callable[[int], object] = bytes_row
+    at_client: bool = False
+
+
+LOADS = {
+    "propose": Load(Machine, "propose"),
+    "execute": Load(Store, "execute"),
+    "keyed": Load(Store, "keyed"),
+    "read": Load(Store, "read"),
+    "client execute": Load(Store, "execute", at_client=True),
+    "client read": Load(Store, "read", at_client=True),
+    "indexed": Load(IndexedStore, "execute", partial(wide_row, Wide)),
+    "pydantic": Load(ModelStore, "execute", partial(wide_row, Model)),
+}
+
+
+class Run(NamedTuple):
+    """``side`` is "native" for the engines of all nodes, or the event loop of the "leader", a "follower" or the "client"."""
+
+    load: str
+    side: str
+    callers: int
+
+    def __str__(self) -> str:
+        return f"{self.load} {self.side} {self.callers}"
+
+
+#: The engines do the same work for all calls, and so does a follower for all callers of a command.
+RUNS = [
+    Run(load, side, callers)
+    for load, sides, counts in (
+        ("propose", ("native", "leader", "follower"), (1, 1000)),
+        ("execute", ("leader", "follower"), (1, 1000)),
+        ("keyed", ("leader", "follower"), (1, 1000)),
+        ("read", ("leader",), (1, 1000)),
+        ("client execute", ("client", "leader"), (1, 1000)),
+        ("client read", ("client", "leader"), (1,)),
+        ("indexed", ("leader",), (100,)),
+        ("pydantic", ("leader",), (100,)),
+    )
+    for side in sides
+    for callers in counts
+]
+
+
+async def make_calls(
+    group: paxos.Group, load: Load, callers: int, counting: AbstractContextManager[object], end: Callable[[], object]
 ) -> None:
     """Counts the middle of a steady load. Before it, buffers grow and the interpreter specializes its code."""
-    rounds = LOADS[callers] // callers
+    rounds = CALLS_BY_CALLERS[callers] // callers
+    keys = itertools.cycle([number * 389 % ROWS for number in range(ROWS)])
+    rows = itertools.cycle([load.row(number) for number in range(ROWS + 2)])
+    orders = map("order-{}".format, itertools.count())
 
     async def propose(calls: int) -> None:
         for _ in range(calls):
-            assert await node.propose(VALUE) == b"done"
+            assert await group.propose(next(rows)) == b"done"
 
     async def execute(calls: int) -> None:
-        for key in range(calls):
-            assert await node.execute(Store.put(key, VALUE)) == b"done"
-
-    async def read(calls: int) -> None:
-        for key in range(calls):
-            assert await node.read(Store.get(key)) == VALUE
+        for _ in range(calls):
+            assert await group.execute(load.machine.put(next(keys), next(rows))) == b"done"
 
     async def keyed(calls: int) -> None:
-        for key in range(calls):
-            assert await node.execute(Store.put(key, VALUE), key=f"order-{next(orders)}") == b"done"
+        for _ in range(calls):
+            assert await group.execute(load.machine.put(next(keys), next(rows)), key=next(orders)) == b"done"
 
-    orders = itertools.count()
-    caller = {"propose": propose, "execute": execute, "keyed": keyed, "read": read}[call]
+    async def read(calls: int) -> None:
+        for _ in range(calls):
+            assert await group.read(load.machine.get(next(keys)))
+
+    if load.machine is not Machine:
+        await group.execute_many([load.machine.put(next(keys), next(rows)) for _ in range(ROWS)])
+    caller: Callable[[int], Awaitable[None]] = {"propose": propose, "execute": execute, "keyed": keyed, "read": read}[
+        load.call
+    ]
     others = [asyncio.create_task(caller(2 * rounds + 1)) for _ in range(callers - 1)]
     await asyncio.sleep(0)  # so this task is the last caller of each round
     await caller(rounds)
@@ -89,47 +182,73 @@ async def load(
     await asyncio.gather(*others)
 
 
-def play(call: str, callers: int, side: str, counted: Counted, end: Callable[[], object] = lambda: None) -> None:
-    """Runs a load, and passes all work of one side to ``counted``. Calls ``end`` after the last of it."""
-    options = {"tuning": paxos.Tuning(window=8, batch_bytes=1 << 20, segment_bytes=1 << 22, direct_io=True)}
+@contextmanager
+def counting_callbacks(is_counted: Callable[[asyncio.Handle], bool], counted: Counted) -> Iterator[None]:
+    """Passes callbacks of the event loop to ``counted``, but leaves out the work of the simulated connections."""
+    run, write, deliver = asyncio.Handle._run, _End.write, _End._deliver
+    written: list[tuple[_End, bytes]] = []
+    receives_here = False
+
+    def callback(handle: asyncio.Handle) -> None:
+        nonlocal receives_here
+        if getattr(handle._callback, "__func__", None) is _End._receive:
+            receives_here = is_counted(handle)
+            run(handle)
+        elif is_counted(handle):
+            counted(partial(run, handle))
+        else:
+            run(handle)
+        while written:
+            write(*written.pop(0))
+
+    def receive(end: _End, size: int) -> None:
+        return counted(partial(end._protocol.buffer_updated, size)) if receives_here else deliver(end, size)
+
     with (
-        patch.object(SimLoop, "add_reader", autospec=True, side_effect=SimLoop.add_reader) as add_reader,
-        # The simulator's wrapper has a method `validate`. With it, proposals would not take the path of a real node.
-        patch("paxos.testing.cluster.watched", lambda replica, key, machine: machine),
+        patch.object(asyncio.Handle, "_run", callback),
+        patch.object(_End, "_deliver", receive),
+        patch.object(_End, "write", lambda end, data: written.append((end, data))),
     ):
-        cluster = SimCluster(Machine if call == "propose" else Store, **options)
-    readers = {node: call.args[2] for node, call in zip((1, 2, 3), add_reader.call_args_list, strict=True)}
-    with cluster:
+        yield
+    for end, data in written:
+        write(end, data)
+
+
+def play(run: Run, counted: Counted, end: Callable[[], object] = lambda: None) -> None:
+    """Runs a load, and passes all work of one side to ``counted``. Calls ``end`` after the last of it."""
+    load = LOADS[run.load]
+    tuning = paxos.Tuning(window=8, batch_bytes=1 << 20, segment_bytes=1 << 22, direct_io=True)
+    with ExitStack() as stack:
+        # The simulator's wrapper has a method `validate`. With it, proposals would not take the path of a real node.
+        stack.enter_context(patch("paxos.testing.cluster.watched", lambda replica, key, machine: machine))
+        stack.enter_context(patch("paxos.testing.cluster.commits_of"))  # the simulator compares each commit
+        # The simulator's clock traces each line of a command. That of a real node has a timer.
+        stack.enter_context(patch("paxos.testing.cluster.CallClock", partial(CallClock, lambda seconds, tick: None)))
+        stack.enter_context(patch("paxos.testing.connections.IN_PIECES_SHARE", 0))
+        cluster = stack.enter_context(SimCluster(load.machine, tuning=tuning))
         cluster.run(cluster.settle())
-        leader = cluster.leader()
-        del readers[leader.status().result().node_id]
-        followers = list(readers.values())
-        run, select = asyncio.Handle._run, cluster.loop._selector.select
-
-        def callback(handle: asyncio.Handle) -> None:
-            wanted = handle._callback is followers[0] if side == "follower" else handle._callback not in followers
-            return counted(partial(run, handle)) if wanted else run(handle)
-
-        if side == "native":  # the simulated threads run while the event loop waits
+        leader_id = cluster.leader().status().result().node_id
+        group = cluster.run(cluster.connect(leader_id)) if load.at_client else cluster.leader()
+        # The tasks of the callers belong to no node.
+        threads: list[object] = [None] if run.side == ("client" if load.at_client else "leader") else []
+        if run.side != "client":
+            threads.append(cluster._processes[leader_id if run.side == "leader" else leader_id % 3 + 1].thread)
+        select = cluster.loop._selector.select
+        if run.side == "native":  # the simulated threads run while the event loop waits
             counting = patch.object(cluster.loop._selector, "select", lambda timeout: counted(partial(select, timeout)))
         else:
-            counting = patch.object(asyncio.Handle, "_run", callback)
-        cluster.run(load(leader, call, callers, counting, end))
-
-
-def runs() -> list[tuple[str, int, str]]:
-    """Returns the call, the number of callers, and the side of each run."""
-    return [(call, callers, side) for call, sides in CALLS.items() for callers in LOADS for side in sides]
+            counting = counting_callbacks(lambda handle: handle._context.get(RUNNING) in threads, counted)
+        cluster.run(make_calls(group, load, run.callers, counting, end))
 
 
 def count_instructions(library: str) -> None:
     requests = ctypes.PyDLL(library)
     requests.counted.argtypes, requests.counted.restype = [ctypes.py_object], ctypes.py_object
-    for call, callers, side in runs():
-        play(call, callers, side, requests.counted, partial(requests.dump, f"{call} {callers} {side}".encode()))
+    for run in RUNS:
+        play(run, requests.counted, partial(requests.dump, str(run).encode()))
 
 
-def count_bytecodes(call: str, callers: int, side: str) -> Counter[str]:
+def count_bytecodes(run: Run) -> Counter[str]:
     counts: Counter[str] = Counter()
 
     def trace(frame: FrameType, event: str, _: object) -> Any:
@@ -146,7 +265,7 @@ def count_bytecodes(call: str, callers: int, side: str) -> Counter[str]:
         finally:
             sys.settrace(None)
 
-    play(call, callers, side, counted)
+    play(run, counted)
     return counts
 
 
@@ -155,4 +274,4 @@ if __name__ == "__main__":
     if sys.argv[1:]:
         count_instructions(sys.argv[1])
     else:
-        print(json.dumps({" ".join(map(str, run)): count_bytecodes(*run) for run in runs() if "native" not in run}))
+        print(json.dumps({str(run): count_bytecodes(run) for run in RUNS if run.side != "native"}))
