@@ -54,8 +54,8 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
         "timer-takes-the-whole-commit",
         "88: each page of a timer lets only one request pass",
         "typed/commits/committer.py:_fill",
-        "self._timers_ns < COMMIT_NS",
-        "self._timers_ns >= 0",
+        "self._timers_ns >= COMMIT_NS",
+        "False",
         hunt=_SPLIT + "test_a_timer_with_a_backlog_gets_half_of_the_time",
     ),
     Mutant(

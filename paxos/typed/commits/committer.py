@@ -37,6 +37,9 @@ from paxos.typed.releases.standing import Standing
 #: A commit takes no further request after this many ns or bytes. The disks then work while the leader runs the next one.
 COMMIT_NS: Final = 2_000_000
 COMMIT_BYTES: Final = 128 << 10
+#: While so many requests wait, a commit may take this many ns instead. Its fixed cost would lower the goodput by a tenth.
+BACKLOG_REQUESTS: Final = 16
+BACKLOG_COMMIT_NS: Final = 10_000_000
 #: A commit begins no further call after this many ns. The owner of the batch sends its rest again (rule 88).
 SLICE_NS: Final = 50_000_000
 #: The leader runs no calls while its pending commits have more bytes. Short calls may change many rows.
@@ -277,9 +280,10 @@ class Committer:
             self._work[request.origin] = calls + branch.calls_run - calls_before, ns + now - before
             if not inbox or inbox[0].after > self._applier.applied + 1 or not branch.runs_calls:
                 break
-            most_ns, most_bytes = (
-                (COMMIT_NS, COMMIT_BYTES) if self._timers_ns < COMMIT_NS else (self._timers_ns, FULL_BYTES)
-            )
+            if self._timers_ns >= COMMIT_NS:
+                most_ns, most_bytes = self._timers_ns, FULL_BYTES
+            else:
+                most_ns, most_bytes = COMMIT_NS if len(inbox) < BACKLOG_REQUESTS else BACKLOG_COMMIT_NS, COMMIT_BYTES
             if now - begun >= most_ns or branch.size() - branch.timers_bytes >= most_bytes:
                 break
 
