@@ -21,9 +21,8 @@ from paxos.typed.commits.timers import Timers
 from paxos.typed.outcomes import is_refusal, refusal_text
 from paxos.typed.tentative import Tentative
 
-#: The tentative state shares its blocks anew when so many bytes of them, and 1/DIVERGED_DIVISOR of all, exist twice.
+#: The tentative state shares its blocks anew when so many bytes of them exist twice. Freeing more at once would hold up calls.
 DIVERGED_BYTES: Final = 16 << 20
-DIVERGED_DIVISOR: Final = 16
 #: A commit begins no further call after its calls have made this many bytes, and none at all after its timers have made that
 #: many. Both together leave room for the largest call; see :mod:`paxos.typed.tentative`. So no call fails for its neighbours.
 FULL_BYTES: Final = 4 << 20
@@ -128,11 +127,9 @@ class Branch:
 
     def wastes_memory(self) -> bool:
         """Whether so many blocks differ from those of the applied state that a new branch should share them again."""
-        for id_, state in self.states.items():
+        for state in self.states.values():
             if state.diverged > DIVERGED_BYTES:
-                size = self._view.states[id_].size()
-                if DIVERGED_BYTES < size < DIVERGED_DIVISOR * state.diverged:
-                    return True
+                return True
         return False
 
     def size(self) -> int:

@@ -15,7 +15,7 @@ from paxos.errors import DuplicateKey
 from paxos.typed.tables._keys import has_datetimes
 
 cdef enum:
-    MOST_SWAPS = 1024  # a longer transaction pins the entries instead, which takes a time in proportion to their number
+    MOST_SWAPS = 1024  # a longer transaction pins the entries instead, and then copies each block that it changes
 
 
 cdef bytes row_key(bytes entry, bytes value):
@@ -133,7 +133,7 @@ cdef class Entries(TrackedRows):
             if self.rows.zones[2 * at] and self.rows.zones[2 * at + 1]:
                 raise TypeError(f"{self.spec.title} cannot sort its rows, because `{self.fields[at]}` would have a time zone in "
                                 "only some of them. Give a zone to all, or to none")
-        for head in sorted(self.suspects):
+        for head in sorted(self.suspects) if self.suspects else ():
             if len(keys := self.keys_at(head)) > 1:
                 values = decode_key(self.key_type, head)
                 shown = " and ".join([f"{name}={value!r:.100}" for name, value in zip(self.fields, values)])

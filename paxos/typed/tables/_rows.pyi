@@ -2,6 +2,13 @@ from collections.abc import Iterable, Iterator
 from typing import final
 
 @final
+class TreeNode:
+    """A node of the tree whose leaves are the blocks of rows."""
+
+    def __iter__(self) -> Iterator[bytes]:
+        """Yields the blocks of a node from :meth:`Rows.shares`."""
+
+@final
 class Rows:
     """Encoded rows in the order of their encoded keys. One thread may change them while others read.
 
@@ -38,8 +45,8 @@ class Rows:
     def changes_since(self, earlier: Rows) -> Iterator[tuple[bytes, bytes | None]]:
         """Yields each key whose row differs, with its present row or None. It does not read the blocks that both share."""
 
-    def shares(self) -> Iterator[list[bytes]]:
-        """Yields objects that each keep a small part of the memory alive."""
+    def shares(self) -> Iterator[TreeNode]:
+        """Yields the lowest nodes of the tree. Each keeps a small part of the memory alive."""
 
     def pieces(self) -> Iterator[bytes]:
         """Yields all bytes. Raises ValueError, at the latest after the last piece, if they do not match ``checksum``."""

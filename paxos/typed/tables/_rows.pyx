@@ -2,19 +2,28 @@
 """Encoded rows in the order of their encoded keys. See the stub _rows.pyi.
 
 An *entry* holds the key length, the row length, the key and the row. A *block* is a bytes object with one or more entries.
-Blocks hide the rows from the garbage collector, and a growing table never moves all rows at once. Checksums wrap on purpose.
+The blocks are the leaves of a B+-tree, so no operation takes a time in proportion to the table. The garbage collector sees
+neither rows nor blocks. Checksums wrap on purpose.
+
+                     TreeNode                    level 1, the root
+                    /        \\
+            TreeNode          TreeNode           level 0
+            /   |   \\          /    \\
+        block block block   block  block
+
+The tree is copy-on-write. A copy shares the root, and a change first copies each shared node on its path. Reference counts tell
+what is shared. Nodes are never merged: a node is removed with its last child.
 """
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from cpython.list cimport PyList_GET_ITEM
 from cpython.object cimport PyObject
+from cpython.ref cimport Py_XDECREF, Py_XINCREF
 from libc.stdint cimport uint8_t, uint64_t
-from libc.string cimport memcmp, memcpy
+from libc.string cimport memcmp, memcpy, memmove
 from paxos.machine._checksums cimport checksum_of_bytes
 
 cdef extern from "Python.h":
     Py_ssize_t references "Py_REFCNT"(PyObject *value)
-    char *content_of "PyBytes_AS_STRING"(PyObject *data)
     void prefetch "__builtin_prefetch"(const void *address)
     uint64_t swapped "__builtin_bswap64"(uint64_t word)
 
@@ -72,46 +81,179 @@ cdef inline uint64_t _rank(const uint8_t *key, const uint8_t *key_end, const uin
     return swapped(word if key_end - key >= 8 else word & ~(~<uint64_t>0 << 8 * (key_end - key)))
 
 
+cdef inline uint64_t _word_at(const uint8_t *at) noexcept:
+    cdef uint64_t word
+    memcpy(&word, at, 8)
+    return swapped(word)
+
+
+cdef inline const uint8_t *_pass_lower(const uint8_t *at, const uint8_t *end, uint64_t rank, uint64_t next_rank) noexcept:
+    """Passes short entries whose keys are surely lower than one with these two ranks. A block of an index has a hundred.
+
+    The words of a short key include bytes of its row. That only makes them higher, so the loop may stop early, but never late.
+    """
+    while end - at >= 2 + 16 and (at[0] | at[1]) < 0x80:
+        if _word_at(at + 2) > rank or (_word_at(at + 2) == rank and _word_at(at + 10) >= next_rank):
+            break
+        at += 2 + at[0] + at[1]
+    return min(at, end)
+
+
 cdef inline uint64_t _checksum(const uint8_t *start, const uint8_t *end) noexcept:
     return checksum_of_bytes(start, <size_t>(end - start)) if start < end else 0
+
+
+cdef inline uint64_t _rank_of_block(bytes block) noexcept:
+    cdef Entry first
+    _parse(&first, _start(block), _end(block))
+    return _rank(first.key, first.row, first.end)
+
+
+# ---- the tree ----
+
+@cython.final
+@cython.no_gc
+cdef class TreeNode:
+    """See the declaration in _rows.pxd. As an iterable, it gives its children."""
+
+    def __dealloc__(self):
+        for at in range(self.count):
+            Py_XDECREF(self.children[at])
+
+    def __iter__(self):
+        return iter([<object>self.children[at] for at in range(self.count)])
+
+    cdef TreeNode part(self, int start, int end):
+        """Returns a new node that shares these children."""
+        cdef TreeNode part = _new_node(self.level)
+        for at in range(start, end):
+            part.insert(part.count, <object>self.children[at], self.ranks[at])
+        return part
+
+    cdef void move_tail(self, int start, int to) noexcept:
+        memmove(&self.children[to], &self.children[start], <size_t>(self.count - start) * sizeof(PyObject *))
+        memmove(&self.ranks[to], &self.ranks[start], <size_t>(self.count - start) * sizeof(uint64_t))
+        self.count += to - start
+
+    cdef void insert(self, int at, object child, uint64_t rank) noexcept:
+        """The node must have room."""
+        self.move_tail(at, at + 1)
+        Py_XINCREF(<PyObject *>child)
+        self.children[at], self.ranks[at] = <PyObject *>child, rank
+
+    cdef void replace(self, int at, object child) noexcept:
+        Py_XINCREF(<PyObject *>child)
+        Py_XDECREF(self.children[at])
+        self.children[at] = <PyObject *>child
+
+    cdef void remove(self, int at) noexcept:
+        Py_XDECREF(self.children[at])
+        self.move_tail(at + 1, at)
+
+
+cdef TreeNode _new_node(int level):
+    cdef TreeNode node = TreeNode.__new__(TreeNode)
+    node.level = level
+    return node
+
+
+cdef bint _begins_after(PyObject *child, int level, bytes key) noexcept:
+    """Whether the first key below a child of a node at `level` is greater than `key`."""
+    cdef Entry first
+    for _ in range(level):
+        child = (<TreeNode>child).children[0]
+    _parse(&first, _start(<bytes>child), _end(<bytes>child))
+    return _compare(&first, _start(key), _end(key)) > 0
+
+
+cdef inline int _child_for(PyObject *node, bytes key, uint64_t rank) noexcept:
+    cdef const uint64_t *ranks = (<TreeNode>node).ranks
+    cdef int low = 0, high = (<TreeNode>node).count, middle
+    cdef bint is_after
+    while high - low > 1:
+        middle = (low + high) >> 1
+        is_after = ranks[middle] > rank
+        if ranks[middle] == rank:
+            is_after = _begins_after((<TreeNode>node).children[middle], (<TreeNode>node).level, key)
+        low, high = low if is_after else middle, middle if is_after else high
+    return low
+
+
+cdef inline PyObject *_child(const Path *path, int level) noexcept:
+    return (<TreeNode>path.nodes[level]).children[path.at[level]]
+
+
+cdef inline void _go_to_key(Path *path, TreeNode root, bytes key, uint64_t rank) noexcept:
+    cdef PyObject *node = <PyObject *>root
+    cdef int level
+    path.levels = root.level + 1
+    for level in range(root.level, -1, -1):
+        path.nodes[level], path.at[level] = node, _child_for(node, key, rank)
+        node = _child(path, level)
+
+
+cdef void _descend(Path *path, PyObject *node, Direction direction) noexcept:
+    """Leads the path from `node` down to the block at which a walk in this direction begins."""
+    cdef int level
+    for level in range((<TreeNode>node).level, -1, -1):
+        path.nodes[level], path.at[level] = node, 0 if direction == FORWARD else (<TreeNode>node).count - 1
+        node = _child(path, level)
+
+
+cdef void _go_to_edge(Path *path, TreeNode root, Direction direction) noexcept:
+    path.levels = root.level + 1
+    _descend(path, <PyObject *>root, direction)
+
+
+cdef bint _advance(Path *path, int lowest, Direction direction) noexcept:
+    """Leaves the present child of the node at the level `lowest`. At the end of the tree, it returns False, and stays."""
+    cdef int level
+    for level in range(lowest, path.levels):
+        if 0 <= path.at[level] + <int>direction < (<TreeNode>path.nodes[level]).count:
+            path.at[level] += <int>direction
+            if level > 0:
+                _descend(path, _child(path, level), direction)
+            return True
+    return False
 
 
 @cython.final
 @cython.internal
 cdef class Walk:
-    """A position in a list of blocks."""
+    """A position in the rows as they were when the walk began."""
 
-    cdef list blocks
-    cdef bytes block        # None: the end
-    cdef Py_ssize_t index, offset
+    cdef TreeNode root      # this reference keeps all changes away from the path
+    cdef Path path
+    cdef PyObject *block    # NULL: the end. The walk passes many blocks, and counting a reference would load each of them
+    cdef Py_ssize_t offset
     cdef Entry entry
 
-    def __cinit__(self, list blocks):
-        self.blocks = blocks
-        self.enter(0)
+    def __cinit__(self, TreeNode root):
+        self.root = root
+        if root is not None:
+            _go_to_edge(&self.path, root, FORWARD)
+            self.block = _child(&self.path, 0)
 
-    cdef enter(self, Py_ssize_t index):
-        self.index, self.offset = index, 0
-        self.block = self.blocks[index] if index < len(self.blocks) else None
+    cdef void leave_child(self, int level) noexcept:
+        self.block = _child(&self.path, 0) if _advance(&self.path, level, FORWARD) else NULL
+        self.offset = 0
 
-    cdef pass_shared(self, Walk other):
-        """Moves both walks past the blocks that they share. It compares only addresses, as few blocks are in the CPU cache."""
-        cdef Py_ssize_t count = 0, most = min(len(self.blocks) - self.index, len(other.blocks) - other.index)
-        while count < most:
-            if PyList_GET_ITEM(self.blocks, self.index + count) != PyList_GET_ITEM(other.blocks, other.index + count):
-                break
-            count += 1
-        self.enter(self.index + count)
-        other.enter(other.index + count)
+    cdef void pass_shared(self, Walk other) noexcept:
+        """Both walks are at the same block. Moves them past the largest subtree around it that they share."""
+        cdef int level = 0
+        while level < min(self.path.levels, other.path.levels) and self.path.nodes[level] == other.path.nodes[level]:
+            level += 1
+        self.leave_child(level)
+        other.leave_child(level)
 
     cdef read(self):
-        if self.block is not None and not _parse(&self.entry, _start(self.block) + self.offset, _end(self.block)):
+        if self.block != NULL and not _parse(&self.entry, _start(<bytes>self.block) + self.offset, _end(<bytes>self.block)):
             raise SystemError("a block of rows is damaged")
 
     cdef step(self):
-        self.offset = self.entry.end - _start(self.block)
-        if self.offset == len(self.block):
-            self.enter(self.index + 1)
+        self.offset = self.entry.end - _start(<bytes>self.block)
+        if self.offset == len(<bytes>self.block):
+            self.leave_child(0)
 
 
 @cython.final
@@ -124,7 +266,7 @@ cdef class Rows:
         cdef const uint8_t *at
         cdef Entry entry
         cdef bytes last = None
-        self.blocks, self.zones = [], ()
+        self.zones = ()
         for piece in pieces:
             waiting += piece
             start = waiting
@@ -137,10 +279,10 @@ cdef class Rows:
                 self.size += entry.end - entry.start
                 self.checksum += _checksum(entry.start, entry.end)
                 if entry.end - at > BLOCK_BYTES and entry.start > at:
-                    self.blocks.append(_between(at, entry.start))
+                    self.add_block(_between(at, entry.start))
                     at = entry.start
             if entry.end > at:
-                self.blocks.append(_between(at, entry.end))
+                self.add_block(_between(at, entry.end))
             del waiting[:entry.end - start]
         if waiting:
             raise ValueError("the last row ends early")
@@ -153,20 +295,18 @@ cdef class Rows:
 
     cpdef become(self, Rows other):
         self.count, self.size, self.checksum = other.count, other.size, other.checksum
-        self.blocks, self.ranks, self.last_key = other.blocks, None, None
+        self.root, self.last_key = other.root, None
 
     def changes_since(self, Rows earlier not None):
-        cdef Walk old = Walk(earlier.blocks), new = Walk(self.blocks)
+        cdef Walk old = Walk(earlier.root), new = Walk(self.root)
         cdef Py_ssize_t order
-        if old.blocks is new.blocks:
-            return
-        while old.block is not None or new.block is not None:
-            if old.block is new.block:
+        while old.block != NULL or new.block != NULL:
+            if old.block == new.block:
                 old.pass_shared(new)
                 continue
             old.read()
             new.read()
-            order = 1 if old.block is None else -1 if new.block is None else _compare(&old.entry, new.entry.key, new.entry.row)
+            order = 1 if old.block == NULL else -1 if new.block == NULL else _compare(&old.entry, new.entry.key, new.entry.row)
             if order < 0:
                 yield _between(old.entry.key, old.entry.row), None
             elif order > 0 or _between(old.entry.row, old.entry.end) != _between(new.entry.row, new.entry.end):
@@ -177,15 +317,20 @@ cdef class Rows:
                 new.step()
 
     def shares(self):
-        for start in range(0, len(self.blocks), PIECE_BYTES // BLOCK_BYTES):
-            yield self.blocks[start:start + PIECE_BYTES // BLOCK_BYTES]
+        cdef Walk walk = Walk(self.root)
+        while walk.block != NULL:
+            yield <TreeNode>walk.path.nodes[0]
+            walk.leave_child(1)
 
     def pieces(self):
         cdef uint64_t total = 0, expected = self.checksum
         cdef Py_ssize_t size = 0
         cdef Entry entry
         cdef list waiting = []
-        for block in self.blocks:
+        cdef Walk walk = Walk(self.root)
+        while walk.block != NULL:
+            block = <bytes>walk.block
+            walk.leave_child(0)
             entry.end = _start(block)
             while _parse(&entry, entry.end, _end(block)):
                 total += _checksum(entry.start, entry.end)
@@ -198,41 +343,24 @@ cdef class Rows:
             raise ValueError("the rows do not have their checksum")
         yield b"".join(waiting)
 
-    cdef Py_ssize_t block_for(self, bytes key, uint64_t rank) except -1:
-        """Returns the index of the block for a key. The rank of a deleted first key still separates two blocks."""
-        cdef Py_ssize_t low = 0, high = len(self.blocks), middle
-        cdef PyObject *block
-        cdef Entry first
-        cdef bint is_before
-        cdef uint64_t *ranks = <uint64_t *><char *>self.ranks
-        while high - low > 1:
-            middle = (low + high) // 2
-            is_before = ranks[middle] < rank
-            if ranks[middle] == 0 or ranks[middle] == rank:
-                # Prefetch both blocks that the next step may probe, because few blocks are in the CPU cache.
-                prefetch(content_of(PyList_GET_ITEM(self.blocks, (low + middle) // 2)))
-                prefetch(content_of(PyList_GET_ITEM(self.blocks, (middle + high) // 2)))
-                block = PyList_GET_ITEM(self.blocks, middle)
-                _parse(&first, _start(<bytes>block), _end(<bytes>block))
-                ranks[middle] = _rank(first.key, first.row, first.end)
-                is_before = _compare(&first, _start(key), _end(key)) <= 0
-            low, high = middle if is_before else low, high if is_before else middle
-        return low
+    cdef inline bytes present_block(self):
+        return EMPTY if self.root is None else <bytes>_child(&self.path, 0)
 
     cdef bint find(self, bytes key, Entry *entry) except -1:
         """Returns whether a key exists, and caches its position. If it is missing, `entry` is empty, at the insertion point."""
         cdef Py_ssize_t order = -1, line
         cdef uint64_t rank = _rank(_start(key), _end(key), _end(key))
-        if self.ranks is None or len(self.ranks) != 8 * len(self.blocks):
-            self.ranks = bytearray(8 * len(self.blocks))
+        cdef uint64_t next_rank = _rank(_start(key) + 8, _end(key), _end(key)) if len(key) > 8 else 0
         if key is not self.last_key:
-            self.last_block, self.last_start = self.block_for(key, rank), 0
-        cdef bytes block = self.blocks[self.last_block] if self.blocks else EMPTY
+            self.last_start = 0
+            if self.root is not None:
+                _go_to_key(&self.path, self.root, key, rank)
+        cdef bytes block = self.present_block()
         if self.last_start == 0:
             for line in range(min(len(block), <Py_ssize_t>BLOCK_BYTES) // CACHE_LINE_BYTES):
                 prefetch(_start(block) + line * CACHE_LINE_BYTES)
         entry.end = _start(block) + self.last_start
-        while order < 0 and _parse(entry, entry.end, _end(block)):
+        while order < 0 and _parse(entry, _pass_lower(entry.end, _end(block), rank, next_rank), _end(block)):
             if _rank(entry.key, entry.row, _end(block)) >= rank:
                 order = _compare(entry, _start(key), _end(key))
         if order > 0:
@@ -249,47 +377,116 @@ cdef class Rows:
         cdef uint8_t head[20]
         cdef uint8_t *head_end = head
         cdef uint8_t *at
-        if references(<PyObject *>self.blocks) > 1:
-            self.blocks = self.blocks.copy()
         cdef bytes old = _between(entry.row, entry.end) if self.find(key, &entry) else None
-        cdef Py_ssize_t index = self.last_block, size = 0
-        cdef bytes block = self.blocks[index] if self.blocks else EMPTY
+        cdef Py_ssize_t size = 0
         if old == row:
             return old
+        if self.root is not None:
+            self.unshare_path()
+        cdef bytes block = self.present_block()
         if row is not None:
             head_end = write_length(write_length(head, len(key)), len(row))
             size = head_end - head + len(key) + len(row)
         cdef Py_ssize_t offset = entry.start - _start(block), growth = size - (entry.end - entry.start)
         cdef bytes changed = block
-        cdef bint is_shared = references(<PyObject *>block) > 3     # 3 = the list and two variables
+        cdef bint is_shared = references(<PyObject *>block) > 3     # 3 = its node and two variables
         if growth or is_shared:
             changed = PyBytes_FromStringAndSize(NULL, len(block) + growth)
             at = _write(<uint8_t *>_start(changed), _start(block), entry.start)
             _write(at + size, entry.end, _end(block))
-        self.checksum -= _checksum(entry.start, entry.end)
+        cdef uint64_t checksum = self.checksum - _checksum(entry.start, entry.end)
         if row is not None:
             at = <uint8_t *>_start(changed) + offset
             _write(_write(_write(at, head, head_end), _start(key), _end(key)), _start(row), _end(row))
-            self.checksum += _checksum(at, at + size)
+            checksum += _checksum(at, at + size)
+        if self.root is None:
+            self.add_block(changed)
+        elif not changed:
+            self.remove_block()
+        elif changed is not block:
+            (<TreeNode>self.path.nodes[0]).replace(self.path.at[0], changed)
+            try:
+                self.split_block()
+            except MemoryError:     # the row is stored, so the caller must not fail. The next change splits the block
+                pass
+        self.checksum = checksum
         self.count += <int>(old is None) - <int>(row is None)
         self.size += growth
         self.unshared += len(changed) if is_shared else growth
-        self.last_key = None
-        if not block:
-            self.blocks.append(changed)
-        elif not changed:
-            del self.blocks[index], self.ranks[8 * index:8 * index + 8]
-        elif changed is not block:
-            self.blocks[index] = changed
-            try:
-                self.split(index)
-            except MemoryError:     # the row is stored, so the caller must not fail. The next change splits the block
-                pass
         return old
 
-    cdef int split(self, Py_ssize_t index) except -1:
-        """Halves a block that is too large. A large row ends up alone, so a change of its neighbour does not copy it."""
-        cdef bytes block = self.blocks[index]
+    # -- changes of the tree, at `path`. After a MemoryError, the tree is valid and has the same rows.
+
+    cdef int unshare_path(self) except -1:
+        """Copies each node of the path that another object has, too."""
+        cdef TreeNode copy
+        cdef int level
+        for level in range(self.path.levels - 1, -1, -1):
+            if references(self.path.nodes[level]) > 1:
+                copy = (<TreeNode>self.path.nodes[level]).part(0, (<TreeNode>self.path.nodes[level]).count)
+                if level == self.root.level:
+                    self.root = copy
+                else:
+                    (<TreeNode>self.path.nodes[level + 1]).replace(self.path.at[level + 1], copy)
+                self.path.nodes[level] = <PyObject *>copy
+        return 0
+
+    cdef int add_root(self, object child, int level) except -1:
+        if level == MOST_LEVELS:
+            raise MemoryError("a table has too many levels")
+        cdef TreeNode root = _new_node(level)
+        root.insert(0, child, 0)
+        self.root = root
+        self.path.levels, self.path.nodes[level], self.path.at[level] = level + 1, <PyObject *>root, 0
+        return 0
+
+    cdef int make_room(self, int level) except -1:
+        """Halves the node at this level if it is full. The path keeps its block."""
+        cdef TreeNode node = <TreeNode>self.path.nodes[level]
+        cdef int half = MOST_CHILDREN // 2
+        if node.count < MOST_CHILDREN:
+            return 0
+        if node is self.root:
+            self.add_root(node, level + 1)
+        self.make_room(level + 1)
+        cdef TreeNode right = node.part(half, node.count)
+        while node.count > half:
+            node.remove(node.count - 1)
+        (<TreeNode>self.path.nodes[level + 1]).insert(self.path.at[level + 1] + 1, right, right.ranks[0])
+        if self.path.at[level] >= half:
+            self.path.nodes[level] = <PyObject *>right
+            self.path.at[level] -= half
+            self.path.at[level + 1] += 1
+        return 0
+
+    cdef int add_block(self, bytes block) except -1:
+        """Inserts a block after the present one, and moves the path to it."""
+        self.last_key = None
+        if self.root is None:
+            return self.add_root(block, 0)
+        self.make_room(0)
+        self.path.at[0] += 1
+        (<TreeNode>self.path.nodes[0]).insert(self.path.at[0], block, _rank_of_block(block))
+        return 0
+
+    cdef void remove_block(self) noexcept:
+        cdef int level = 0
+        self.last_key = None
+        while level < self.path.levels and (<TreeNode>self.path.nodes[level]).count == 1:
+            level += 1
+        if level == self.path.levels:
+            self.root = None
+            return
+        (<TreeNode>self.path.nodes[level]).remove(self.path.at[level])
+        while self.root.level > 0 and self.root.count == 1:
+            self.root = <TreeNode>self.root.children[0]
+
+    cdef int split_block(self) except -1:
+        """Halves a block that is too large, and moves the path to its last part.
+
+        A large row ends up alone, so a change of its neighbour does not copy it.
+        """
+        cdef bytes block = self.present_block()
         cdef Entry entry
         if len(block) <= BLOCK_BYTES:
             return 0
@@ -298,42 +495,55 @@ cdef class Rows:
             if entry.end - _start(block) > len(block) // 2:
                 break
         cdef const uint8_t *cut = entry.start if entry.start > _start(block) else entry.end
-        if _start(block) < cut < _end(block):
-            self.blocks[index:index + 1] = _between(_start(block), cut), _between(cut, _end(block))
-            self.ranks[8 * index + 8:8 * index + 8] = bytes(8)
-            self.last_key = None
-            self.split(index + 1)
-            self.split(index)
-        return 0
+        if not _start(block) < cut < _end(block):
+            return 0
+        left = _between(_start(block), cut)
+        self.add_block(_between(cut, _end(block)))
+        _advance(&self.path, 0, BACKWARD)
+        (<TreeNode>self.path.nodes[0]).replace(self.path.at[0], left)
+        self.split_block()
+        _advance(&self.path, 0, FORWARD)
+        return self.split_block()
+
+    # -- neighbours
+
+    cdef tuple visit(self, const Entry *entry):
+        """Returns the key and the row of an entry of the present block, and caches its position."""
+        key = _between(entry.key, entry.row)
+        self.last_key, self.last_start = key, entry.start - _start(self.present_block())
+        return key, _between(entry.row, entry.end)
 
     cpdef tuple after(self, bytes key, bint inclusive):
         cdef Entry entry
-        cdef bytes block
+        if self.root is None:
+            return None
         self.find(key, &entry)
-        cdef Py_ssize_t index = self.last_block, offset = self.last_start + (0 if inclusive else entry.end - entry.start)
-        while index < len(self.blocks):
-            block = self.blocks[index]
-            if _parse(&entry, _start(block) + offset, _end(block)):
-                key = _between(entry.key, entry.row)
-                self.last_key, self.last_block, self.last_start = key, index, offset
-                return key, _between(entry.row, entry.end)
-            index, offset = index + 1, 0
-        return None
+        cdef bytes block = self.present_block()
+        cdef const uint8_t *start = entry.start if inclusive else entry.end
+        while not _parse(&entry, start, _end(block)):
+            if not _advance(&self.path, 0, FORWARD):
+                return None
+            self.last_key, block = None, self.present_block()
+            start = _start(block)
+        return self.visit(&entry)
 
     cpdef tuple before(self, bytes key):
         cdef Entry entry
-        cdef Py_ssize_t index = len(self.blocks), offset = 0
-        if key is not None:
+        cdef const uint8_t *end
+        if self.root is None:
+            return None
+        if key is None:
+            _go_to_edge(&self.path, self.root, BACKWARD)
+            end = _end(self.present_block())
+        else:
             self.find(key, &entry)
-            index, offset = self.last_block, self.last_start
-        if offset == 0:
-            if index == 0:
-                return None
-            index, offset = index - 1, len(self.blocks[index - 1])
-        cdef bytes block = self.blocks[index]
-        entry.end = _start(block)
-        while _parse(&entry, entry.end, _end(block)) and entry.end < _start(block) + offset:
+            end = entry.start
+            if self.last_start == 0:
+                if not _advance(&self.path, 0, BACKWARD):
+                    return None
+                end = _end(self.present_block())
+        self.last_key = None
+        entry.end = _start(self.present_block())
+        while _parse(&entry, entry.end, end) and entry.end < end:
             pass
-        key = _between(entry.key, entry.row)
-        self.last_key, self.last_block, self.last_start = key, index, entry.start - _start(block)
-        return key, _between(entry.row, entry.end)
+        return self.visit(&entry)

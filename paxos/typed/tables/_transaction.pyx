@@ -596,7 +596,7 @@ cdef class RowStore:
         cdef Rows pinned = index.rows.copy()    # so the loop meets no row twice, no matter when an entry moves
         cdef HeldRow held
         cdef bytes entry, key
-        cdef tuple found = _next_row(index.rows, high if reverse else low, True, reverse, stop)
+        cdef tuple found = _next_row(pinned, high if reverse else low, True, reverse, stop)
         if self.check is not None and not index.is_unique and index.rows.count < self.rows.count:
             if (self.transaction.is_open() or not self.transaction.thread) and not self.source.is_lookup(spec, low, high):
                 raise self.transaction.refuse(f"{spec.title} cannot sort a row of {self.name} that this code cannot hold")
@@ -606,7 +606,7 @@ cdef class RowStore:
                 return
             if self.transaction.is_open() and (held := self.held.get(key)) is not None:
                 held.reindex(held.moves())
-            if index.rows.blocks is pinned.blocks or index.rows.get(entry) is not None:
+            if index.rows.root is pinned.root or index.rows.get(entry) is not None:
                 row = self.fetch(key, None) if rows else None
                 # A command on another thread may have moved an entry, and not yet stored its row.
                 is_raced = self.transaction.thread and not self.transaction.is_open()
@@ -615,8 +615,7 @@ cdef class RowStore:
                         values = self.decoded_key(index.key_type, entry)
                         shown = spec.key_of(values) if index.is_unique else (*values, self.decoded_key(self.key_type, key))
                     yield (shown, row) if keys and rows else shown if keys else row
-            walked = index.rows if index.rows.blocks is pinned.blocks else pinned     # the first search in a copy is slow
-            found = _next_row(walked, entry, False, reverse, stop)
+            found = _next_row(pinned, entry, False, reverse, stop)
 
     cdef bint lacks(self, Entries index, bytes entry, bytes key) except -1:
         row = self.fetch(key, None)

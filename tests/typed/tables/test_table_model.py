@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import copy
 import io
+import itertools
+import math
 import random
+import tracemalloc
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -207,3 +210,83 @@ def test_rows_follow_a_dict_and_their_copies_stay(seed: int) -> None:
         while last := copied.before(None):
             assert copied.swap(last[0], None) == expected.pop(last[0])
         assert not expected
+
+
+def levels(rows: Rows) -> int:
+    """Returns at least how many levels the tree has. A node has up to 32 children."""
+    return 1 + math.ceil(math.log(max(sum(1 for _ in rows.shares()), 1), 32))
+
+
+@pytest.mark.parametrize("order", ["random", "rising", "falling"])
+@pytest.mark.parametrize("head", [b"", b"all keys have this head"])
+def test_a_deep_tree_grows_and_shrinks_like_a_dict(order: str, head: bytes) -> None:
+    """Each row fills a block. Old copies share nodes at all levels, and must not notice."""
+    rng, rows, model, copies = random.Random(order), Rows(), dict[bytes, bytes](), []
+    keys = [head + number.to_bytes(2) for number in range(0, 5000, 2)]
+    if order != "rising":
+        keys = rng.sample(keys, len(keys)) if order == "random" else keys[::-1]
+    for step, key in enumerate(keys * 2):
+        if step == len(keys):
+            assert levels(rows) >= 3
+        row = None if step >= len(keys) else key * (1100 // len(key))
+        assert rows.swap(key, row) == model.pop(key, None)
+        model.update({} if row is None else {key: row})
+        if step % 250 == 0:
+            copies.append((rows.copy(), model.copy()))
+    assert (rows.count, rows.size, rows.checksum, rows.before(None)) == (0, 0, 0, None)
+    for (earlier, before), (copied, expected) in itertools.pairwise(copies):
+        changes = {key: expected.get(key) for key in before.keys() ^ expected.keys()}
+        assert [*copied.changes_since(earlier)] == sorted(changes.items())
+        ordered = [None, *sorted(expected.items()), None]
+        for each in copied, Rows(copied.pieces()):
+            for previous, (key, row), following in zip(ordered, ordered[1:-1], ordered[2:], strict=False):
+                assert (each.before(key), each.get(key), each.after(key, False)) == (previous, row, following)
+                assert (each.before(key + b"+"), each.after(key + b"+", True)) == ((key, row), following)
+
+
+def test_short_entries_are_found_by_each_byte_of_their_keys() -> None:
+    """A search compares 16 bytes at once, and the bytes after a short key belong to its row."""
+    keys = [bytes(size) + end for size in range(20) for end in (b"", b"\x01", b"\xff")]
+    for row in b"\x00" * 16, b"\xff" * 16:
+        rows = Rows()
+        for key in random.Random(1).sample(keys, len(keys)):
+            assert rows.swap(key, row) is None
+        assert [key for key, _ in rows.changes_since(Rows())] == sorted(keys)
+        assert {rows.get(key) for key in keys} == {row}
+
+
+def test_a_change_after_a_copy_takes_no_memory_in_proportion_to_the_table() -> None:
+    rows = Rows()
+    for number in range(20_000):
+        rows.swap(number.to_bytes(4), bytes(1100))
+    snapshot = rows.copy()
+    tracemalloc.start()
+    try:
+        rows.swap(b"\0\0\x10\0 new", bytes(1100))
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 20_000
+    assert len([*rows.changes_since(snapshot)]) == 1
+
+
+@pytest.mark.proof  # not each build of Python has _testcapi
+def test_a_change_without_memory_happens_fully_or_not_at_all() -> None:
+    import _testcapi
+
+    rows, failures = Rows(), 0
+    for number in range(1200):  # so the root splits twice
+        key, row = number.to_bytes(2), bytes(1100)
+        for allowed in range(11):
+            changed = rows.copy()
+            _testcapi.set_nomemory(allowed, allowed + 1)
+            try:
+                changed.swap(key, row)
+            except MemoryError:
+                failures += 1
+            finally:
+                _testcapi.remove_mem_hooks()
+            assert [*changed.changes_since(rows)] == ([(key, row)] if changed.count > rows.count else [])
+            assert changed.count > rows.count or changed.checksum == rows.checksum
+        rows.swap(key, row)
+    assert failures > 1200
