@@ -2,7 +2,7 @@
 """A cache whose lookups make no object, unlike those of a dict. Hashes wrap around on purpose."""
 cimport cython
 from libc.stdint cimport uint8_t, uint64_t
-from libc.string cimport memcmp
+from libc.string cimport memcmp, memcpy
 
 cdef enum:
     MOST_PROBES = 8     # the slots that a key may use. So keys with equal hashes cause no long search
@@ -10,7 +10,10 @@ cdef enum:
 
 
 cdef inline uint64_t _hash(const uint8_t *data, Py_ssize_t size) noexcept:
-    cdef uint64_t total = 0
+    cdef uint64_t total = 0, word
+    while size >= 8:
+        memcpy(&word, data, 8)
+        total, data, size = 33 * total + word + (word >> 32), data + 8, size - 8
     for index in range(size):
         total = 33 * total + data[index]
     return total

@@ -2,6 +2,7 @@
 """Reads the attributes of any object. It runs no code of the object's class."""
 import enum
 
+from cpython.long cimport PyLong_AsLongAndOverflow
 from cpython.object cimport Py_TYPE
 from paxos.typed.codec._cache cimport Cache
 
@@ -85,6 +86,11 @@ cdef ContentAccess access_of(object value):
 
 
 cdef bytes int_bytes(object number):
+    cdef int overflow
+    cdef long small = PyLong_AsLongAndOverflow(number, &overflow)       # -1 after an overflow
+    cdef char byte = <char>small
+    if 0 <= small < 0x80:       # such as the length of a key, for each entry of an index
+        return (&byte)[:1]
     return number.to_bytes(number.bit_length() // 8 + 1, "little", signed=True)
 
 

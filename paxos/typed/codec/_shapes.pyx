@@ -1,9 +1,12 @@
 # cython: language_level=3
 """Checks values against annotations. See the stub _shapes.pyi."""
 cimport cython
+from cpython.dict cimport PyDict_GetItemWithError, PyDict_Next
 from cpython.object cimport Py_TYPE, PyObject
+from cpython.tuple cimport PyTuple_GET_ITEM
 from paxos.typed.codec._objects cimport ContentAccess, access_of
 
+import sys
 from enum import EnumType
 
 from paxos.typed.codec.classes import is_foreign
@@ -59,6 +62,7 @@ cdef class Shape:
     cdef object classes, parts, more, first_class
     cdef bint is_leaf       # whether `first_class` is a leaf or an enum, so that it has no fields
     cdef tuple further
+    cdef tuple names, shapes    # of KEYS: the keys and the values of `parts`
     cdef dict guides
 
     def __init__(self, str text not None):
@@ -90,6 +94,8 @@ cdef class Shape:
 
     def keys(self, dict items not None, tuple required not None, tuple further not None):
         self.further = further
+        self.names = tuple([sys.intern(name) if type(name) is str else name for name in items])     # as attribute names are
+        self.shapes = tuple([<Shape?>shape for shape in items.values()])
         return self.become(KEYS, (dict,), items, required)
 
     def limited(self, Shape inner not None, allows):
@@ -227,23 +233,34 @@ cdef class Shape:
                     return Misfit(ABSENT, self.parts[key].text).within([key])
         return None
 
+    cdef inline PyObject *shape_of(self, PyObject *name, Py_ssize_t position) except? NULL:
+        """Returns the shape of a field, or NULL. Most objects have their fields in order, which saves a lookup."""
+        if position < len(self.names) and name == PyTuple_GET_ITEM(self.names, position):
+            return PyTuple_GET_ITEM(self.shapes, position)
+        return PyDict_GetItemWithError(self.parts, <object>name)
+
     cdef Misfit check_fields(self, object value, int depth, Walk *walk):
         cdef ContentAccess access = access_of(value)
-        cdef Py_ssize_t known = 0
+        cdef Py_ssize_t known = 0, position = 0
         cdef Misfit found
+        cdef PyObject *shape
+        cdef PyObject *key
+        cdef PyObject *item
         for name, slot in access.slots:
             try:
                 each = Py_TYPE(slot).tp_descr_get(slot, value, type(value))
             except AttributeError:
                 continue            # the slot has no value
-            if (shape := (<dict>self.parts).get(name)) is not None:
+            if (shape := self.shape_of(<PyObject *>name, known)) != NULL:
                 known += 1
-                if (found := (<Shape?>shape).check(each, depth, walk)) is not None:
+                if (found := (<Shape>shape).check(each, depth, walk)) is not None:
                     return found.within(name)
-        for name, each in (<dict>PyObject_GenericGetDict(value, NULL) if access.has_dict else {}).items():
-            if (shape := (<dict>self.parts).get(name)) is not None:
+        attributes = PyObject_GenericGetDict(value, NULL) if access.has_dict else None
+        while attributes is not None and PyDict_Next(attributes, &position, &key, &item):
+            name, each = <object>key, <object>item
+            if (shape := self.shape_of(key, known)) != NULL:
                 known += 1
-                if (found := (<Shape?>shape).check(each, depth, walk)) is not None:
+                if (found := (<Shape>shape).check(each, depth, walk)) is not None:
                     return found.within(name)
             elif name not in access.skipped and not str(name).startswith(self.further):
                 return Misfit(value, None).within(name)

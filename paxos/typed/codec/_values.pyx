@@ -80,7 +80,7 @@ cdef tuple ONE_BYTE = tuple([bytes([byte]) for byte in range(len(OF_ONE_BYTE))])
 #: The canonical NaN. It is needed because the bits of a computed NaN depend on the processor.
 cdef bytes ONE_NAN = bytes.fromhex("000000000000f87f")
 cdef object ABSENT = _shapes.ABSENT
-cdef tuple NO_ARGUMENTS = ()
+cdef tuple NO_ARGUMENTS = (), NO_NAMES = ()
 cdef object BY_ADDRESS = object.__hash__
 cdef object DICTS = containers.CONTAINERS[dict], DEFAULT_DICTS = containers.CONTAINERS[defaultdict]
 cdef object TOO_LARGE = pow(<object>10, <object>MOST_DIGITS)
@@ -594,7 +594,7 @@ cdef class Writer:
         """Writes the parts of an object in a row. Pydantic's set of fields is stored as a difference from the written fields."""
         cdef Py_ssize_t first = len(parts) - len(layout.names), index, start
         cdef Py_ssize_t owners = 0 if layout.is_value else 2    # if a frozen object is shared, so are its singly referenced parts
-        cdef set written = set() if layout.fields_set >= 0 else None
+        cdef list written = [] if layout.fields_set >= 0 else None
         cdef bytes default
         for index in range(first):
             self.value(PyList_GET_ITEM(parts, index), owners, depth)
@@ -608,7 +608,7 @@ cdef class Writer:
                     self.size = start
                 continue
             if index == layout.fields_set:
-                differing = written ^ parts[first + index]
+                differing = _difference(written, parts[first + index])
                 self.put_byte(BYTES)
                 self.put_sized(json.dumps(_stored_names(layout, differing)).encode() if differing else b"")
             else:
@@ -619,6 +619,21 @@ cdef class Writer:
             elif written is not None:
                 _note_field(written, layout.names[index])
         return self.put_byte(END)
+
+    cdef int fields_set(self, set names, Layout model, int depth) except -1:
+        """Writes pydantic's set of given fields like any other set, but with the stored names."""
+        cdef tuple last = model.last_fields_set
+        self.put_byte(OBJECT)
+        self.put_layout(self.codec.written(names, NO_NAMES))
+        if depth < MOST_LEVELS and last is not None and names == last[0]:
+            return self.put_all(last[1])
+        cdef Py_ssize_t start = self.size
+        stored = sorted({*_stored_names(model, names)})
+        self.put_number(<uint64_t>len(stored))
+        self.content(stored, len(stored), None, depth)
+        if depth < MOST_LEVELS:     # else the items wait in the queue
+            model.last_fields_set = frozenset(names), (<char *>self.data)[start:self.size]
+        return 0
 
     cdef int content(self, object content, Py_ssize_t count, Layout layout, int depth) except -1:
         """Writes the items of a built-in container, or the parts of an object with a layout. `count` was written before."""
@@ -639,8 +654,7 @@ cdef class Writer:
                 start = self.size
                 item = PyList_GET_ITEM(content, index)
                 if index >= first and index - first == layout.fields_set and type(<object>item) is set:
-                    names = set(_stored_names(layout, <set>item)) if layout.renames else <object>item
-                    self.instance(names, access_of(names), depth + 1)
+                    self.fields_set(<set>item, layout, depth + 1)
                     continue
                 if self.mode == CALL and _is_factory(layout, index - first) and <object>item is not None:
                     self.put_class(self.codec.factory(<object>item))
@@ -670,10 +684,21 @@ cdef class Writer:
         return 0
 
 
-cdef inline int _note_field(set fields, str name) except -1:
-    if not name.startswith("__pydantic_"):
-        fields.add(name)
+cdef inline int _note_field(list fields, str name) except -1:
+    if not (name and name[0] == "_" and name.startswith("__pydantic_")):        # the first letter spares most names a call
+        fields.append(name)
     return 0
+
+
+cdef object _difference(list written, object given):
+    """Returns the names that only one of the two has. A new set would take longer than all the fields of a model."""
+    if type(given) is set and len(<set>given) == len(written):
+        for name in written:
+            if name not in <set>given:
+                break
+        else:
+            return ()
+    return set(written) ^ given
 
 
 cdef list _stored_names(Layout layout, set names):
@@ -950,7 +975,7 @@ cdef class Reader:
             self.content(target, size, None, depth, guide)
             return target
         if tag == OBJECT:
-            return self.instance(index, depth)
+            return self.instance(self.layout(), index, depth)
         if tag == LEAF:
             tag = self.byte()
             if tag >= LEAVES:
@@ -1009,8 +1034,7 @@ cdef class Reader:
             raise Malformed("an object names no layout")
         return <Layout>self.layouts[number]
 
-    cdef object instance(self, Py_ssize_t index, int depth):
-        cdef Layout layout = self.layout()
+    cdef object instance(self, Layout layout, Py_ssize_t index, int depth):
         cdef Py_ssize_t count = 0, first = 0 if self.hashed is None else len(self.hashed)
         container, guide = layout.container, self.admit(layout.kind)
         if container is None and layout.tuple_size:
@@ -1157,8 +1181,35 @@ cdef class Reader:
                 return self.codec.factory(self.value(depth + 1))
             self.at += 1
             return self.codec.factory(self.codec.class_named(self.sized()))
-        value = self.value(depth + 1)
-        if self.mode == CALL and index == layout.fields_set and type(value) is set:
+        return self.given_fields(layout, depth + 1) if index == layout.fields_set else self.value(depth + 1)
+
+    cdef object given_fields(self, Layout model, int depth):
+        """Reads pydantic's set of given fields in a call or a result."""
+        if self.at == self.end or self.at[0] != OBJECT:
+            return self.checked_names(self.value(depth))
+        self.at += 1
+        cdef Layout layout = self.layout()
+        cdef const uint8_t *start = self.at
+        cdef tuple last = model.last_fields_set
+        cdef bint may_repeat = layout.kind is set and depth < MOST_LEVELS and self.expected is None
+        if may_repeat and last is not None and self.passes(last[1]):
+            return set(last[0])
+        value = self.checked_names(self.instance(layout, -1, depth))
+        # Other items than texts may still wait. Shared ones depend on the bytes before them.
+        if may_repeat and self.hashed is None and self.shared is None and self.at - start <= LONGEST_CACHED_BYTES:
+            if all([type(each) is str for each in value]):
+                model.last_fields_set = frozenset(value), (<const char *>start)[:self.at - start]
+        return value
+
+    cdef bint passes(self, bytes data) noexcept:
+        """Passes the next bytes if they equal `data`."""
+        if self.end - self.at < len(data) or memcmp(self.at, <const char *>data, <size_t>len(data)) != 0:
+            return False
+        self.at += len(data)
+        return True
+
+    cdef object checked_names(self, object value):
+        if self.mode == CALL and type(value) is set:
             last = self.hashed[len(self.hashed) - 1] if self.hashed else None
             names = last[2] if last is not None and last[0] is value else value     # the set may wait for its items
             if not all([isinstance(each, str) for each in names]):
@@ -1196,7 +1247,7 @@ cdef class Reader:
     cdef int fields(self, object target, Layout layout, int depth) except -1:
         """Reads the fields of an object in the order of its form, and sets them in the order of its class."""
         cdef Py_ssize_t index
-        cdef set written = set() if layout.fields_set >= 0 else None
+        cdef list written = [] if layout.fields_set >= 0 else None
         cdef list values
         if layout.positions is None:
             for index in range(len(layout.names)):
@@ -1236,7 +1287,7 @@ cdef class Reader:
         self.at += 1
         return True
 
-    cdef inline object field(self, Layout layout, Py_ssize_t index, int depth, set written):
+    cdef inline object field(self, Layout layout, Py_ssize_t index, int depth, list written):
         """Returns the value of a field. If the writer's class lacked it, returns its filler, or ABSENT."""
         if index == layout.fields_set:
             return self.fields_set(layout, index, written)
@@ -1249,14 +1300,14 @@ cdef class Reader:
             return self.value(depth + 1)
         return ABSENT if layout.fillers[index] is None else self.default(layout.fillers[index], depth)
 
-    cdef object fields_set(self, Layout layout, Py_ssize_t index, set written):
+    cdef object fields_set(self, Layout layout, Py_ssize_t index, list written):
         if self.is_omitted(layout, index):
             return set(written)
         if self.has_no_value():
             return ABSENT
         if self.byte() != BYTES:
             raise Malformed("a set of fields is not valid")
-        return written ^ ({layout.renames.get(each, each) for each in json.loads(self.sized())} - {None})
+        return set(written) ^ ({layout.renames.get(each, each) for each in json.loads(self.sized())} - {None})
 
     cdef object pass_over(self, Layout layout, Py_ssize_t index, int depth):
         """Reads a hidden field. It makes the value, because another field may share a part of it."""

@@ -34,6 +34,7 @@ import pytest
 from typing_extensions import TypeAliasType, override
 
 import paxos
+from lone_leader import LoneLeader
 from marks import nightly, proofs
 from paxos.machine.calls import fingerprints
 from paxos.recipes import Dict
@@ -239,12 +240,17 @@ def test_a_repeated_part_is_copied() -> None:
     assert Box.put([part, part]).data == Box.put([[Key()], [Key()]]).data
 
 
+def with_given_field(name: object) -> bytes:
+    """The writer would refuse such a name."""
+    return unchecked(Model.model_construct({"placeholder"})).replace(unchecked("placeholder"), unchecked(name))
+
+
 FORGED = {
     "has a reference": b"put(value)" + repeated_text(9),
     "two equal keys": b"put(value)" + forged_dict([0, *range(99)]),
     "has a factory": b"put(value)" + layout("collections.defaultdict", {}, ["default_factory"]) + b"\0\1",
-    "name of a field": b"put(value)" + unchecked(Model.model_construct({1})),
-    "field is not a str": b"put(value)" + unchecked(Model.model_construct({(1,)})),
+    "name of a field": b"put(value)" + with_given_field(1),
+    "field is not a str": b"put(value)" + with_given_field((1,)),
     "shorter range": b"typed(counts)" + unchecked(range(10_000)),
     "less time": b"typed(runs)" + unchecked([ipaddress.ip_network("::/0")]),
     # The mark of a default lifts no limit.
@@ -455,3 +461,28 @@ def test_four_times_the_bytes_cost_at_most_six_times_as_much(name: str) -> None:
             high = min(high, seconds_for(box, long))
     assert high <= 6 * low + 1e-4
     assert memory_for(box, long) <= 6 * memory_for(box, short) + (64 << 10)
+
+
+class Form(pydantic.BaseModel):
+    first: int = 0
+    second: int = 0
+
+
+class Forms(paxos.Replicated):
+    @paxos.command
+    def echo(self, forms: list[Form]) -> list[Form]:
+        return forms
+
+
+def test_each_model_keeps_its_own_set_of_given_fields() -> None:
+    """The codec remembers the last set of a class. So each set follows an equal one, and each other one."""
+    given = [{}, {"first": 1}, {"second": 1}, {"first": 1, "second": 1}]
+    leader = LoneLeader(Forms())
+    for pair in itertools.product(given, repeat=2):
+        forms = [Form(**each) for each in pair * 2]
+        echoed = leader.execute(Forms.echo(forms))
+        assert [form.model_fields_set for form in echoed] == [set(each) for each in pair * 2]
+        assert len({id(form.model_fields_set) for form in echoed}) == len(forms)
+        echoed[-1].second = forms[-1].second = 2  # changes both sets in place
+        assert Forms.echo(forms).data == Forms.echo(echoed).data
+        assert "second" in leader.execute(Forms.echo(forms[-1:]))[0].model_fields_set
