@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping, Sequence
+from operator import attrgetter
 from typing import Final
 
 import msgspec
@@ -27,6 +28,7 @@ DIVERGED_BYTES: Final = 16 << 20
 #: many. Both together leave room for the largest call; see :mod:`paxos.typed.tentative`. So no call fails for its neighbours.
 FULL_BYTES: Final = 4 << 20
 FULL_OF_TIMERS_BYTES: Final = 31 << 20
+_DIVERGED: Final = attrgetter("diverged")
 
 
 class PendingCommit(msgspec.Struct):
@@ -127,10 +129,7 @@ class Branch:
 
     def wastes_memory(self) -> bool:
         """Whether so many blocks differ from those of the applied state that a new branch should share them again."""
-        for state in self.states.values():
-            if state.diverged > DIVERGED_BYTES:
-                return True
-        return False
+        return max(map(_DIVERGED, self.states.values())) > DIVERGED_BYTES
 
     def size(self) -> int:
         """Returns about the bytes of the open commit."""
