@@ -260,10 +260,10 @@ class ManyGroups:
             hosts = self._hosts(group, replicas)
             return self.cluster.level(hosts, group) and all(host.status(group).votes for host in hosts)
 
-        # A probe may wait behind a burst. Each of its values may fill an instance, and each window takes a round trip.
-        within = ANSWERED_WITHIN_SECONDS + round_trips(
-            self.cluster, LARGEST_BURST / least_window(self.cluster, replicas)
-        )
+        # A probe may wait behind all bursts of its group, because a leader proposes forwarded bytes also after their
+        # callers have left. Each value may fill an instance, and each window takes a round trip.
+        ahead = max([LARGEST_BURST, *(load.burst_values for load in self.loads.values())])
+        within = ANSWERED_WITHIN_SECONDS + round_trips(self.cluster, ahead / least_window(self.cluster, replicas))
         if not self.cluster.run_until(lambda: not silent(), within):
             group, node = silent()[0].workload.group, silent()[0].replica.id
             raise Violation(

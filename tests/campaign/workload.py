@@ -286,6 +286,7 @@ class Workload:
         self.keys = keys
         self.mean = SECOND * clients / rate
         self.bursts = dice.choice([0.0, 0.0, 0.003, 0.02])  # how likely a client is to begin a step with a burst
+        self.burst_values = 0  # the values of all bursts so far
         self.paddings: tuple[int, ...] = dice.choice([(0,), (0, 0, 700, 2500)])
         self.timeouts = dice.choice([(0.2, 1.0, 5.0), (0.05, 0.3), (5.0,)])
         self.clients: list[Client] = [PlainClient(self) for _ in range(clients)]
@@ -359,6 +360,7 @@ class Workload:
         values = []
         for _ in range(self.dice.choice([20, 100, LARGEST_BURST])):
             values.append(b"app:burst:+%d:%b" % (self.next_number(), padding))
+        self.burst_values += len(values)
 
         def settled(outcomes: Sequence[object]) -> None:
             for value, outcome in zip(values, outcomes, strict=True):
