@@ -1,6 +1,10 @@
 import asyncio
-from collections.abc import Coroutine, Generator
-from typing import Any, TypeVar, final
+from collections.abc import Coroutine, Generator, Sequence
+from typing import Any, Generic, TypeVar, final
+
+from typing_extensions import disjoint_base
+
+from paxos.group.tasks.completion import Completion
 
 _T = TypeVar("_T")
 
@@ -29,3 +33,45 @@ class FutureMaker:
 
 def is_foreign(loop: asyncio.AbstractEventLoop) -> bool:
     """Returns False if the caller runs in this loop, or between two runs of it."""
+
+@disjoint_base
+class CallFuture(Generic[_T]):
+    """The compiled base of :class:`paxos.group.tasks.runner.Future`, which defines ``_wake_tasks()``."""
+
+    @classmethod
+    def __class_getitem__(cls, item: object, /) -> Any: ...
+    @property
+    def caller(self) -> Completion | None:
+        """The completion of the call that has awaited this future."""
+    @property
+    def _waiters(self) -> list[Any]: ...
+    @property
+    def _has_outcome(self) -> bool: ...
+    @property
+    def _error(self) -> BaseException | None: ...
+    def done(self) -> bool:
+        """Returns whether the future needs no outcome: it has one, or the call that awaits it was cancelled."""
+
+    def set_result(self, result: _T, /) -> None: ...
+    def set_results(self, answers: Sequence[_T], /) -> None:
+        """Completes the future from the answers to a batch record and its values. The first answer contains all results."""
+
+    def set_raised(self, error: BaseException, /) -> None: ...
+    def set_exception(self, error: BaseException, /) -> None: ...
+    def settle(self, result: _T | None, error: BaseException | None) -> None:
+        """Completes the future. The signature matches the ``done`` callback of ``Background.run``."""
+
+    def result(self) -> _T:
+        """Returns the result, or raises the error. The future must have its outcome."""
+
+    def __await__(self) -> Generator[Any, Any, _T]: ...
+
+def run_call(call: Coroutine[Any, Any, object], completion: Completion) -> None:
+    """Runs the coroutine of a call, at a node or at a client. ``completion`` gets its result or its error.
+
+    The first step runs now, on this thread. The coroutine can use only ``await future``, and continues at once on the thread
+    that completes the future. For a pause or for work on the applying thread, give the future to ``Tasks.start``.
+
+    Nothing else ends the call, so each future must get an outcome when its node or client closes. If ``completion`` is
+    cancelled, the awaited future is ``done``, and the coroutine is closed at the next call of ``done()``.
+    """

@@ -1,21 +1,26 @@
 # cython: language_level=3, auto_pickle=False
-"""The return value of an eagerly started call: a future that ``asyncio.create_task`` also accepts.
+"""The futures of a call: the one that its caller awaits, and those that its own coroutine awaits. See the stub _pending.pyi.
 
-``create_task`` refuses a plain future with TypeError, but by then the value is already proposed. A subclass of ``asyncio.Future``
-would slow down every ``await``, because tasks have a fast path for the exact class. So a small proxy stands in front of
-a plain future. ``await`` goes straight to that future, and the rest of the library never sees the proxy.
+An eagerly started call returns a future that ``asyncio.create_task`` also accepts. That function refuses a plain future with
+TypeError, but by then the value is already proposed. A subclass of ``asyncio.Future`` would slow down every ``await``, because
+tasks have a fast path for the exact class. So a small proxy stands in front of a plain future. ``await`` goes straight to that
+future, and the rest of the library never sees the proxy.
 """
 cimport cython
 from cpython.object cimport PyObject, PyObject_Call, PyTypeObject
+from cpython.ref cimport Py_DECREF
+from paxos.native.engine._wakeups cimport complete
 
 import asyncio
 import os
 from types import GenericAlias
 
-from paxos.group.tasks.completion import nanoseconds
+from paxos.errors import PaxosError
+from paxos.group.tasks.completion import NOBODY, UserError, complete_with, nanoseconds
 
 cdef extern from "Python.h":
     void Py_SET_TYPE(PyObject *, PyTypeObject *)
+    int PyIter_Send(object coroutine, object value, PyObject **result) except -1    # 0: it has returned; 1: it waits
     unsigned long PyThread_get_thread_ident()
 
 cdef object Future = asyncio.Future
@@ -140,3 +145,93 @@ cdef class FutureMaker:
 cpdef bint is_foreign(loop) except -1:
     running = asyncio._get_running_loop()
     return running is not loop and (running is not None or loop.is_running() or loop.is_closed())
+
+
+# ---- the coroutine of a call ----
+
+cdef class CallFuture:
+    """Threads share it. No Python code runs between a test of its fields and their change, so each change is atomic."""
+
+    cdef readonly object caller
+    cdef readonly list _waiters
+    cdef readonly bint _has_outcome
+    cdef readonly object _error
+    cdef object value
+    cdef object call        # the suspended coroutine of `run_call`, until a thread takes it
+
+    def __cinit__(self):
+        self._waiters = []
+
+    @classmethod
+    def __class_getitem__(cls, item, /):
+        return GenericAlias(cls, item)
+
+    cdef object take_call(self):
+        call, self.call = self.call, None
+        return call
+
+    def done(self):
+        if self._has_outcome or self.caller is None or not self.caller.done():
+            return self._has_outcome
+        if (call := self.take_call()) is not None:
+            call.close()    # the caller of `done` will send no outcome
+        return True
+
+    def set_result(self, result, /):
+        CallFuture.settle(self, result, None)
+
+    def set_results(self, answers, /):
+        complete(self, answers[0])
+
+    def set_raised(self, error, /):
+        CallFuture.settle(self, None, UserError(error))
+
+    def set_exception(self, error, /):
+        CallFuture.settle(self, None, error)
+
+    cpdef settle(self, result, error):
+        if not self._has_outcome:
+            self._has_outcome, self.value, self._error = True, result, error
+        if self._waiters:
+            self._wake_tasks()
+        if (call := self.take_call()) is not None:
+            run_call(call, self.caller)
+
+    cpdef result(self):
+        if not self._has_outcome:
+            raise RuntimeError("the future has no outcome yet")
+        if self._error is not None:
+            raise self._error
+        return self.value
+
+    def __await__(self):
+        if not self._has_outcome:
+            yield self
+        return CallFuture.result(self)
+
+
+cpdef run_call(call, completion):
+    cdef PyObject *given = NULL
+    cdef CallFuture future
+    cdef bint waits
+    try:
+        while True:
+            waits = PyIter_Send(call, None, &given)
+            result = <object>given
+            Py_DECREF(result)
+            if not waits:
+                break
+            if not isinstance(result, CallFuture):
+                raise TypeError(f"a call has awaited {result!r}, but it can await only a Future of paxos.group.tasks")
+            future = <CallFuture>result
+            future.caller = completion
+            if not future._has_outcome:     # another thread may have completed it since the coroutine looked
+                future.call = call
+                return
+    except Exception as error:
+        if completion is NOBODY and not isinstance(error, PaxosError):
+            raise       # a bug, which no caller would report
+        # Drop the traceback of an expected error: its frames and futures form a reference cycle that keeps the node alive.
+        complete_with(completion, error.with_traceback(None) if isinstance(error, (PaxosError, UserError)) else error)
+        return
+    complete(completion, result)

@@ -20,6 +20,7 @@ from paxos.errors import (
     Refused,
     error_repr,
 )
+from paxos.native.engine._wakeups import complete as complete
 
 T = TypeVar("T")
 
@@ -96,15 +97,6 @@ class Uncancellable:
 
 class UserError(Exception):
     """Wraps an exception from :func:`complete_raised`, so that no coroutine mistakes it for a failure of the call itself."""
-
-
-def complete(completion: Completion, result: object) -> None:
-    """Gives a completion its result, unless its owner has cancelled it."""
-    if not completion.done():
-        try:  # `contextlib.suppress` takes longer than the rest of this function
-            completion.set_result(result)
-        except InvalidStateError:
-            return  # another thread has just cancelled the completion, so no caller needs the result
 
 
 def complete_with(completion: Completion, error: BaseException) -> None:

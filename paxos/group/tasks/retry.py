@@ -27,6 +27,9 @@ class Retry:
         self.doubt = False
         self._pause = FIRST_PAUSE_SECONDS
 
+    def end_at(self, until: float) -> None:
+        self.until = until
+
     def inherit_doubt(self, earlier: Retry) -> None:
         """Call this if an attempt of an ``earlier`` write may still execute the calls of this one."""
         self.doubt |= earlier.doubt

@@ -11,14 +11,16 @@ User calls must not wait for these steps, and clients have no ``Background``. So
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable
 from functools import partial
-from typing import Any, Final, Generic, Self, TypeVar
+from typing import Any, Final, Self, TypeVar
 
 from paxos.alarm import ends_process
 from paxos.errors import PaxosError
+from paxos.group.tasks._pending import CallFuture
+from paxos.group.tasks._pending import run_call as run_call
 from paxos.group.tasks.background import Background
-from paxos.group.tasks.completion import FOREVER_NS, NOBODY, Completion, UserError, complete, complete_with
+from paxos.group.tasks.completion import FOREVER_NS, Completion, complete, complete_with
 from paxos.group.tasks.retry import FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS
 from paxos.logger import logger
 
@@ -65,104 +67,27 @@ def _wake(waiters: list[_Wait]) -> None:
             task.wake(wait)
 
 
-class Future(Generic[T]):
+class Future(CallFuture[T]):
     """An outcome that tasks, or one call, can await. It is a ``Completion``, and may be completed on any thread.
 
     A waiting task continues in a later step, never inside ``set_result``. Outcomes after the first are ignored.
     """
 
-    __slots__ = ("_call", "_outcomes", "_waiters", "caller")
+    __slots__ = ()
 
-    def __init__(self) -> None:
-        # A list, because `append` is atomic: if two threads complete the future, the first outcome stays the first.
-        self._outcomes: list[tuple[Any, BaseException | None]] = []
-        self._waiters: list[_Wait] = []
-        # The suspended coroutine of `run_call`. It is kept in a dict because `pop` is atomic, so only one thread resumes it.
-        self._call: dict[None, Coroutine[Any, Any, object]] = {}
-        #: The completion of the call that has awaited this future, or None.
-        self.caller: Completion | None = None
-
-    def done(self) -> bool:
-        """Returns whether the future needs no outcome: it has one, or the call that awaits it was cancelled."""
-        if self._outcomes or self.caller is None or not self.caller.done():
-            return bool(self._outcomes)
-        if (call := self._call.pop(None, None)) is not None:
-            call.close()  # the caller of `done` will send no outcome
-        return True
-
-    def set_result(self, result: T, /) -> None:
-        self.settle(result, None)
-
-    def set_results(self, answers: Sequence[T], /) -> None:
-        """Completes the future from the answers to a batch record and its values. The first answer contains all results."""
-        complete(self, answers[0])
-
-    def set_raised(self, error: BaseException, /) -> None:
-        self.settle(None, UserError(error))
-
-    def set_exception(self, error: BaseException, /) -> None:
-        self.settle(None, error)
-
-    def settle(self, result: T | None, error: BaseException | None) -> None:
-        """Completes the future. The signature matches the ``done`` callback of ``Background.run``."""
-        self._outcomes.append((result, error))
-        if self._waiters:
-            _wake(self._waiters)
-        if self.caller is not None and (call := self._call.pop(None, None)) is not None:
-            run_call(call, self.caller)
-
-    def result(self) -> T:
-        """Returns the result, or raises the error. The future must be done."""
-        result: T
-        result, error = self._outcomes[0]
-        if error is not None:
-            raise error
-        return result
+    def _wake_tasks(self) -> None:
+        _wake(self._waiters)
 
     async def wait(self, deadline: int | None = None) -> bool:
         """Waits until the future is done, or until ``deadline`` (ns on the node's clock). Returns whether it is done."""
-        if not self._outcomes:
+        if not self._has_outcome:
             await _Wait(self._waiters, deadline, future=self)
         return self.done()
 
     async def error(self) -> BaseException | None:
         """Waits until the future is done. Returns its error, or None. Only the error of ``Tasks.close`` is raised."""
         await self.wait()
-        return self._outcomes[0][1]
-
-    def __await__(self) -> Generator[Any, Any, T]:
-        if not self._outcomes:
-            yield self
-        return self.result()
-
-
-def run_call(call: Coroutine[Any, Any, object], completion: Completion) -> None:
-    """Runs the coroutine of a call, at a node or at a client. ``completion`` gets its result or its error.
-
-    The first step runs now, on this thread. The coroutine can use only ``await future``, and continues at once on the thread
-    that completes the future. For a pause or for work on the applying thread, give the future to ``Tasks.start``.
-
-    Nothing else ends the call, so each future must get an outcome when its node or client closes. If ``completion`` is
-    cancelled, the awaited future is ``done``, and the coroutine is closed at the next call of ``done()``.
-    """
-    try:
-        while True:
-            future = call.send(None)
-            if type(future) is not Future:
-                raise TypeError(f"a call has awaited {future!r}, but it can await only a Future of paxos.group.tasks")
-            future.caller, future._call[None] = completion, call
-            # Race: another thread may have completed the future just before the call was registered.
-            if not future._outcomes or future._call.pop(None, None) is None:
-                return
-    except StopIteration as stop:
-        result = stop.value
-    except Exception as error:
-        if completion is NOBODY and not isinstance(error, PaxosError):
-            raise  # a bug, which no caller would report
-        # Drop the traceback of an expected error: its frames and futures form a reference cycle that keeps the node alive.
-        complete_with(completion, error.with_traceback(None) if isinstance(error, PaxosError | UserError) else error)
-        return
-    complete(completion, result)
+        return self._error
 
 
 class Signal:

@@ -9,7 +9,7 @@ cdef class Wakeups:
     cdef int run(self) except -1
 
 # Gives a caller its result, unless the call was cancelled.
-cdef int complete(object caller, object result) except -1
+cpdef complete(object caller, object result)
 # Like complete(), for a series of callers. Pass None as `wakeups` for the first caller, and the previous return value for each
 # later caller. Nothing else may be scheduled on the event loop between these calls.
 cdef Wakeups complete_in_row(Wakeups wakeups, object caller, object result, object gather)

@@ -47,13 +47,12 @@ cdef class Wakeups:
         return 0
 
 
-cdef int complete(object caller, object result) except -1:
+cpdef complete(object caller, object result):
     if not caller.done():
         try:
             caller.set_result(result)
         except InvalidStateError:
-            return 0                # another thread has just cancelled the call, so nobody needs the result
-    return 0
+            return                  # another thread has just cancelled the call, so nobody needs the result
 
 
 cdef Wakeups complete_in_row(Wakeups wakeups, object caller, object result, object gather):

@@ -145,12 +145,10 @@ class _KeyedBatch:
     def _take(self, indexes: Sequence[int], outcomes: list[object]) -> None:
         """Notes the outcomes of an attempt."""
         for index, outcome in zip(indexes, outcomes, strict=True):
-            if (
-                outcome is AnswerCode.NOT_RUN
-            ):  # a client must learn of this node's doubt, and then sends the call again, too
-                self._outcomes[index] = (
-                    in_doubt(not_run_in_time()) if self._call.retry.doubt and not self._local else NotRun()
-                )
+            if outcome is AnswerCode.NOT_RUN:
+                # A client must learn of this node's doubt. It then sends the call again, too.
+                tells_doubt = self._call.retry.doubt and not self._local
+                self._outcomes[index] = in_doubt(not_run_in_time()) if tells_doubt else NotRun()
             elif type(outcome) is AnswerCode:
                 self.fail(index, _error(outcome, self._requests[index][0]))
             elif type(outcome) is Refusal:  # an earlier attempt may still reach a leader that takes the call

@@ -55,14 +55,14 @@ class Proposing:
         The first call of a process in a group proposes an empty record, to learn the steady time of the group. So does a call
         after the group was quiet for half the lifetime of keys.
         """
-        group, versions = self.group, self.node.cluster.versions
+        group, agreed, versions = self.group, self.group.agreed, self.node.cluster.versions
         has_time = False  # whether the empty record of this call was applied
         while True:
             if (refusal := group.state.refusal(None)) is not None or not versions.formed:
                 await self._failed(refusal or group.state.explain(NotAvailable(_NO_MAJORITY)), empty=True)
                 continue
             # Read the time first. Then a lifetime that is replaced after these reads was still in force at the time `seen`.
-            seen, lifetime = group.agreed.times.steady, group.agreed.keys.lifetime
+            seen, lifetime = agreed.times.steady, agreed.keys.lifetime
             now = versions.timestamps.steady_bound(group)
             if now is not None and (has_time or now <= seen + lifetime // 2):
                 break
@@ -75,17 +75,17 @@ class Proposing:
         """Begins an attempt. ``chunk`` is one record, or a record and its values. ``machine`` applies the ``calls``."""
         attempt: Future[Answer] = Future()
         self._proposed_at = self.group.engine.now()
-        left = max(self.retry.until + self._extension() - self._proposed_at / 1e9, 0)
+        extension = self._extension()
+        left = max(self.retry.until + extension - self._proposed_at / 1e9, 0)
         proposals = self.group.proposals
         try:
             if not calls:
                 proposals.submit_record(attempt, chunk[0], left)
             elif self._mixed and not proposals.may_skip_queue(left * 1e9):
                 attempt.set_exception(Overloaded("the group is busy, so the value was not executed: try again later"))
-            elif self._more and not self._extension() and not proposals.may_skip_queue(left * 1e9):
-                attempt.set_exception(
-                    NotAvailable(_NO_MAJORITY)
-                )  # the queue would take `left` for all the client's time
+            elif self._more and not extension and not proposals.may_skip_queue(left * 1e9):
+                # The queue would take `left` for all the client's time.
+                attempt.set_exception(NotAvailable(_NO_MAJORITY))
             else:
                 priority = Priority.BEGUN if self._has_begun or self.retry.doubt else Priority.NEW
                 proposals.submit_batch(attempt, chunk, left, machine, calls, priority)

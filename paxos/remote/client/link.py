@@ -20,6 +20,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple, Protocol
 
 import hiredis
+import msgspec
 
 from paxos.errors import (
     AccessDenied,
@@ -43,6 +44,7 @@ from paxos.group.tasks.runner import Future
 from paxos.kernel import keep_alive
 from paxos.logger import logger
 from paxos.machine.calls import WITHHELD_MARK
+from paxos.remote.rpc._packing import packed
 from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity, node_tag
 from paxos.remote.rpc.login import Login
@@ -71,7 +73,7 @@ _NO_TLS: Final = "this port needs TLS: give connect() tls_ca="
 Arg = str | bytes | int | float
 
 
-class Heard(NamedTuple):
+class Heard(msgspec.Struct, frozen=True, gc=False):
     """The limits that a node has reported. ``at`` and ``moves`` are the client's loop time and move count at the request."""
 
     limits: Limits
@@ -169,15 +171,14 @@ class KnownGroups:
             del self._targets[name]
 
 
-@dataclass(slots=True, eq=False)
-class Call:
+class Call(msgspec.Struct, eq=False):
     """A call to a node. ``changes`` says whether it may change something if it is executed."""
 
     completion: Completion
     group: TargetGroup
     name: str
     timeout: float
-    arguments: tuple[Arg, ...] = field(repr=False)  # not in the repr, because they may contain a password
+    arguments: tuple[Arg, ...]
     changes: bool
     until: float = 0.0
     tried: int = 0  # number of connections on which the call has failed
@@ -194,14 +195,15 @@ class Call:
     forms: Sequence[Callable[[Any], object] | None] = ()  # of a read: they decode the answers
     window_bytes: int = 0  # what it takes of WRITE_WINDOW_BYTES while it is in flight
 
+    def __repr__(self) -> str:
+        return f"<the call {self.name}>"  # without the arguments, because they may contain a password
+
     def packed(self, number: int, timeout: float) -> bytes:
         """Returns the request. Raises TypeError."""
         limit = b"%.3f %.3f" % (timeout, self.more) if self.more else timeout
         if self.mixed:
             limit = b"0 %.3f" % (timeout + self.more)
-        args: Any = "CALL", number, self.group.wire_name, self.name, limit, *self.arguments
-        data: bytes = hiredis.pack_command(args)
-        return data
+        return packed(("CALL", number, self.group.wire_name, self.name, limit, *self.arguments))
 
     def refusal_in(self, answers: list[Any]) -> VersionRefused | None:
         """Returns an error if an answer lacks a stored value that the caller's class has (rule 85)."""

@@ -12,8 +12,9 @@ from __future__ import annotations
 import os
 import struct
 from collections.abc import Collection, Container, Sequence
-from dataclasses import replace
 from typing import Any, Final
+
+from msgspec.structs import replace
 
 from paxos.errors import NotAvailable, NotHere, OutcomeUnknown, PaxosError, Refused, ValueTooLarge, error_repr
 from paxos.group.calls._caller import Ticket
@@ -39,6 +40,11 @@ class Attempts:
     client used after that many cluster moves. If the write fails, the coroutines raise the error for the caller.
     ``is_rest``: the write continues a batch that was split.
     """
+
+    __slots__ = (
+        "_begun", "_cut_short", "_earlier", "_is_rest", "_keyed", "_length", "_made", "_renewed", "_ticket", "expiry", "group",
+        "link", "mixed", "moves", "retry",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -66,9 +72,8 @@ class Attempts:
     def span(self, deadlines: Collection[float]) -> None:
         """Sets the deadlines of the calls that share this write. Call this before ``send``."""
         *self._earlier, last = sorted(set(deadlines))
-        retry = Retry(last)
-        retry.inherit_doubt(self.retry)
-        self.retry, self.mixed = retry, bool(self._earlier)
+        self.retry.end_at(last)
+        self.mixed = bool(self._earlier)
 
     def for_part(self) -> Attempts:
         """Returns the attempts for one part of this write, which was split just after its expiry was chosen."""

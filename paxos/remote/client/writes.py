@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from copy import copy
 from functools import partial
-from itertools import accumulate, groupby, pairwise
+from itertools import accumulate, groupby, pairwise, repeat
 from operator import methodcaller
 from typing import Any, Final
 
@@ -71,7 +71,7 @@ def _unanswered() -> NotAvailable:
 
 
 def _has_errors(outcomes: list[Any]) -> bool:
-    return any(issubclass(kind, BaseException) for kind in set(map(type, outcomes)))
+    return any(map(isinstance, outcomes, repeat(BaseException)))
 
 
 class _Callers:
@@ -222,9 +222,9 @@ def resume(
 def _send_batch(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]) -> None:
     """Begins calls of ``execute``. ``args`` name the state machine and the class."""
     call = (_execute_keyed if callers.keys else _execute)(attempts, callers, args)
-    first, last = min(callers.deadlines), max(callers.deadlines)
     attempts.span(callers.deadlines)
     if attempts.mixed:
+        first, last = min(callers.deadlines), max(callers.deadlines)
         # Without an expiry nothing is under way, and `_prepare` will leave out the calls that have ended.
         attempts.link.deadlines.watch(callers, first, last, lambda: under_way() if attempts.expiry else _unanswered())
         call = _apart_if_refused(call, attempts, callers, args)

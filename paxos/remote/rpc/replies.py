@@ -8,14 +8,15 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-import hiredis
+import msgspec
 
 from paxos import errors
 from paxos.config import BOUNDS
 from paxos.errors import Applied, Overloaded, PartialOutcome, PaxosError, error_repr, error_text
 from paxos.group.tasks.completion import NotRun
+from paxos.remote.rpc._packing import packed
 from paxos.typed import outcomes
 from paxos.typed.codec.class_codec import ClassCodec
 
@@ -45,7 +46,7 @@ _BYTES: Final = {bytes}
 _SHORT_RESULT_BYTES: Final = 256  # a result of this many bytes takes no more room than an error in its place
 
 
-class Limits(NamedTuple):
+class Limits(msgspec.Struct, frozen=True, gc=False):
     """The times and limits of a group, which a client needs for its next writes. Times are steady times in ns."""
 
     now: int
@@ -62,7 +63,7 @@ class Limits(NamedTuple):
     """Whether the node has refused the batch of this reply, because of bad values."""
 
     def encode(self) -> bytes:
-        return _LIMITS.pack(*self)
+        return _LIMITS.pack(*msgspec.structs.astuple(self))
 
     @classmethod
     def of(cls, data: bytes) -> Limits:
@@ -86,9 +87,7 @@ def encode(reply: object) -> bytes:
         return b":%d\r\n" % reply
     if isinstance(reply, list | range):
         if _only_bytes(reply):
-            args: Any = tuple(reply)
-            data: bytes = hiredis.pack_command(args)
-            return data
+            return packed(reply)
         return b"*%d\r\n%b" % (len(reply), b"".join(map(encode, reply)))
     if isinstance(reply, BaseException):
         return _encode_error(reply)
@@ -121,7 +120,7 @@ def final(result: object) -> object:
     return result
 
 
-class Outcomes(list[object]):
+class Outcomes(list[Any]):
     """The outcomes of the values of one call. An exception among them is an error of the library, never a result."""
 
     @classmethod
@@ -139,10 +138,8 @@ class Outcomes(list[object]):
 
         ``shown`` converts an error to the form that the client may see.
         """
-        args: Any = tuple(self)
-        if _only_bytes(args) and sum(map(len, args)) + 8 * len(args) <= room:
-            data: bytes = hiredis.pack_command(args)
-            return data
+        if _only_bytes(self) and sum(map(len, self)) + 8 * len(self) <= room:
+            return packed(self)
         parts = [b"*%d\r\n" % len(self)]
         for outcome in self:
             try:

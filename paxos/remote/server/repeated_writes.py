@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Sequence
+from functools import lru_cache
 from typing import Final
 
 from paxos.errors import AccessDenied, InvalidValue, NotAvailable, PartialOutcome, PaxosError
@@ -24,6 +25,7 @@ from paxos.remote.server.users import User
 #: The limit is higher than any client asks for, because the nodes and the client only estimate the steady time.
 FURTHEST_EXPIRY_NS: Final = 2 * MAX_EXPIRY_NS
 _HEAD_BYTES: Final = 128  # an upper bound for the size of a batch's record, in bytes
+_client_name: Final = lru_cache(maxsize=1024)(client_name)  # it takes two hashes, and each batch of a client needs it
 
 
 async def limits(call: Proposing) -> Outcomes:
@@ -43,7 +45,7 @@ async def batch(
     if refusals:
         return _reply(call.group, latest, Outcomes(map(refusals.get, range(len(values)))), refused=True)
     secret, number, watermark = NAME.unpack(name)
-    caller = client_name(user.name, user.operator, secret)
+    caller = _client_name(user.name, user.operator, secret)
     try:
         results = await send_batch(call, accepted, machine, lambda: (caller, number, watermark), expiry.expiry)
     except PartialOutcome as error:

@@ -46,13 +46,6 @@ class PendingCommit(msgspec.Struct):
     """The first undeclared exception for each text such as "Bank.pay has raised KeyError"."""
 
 
-class _Failures(dict[str, BaseException]):
-    def take(self) -> dict[str, BaseException]:
-        taken = dict(self)
-        self.clear()
-        return taken
-
-
 class Branch:
     """Runs the class of this node on a copy of the applied state. Raises TypeError if its first state is too large.
 
@@ -92,7 +85,8 @@ class Branch:
         self._tip, self._made_at = system.commit_base, since
         self._steady, self._time = agreed.times.steady, agreed.times.time
         self._context = CommitContext(agreed.context)
-        self._admission, self._failures = Admission(system), _Failures()
+        self._admission = Admission(system)
+        self._failures: dict[str, BaseException] = {}
         self._requests: list[r.Answered] = []
         #: The commits that are made, but not applied yet.
         self.pending: deque[PendingCommit] = deque()
@@ -129,7 +123,8 @@ class Branch:
 
     def wastes_memory(self) -> bool:
         """Whether so many blocks differ from those of the applied state that a new branch should share them again."""
-        return max(map(_DIVERGED, self.states.values())) > DIVERGED_BYTES
+        most: int = max(map(_DIVERGED, self.states.values()))
+        return most > DIVERGED_BYTES
 
     def size(self) -> int:
         """Returns about the bytes of the open commit."""
@@ -255,7 +250,8 @@ class Branch:
         commit = r.Commit(
             base, self._tip, self._steady, self._time, due, requests, changes, pauses, seen, work
         ).encode()
-        claims, failures = self._admission.end_commit(), self._failures.take()
+        claims, failures = self._admission.end_commit(), self._failures.copy()
+        self._failures.clear()
         self.pending.append(
             PendingCommit(base, self._tip, self._made_at, now, len(commit), checksums, claims, failures)
         )

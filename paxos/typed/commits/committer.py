@@ -129,16 +129,16 @@ class Committer:
 
     def _note_restore(self) -> None:
         """The time of a checkpoint counts from now on, because it may be newer than all that this node has applied."""
-        if self._restores != self._applier.restores:
-            self._since, self._restores = self._engine.now(), self._applier.restores
-            self.drop_branch()
-            self.standing.update()
+        self._since, self._restores = self._engine.now(), self._applier.restores
+        self.drop_branch()
+        self.standing.update()
 
     # -- making commits
 
     def run(self, until: int) -> None:
         """Makes commits for the waiting requests, up to the time ``until`` in ns. Call this after each event of the group."""
-        self._note_restore()
+        if self._restores != self._applier.restores:
+            self._note_restore()
         while self.inbox and not self._applier.state.closed:
             if self._applier.state.stopped:
                 self._give_back()

@@ -384,9 +384,8 @@ def test_a_client_with_a_wrong_time_asks_again(keys: bool, error: int, tmp_path:
         group = sent[0].group
         assert group.heard is not None
         limits = group.heard.limits
-        group.heard = group.heard._replace(
-            limits=limits._replace(now=limits.now + error, key_expiry=limits.key_expiry + error)
-        )
+        wrong = msgspec.structs.replace(limits, now=limits.now + error, key_expiry=limits.key_expiry + error)
+        group.heard = msgspec.structs.replace(group.heard, limits=wrong)
         assert await outcomes(begun(client, [b"a", b"b"], keys)) == [b"a", b"b"]
         assert machine.values == [b"first", b"a", b"b"]
         assert names(sent).count("LIMITS") == 2
