@@ -34,7 +34,7 @@ REQUESTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "given-request-counts-as-queued",
         "87: a request that Python has got expires as not executed",
-        "native/protocol/_requests.pyx:requests_give",
+        "native/protocol/_requests.pyx:_give",
         "p.state = CHUNK_PROPOSED",
         "p.state = CHUNK_QUEUED",
         hunt="test native/engine/test_requests.py::test_only_a_request_that_python_has_got_expires_as_unknown",
