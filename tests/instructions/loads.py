@@ -35,7 +35,7 @@ from paxos.typed._call_limit import CallClock
 #: The number of calls for each number of callers. One caller shows the cost of an instance, many that of a call.
 CALLS_BY_CALLERS = {1: 300, 100: 1000, 1000: 5000}
 #: The number of rows. The calls replace them in a scattered order, each with other bytes than it had.
-ROWS = 1009
+ROW_COUNT = 1009
 FIELDS = (
     {"owner": str, "state": str, "rank": int} | {f"n{at}": int for at in range(8)} | {f"s{at}": str for at in range(9)}
 )
@@ -147,8 +147,8 @@ async def make_calls(
 ) -> None:
     """Counts the middle of a steady load. Before it, buffers grow and the interpreter specializes its code."""
     rounds = CALLS_BY_CALLERS[callers] // callers
-    keys = itertools.cycle([number * 389 % ROWS for number in range(ROWS)])
-    rows = itertools.cycle([load.row(number) for number in range(ROWS + 2)])
+    keys = itertools.cycle([number * 389 % ROW_COUNT for number in range(ROW_COUNT)])
+    rows = itertools.cycle([load.row(number) for number in range(ROW_COUNT + 2)])
     orders = map("order-{}".format, itertools.count())
 
     async def propose(calls: int) -> None:
@@ -168,7 +168,7 @@ async def make_calls(
             assert await group.read(load.machine.get(next(keys)))
 
     if load.machine is not Machine:
-        await group.execute_many([load.machine.put(next(keys), next(rows)) for _ in range(ROWS)])
+        await group.execute_many([load.machine.put(next(keys), next(rows)) for _ in range(ROW_COUNT)])
     caller: Callable[[int], Awaitable[None]] = {"propose": propose, "execute": execute, "keyed": keyed, "read": read}[
         load.call
     ]

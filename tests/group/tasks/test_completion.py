@@ -41,7 +41,7 @@ def test_each_value_gets_its_outcome_whatever_happens_to_each_batch() -> None:
         values, sent = [bytes([n]) for n in range(2 * len(story))], list[bytes]()
         tried = story[: next((at + 1 for at, each in enumerate(story) if each not in (None, partly)), None)]
         wanted = [kind for each in tried for kind in fates[each]]
-        (got,) = await asyncio.gather(in_batches(values, lambda: (1000, 2), send), return_exceptions=True)
+        (got,) = await asyncio.gather(in_batches(values, 1000, 2, send), return_exceptions=True)
         assert sent == values[: len(wanted)]
         if not any(story):
             assert got == values

@@ -131,7 +131,7 @@ def test_a_reader_finds_all_values_of_running_nodes(tmp_path: Path) -> None:
                         return reader.done
 
                     engines.until(at_the_end)
-                assert found == [entry for entry in engines.chosen(node) if entry[0] >= first]
+                assert found == [entry for entry in engines.chosen(node) if first <= entry[0] < status.chosen]
 
 
 def test_a_reader_finds_values_that_the_node_fetched(tmp_path: Path) -> None:

@@ -247,6 +247,7 @@ def test_a_flood_shares_the_time_with_another_user(port: str, tmp_path: Path, mo
     taken: list[str] = []
     monkeypatch.setattr(budgets.Account, "spend", spend)
     monkeypatch.setattr(budgets, "_ACTIVE_SECONDS", DEADLINE)
+    monkeypatch.setattr(budgets, "_LONG_ROUND_SECONDS", DEADLINE)
 
     async def body(ports: Ports) -> None:
         wires = [await ports.bare(port, "a") for _ in range(8)]
