@@ -61,7 +61,7 @@ _PAUSE_SECONDS: Final = 0.02, 0.5  # shortest and longest time between two attem
 #: TCP keepalive settings. A call may have no timeout, so TCP must detect a dead machine. This takes 10 + 3 * 5 seconds.
 KEEPALIVE: Final = 10, 5, 3
 #: Large writes wait at the client while a connection has so many bytes of them in flight. At twice as many, the node would stop
-#: reading, and the renewal of a lease could not pass (rule 91).
+#: reading, and the renewal of a lease could not pass (rule 91). The groups that have such writes in flight get equal parts.
 WRITE_WINDOW_BYTES: Final = 32 << 20
 _LARGE_WRITE_BYTES: Final = 4096
 _MOST_NAMES: Final = 10_000  # the maximum number of group names that a link caches
@@ -101,6 +101,10 @@ class TargetGroup:
     """How often the client had changed clusters at the last call. In a restored cluster, the id may name another group."""
     heard: Heard | None = None
     """The most recently reported limits of the group; see :mod:`paxos.remote.client.write_attempts`."""
+
+    @property
+    def name(self) -> str:
+        return self.wire_name.partition("\0")[0]
 
     @property
     def bound(self) -> bool:
@@ -509,12 +513,14 @@ class ClientLink:
                 self._end_late(wire, wire.pop(number), now < wire.moved_at + GRACE_SECONDS)
             if wire.queued:
                 wire.end_late_queued(now)
+                if any(wire.is_late(call, now) for call in wire.unsent()):
+                    self._leave(wire)  # the node is silent, and these calls have time for another one
         self._checking = bool(self._unsent() or any(wire.calls for wire in self._wires))
         if self._checking:
             self.loop.call_later(_CHECK_EVERY_SECONDS, self._end_late_calls)
 
     def _unsent(self) -> list[Call]:
-        queued = [call for wire in self._wires for call in wire.queued]
+        queued = [call for wire in self._wires for call in wire.unsent()]
         return [*self._waiting, *queued, *(self.routes.waiting() if self.routes else ())]
 
     def _end_late(self, wire: Wire, call: Call, thin: bool) -> None:
@@ -772,8 +778,8 @@ class Wire(asyncio.BufferedProtocol):
         self.link = link
         self.address = address
         self.calls: dict[int, Call] = {}
-        self.queued: deque[Call] = deque()  # large writes that wait for room in the window
-        self._window_bytes = 0
+        self.queued: dict[str, deque[Call]] = {}  # by group: large writes that wait for room in the window
+        self._window_bytes: dict[str, int] = {}  # by group: of the large writes in flight; never 0
         self._number = 0  # the number of the newest call
         self.transport: Any = None  # an asyncio.Transport after connection_made()
         self._parser: Any = hiredis.Reader(replyError=decode_error)
@@ -842,11 +848,11 @@ class Wire(asyncio.BufferedProtocol):
             call.end(TypeError(f"an argument has a wrong type: {error}"))
             return
         if call.changes and len(data) > _LARGE_WRITE_BYTES:
-            if self._window_bytes >= WRITE_WINDOW_BYTES:
-                self.queued.append(call)
+            if not self._has_room(name := group.name):
+                self.queued.setdefault(name, deque()).append(call)
                 return
             call.window_bytes = len(data)
-            self._window_bytes += len(data)
+            self._window_bytes[name] = self._window_bytes.get(name, 0) + len(data)
         if not self.calls:
             self.transport.write(data)
         else:  # calls of the same iteration of the event loop share a write
@@ -860,13 +866,22 @@ class Wire(asyncio.BufferedProtocol):
     def pop(self, number: int) -> Call:
         """Returns a call that is no longer in flight."""
         call = self.calls.pop(number)
-        self._window_bytes -= call.window_bytes
+        if call.window_bytes and (left := self._window_bytes.pop(call.group.name) - call.window_bytes):
+            self._window_bytes[call.group.name] = left
         return call
 
-    def _send_queued(self) -> None:
-        """Sends the queued writes for which the window has room."""
-        while self.queued and self.open and self._window_bytes < WRITE_WINDOW_BYTES:
-            call, now = self.queued.popleft(), self.link.loop.time()
+    def _has_room(self, group: str) -> bool:
+        return self._window_bytes.get(group, 0) * len(self._window_bytes) < WRITE_WINDOW_BYTES
+
+    def unsent(self) -> list[Call]:
+        return [call for calls in self.queued.values() for call in calls]
+
+    def _send_queued(self, group: str) -> None:
+        """Sends the queued writes of a group for which the window has room."""
+        while (calls := self.queued.get(group)) and self.open and self._has_room(group):
+            call, now = calls.popleft(), self.link.loop.time()
+            if not calls:
+                del self.queued[group]
             if (left := call.until + call.more - now) <= 0:
                 call.end(not_run_in_time())
                 continue
@@ -875,9 +890,14 @@ class Wire(asyncio.BufferedProtocol):
             self.send(call, timeout)
 
     def end_late_queued(self, now: float) -> None:
-        late = [call for call in self.queued if now >= call.until + call.more]
-        self.queued = deque([call for call in self.queued if now < call.until + call.more])
-        for call in late:
+        calls, self.queued = self.unsent(), {}
+        late = []
+        for call in calls:
+            if now < call.until + call.more:
+                self.queued.setdefault(call.group.name, deque()).append(call)
+            else:
+                late.append(call)
+        for call in late:  # only now, because a completion may write again
             call.end(not_run_in_time())
 
     def _flush(self) -> None:
@@ -914,7 +934,8 @@ class Wire(asyncio.BufferedProtocol):
         if self._parser.has_data():
             self.moved_at = self.received_at
         if self.queued:
-            self._send_queued()
+            for group in list(self.queued):
+                self._send_queued(group)
         if self.left and not self.calls:
             self.end()
 
@@ -930,7 +951,7 @@ class Wire(asyncio.BufferedProtocol):
         self.left = True
         if not self.calls:
             self.end()
-        queued, self.queued = self.queued, deque()
+        queued, self.queued = self.unsent(), {}
         for call in queued:
             error = NotAvailable(f"the client has left the node at {self.address} before it could send the value")
             error.__cause__ = ConnectionError()  # so `execute` tries again

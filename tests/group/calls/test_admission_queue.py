@@ -13,6 +13,7 @@ import pytest
 import paxos
 from nodes import DEADLINE
 from paxos.recipes import Lock, Queue
+from paxos.testing import SimCluster
 from ports import free_port
 from workshop import CALLERS, Scene, Workshop, kinds, play
 
@@ -244,6 +245,36 @@ def test_writes_that_wait_for_their_connection_outlast_it(monkeypatch: pytest.Mo
 
     monkeypatch.setattr("paxos.remote.client.link.WRITE_WINDOW_BYTES", 1)
     play(story, "client")
+
+
+def test_a_write_that_waits_for_its_connection_leaves_a_silent_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(scene: Scene) -> None:
+        client = await scene.sim.connect(third := 6 - scene.at - scene.leader, scene.at)
+        await client.execute(Workshop.glance())
+        scene.sim.partition([third], [scene.at, scene.leader])
+        ahead = asyncio.ensure_future(client.propose(Workshop.work_on(bytes(40_000), 0.0), timeout=30))
+        await asyncio.sleep(0.05)
+        await client.execute(Workshop.work_on(bytes(40_000), 0.0), timeout=7)
+        scene.sim.heal()
+        await asyncio.gather(ahead, return_exceptions=True)
+
+    monkeypatch.setattr("paxos.remote.client.link.WRITE_WINDOW_BYTES", 1)
+    play(story, "client")
+
+
+def test_the_large_writes_of_one_group_leave_room_for_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        client = await sim.connect(1)
+        busy, idle = [await client.create_group(name, kind="workshop") for name in ("busy", "idle")]
+        calls = asyncio.gather(*[busy.propose(Workshop.work_on(bytes(40_000), 0.1), timeout=30) for _ in range(40)])
+        await asyncio.sleep(0.2)
+        await idle.execute(Workshop.work_on(bytes(5000), 0.0), timeout=1)
+        assert not calls.done()
+        await calls
+
+    monkeypatch.setattr("paxos.remote.client.link.WRITE_WINDOW_BYTES", 100_000)
+    with SimCluster(kinds={"workshop": Workshop}, seed=1) as sim:
+        sim.run(main())
 
 
 @pytest.mark.parametrize("how", ["node", "client"])
