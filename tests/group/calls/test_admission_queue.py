@@ -157,6 +157,17 @@ def test_one_slow_instance_of_bytes_sets_the_cost_but_one_slow_value_does_not() 
     play(story, "node, bytes")
 
 
+def test_very_slow_calls_count_as_a_quarter_of_a_second() -> None:
+    """Otherwise the estimate would need minutes of cheap calls to recover."""
+
+    async def story(scene: Scene) -> None:
+        for _ in range(3):
+            await scene.call(1)
+        assert scene.proposals.call_ns == pytest.approx(0.25e9, rel=0.01)
+
+    play(story, "node, bytes")
+
+
 @pytest.mark.parametrize("how", ["node", "client"])
 def test_slow_calls_do_not_fail_the_quick_ones_behind_them(how: str) -> None:
     async def story(scene: Scene) -> None:

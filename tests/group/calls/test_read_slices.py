@@ -116,6 +116,18 @@ def test_a_write_waits_for_one_read_many_but_not_for_the_next(sim: SimCluster, k
     sim.run(story())
 
 
+def test_a_paused_read_stays_ahead_of_the_stale_reads_that_came_meanwhile(sim: SimCluster) -> None:
+    async def story() -> None:
+        group, query, write = await tenant(sim, "plain")
+        first = group.read_many([query] * MANY, consistency="stale")
+        await first_query()
+        second = group.read_many([query] * MANY, consistency="stale")
+        await group.execute(write)
+        assert (await first, await second) == ([1] * MANY, [2] * MANY)
+
+    sim.run(story())
+
+
 def test_a_write_does_not_wait_for_separate_reads_that_share_a_request(sim: SimCluster) -> None:
     async def story() -> None:
         group, query, write = await tenant(sim, "typed", remote=True)
@@ -139,6 +151,27 @@ def test_a_read_begins_again_if_too_many_bytes_wait(
         await group.execute(bytes(2000))
         assert await read == [2] * MANY
 
+    monkeypatch.setattr("paxos.group.calls.reads.HOLD_BYTES", 1000)
+    sim.run(story())
+
+
+def test_the_answers_before_a_new_beginning_do_not_count_for_the_size_of_the_reply(
+    sim: SimCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def add_answers(most: int, size: int, answers: Sequence[object]) -> int:
+        sizes.append(size + len(answers))
+        return sizes[-1]
+
+    async def story() -> None:
+        group, query, _ = await tenant(sim, "plain", remote=True)
+        read = group.read_many([query] * MANY)
+        await first_query()
+        await group.execute(bytes(2000))
+        await read
+        assert len(seen) > sizes[-1] == MANY
+
+    sizes: list[int] = []
+    monkeypatch.setattr("paxos.remote.server.server._add_answers", add_answers)
     monkeypatch.setattr("paxos.group.calls.reads.HOLD_BYTES", 1000)
     sim.run(story())
 
