@@ -147,6 +147,20 @@ def test_a_large_value_waits_in_the_queue_only_once() -> None:
     play(story, "node, bytes")
 
 
+def test_a_proposal_that_passes_an_empty_queue_is_sent_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(scene: Scene) -> None:
+        await scene.flood(4, 0.04, 30, 6)
+        assert scene.proposals.queue is not None
+        calls = await scene.flood(0.5, 0.04, 30, 1) + await scene.together(3, 0.04)
+        assert kinds(calls).keys() == {"result"}
+        assert scene.proposals.queue._calls == 0
+        scene.proposals.queue._lingers_until = 0
+        await scene.call(0.04)
+
+    monkeypatch.setattr("paxos.group.calls.admission_queue.LINGER_NS", 100 * 10**9)
+    play(story, "node, propose")
+
+
 def test_one_slow_instance_of_bytes_sets_the_cost_but_one_slow_value_does_not() -> None:
     async def story(scene: Scene) -> None:
         await scene.call(1)

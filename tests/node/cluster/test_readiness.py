@@ -74,6 +74,18 @@ def test_a_timeout_says_that_the_node_is_catching_up() -> None:
         sim.run(main())
 
 
+def test_a_group_that_hangs_does_not_keep_its_node_from_being_ready() -> None:
+    class Hanging(OnThread):
+        def apply(self, instance: int, value: bytes) -> None:
+            hang_while(lambda: len(sim.nodes) == 3)
+
+    async def main() -> None:
+        await (await return_late(sim, "tenant")).wait_ready(300)
+
+    with SimCluster(Tally, kinds={"tally": Hanging}, seed=1) as sim:
+        sim.run(main())
+
+
 def test_a_group_without_a_majority_does_not_keep_its_node_from_being_ready() -> None:
     async def main() -> None:
         await sim.node(1).create_group("tenant", kind="tally", voters=[2, 3])
