@@ -138,4 +138,21 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
         "< 0",
         hunt=_QUEUE + "test_the_leader_returns_a_burst_that_came_before_its_cost_was_known",
     ),
+    Mutant(
+        "wait-for-priority-restarts-under-load",
+        "27: a leader never hands over, because two members of higher priority take turns at knowing the most",
+        "native/protocol/_leadership.pyx:leadership_tick",
+        "if r.prefer != 0 and leadership_fit(",
+        "if False and leadership_fit(",
+        hunt="test native/protocol/test_leadership_handover.py::"
+        "test_the_wait_goes_on_while_two_nodes_of_higher_priority_take_turns_at_knowing_the_most",
+    ),
+    Mutant(
+        "one-group-takes-the-window-of-a-client",
+        "91: the large writes of one group hold back those of the client's other groups",
+        "remote/client/link.py:_has_room",
+        "self._window_bytes.get(group, 0) * len(self._window_bytes)",
+        "sum(self._window_bytes.values())",
+        hunt=_QUEUE + "test_the_large_writes_of_one_group_leave_room_for_another",
+    ),
 )

@@ -249,6 +249,9 @@ cdef void leadership_tick(Replica *r) noexcept nogil:
     if r.hand_to != 0 or not r.leader_settled:
         return
     best = leadership_best(r)
+    # Under load, members of equal priority take turns at knowing the most. The wait must not begin anew at each turn.
+    if r.prefer != 0 and leadership_fit(r, r.prefer - 1) and r.priority[r.prefer - 1] == r.priority[best]:
+        best = r.prefer - 1
     if best == NO_ROW or r.priority[best] <= r.options.priority:
         r.prefer = 0
     elif r.prefer != best + 1:

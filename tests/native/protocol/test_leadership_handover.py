@@ -208,6 +208,19 @@ def test_the_wait_restarts_when_the_higher_priority_was_interrupted() -> None:
     assert (turn - 12) * HEARTBEAT_NS == 2 * ELECTION_NS
 
 
+def test_the_wait_goes_on_while_two_nodes_of_higher_priority_take_turns_at_knowing_the_most() -> None:
+    core = leader()
+    for turn, now in enumerate(range(T + HEARTBEAT_NS, T + 3 * ELECTION_NS, HEARTBEAT_NS)):
+        core.tick(now)
+        if "transfer" in kinds(core.pump(now)):
+            return
+        core.submit(now, turn + 1, [b"a"], T + 5000 * MS)
+        core.pump(now)
+        choose(core, now)
+        reply(core, now, 2 + turn % 2, 0, priority=2)
+    pytest.fail("the leader has not handed over")
+
+
 def test_an_equal_priority_causes_no_transfer() -> None:
     core = leader()
     for now in range(T + HEARTBEAT_NS, T + 5 * ELECTION_NS, HEARTBEAT_NS):
