@@ -62,6 +62,7 @@ from paxos.api.node import Node
 from paxos.config import NodeOptions
 from paxos.errors import (
     CommandFailed,
+    DamagedCheckpoint,
     InvalidValue,
     KeyReused,
     NotAvailable,
@@ -265,6 +266,8 @@ class ServiceCluster(SimCluster):
         """Opens a node again if its alarm asks for it, as ``paxos run`` does."""
         # The alarm has no error if the node has agreed to a skip before its restart.
         has_stopped = alarm.cause == "apply-failed" and not isinstance(alarm.error, Poisoned | None)
+        if isinstance(alarm.error, DamagedCheckpoint) and DamagedCheckpoint in self.cluster.may_raise:
+            has_stopped = False  # a fault has failed a read during a restore, and the node must recover by itself
         has_bug = alarm.cause == "command-failed" and not isinstance(alarm.error, (Stumble, *HOST_ERRORS))
         if alarm.cause == "diverged" or alarm.kind == "bug" or has_stopped or has_bug:
             raise Violation(f"node {alarm.node_id} has an alarm: {alarm.text} ({alarm.error!r})") from alarm.error

@@ -125,6 +125,16 @@ class FailureHandler:
         which, way_out = ("", "") if value is None else self._advise(value)
         rescue = ". If another node has a later checkpoint, this node continues with that checkpoint by itself"
         way_out = way_out if resumes_from is None else rescue + way_out
+        if isinstance(error, DamagedCheckpoint) and resumes_from is not None:
+            text = f"this node could not read its checkpoint: {error}"
+            self._alarms.sound(
+                "apply-failed",
+                "%s. It applies no values, but still votes. If another node has this checkpoint or a later one, this node "
+                "continues by itself. Otherwise, repair the disk and restart the node; see docs/how-to/repair.md",
+                text, instance=instance, error=error,
+            )  # fmt: skip
+            self._state.fail(error, text, resumes_from)
+            return
         if isinstance(error, ValueHeld):
             text = f"the state machine has stopped at instance {instance}{which}: {error}"
             if self._machines.skips.undecided(instance) is None:

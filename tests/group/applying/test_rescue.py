@@ -285,6 +285,7 @@ def test_a_restore_that_the_disk_breaks_off_is_repeated(name: str, own_thread: b
         assert await sim.total(3, name) == 101
         assert left == [0]
         assert {type(alarm.error) for alarm in sim.alarms if alarm.kind == "apply-failed"} == {DamagedCheckpoint}
+        assert all("could not read its checkpoint" in each.text for each in sim.alarms if each.kind == "apply-failed")
         await sim.at(1, name).execute(b"1")
         await sim.restart(3)
         assert await sim.total(3, name) == 102
