@@ -84,6 +84,7 @@ HOT = {
     "paxos/group/calls": ("_batches", "_caller", "_reads"),
     "paxos/group/system": ("_callers", "_keystore"),
     "paxos/group/tasks": ("_pending",),
+    "paxos/remote/client": ("_collector",),
     "paxos/typed": ("_calls",),
     "paxos/machine": ("_calls", "_checksums"),
     "paxos/typed/codec": ("_cache", "_canonical", "_objects", "_shapes", "_values"),

@@ -44,7 +44,7 @@ class Group:
     def __init__(self, calls: GroupCalls, waiter: Waiter) -> None:
         self._calls = calls
         self._waiter = waiter
-        self._expect = waiter.expect
+        self._expect, self._expect_awaited = waiter.expect, waiter.expect_awaited
 
     @property
     def admin(self) -> Admin:
@@ -104,7 +104,7 @@ class Group:
         :raises ConfigError: ``machine`` is missing or not valid.
         :raises NodeClosed: the node or the client was closed.
         """
-        done = self._expect(timeout)
+        done = self._expect_awaited(timeout)
         self._calls.execute(done, value, key, timeout, machine)
         try:
             return await done
@@ -659,7 +659,7 @@ class SyncGroup:
     def __init__(self, calls: GroupCalls) -> None:
         self._calls = calls
         self._waiter = ThreadWaiter(calls.refuse_own_thread)
-        self._expect = self._waiter.expect
+        self._expect = self._expect_awaited = self._waiter.expect
 
     @property
     def admin(self) -> SyncAdmin:

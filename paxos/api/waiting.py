@@ -47,6 +47,9 @@ class Waiter(Protocol):
         If the node is stuck and does not answer within ``timeout`` seconds, the completion may fail with the error ``late``.
         """
 
+    def expect_awaited(self, timeout: float, /) -> Any:
+        """Like ``expect``, but cheaper. The calling coroutine must await the completion, and do nothing else with it."""
+
     def expect_fact(self, timeout: float, /) -> Any:
         """Like ``expect``, but for read-only calls such as ``status``, which a local node answers at once on any thread."""
 
@@ -68,7 +71,9 @@ class LoopWaiter:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self.expect: Callable[..., Any] = FutureMaker(loop)
+        futures = FutureMaker(loop)
+        self.expect: Callable[..., Any] = futures
+        self.expect_awaited: Callable[..., Any] = futures.for_task
 
     def expect_fact(self, timeout: float, /) -> asyncio.Future[Any]:
         return self._loop.create_future()
@@ -166,6 +171,8 @@ class ThreadWaiter:
         if type(timeout) is not float:
             nanoseconds(timeout)  # a wrong timeout must fail before the call begins
         return ThreadAnswer(timeout, late)
+
+    expect_awaited = expect
 
     def expect_fact(self, timeout: float, /) -> ThreadAnswer:
         answer = ThreadAnswer(timeout, NotAvailable)

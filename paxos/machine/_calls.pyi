@@ -1,5 +1,6 @@
 """Holds encoded calls, and hashes keys and requests. All functions may be called on any thread."""
 
+from collections.abc import Callable
 from types import GenericAlias
 from typing import Any, Generic, TypeVar, final
 
@@ -24,6 +25,14 @@ class Query(EncodedCall, Generic[_R_co]):
     """A call of a query, ready for ``node.read(Bank.balance("alice"))``."""
 
     def __class_getitem__(cls, item: Any, /) -> GenericAlias: ...
+
+def encoded_by_method(
+    values: list[Any], encode: Callable[[Any], tuple[bytes, Any]]
+) -> tuple[list[bytes], list[Any], list[Any]]:
+    """Returns the bytes of each value, the form of its result, and the values that ``encode`` has seen.
+
+    ``encode`` checks a value, and returns its bytes and its form. It sees only the first of consecutive calls of one method.
+    """
 
 def is_in_call() -> bool:
     """Whether a node runs a command, a query or a timer on this thread."""

@@ -44,6 +44,21 @@ cdef class Query(EncodedCall):
         return GenericAlias(cls, item)
 
 
+def encoded_by_method(list values not None, encode):
+    cdef list data = [], forms = [], distinct = []
+    cdef EncodedCall last = None
+    for value in values:
+        if last is not None and type(value) is type(last) and (<EncodedCall>value).method is last.method:
+            data.append((<EncodedCall>value).data)
+        else:
+            encoded, form = encode(value)
+            last = <EncodedCall>value if isinstance(value, EncodedCall) else None
+            data.append(encoded)
+            distinct.append(value)
+        forms.append(form)
+    return data, forms, distinct
+
+
 cdef void **running_call() noexcept:
     """Returns the place at which this thread notes the typed call that it runs. It holds NULL between calls."""
     return &running

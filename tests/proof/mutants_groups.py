@@ -548,7 +548,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "shared-request-binds-no-handle",
         "41: handles that have shared a request move on to a new group",
-        "remote/client/writes.py:set_result",
+        "remote/client/_collector.pyx:set_result",
         "if self.handles:",
         "if False:",
         hunt="test node/cluster/test_new_handles.py::test_a_client_gives_up_the_group_that_it_knows_after_a_drop",

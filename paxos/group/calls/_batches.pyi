@@ -10,6 +10,7 @@ from typing_extensions import disjoint_base
 
 from paxos.group.tasks.completion import Completion
 from paxos.machine.calls import Request
+from paxos.native.engine._wakeups import Turn
 
 __test__: dict[str, str]
 
@@ -32,6 +33,7 @@ class FastSender:
     def __init__(
         self,
         group: Any,
+        turn: Turn,
         bounds: dict[int, int],
         owners: dict[int, type | None],
         sizes: tuple[int, int, int, int],

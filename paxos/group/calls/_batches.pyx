@@ -1,4 +1,4 @@
-# cython: language_level=3
+# cython: language_level=3, binding=False
 """The fast path of ``execute``, for batches that are applied at the first attempt. See the stub _batches.pyi.
 
 Threads share these objects. No method runs Python code, or makes an object that the garbage collector tracks, while it
@@ -11,10 +11,10 @@ from libc.string cimport memcpy
 from paxos.native.engine._call_head cimport CALLS, CALLS_KIND, SYSTEM, CallHead
 from paxos.native.engine._receiver cimport Callers
 from paxos.native.engine._timeline cimport Timeline
+from paxos.native.engine._wakeups cimport TaskFuture, Turn
 from paxos.group.calls._caller cimport Numbers, Series, Ticket, deliver
 from paxos.machine._calls cimport EncodedCall
 
-import asyncio
 from threading import current_thread, main_thread
 from time import sleep
 
@@ -24,7 +24,6 @@ from paxos.group.system import answers
 from paxos.group.tasks.completion import ENDED, going_on, nanoseconds
 
 cdef object Command = _Command
-cdef object Future = asyncio.Future
 cdef object DONE = answers.AnswerCode.DONE
 cdef object UNCHECKED = object()        # a sentinel that never matches the owner of a command
 cdef object MOST_SECONDS = nanoseconds(float("inf")) / 1e9
@@ -51,13 +50,15 @@ cdef class FastSender:
     cdef Callers proposals
     cdef Numbers numbers
     cdef Timeline times
+    cdef Turn turn
     cdef object now, submit, state, agreed, group_id, leadership
     cdef dict bounds, owners
     cdef Py_ssize_t most_bytes, best_bytes, most_values, largest, each
     cdef int64_t margin, longest
 
-    def __init__(self, group, dict bounds not None, dict owners not None, tuple sizes not None, int64_t margin,
-                 int64_t longest):
+    def __init__(self, group, Turn turn not None, dict bounds not None, dict owners not None, tuple sizes not None,
+                 int64_t margin, int64_t longest):
+        self.turn = turn
         self.proposals, self.numbers, self.times = group.proposals, group.proposals.numbers, group.agreed.times
         self.now = group.engine.node.now
         self.submit = group.engine.submit_request if group.agreed.is_typed else group.engine.submit
@@ -249,7 +250,7 @@ cdef class Together:
         self.collector.alone = len(results) == 1
         if self.of_threads:
             self.collector.expected += len(results)
-        deliver(self.completions, self.forms, results, self.sender.proposals.gather)
+        deliver(self.completions, self.forms, results, self.sender.proposals.gather, self.sender.turn)
 
     def set_exception(self, error, /):
         self.sender.fail(self, error)
@@ -334,7 +335,7 @@ cdef class CallCollector:
         batch.requests, batch.size = None if request is None else [request], 4 + len(value) + sender.each
         queue = sender.proposals.queue
         batch.most_calls = min(sender.most_values, sender.proposals.batch_calls if queue is None else <Py_ssize_t>queue.batch_calls)
-        if type(completion) is not Future and not hasattr(completion, "get_loop"):
+        if type(completion) is not TaskFuture and not hasattr(completion, "get_loop"):
             return self.begin_on_thread(batch)
         if self.alone:
             self.alone = False

@@ -1,6 +1,7 @@
 # cython: language_level=3
 cimport cython
 from libc.stdint cimport uint64_t
+from paxos.native.engine._wakeups cimport Turn
 
 
 @cython.final
@@ -24,4 +25,4 @@ cdef class Numbers:
     cpdef close(self, Ticket ticket)
 
 
-cpdef deliver(list completions, list forms, list results, gather)
+cpdef deliver(list completions, list forms, list results, gather, Turn turn)

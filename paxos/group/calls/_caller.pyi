@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Any, TypeAlias, final
 
 from paxos.group.tasks.completion import Completion
+from paxos.native.engine._wakeups import Turn
 
 __test__: dict[str, str]
 
@@ -33,6 +34,10 @@ class Numbers:
         """Call this when a batch makes no more attempts. The group may then drop its results."""
 
 def deliver(
-    completions: list[Completion], forms: list[_Form], results: list[object], gather: Callable[[bool], object] | None
+    completions: list[Completion],
+    forms: list[_Form],
+    results: list[object],
+    gather: Callable[[bool], object] | None,
+    turn: Turn | None,
 ) -> None:
     """Gives each completion its result, or the exception that its form raises. ``gather`` is that of the engine."""

@@ -81,6 +81,7 @@ SETTLED: Final[dict[int, tuple[type[PaxosError], str]]] = {
 }
 #: If the engine has not ended a proposal this many ns after its deadline, the group ends it.
 LATE_NS: Final = 10**9
+_URGENT: Final = Priority.URGENT
 _CLOSING: Final = "this node is closing"
 #: On free-threaded Python, a thread gives up the GIL while it waits for the lock of a dict. So `submit_one` is not atomic there.
 FREE_THREADED: Final = "t" in sys.abiflags
@@ -306,12 +307,12 @@ class Proposals(Callers):
         """Sends a chunk, or lets it wait for room. For the parameters, see :class:`Chunk`."""
         if self._urgent and calls and all(map(self._is_urgent, calls)):
             priority = Priority.URGENT
-        now = self._engine.now()
+        now, is_urgent = self._engine.now(), priority is _URGENT
         chunk = Chunk(entry, values, deadline, into, calls, priority, now)
         with self.lock:
             try:
-                if priority is Priority.URGENT or not calls or self.may_skip_queue(deadline - now):
-                    self._send(chunk, priority is Priority.URGENT)
+                if is_urgent or not calls or self.may_skip_queue(deadline - now):
+                    self._send(chunk, is_urgent)
                 else:
                     self._enqueue(chunk)
             except PaxosError as error:

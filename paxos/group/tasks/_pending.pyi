@@ -5,6 +5,7 @@ from typing import Any, Generic, TypeVar, final
 from typing_extensions import disjoint_base
 
 from paxos.group.tasks.completion import Completion
+from paxos.native.engine._wakeups import TaskFuture
 
 _T = TypeVar("_T")
 
@@ -30,6 +31,9 @@ class FutureMaker:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None: ...
     def __call__(self, timeout: float, late: object = None, /) -> asyncio.Future[Any]:
         """Raises RuntimeError if the loop is foreign to the caller."""
+
+    def for_task(self, timeout: float, /) -> TaskFuture:
+        """The same, for a future that only the calling coroutine awaits."""
 
 def is_foreign(loop: asyncio.AbstractEventLoop) -> bool:
     """Returns False if the caller runs in this loop, or between two runs of it."""

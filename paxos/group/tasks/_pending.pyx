@@ -1,4 +1,4 @@
-# cython: language_level=3, auto_pickle=False
+# cython: language_level=3, binding=False, auto_pickle=False
 """The futures of a call: the one that its caller awaits, and those that its own coroutine awaits. See the stub _pending.pyi.
 
 An eagerly started call returns a future that ``asyncio.create_task`` also accepts. That function refuses a plain future with
@@ -9,7 +9,7 @@ future, and the rest of the library never sees the proxy.
 cimport cython
 from cpython.object cimport PyObject, PyObject_Call, PyTypeObject
 from cpython.ref cimport Py_DECREF
-from paxos.native.engine._wakeups cimport complete
+from paxos.native.engine._wakeups cimport complete, new_task_future
 
 import asyncio
 import os
@@ -129,6 +129,14 @@ cdef class FutureMaker:
             self.keywords = {"loop": loop}
 
     def __call__(self, timeout, late=None, /):
+        self.check(timeout)
+        return self.loop.create_future() if self.keywords is None else PyObject_Call(Future, (), self.keywords)
+
+    def for_task(self, timeout, /):
+        self.check(timeout)
+        return new_task_future(self.loop)
+
+    cdef int check(self, timeout) except -1:
         if type(timeout) is not float:
             nanoseconds(timeout)    # a wrong timeout must fail before the call begins
         # Getting the running loop costs a system call in Python 3.11, so check the thread id that asyncio loops record.
@@ -139,7 +147,7 @@ cdef class FutureMaker:
                     "this node or client belongs to another event loop, so the call has done nothing. Await it in an `async def` "
                     "function, and give that to asyncio.run_coroutine_threadsafe(). Or use a SyncNode or a SyncClient"
                 )
-        return self.loop.create_future() if self.keywords is None else PyObject_Call(Future, (), self.keywords)
+        return 0
 
 
 cpdef bint is_foreign(loop) except -1:

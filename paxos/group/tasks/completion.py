@@ -20,6 +20,8 @@ from paxos.errors import (
     Refused,
     error_repr,
 )
+from paxos.group.tasks._lists import cuts as cuts
+from paxos.group.tasks._lists import formed
 from paxos.native.engine._wakeups import complete as complete
 
 T = TypeVar("T")
@@ -33,7 +35,8 @@ FOREVER_NS = 10**17  # a time in ns that is longer than any time limit, but easi
 def nanoseconds(timeout: float) -> int:
     """Converts a timeout in seconds, which may be infinite, to ns for the engine."""
     try:
-        return int(max(min(timeout * 1e9, FOREVER_NS), -FOREVER_NS))
+        ns = timeout * 1e9
+        return FOREVER_NS if ns > FOREVER_NS else -FOREVER_NS if ns < -FOREVER_NS else int(ns)
     except TypeError:
         raise TypeError(f"timeout={timeout!r} must be a number of seconds") from None
     except (ValueError, OverflowError):
@@ -185,7 +188,7 @@ class ThenEach:
         return self._completion.done()
 
     def set_result(self, results: Sequence[object], /) -> None:
-        outcomes, errors = self._formed(results)
+        outcomes, errors = formed(self._forms, results)
         if errors:
             text = f"{errors} of {len(outcomes)} commands have raised an error; .outcomes has each result"
             self._completion.set_exception(PartialOutcome(text, outcomes))
@@ -194,24 +197,8 @@ class ThenEach:
 
     def set_exception(self, error: BaseException, /) -> None:
         if isinstance(error, PartialOutcome):
-            error = PartialOutcome(str(error), self._formed(error.outcomes)[0])
+            error = PartialOutcome(str(error), formed(self._forms, error.outcomes)[0])
         self._completion.set_exception(error)
-
-    def _formed(self, results: Sequence[object]) -> tuple[list[object], int]:
-        """Returns the outcomes, and how many of them are exceptions of commands."""
-        outcomes: list[object] = []
-        errors = 0
-        for form, result in zip(self._forms, results, strict=True):
-            if form is not None and not isinstance(result, BaseException):
-                try:
-                    result = form(result)
-                except BaseException as error:
-                    if ends_process(error):
-                        raise
-                    result = error
-                    errors += 1
-            outcomes.append(result)
-        return outcomes, errors
 
 
 @dataclass(slots=True)
@@ -332,18 +319,3 @@ def fail(entry: Completion | ChunkCompletion | None, error: PaxosError) -> None:
         entry.many.fail(entry.start, entry.count, error)
     elif entry is not None:
         complete_with(entry, error)
-
-
-def cuts(values: Sequence[bytes], most_bytes: int, most_values: int, large: int) -> list[int]:
-    """Divides the values of a ``propose_many`` call into chunks that fit into an instance. Returns the end index of each
-    chunk. A value of more than ``large`` bytes gets a chunk of its own."""
-    found, size, count = [], 0, 0
-    most_bytes = min(most_bytes, large + 4)
-    for i, value in enumerate(values):
-        if count and (size + len(value) + 4 > most_bytes or count == most_values):
-            found.append(i)
-            size = count = 0
-        size += len(value) + 4
-        count += 1
-    found.append(len(values))
-    return found

@@ -1,4 +1,18 @@
 # cython: language_level=3
+cimport cython
+
+
+@cython.final
+cdef class TaskFuture:
+    cdef object loop
+    cdef object outcome             # the result, the exception, or the message of the cancellation
+    cdef object callback, context   # these wake the task. None: it does not wait yet, or its wake-up is under way
+    cdef list others                # further callbacks with their contexts, such as those of a tracer; or None
+    cdef int state
+    cdef public bint _asyncio_future_blocking
+
+    cdef int end(self, int state, object outcome) except -1
+
 
 cdef class Wakeups:
     cdef object loop
@@ -8,6 +22,17 @@ cdef class Wakeups:
 
     cdef int run(self) except -1
 
+
+@cython.final
+cdef class Turn:
+    cdef object loop                # None outside of `run`
+    cdef Wakeups wakeups
+
+    # Returns the first argument for complete_in_row. The tasks then wake at the end of `run`. None: the loop must wake them.
+    cdef Wakeups open_wakeups(self, object gather)
+
+
+cdef TaskFuture new_task_future(object loop)
 # Gives a caller its result, unless the call was cancelled.
 cpdef complete(object caller, object result)
 # Like complete(), for a series of callers. Pass None as `wakeups` for the first caller, and the previous return value for each

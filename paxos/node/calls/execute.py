@@ -37,6 +37,7 @@ from paxos.group.tasks.completion import (
     nanoseconds,
 )
 from paxos.group.tasks.runner import Future, run_call
+from paxos.native.engine._receiver import raw_size
 from paxos.node.calls.proposing import Expiry, Proposing
 from paxos.node.node_runtime import NodeRuntime
 
@@ -64,7 +65,9 @@ def checked(group: GroupRuntime, values: Sequence[bytes], machine: int, head: in
     """Returns the values to propose, after ``validate``. Raises an error if the node refuses one of them."""
     if (refusal := group.state.refusal(machine)) is not None:
         raise refusal
-    values = [value if type(value) is bytes else memoryview(value).tobytes() for value in values]
+    values = list(values)
+    if raw_size(values) < 0:
+        values = [value if type(value) is bytes else memoryview(value).tobytes() for value in values]
     if (size := max(map(len, values), default=0)) > (limit := group.proposals.max_value - head):
         raise ValueTooLarge(
             f"value of {size} bytes is above the limit of {limit} (option max_value, less {head} bytes for the call)"
@@ -80,11 +83,11 @@ def limits(group: GroupRuntime) -> tuple[int, int]:
 
 def outcomes_of(call: Proposing, answer: Answer) -> list[object]:
     """Returns the result or the answer code of each value of a batch. Raises an error if the whole batch has no outcome."""
-    if answer.code is AnswerCode.EXPIRED:
-        raise call.retry.for_caller(NotAvailable("the call has expired before its value was chosen"))
-    if answer.code is AnswerCode.FULL:  # an attempt that is still in flight may yet succeed
-        raise call.retry.for_caller(Overloaded(_FULL))
     if answer.result is None:
+        if answer.code is AnswerCode.EXPIRED:
+            raise call.retry.for_caller(NotAvailable("the call has expired before its value was chosen"))
+        if answer.code is AnswerCode.FULL:  # an attempt that is still in flight may yet succeed
+            raise call.retry.for_caller(Overloaded(_FULL))
         raise OutcomeUnknown(f"the group has answered {answer.code.name}, so it has no outcome for the call")
     outcomes: list[object] = answer.result
     return outcomes
@@ -187,7 +190,8 @@ class Sender(FastSender):
         proposals = group.proposals
         self.watch = Deadlines(lambda: group.engine.now() / 1e9, proposals.background.later).watch
         owners = {id_: each.commands_of for id_, each in proposals.machines.items() if not proposals.validates(id_)}
-        super().__init__(group, node.cluster.versions.timestamps.bounds, owners, sizes, MARGIN_NS, MAX_EXPIRY_NS)
+        bounds = node.cluster.versions.timestamps.bounds
+        super().__init__(group, node.groups.turn, bounds, owners, sizes, MARGIN_NS, MAX_EXPIRY_NS)
 
     def send(self, batch: Together) -> None:
         run_call(self._send(batch, self._group.engine.now() + nanoseconds(batch.timeout)), batch)
@@ -236,7 +240,7 @@ class Sender(FastSender):
             elif isinstance(outcome := outcomes[index], PaxosError):
                 complete_with(completion, outcome)
             else:
-                deliver([completion], [batch.forms[index]], [outcome], None)
+                deliver([completion], [batch.forms[index]], [outcome], None, None)
 
 
 def execute(

@@ -21,7 +21,7 @@ from paxos.group.system.records import EVENT_LOG_BYTES, EventLimit, KeyLimit, Li
 from paxos.group.system.skip_list import value_id
 from paxos.group.tasks.completion import Completion, Then, ThenEach, complete, complete_with, nanoseconds
 from paxos.group.tasks.subscriptions import ENDED, NextChange
-from paxos.machine._calls import Query
+from paxos.machine._calls import Query, encoded_by_method
 from paxos.machine.calls import Command, method_for, required_key, value_bytes
 from paxos.native.engine._receiver import raw_size
 from paxos.node.calls import execute, keyed
@@ -407,8 +407,8 @@ def _all_encoded(
         data = cast("list[bytes]", values)
         group.proposals.check_commands(data, machine)
         return done, data
-    pairs = [_encoded(group, value, machine) for value in values]
-    return ThenEach(done, [form for _, form in pairs]), [each for each, _ in pairs]
+    data, forms, _ = encoded_by_method(list(values), lambda value: _encoded(group, value, machine))
+    return ThenEach(done, forms), data
 
 
 def _propose(value: _Value, machine: int | None, group: GroupRuntime, done: Completion, timeout: float) -> None:

@@ -13,7 +13,6 @@ import os
 import socket
 import ssl
 import sys
-from asyncio import _get_running_loop  # asyncio exports it; it returns None outside a loop
 from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
@@ -38,12 +37,12 @@ from paxos.errors import (
 )
 from paxos.group.calls._caller import Numbers
 from paxos.group.calls.deadlines import Deadlines, not_run_in_time
-from paxos.group.tasks._pending import is_foreign
 from paxos.group.tasks.completion import Completion, complete, complete_raised, complete_with
 from paxos.group.tasks.runner import Future
 from paxos.kernel import keep_alive
 from paxos.logger import logger
 from paxos.machine.calls import WITHHELD_MARK
+from paxos.remote.client._collector import RequestCollector
 from paxos.remote.rpc._packing import packed
 from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity, node_tag
@@ -204,9 +203,11 @@ class Call(msgspec.Struct, eq=False):
 
     def packed(self, number: int, timeout: float) -> bytes:
         """Returns the request. Raises TypeError."""
-        limit = b"%.3f %.3f" % (timeout, self.more) if self.more else timeout
+        limit: Arg = timeout
         if self.mixed:
             limit = b"0 %.3f" % (timeout + self.more)
+        elif self.more:
+            limit = b"%.3f %.3f" % (timeout, self.more)
         return packed(("CALL", number, self.group.wire_name, self.name, limit, *self.arguments))
 
     def refusal_in(self, answers: list[Any]) -> VersionRefused | None:
@@ -295,12 +296,11 @@ class ClientLink:
         self.numbers = Numbers()
         self.known = KnownGroups()
         self.deadlines = Deadlines(self.loop.time, self.loop.call_later)
-        #: The calls that will share a request, keyed by their common group and options; see :meth:`collect`.
-        self.collected: dict[object, Any] = {}
+        self.collector = RequestCollector(self, self.loop)
+        self.post = self.collector.post
         #: The channels of :mod:`paxos.remote.client.events` by their groups, and the numbers for new ones.
         self.channels: dict[tuple[str, int], Any] = {}
         self.channel_ids = itertools.count()
-        self._senders: list[tuple[Completion, Callable[[], object]]] = []
         self._next = 0  # the address to try next
         self._aparts: list[ClientLink] = []
         self._later: dict[Callable[[], object], asyncio.TimerHandle] = {}
@@ -325,8 +325,7 @@ class ClientLink:
 
     def begin(self, call: Call) -> None:
         """Sends a call. Its completion receives the result or an error. Raises RuntimeError outside the loop."""
-        if _get_running_loop() is not self.loop:
-            self._check_loop()
+        self.collector.check_loop()
         if self.closed:
             call.end(NodeClosed("this client was closed"))
             return
@@ -402,33 +401,6 @@ class ClientLink:
         else:
             call.end(NotAvailable("the connection to the node has ended"))
 
-    def post(self, begin: Callable[..., None], completion: Completion, *arguments: object) -> None:
-        """Calls ``begin(link, completion, *arguments)``. Raises RuntimeError outside the loop.
-
-        If ``begin`` raises an error, ``completion`` receives it.
-        """
-        if _get_running_loop() is not self.loop:
-            self._check_loop()
-        try:
-            begin(self, completion, *arguments)
-        except Exception as error:
-            complete_with(completion, error)
-
-    def collect(self, kind: object, calls: Completion, send: Callable[[], object]) -> None:
-        """Keeps ``calls`` in ``collected`` until the next iteration of the event loop, and then calls ``send``."""
-        if not self._senders:
-            self.loop.call_soon(self._send_collected)
-        self.collected[kind] = calls
-        self._senders.append((calls, send))
-
-    def _send_collected(self) -> None:
-        senders, self._senders, self.collected = self._senders, [], {}
-        for calls, send in senders:
-            try:
-                send()
-            except Exception as error:
-                complete_with(calls, error)
-
     def later(self, seconds: float, then: Callable[[], object]) -> None:
         """Calls ``then`` after some time, or when the link ends."""
 
@@ -477,14 +449,6 @@ class ClientLink:
     def wires(self) -> dict[int, Wire]:
         """Returns the connections that take new calls, by node."""
         return {wire.node_id: wire for wire in reversed(self._wires) if wire.open and wire.node_id and not wire.left}
-
-    def _check_loop(self) -> None:
-        """Raises RuntimeError unless the caller runs in the loop of this link, or between two runs of that loop."""
-        if is_foreign(self.loop):
-            raise RuntimeError(
-                "this client belongs to another event loop, so nothing was sent. Call paxos.connect() in each loop, or "
-                "share a client of paxos.connect_sync()"
-            )
 
     def _wait(self, call: Call) -> None:
         """Sends a call as soon as there is a connection."""
@@ -729,14 +693,15 @@ class ClientLink:
     def when_idle(self, then: Callable[[], object]) -> None:
         """Calls ``then`` as soon as nobody waits for a call."""
         calls = [*self._unsent(), *[call for wire in self._wires for call in wire.calls.values()]]
-        if not (self.collected or self._pausing) and all(call.watches or call.completion.done() for call in calls):
+        is_quiet = self.collector.is_empty and not self._pausing
+        if is_quiet and all(call.watches or call.completion.done() for call in calls):
             then()
         else:
             self.loop.call_later(_CHECK_EVERY_SECONDS, self.when_idle, then)
 
     async def close(self) -> None:
         """Like ``end``, and waits until the sockets are closed. Raises RuntimeError in another loop."""
-        self._check_loop()
+        self.collector.check_loop()
         self.end()
         if self._dialling is not None:
             await asyncio.wait([self._dialling])
@@ -750,7 +715,7 @@ class ClientLink:
     def end(self) -> None:
         """Ends all connections. Proposals in flight end with OutcomeUnknown."""
         self.closed = True
-        self._send_collected()  # the link is closed, so `begin` fails the collected calls
+        self.collector.send_all()  # the link is closed, so `begin` fails the collected calls
         if self._dialling is not None:
             self._dialling.cancel()
         if self.routes:
@@ -911,6 +876,9 @@ class Wire(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         self._parser.feed(self._buffer, 0, nbytes)
         self.received_at = self.link.loop.time()
+        self.link.collector.after_replies(self._take_replies)
+
+    def _take_replies(self) -> None:
         while self.open and (reply := self._reply()) is not False:
             if type(reply) is list and 2 <= len(reply) <= 3:
                 if reply[0] in self.calls:

@@ -45,7 +45,7 @@ class LinkThread:
         self._post(self.link.begin, (call,), call.completion)
 
     def post(self, begin: Callable[..., None], completion: Completion, *arguments: object) -> None:
-        """The same as :meth:`ClientLink.post`."""
+        """The same as ``post`` of the link."""
         self._post(self.link.post, (begin, completion, *arguments), completion)
 
     def resume(self, call: Call, go_on: Callable[..., None], *arguments: object) -> None:

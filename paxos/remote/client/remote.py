@@ -15,7 +15,7 @@ from paxos.group.system.caller_table import MOST_VALUES
 from paxos.group.system.group_names import checked_name
 from paxos.group.tasks.completion import Completion, Then, ThenEach, nanoseconds
 from paxos.group.tasks.subscriptions import NextChange
-from paxos.machine._calls import Query
+from paxos.machine._calls import Query, encoded_by_method
 from paxos.machine.calls import BUILT_IN_MARK, NOT_AS_BYTES, Command, method_for, required_key, value_bytes
 from paxos.machine.choice import class_names, machine_id
 from paxos.machine.statemachine import check_consistency
@@ -28,6 +28,7 @@ from paxos.remote.rpc.replies import MAX_VALUE_BYTES
 from paxos.remote.rpc.verbs import VERBS
 from paxos.status import Leader
 
+_CALLS: Final = Command, Query
 _MOST_VALUES: Final = 90_000  # values in one call
 _VERB_OF_METHOD: Final = {verb.method: name for name, verb in VERBS.items()}
 
@@ -55,7 +56,7 @@ class ClientConnection(Protocol):
 
 def _encoded(value: object) -> bytes:
     """Returns the bytes of a value or a command."""
-    return value.data if isinstance(value, Command | Query) else value_bytes(value)
+    return value.data if isinstance(value, _CALLS) else value_bytes(value)
 
 
 def _query_bytes(query: object) -> bytes:
@@ -72,7 +73,11 @@ def _query_bytes(query: object) -> bytes:
 
 def _form(value: object) -> Callable[[Any], object]:
     """Returns the function that decodes the result of a proposal. Raises TypeError for a query."""
-    return method_for(value, None).result if isinstance(value, Command | Query) else lambda result: result
+    return method_for(value, None).result if isinstance(value, _CALLS) else lambda result: result
+
+
+def _encoded_with_form(value: object) -> tuple[bytes, Callable[[Any], object]]:
+    return _encoded(value), _form(value)
 
 
 def _machine(machine: int | None) -> int | str:
@@ -134,8 +139,10 @@ class RemoteGroup:
     def execute(
         self, done: Completion, value: _Value, key: str | bytes | None, timeout: float, machine: int | None
     ) -> None:
-        if isinstance(value, Command | Query):
-            method = value.method if type(value) is Command else method_for(value, None)
+        if type(value) is Command:
+            data, form, owner = value.data, value.method.result, value.method.owner
+        elif isinstance(value, _CALLS):
+            method = method_for(value, None)
             data, form, owner = value.data, method.result, method.owner
         else:
             data, form, owner = _encoded(value), None, None
@@ -146,10 +153,11 @@ class RemoteGroup:
 
     def execute_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
         values = list(values)  # the checks would exhaust an iterator
-        data = [_encoded(value) for value in values]
+        data, forms, distinct = encoded_by_method(values, _encoded_with_form)
         _sized([max(data, key=len, default=b"")])
-        done = ThenEach(done, [_form(value) for value in values])
-        self._post(writes.execute_many, done, self._target, data, timeout, _receiver(machine, values))
+        self._post(
+            writes.execute_many, ThenEach(done, forms), self._target, data, timeout, _receiver(machine, distinct)
+        )
 
     def abandon(self, done: Completion, key: str | bytes, timeout: float) -> None:
         self._post(writes.abandon, done, self._target, required_key(key), timeout)

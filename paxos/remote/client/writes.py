@@ -6,16 +6,14 @@ timeouts may differ; see :mod:`paxos.group.calls.deadlines`. The client, not its
 
 Handles share requests, too. A new handle has only a name. It is bound to a group when its call gets a result (rule 41).
 
-The public functions are for ``post`` of a link, which runs them in its event loop.
+The public functions, such as ``execute`` and ``read``, are for ``post`` of a link, which runs them in its event loop.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from copy import copy
 from functools import partial
 from itertools import accumulate, groupby, pairwise, repeat
-from operator import methodcaller
 from typing import Any, Final
 
 from paxos.errors import (
@@ -27,7 +25,6 @@ from paxos.errors import (
     ValueTooLarge,
     VersionRefused,
 )
-from paxos.group.calls._caller import deliver
 from paxos.group.calls.deadlines import batch_length, batches_of_rest, still_wanted, under_way
 from paxos.group.system.caller_table import MOST_BYTES, MOST_VALUES
 from paxos.group.tasks.completion import (
@@ -47,8 +44,10 @@ from paxos.group.tasks.completion import (
 from paxos.group.tasks.retry import TRANSIENT, Retry, in_doubt
 from paxos.group.tasks.runner import Future, run_call
 from paxos.machine.calls import Outcome
+from paxos.remote.client._collector import CallList, collecting_reads, collecting_writes
 from paxos.remote.client.link import Arg, Call, ClientLink, TargetGroup
 from paxos.remote.client.write_attempts import Attempts
+from paxos.remote.rpc._packing import size_if_bytes
 from paxos.remote.rpc.replies import MAX_VALUE_BYTES
 from paxos.typed.codec.classes import type_name
 
@@ -56,7 +55,6 @@ from paxos.typed.codec.classes import type_name
 _BYTES_PER_KEY: Final = 36
 #: The maximum number of queries in one request. The node answers them all without yielding.
 _MOST_QUERIES: Final = 256
-_IS_DONE: Final = methodcaller("done")
 
 #: Makes the result of a command or a query from its bytes, or raises its exception. None: the result stays as it is.
 _Form = Callable[[Any], object] | None
@@ -71,30 +69,15 @@ def _unanswered() -> NotAvailable:
 
 
 def _has_errors(outcomes: list[Any]) -> bool:
-    return any(map(isinstance, outcomes, repeat(BaseException)))
+    return size_if_bytes(outcomes) < 0 and any(map(isinstance, outcomes, repeat(BaseException)))
 
 
-class _Callers:
-    """The calls that share a request. The request goes to ``group``. ``keys`` is empty if the calls have no keys.
+class _Callers(CallList):
+    """The calls that share a request, and the completion of those that remain. So a coroutine returns only their results."""
 
-    If the calls come from new handles, ``name`` is the group's name, and ``handles`` has their targets. Otherwise both are empty.
+    __slots__ = ()
 
-    This object is also the completion of its remaining calls. So a coroutine returns results only for these calls.
-    """
-
-    __slots__ = ("completions", "deadlines", "forms", "group", "handles", "is_sent", "keys", "name", "untils", "values")
-
-    def __init__(self, group: TargetGroup, name: str) -> None:
-        self.group, self.name = group, name
-        self.handles: list[TargetGroup] = []
-        self.completions: list[Completion] = []
-        self.deadlines: list[float] = []
-        self.untils: dict[float, float] = {}  # the deadlines by timeout, so that equal timeouts make no mixed batch
-        self.forms: list[_Form] = []
-        self.values: list[bytes] = []
-        self.keys: list[bytes] = []
-        #: Whether an attempt is under way. Even cancelled calls need its answer, because the leader may not have run them.
-        self.is_sent = False
+    group: TargetGroup
 
     def keep(self, indexes: Sequence[int]) -> None:
         """Forgets all calls but those at ``indexes``."""
@@ -106,13 +89,13 @@ class _Callers:
         self.handles = self.handles and [self.handles[index] for index in indexes]
 
     def forget_cancelled(self) -> None:
-        if any(map(_IS_DONE, self.completions)):
+        if self.has_cancelled():
             self.keep([index for index, completion in enumerate(self.completions) if not completion.done()])
 
     def parts(self, size: int, count: int) -> list[_Callers]:
         """Divides the calls that nobody has cancelled into parts of at most ``count`` values and ``size`` bytes."""
         self.forget_cancelled()
-        if len(self.values) <= count and sum(map(len, self.values)) + 4 * len(self.values) <= size:
+        if self.fits(size, count):
             return [self] if self.values else []
         return self.split(cuts(self.values, size, count, size))
 
@@ -131,7 +114,7 @@ class _Callers:
         return parts
 
     def part(self, start: int, end: int) -> _Callers:
-        part = _Callers(self.group, self.name)
+        part = _Callers(self.collector, self.group, self.name)
         part.handles, part.deadlines = self.handles[start:end], self.deadlines[start:end]
         part.completions, part.forms = self.completions[start:end], self.forms[start:end]
         part.values, part.keys = self.values[start:end], self.keys[start:end]
@@ -139,7 +122,7 @@ class _Callers:
 
     def move_out(self, indexes: Sequence[int]) -> _Callers:
         """Moves calls to a new batch. The other calls keep their indexes."""
-        part = copy(self)
+        part = self.part(0, len(self.values))
         part.keep(indexes)
         part.completions = list(map(going_on, part.completions))
         for index in indexes:
@@ -162,14 +145,6 @@ class _Callers:
         wanted = set(still_wanted(self.deadlines, attempts.link.loop.time()))
         return self.fail([None if at in wanted else under_way() for at in range(len(self.values))], attempts.retry)
 
-    def done(self) -> bool:
-        return not self.is_sent and all(map(_IS_DONE, self.completions))
-
-    def set_result(self, results: list[object], /) -> None:
-        if self.handles:
-            self.group.pass_on(self.handles)
-        deliver(self.completions, self.forms, results, None)
-
     def set_exception(self, error: BaseException, /) -> None:
         for completion in self.completions:
             complete_with(completion, copied(error))
@@ -183,37 +158,26 @@ class _Callers:
 # ---- execute ----
 
 
-def execute(
-    link: ClientLink, completion: Completion, group: TargetGroup, value: bytes, key: bytes | None, form: _Form,
-    owner: type | None, timeout: float, machine: Arg,
-) -> None:  # fmt: skip
-    """Begins a call of ``execute``. ``owner`` is the class of the command, or None for bytes."""
-    kind = group.wire_name, group.moves, owner, machine, key is None
-    callers: _Callers | None = link.collected.get(kind)
-    until = (callers.untils.get(timeout) if callers else None) or _until(link, timeout)
-    if callers is None:
-        if group.wire_name and not group.bound:
-            callers = _Callers(link.known.of_name(group.wire_name), group.wire_name)
-        else:
-            callers = _Callers(group if group.heard else link.known.of_handle(group), "")
-        args = machine, type_name(owner) if owner else ""
-        attempts = Attempts(link, callers.group, until, keyed=key is not None)
-        link.collect(kind, callers, partial(_send_batch, attempts, callers, args))
-    if callers.name:
-        callers.handles.append(group)
-    callers.completions.append(completion)
-    callers.deadlines.append(callers.untils.setdefault(timeout, until))
-    callers.forms.append(form)
-    callers.values.append(value)
-    if key is not None:
-        callers.keys.append(key)
+def _new_write(
+    link: ClientLink, group: TargetGroup, owner: type | None, machine: Arg, has_keys: bool, until: float
+) -> tuple[_Callers, Callable[[], None]]:
+    """``owner`` is the class of the commands, or None for bytes."""
+    if group.wire_name and not group.bound:
+        callers = _Callers(link.collector, link.known.of_name(group.wire_name), group.wire_name)
+    else:
+        callers = _Callers(link.collector, group if group.heard else link.known.of_handle(group), "")
+    args = machine, type_name(owner) if owner else ""
+    return callers, partial(_send_batch, Attempts(link, callers.group, until, has_keys), callers, args)
+
+
+execute: Final = collecting_writes(_new_write)
 
 
 def resume(
     attempts: Attempts, completion: Completion, value: bytes, key: bytes | None, form: _Form, args: tuple[Arg, ...]
 ) -> None:
     """Continues a call of ``execute`` after :mod:`paxos.remote.client.direct` has made the first attempt."""
-    callers = _Callers(attempts.group, "")
+    callers = _Callers(attempts.link.collector, attempts.group, "")
     callers.completions, callers.forms, callers.values = [completion], [form], [value]
     callers.keys, callers.deadlines = [] if key is None else [key], [attempts.retry.until]
     _send_batch(attempts, callers, args)
@@ -461,24 +425,14 @@ async def _abandon(attempts: Attempts, key: bytes) -> Outcome:
 # ---- typed reads ----
 
 
-def read(
-    link: ClientLink, completion: Completion, group: TargetGroup, query: bytes, form: _Form, owner: type, consistency: str,
-    staleness: Arg, timeout: float, machine: Arg,
-) -> None:  # fmt: skip
-    """Begins the read of a query of the class ``owner``."""
-    kind = group.wire_name, group.moves, owner, machine, consistency, staleness
-    callers: _Callers | None = link.collected.get(kind)
-    until = (callers.untils.get(timeout) if callers else None) or _until(link, timeout)
-    if callers is None:
-        callers = _Callers(group, "" if group.bound else group.wire_name)
-        args = machine, type_name(owner), consistency, staleness
-        link.collect(kind, callers, partial(_send_reads, link, callers, args))
-    if callers.name:
-        callers.handles.append(group)
-    callers.completions.append(completion)
-    callers.deadlines.append(callers.untils.setdefault(timeout, until))
-    callers.forms.append(form)
-    callers.values.append(query)
+def _new_read(
+    link: ClientLink, group: TargetGroup, owner: type, machine: Arg, consistency: str, staleness: Arg
+) -> tuple[_Callers, Callable[[], None]]:
+    callers = _Callers(link.collector, group, "" if group.bound else group.wire_name)
+    return callers, partial(_send_reads, link, callers, (machine, type_name(owner), consistency, staleness))
+
+
+read: Final = collecting_reads(_new_read)
 
 
 def _send_reads(link: ClientLink, callers: _Callers, args: tuple[Arg, ...]) -> None:

@@ -1,4 +1,7 @@
 from collections.abc import Iterable
 
+def size_if_bytes(items: Iterable[object]) -> int:
+    """Returns about the length of ``packed(items)`` if all items are bytes, as the results of typed calls are. Otherwise -1."""
+
 def packed(items: Iterable[object]) -> bytes:
     """Returns an array of bulk strings. Raises TypeError for an item that is not a str, bytes, an int or a float."""

@@ -41,6 +41,15 @@ cdef char *_write_line(char *at, char mark, Py_ssize_t number) noexcept:
     return _end_line(end)
 
 
+def size_if_bytes(items):
+    cdef Py_ssize_t size = 0
+    for item in items:
+        if type(item) is not bytes:
+            return -1
+        size += len(<bytes>item) + 8
+    return size
+
+
 def packed(items):
     cdef list texts = [_text_of(item) for item in items]
     cdef bytes text

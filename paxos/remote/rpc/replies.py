@@ -16,7 +16,7 @@ from paxos import errors
 from paxos.config import BOUNDS
 from paxos.errors import Applied, Overloaded, PartialOutcome, PaxosError, error_repr, error_text
 from paxos.group.tasks.completion import NotRun
-from paxos.remote.rpc._packing import packed
+from paxos.remote.rpc._packing import packed, size_if_bytes
 from paxos.typed import outcomes
 from paxos.typed.codec.class_codec import ClassCodec
 
@@ -42,7 +42,6 @@ _TABLE: Final = ClassCodec((), {})
 _WAIT: Final = "expected_wait="
 _LIMITS: Final = struct.Struct("<QQIII?")
 _BREAK: Final = "\N{LINE SEPARATOR}"  # stands for a line break in the text of an error
-_BYTES: Final = {bytes}
 _SHORT_RESULT_BYTES: Final = 256  # a result of this many bytes takes no more room than an error in its place
 
 
@@ -70,11 +69,6 @@ class Limits(msgspec.Struct, frozen=True, gc=False):
         return cls(*_LIMITS.unpack(data))
 
 
-def _only_bytes(replies: Sequence[Any]) -> bool:
-    """Returns whether all replies are bytes, as the results of typed calls are. Encoding them then needs no Python loop."""
-    return set(map(type, replies)) == _BYTES
-
-
 def encode(reply: object) -> bytes:
     """Returns the bytes of a reply. Raises Applied if the object cannot be encoded as a reply."""
     if type(reply) is bytes:
@@ -85,8 +79,8 @@ def encode(reply: object) -> bytes:
         return b"#t\r\n" if reply else b"#f\r\n"
     if type(reply) is int and -(1 << 63) <= reply < 1 << 63:
         return b":%d\r\n" % reply
-    if isinstance(reply, list | range):
-        if _only_bytes(reply):
+    if isinstance(reply, (list, range)):
+        if size_if_bytes(reply) >= 0:
             return packed(reply)
         return b"*%d\r\n%b" % (len(reply), b"".join(map(encode, reply)))
     if isinstance(reply, BaseException):
@@ -103,7 +97,7 @@ def size_of(reply: object) -> int:
         return len(reply) + 8
     if not isinstance(reply, list):
         return 8
-    return sum(map(len, reply)) + 8 * len(reply) if _only_bytes(reply) else sum(map(size_of, reply))
+    return size if (size := size_if_bytes(reply)) >= 0 else sum(map(size_of, reply))
 
 
 def unsent(error: Applied | RecursionError) -> Applied:
@@ -115,7 +109,7 @@ def final(result: object) -> object:
     """Returns what to send for a result. ``apply`` may return an exception, which a client must not mistake for a refusal."""
     if isinstance(result, BaseException):
         return Applied(f"the state machine has answered with {error_repr(result)}")
-    if type(result) is list:
+    if type(result) is list and size_if_bytes(result) < 0:
         return [final(each) if isinstance(each, BaseException) else each for each in result]
     return result
 
@@ -126,7 +120,7 @@ class Outcomes(list[Any]):
     @classmethod
     def of_results(cls, results: Sequence[object]) -> Outcomes:
         """Returns the outcomes of values that were all applied."""
-        return cls(results if _only_bytes(results) else map(final, results))
+        return cls(results if size_if_bytes(results) >= 0 else map(final, results))
 
     @classmethod
     def of_partial(cls, error: PartialOutcome) -> Outcomes:
@@ -138,7 +132,7 @@ class Outcomes(list[Any]):
 
         ``shown`` converts an error to the form that the client may see.
         """
-        if _only_bytes(self) and sum(map(len, self)) + 8 * len(self) <= room:
+        if 0 <= size_if_bytes(self) <= room:
             return packed(self)
         parts = [b"*%d\r\n" % len(self)]
         for outcome in self:

@@ -111,8 +111,14 @@ def _checked(
 
 def _reply(group: GroupRuntime, latest: Expiry, outcomes: Outcomes, *, refused: bool = False) -> Outcomes:
     """Puts the limits before the outcomes. ``latest`` is the expiry of a call with a key and without a time limit."""
-    size, count = group.proposals.chunk_limits
-    keys = (group.proposals.max_value - _HEAD_BYTES) // KeyedCalls.CALL_BYTES  # the record is a value, too
-    size, count = max(min(size - _HEAD_BYTES, MOST_BYTES), 0), max(min(count - 1, MOST_VALUES, keys), 1)
-    outcomes.insert(0, Limits(*latest, size, count, min(count, group.proposals.batch_calls), refused).encode())
+    proposals = group.proposals
+    size, count = _batch_limits(*proposals.chunk_limits, proposals.max_value)
+    outcomes.insert(0, Limits(*latest, size, count, min(count, proposals.batch_calls), refused).encode())
     return outcomes
+
+
+@lru_cache(maxsize=16)
+def _batch_limits(chunk_bytes: int, chunk_values: int, max_value: int) -> tuple[int, int]:
+    """Returns the most bytes and the most values of a client's batch."""
+    keys = (max_value - _HEAD_BYTES) // KeyedCalls.CALL_BYTES  # the record is a value, too
+    return max(min(chunk_bytes - _HEAD_BYTES, MOST_BYTES), 0), max(min(chunk_values - 1, MOST_VALUES, keys), 1)

@@ -8,6 +8,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from pathlib import Path
 from typing import Any, assert_type
+from unittest.mock import Mock, create_autospec
 
 import pytest
 import uvloop
@@ -101,6 +102,44 @@ def test_the_simulator() -> None:
     async def story(world: SimCluster) -> None:
         await world.settle()
         await use_all_tools(world.node(1))
+
+    with SimCluster(Tally, nodes=3) as world:
+        world.run(story(world))
+
+
+def test_execute_is_an_ordinary_coroutine() -> None:
+    mocked = create_autospec(paxos.Node, instance=True)
+    mocked.execute.return_value = 7
+    assert asyncio.run(mocked.execute(Tally.add())) == 7
+
+    async def story(world: SimCluster) -> None:
+        await world.settle()
+        with pytest.warns(RuntimeWarning, match="Group.execute' was never awaited"):
+            world.node(1).execute(Tally.add())  # type: ignore[unused-coroutine]
+        assert await world.node(1).read(Tally.get()) == (0,)
+
+    with SimCluster(Tally, nodes=3) as world:
+        world.run(story(world))
+
+
+@pytest.mark.parametrize("at_client", [False, True])
+def test_a_lone_caller_takes_one_callback_of_the_loop_for_each_call(
+    monkeypatch: pytest.MonkeyPatch, at_client: bool
+) -> None:
+    async def story(world: SimCluster) -> None:
+        await world.settle()
+        leader = world.leader()
+        assert leader is not None
+        at = await world.connect((await leader.status()).node_id) if at_client else leader
+        for _ in range(2):
+            await at.execute(Tally.add())
+        monkeypatch.setattr(world.loop, "call_soon", scheduled := Mock(wraps=world.loop.call_soon))
+        for _ in range(10):
+            await at.execute(Tally.add())
+            if at_client:
+                await at.read(Tally.get())
+        names = [repr(each.args[0]) for each in scheduled.call_args_list]
+        assert not [name for name in names if "wakeup" in name.lower() or "send" in name]
 
     with SimCluster(Tally, nodes=3) as world:
         world.run(story(world))

@@ -244,8 +244,8 @@ def test_a_call_that_cannot_be_sent_fails_alone(net: Net) -> None:
     link = net.connect()
     calls = [begin(link, "1"), begin(link, args=(None,)), Future(), Future()]
     link.post(Mock(side_effect=TypeError), calls[2])
-    link.collect("bad", calls[3], Mock(side_effect=TypeError))
-    link.collect("good", Future(), lambda: begin(link))
+    link.collector.collect("bad", calls[3], Mock(side_effect=TypeError))
+    link.collector.collect("good", Future(), lambda: begin(link))
     net.request()
     assert [*map(outcome, calls)] == [TypeError] * 4
 
@@ -297,7 +297,7 @@ def test_close_ends_all_that_a_link_has_begun(net: Net) -> None:
         await link.close()
         assert (link.sockets(), len(asyncio.all_tasks()), net.time()) == ([], 1, before)
 
-    link.collect("kind", Future(), woken)
+    link.collector.collect("kind", Future(), woken)
     link.end()
     assert (woken.call_count, link.connected, any(each.open for each in net.sockets)) == (3, False, False)
     net.run_until_complete(closed())
@@ -311,7 +311,7 @@ def test_close_ends_all_that_a_link_has_begun(net: Net) -> None:
 def test_a_link_is_idle_when_only_watches_and_cancelled_calls_are_left(net: Net) -> None:
     link, idle = net.connect(), Mock()
     net.group().on_leader_change(print)
-    link.collect("kind", Future(), lambda: begin(link))
+    link.collector.collect("kind", Future(), lambda: begin(link))
     link.when_idle(idle)
     _, sent = net.requests(1)
     begin(link).cancel()

@@ -1,0 +1,77 @@
+"""Collects the calls of a client that share a request. :mod:`paxos.remote.client.writes` sends the requests."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, TypeAlias, final
+
+from typing_extensions import disjoint_base
+
+from paxos.group.tasks.completion import Completion
+
+__test__: dict[str, str]
+
+#: Returns the empty list for the calls of a new request, and the function that sends the request.
+_NewRequest: TypeAlias = Callable[..., tuple[CallList, Callable[[], object]]]
+
+@disjoint_base
+class CallList:
+    """The calls that share a request. The request goes to ``group``. ``keys`` is empty if the calls have no keys.
+
+    If the calls come from new handles, ``name`` is the group's name, and ``handles`` has their targets. Otherwise both are empty.
+    """
+
+    group: Any
+    name: str
+    completions: list[Completion]
+    deadlines: list[float]
+    forms: list[Callable[[Any], object] | None]
+    handles: list[Any]
+    keys: list[bytes]
+    values: list[bytes]
+    is_sent: bool
+    """Whether an attempt is under way. Even cancelled calls need its answer, because the leader may not have run them."""
+
+    def __init__(self, collector: RequestCollector, group: Any, name: str) -> None: ...
+    @property
+    def collector(self) -> RequestCollector: ...
+    def has_cancelled(self) -> bool: ...
+    def fits(self, size: int, count: int) -> bool:
+        """Returns whether the calls fit into a batch of ``count`` values and ``size`` bytes."""
+
+    def done(self) -> bool: ...
+    def set_result(self, results: list[object], /) -> None: ...
+
+@final
+class RequestCollector:
+    """The requests of one link that still take calls. Use it in the event loop only."""
+
+    def __init__(self, link: object, loop: asyncio.AbstractEventLoop) -> None: ...
+    @property
+    def is_empty(self) -> bool: ...
+    def check_loop(self) -> None:
+        """Raises RuntimeError unless the caller runs in the loop of the link, or between two runs of that loop."""
+
+    def post(self, begin: Callable[..., None], completion: Completion, /, *arguments: object) -> None:
+        """Calls ``begin(link, completion, *arguments)``. Raises RuntimeError outside the loop.
+
+        If ``begin`` raises an error, ``completion`` receives it.
+        """
+
+    def collect(self, kind: object, calls: Completion, send: Callable[[], object]) -> None:
+        """Keeps ``calls`` open until the next iteration of the event loop at the latest, and then calls ``send``."""
+
+    def send_all(self) -> None: ...
+    def after_replies(self, take: Callable[[], object]) -> None:
+        """Calls ``take``, which ends calls. Then runs their tasks, and sends the calls that these have made."""
+
+def collecting_writes(new_request: _NewRequest) -> Callable[..., None]:
+    """Returns ``execute(link, completion, group, value, key, form, owner, timeout, machine)``, which begins a call.
+
+    It calls ``new_request(link, group, owner, machine, has_keys, deadline)`` if the call fits no open request.
+    """
+
+def collecting_reads(new_request: _NewRequest) -> Callable[..., None]:
+    """Returns ``read(link, completion, group, query, form, owner, consistency, staleness, timeout, machine)``.
+
+    It calls ``new_request(link, group, owner, machine, consistency, staleness)`` if the read fits no open request.
+    """

@@ -1,0 +1,159 @@
+# cython: language_level=3, binding=False
+"""The work that a client does for each call of ``execute``, and for each typed read. See the stub _collector.pyi."""
+cimport cython
+from paxos.group.calls._caller cimport deliver
+from paxos.native.engine._wakeups cimport Turn
+
+from paxos.group.tasks._pending import is_foreign
+from paxos.group.tasks.completion import complete_with, nanoseconds
+
+cdef extern from "Python.h":
+    unsigned long PyThread_get_thread_ident()
+
+
+cdef class CallList:
+    """See the stub _collector.pyi."""
+
+    cdef public object group
+    cdef public str name
+    cdef public list completions, deadlines, forms, handles, keys, values
+    cdef public bint is_sent
+    cdef readonly RequestCollector collector
+    cdef dict untils                # the deadlines by timeout, so that equal timeouts make no mixed batch
+
+    def __init__(self, RequestCollector collector not None, group, str name not None):
+        self.collector, self.group, self.name, self.untils = collector, group, name, {}
+        self.completions, self.deadlines, self.forms, self.handles, self.keys, self.values = [], [], [], [], [], []
+
+    cdef int add(self, completion, handle, value, key, form, timeout, until) except -1:
+        cdef Py_ssize_t count = len(self.values)
+        try:
+            self.deadlines.append(self.untils.setdefault(timeout, until))
+            self.completions.append(completion)
+            self.forms.append(form)
+            if self.name:
+                self.handles.append(handle)
+            if key is not None:
+                self.keys.append(key)
+            self.values.append(value)
+        except MemoryError:         # or a later call would get the result of another one
+            del self.deadlines[count:], self.completions[count:], self.forms[count:], self.handles[count:], self.keys[count:]
+            raise
+        return 0
+
+    def has_cancelled(self):
+        for completion in self.completions:
+            if completion.done():
+                return True
+        return False
+
+    def fits(self, Py_ssize_t size, Py_ssize_t count):
+        for value in self.values:
+            size -= len(value) + 4
+        return size >= 0 and len(self.values) <= count
+
+    def done(self):
+        if self.is_sent:
+            return False
+        for completion in self.completions:
+            if not completion.done():
+                return False
+        return True
+
+    def set_result(self, list results not None, /):
+        if self.handles:
+            self.group.pass_on(self.handles)
+        deliver(self.completions, self.forms, results, None, self.collector.turn)
+
+
+@cython.final
+cdef class RequestCollector:
+    """See the stub _collector.pyi."""
+
+    cdef object link, loop
+    cdef Turn turn
+    cdef dict open                  # by the group and the options that their calls have in common
+    cdef list senders               # for each open list: the list, and the function that sends it
+    cdef bint will_send             # whether `send_all` will be called
+    cdef bint names_thread
+
+    def __init__(self, link, loop):
+        self.link, self.loop, self.turn, self.open, self.senders = link, loop, Turn(), {}, []
+        self.names_thread = hasattr(loop, "_thread_id")
+
+    @property
+    def is_empty(self):
+        return not self.senders
+
+    cpdef check_loop(self):
+        # Getting the running loop costs a system call in Python 3.11, so check the thread id that asyncio loops record.
+        thread = self.loop._thread_id if self.names_thread else None
+        if (thread is None or <unsigned long>thread != PyThread_get_thread_ident()) and is_foreign(self.loop):
+            raise RuntimeError(
+                "this client belongs to another event loop, so nothing was sent. Call paxos.connect() in each loop, or "
+                "share a client of paxos.connect_sync()"
+            )
+
+    def post(self, begin, completion, /, *arguments):
+        self.check_loop()
+        try:
+            begin(self.link, completion, *arguments)
+        except Exception as error:
+            complete_with(completion, error)
+
+    cpdef collect(self, kind, calls, send):
+        if not self.will_send:
+            self.loop.call_soon(self.send_all)
+            self.will_send = True
+        self.senders.append((calls, send))
+        self.open[kind] = calls
+
+    cpdef send_all(self):
+        cdef list senders = self.senders
+        self.senders, self.open, self.will_send = [], {}, False
+        for calls, send in senders:
+            try:
+                send()
+            except Exception as error:
+                complete_with(calls, error)
+
+    def after_replies(self, take):
+        self.will_send = True
+        try:
+            self.turn.run(self.loop, take)
+        except BaseException:
+            self.loop.call_soon(self.send_all)
+            raise
+        self.send_all()
+
+    cdef until(self, CallList calls, timeout):
+        until = None if calls is None else calls.untils.get(timeout)
+        return self.loop.time() + nanoseconds(timeout) / 1e9 if until is None else until
+
+
+def collecting_writes(new_request):
+    def execute(link, completion, group, value, key, form, owner, timeout, machine):
+        cdef RequestCollector collector = link.collector
+        kind = group.wire_name, group.moves, owner, machine, key is None
+        cdef CallList calls = collector.open.get(kind)
+        until = collector.until(calls, timeout)
+        if calls is None:
+            calls, send = new_request(link, group, owner, machine, key is not None, until)
+            collector.collect(kind, calls, send)
+        calls.add(completion, group, value, key, form, timeout, until)
+
+    return execute
+
+
+def collecting_reads(new_request):
+    def read(link, completion, group, query, form, owner, consistency, staleness, timeout, machine):
+        cdef RequestCollector collector = link.collector
+        kind = group.wire_name, group.moves, owner, machine, consistency, staleness
+        cdef CallList calls = collector.open.get(kind)
+        until = collector.until(calls, timeout)
+        if calls is None:
+            calls, send = new_request(link, group, owner, machine, consistency, staleness)
+            collector.collect(kind, calls, send)
+        calls.add(completion, group, query, None, form, timeout, until)
+
+    return read
