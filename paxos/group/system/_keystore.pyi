@@ -18,6 +18,9 @@ class KeyStore:
         """Returns the fingerprint, the time, the state and the result of a key."""
     def room(self, limit: int, user: int) -> int:
         """Returns how many more keys a user may add (rule 39). Only the user 0 can count on the whole ``limit``."""
+    def kept_until(self, key: bytes) -> int:
+        """Returns the time until which a key is kept, or -1."""
+
     def add(self, key: bytes, fingerprint: bytes, until: int, state: int, user: int) -> None:
         """Adds a key with an empty result, or replaces it."""
     def add_new(self, digests: bytes, start: int, until: int, limit: int, user: int) -> int:

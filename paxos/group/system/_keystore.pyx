@@ -365,6 +365,12 @@ cdef class KeyStore:
             data = PyBytes_FromStringAndSize(<char *>(result + 1), result.size)
         return PyBytes_FromStringAndSize(<char *>entry.fingerprint, DIGEST_BYTES), entry.until, entry.state, data
 
+    def kept_until(self, bytes key):
+        cdef uint32_t index = self.index_of(_digest(key))
+        if index == NO_INDEX:
+            return -1
+        return self.entry(index).until
+
     def add(self, bytes key, bytes fingerprint, uint64_t until, uint8_t state, uint32_t user):
         cdef Entry new
         memset(&new, 0, sizeof(new))

@@ -204,12 +204,12 @@ class KeyTable:
             outcomes[at] = asked[_key_at(digests, at)] if outcome is AnswerCode.NOT_KEPT else outcome
         return answer_of([outcomes[at] for at in range(len(outcomes))])
 
-    # -- in a typed group, the leader decides: see paxos.typed.commits.admission
+    # -- in a typed group, the leader decides: see paxos.typed.commits._admission
 
-    def kept_until(self, key: bytes) -> int:
-        """Returns the time until which a key is kept, or -1."""
-        entry = self._store.get(key)
-        return -1 if entry is None else entry[1]
+    @property
+    def kept_until(self) -> Callable[[bytes], int]:
+        """A function that returns the time until which a key is kept, or -1. A batch calls it for each key."""
+        return self._store.kept_until
 
     def room(self, user: int) -> int:
         """Returns how many more keys a user may add."""

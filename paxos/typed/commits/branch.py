@@ -16,7 +16,7 @@ from paxos.group.system.machines import Machines
 from paxos.group.system.timers import NEVER_SECONDS, due_ns, has_timers
 from paxos.machine.context import CommitContext
 from paxos.native.engine._timeline import times_after
-from paxos.typed.commits.admission import Admission, Claims
+from paxos.typed.commits._admission import Admission, Claims
 from paxos.typed.commits.commit_applier import commits_of
 from paxos.typed.commits.timers import Timers
 from paxos.typed.outcomes import is_refusal, refusal_text
@@ -201,9 +201,13 @@ class Branch:
         if len(values[0]) < head_bytes:
             raise ValueError(f"a request has {len(calls)} calls, but fewer keys")
         refusals = self._admission.keyed(record, self._steady, len(calls))
-        results = self._run(record.machine, [call for at, call in enumerate(calls) if at not in refusals], until)
-        remaining = iter(results)
-        outcomes: list[bytes | int | r.Refusal] = [refusals.get(at) or next(remaining) for at in range(len(calls))]
+        admitted = calls.copy()
+        for at in reversed(refusals):
+            del admitted[at]
+        results = self._run(record.machine, admitted, until)
+        outcomes: list[bytes | int | r.Refusal] = list(results)
+        for at, refusal in refusals.items():
+            outcomes.insert(at, refusal)
         if (results and results[-1] is AnswerCode.NOT_RUN) or any(map(is_refusal, results)):
             for at, outcome in enumerate(outcomes):
                 if isinstance(outcome, bytes) and is_refusal(outcome):

@@ -120,7 +120,7 @@ class CommitApplier:
         if type(record) is r.Calls:
             answer = callers.take_outcomes(record, time, outcomes)
             return NOT_RUN if answer is FULL and callers.refusal(record, time, 0) is None else answer
-        if not isinstance(record, r.KeyedCalls | r.AbandonKey) or not outcomes:
+        if not isinstance(record, (r.KeyedCalls, r.AbandonKey)) or not outcomes:
             raise ValueError(f"a commit answers the record {request.record[:20]!r}, which is no request")
         if all(each == AnswerCode.FULL for each in outcomes) and keys.room(record.user):
             return NOT_RUN

@@ -14,7 +14,7 @@ from paxos.group.system.answers import Answer, AnswerCode, Step
 from paxos.group.system.caller_table import NODES, WINDOW_BATCHES, CallerTable
 from paxos.group.system.key_table import KeyTable
 from paxos.group.system.records import AbandonKey, Calls, KeyedCalls, Refusal
-from paxos.typed.commits.admission import Admission, Claims
+from paxos.typed.commits._admission import Admission, Claims
 
 Request = Calls | KeyedCalls | AbandonKey
 
@@ -86,7 +86,7 @@ def test_pending_commits_change_no_answer(most_pending: int) -> None:
             admission.release(claims)
             seen |= {each for each in [right.code, *(right.result or ())] if isinstance(each, AnswerCode)}
     assert (typed.callers.decided(), len(typed.agreed.keys)) == (plain.callers.decided(), len(plain.agreed.keys))
-    assert admission._all == Claims(), "applied commits leave nothing behind"
+    assert not admission._all, "applied commits leave nothing behind"
     assert len(seen) == 7
 
 
