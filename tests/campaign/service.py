@@ -379,7 +379,10 @@ class Service:
 
     async def repeat(self, group: str, what: str, attempt: Callable[[], Awaitable[T]]) -> T | None:
         """Repeats a call until it succeeds. Returns None if the group is dropped first."""
-        pause = 0.02
+        pause, begun = (
+            0.02,
+            self._sim.now,
+        )  # the step before may have waited long, for example for the retry of a checkpoint
         while group in self.groups:
             try:
                 return await attempt()
@@ -387,7 +390,7 @@ class Service:
                 raise Violation(f"{what} in group {group!r} has a key of its own, but: {error}") from error
             except (Refused, OutcomeUnknown) as error:
                 self.hits["refused" if isinstance(error, Refused) else "unknown"] += 1
-                if self._sim.now > self._calm_since + SERVED_WITHIN_SECONDS:
+                if self._sim.now > max(self._calm_since, begun) + SERVED_WITHIN_SECONDS:
                     raise Violation(
                         f"{what} in group {group!r} still fails {SERVED_WITHIN_SECONDS} s after the last fault: {error!r}"
                     ) from error
