@@ -33,6 +33,8 @@ class Results(msgspec.Struct):
     rounds: int = 0
     write_ms: list[float] = msgspec.field(default_factory=list)
     round_trip_ms: list[float] = msgspec.field(default_factory=list)
+    task_us: list[float] = msgspec.field(default_factory=list)
+    """The processor time of a call that does nothing; see ``measure_task_us``."""
     load_average: list[float] = msgspec.field(default_factory=list)
     problems: list[str] = msgspec.field(default_factory=list)
     systems: dict[str, Measured] = msgspec.field(default_factory=dict)

@@ -8,6 +8,7 @@ import importlib.metadata
 import os
 import platform
 import tempfile
+import time
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -33,6 +34,26 @@ def new_results(seconds: float) -> Results:
         f"and uvloop {importlib.metadata.version('uvloop')}"
     )
     return Results(str(datetime.date.today()), machine, seconds)
+
+
+async def measure_task_us(tasks: int = 1000, rounds: int = 50) -> float:
+    """Returns the µs of processor time that asyncio takes for a call: its coroutine, its future, and the step of its task."""
+    loop, waiting = asyncio.get_running_loop(), list[asyncio.Future[None]]()
+
+    async def call() -> None:
+        waiting.append(future := loop.create_future())
+        await future
+
+    async def caller() -> None:
+        for _ in range(rounds):
+            await call()
+
+    begun, callers = time.thread_time(), asyncio.gather(*(caller() for _ in range(tasks)))
+    while not callers.done():
+        await asyncio.sleep(0)
+        while waiting:
+            waiting.pop().set_result(None)
+    return (time.thread_time() - begun) / (tasks * rounds) * 1e6
 
 
 def add_floor(results: Results, data: Path) -> None:
@@ -89,6 +110,7 @@ class Run:
             bar = progress.add_task("", total=self.windows * sum(map(len, loads.values())))
             for number in range(1, self.windows + 1):
                 add_floor(self._results, self.data)
+                self._results.task_us.append(await measure_task_us())
                 for name in order:
                     progress.update(bar, description=f"round {number}: {name}", refresh=True)
                     await self._measure_system(name, loads[name])

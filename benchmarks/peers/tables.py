@@ -139,6 +139,22 @@ def summary(results: Results) -> str:
     return table([["system", *columns], *rows])
 
 
+def workers(results: Results) -> str:
+    rows = [["8 worker processes, each with one call", "calls/s", "p50 ms", "p99 ms"]]
+    for title, system in ("this library", "workers"), ("PostgreSQL, two standbys", "postgresql-workers"):
+        figures = [measured(results, system, "workers", figure) for figure in ("values_per_s", "p50_ms", "p99_ms")]
+        rows.append([title, *map(number, figures)])
+    return table(rows)
+
+
+def floor(results: Results) -> str:
+    ours, theirs = (1e6 / measured(results, system, "1000") for system in ("execute", "dragonboat"))
+    return (
+        f"With 1,000 calls under way, `execute` ends a call every {number(ours)} µs, and dragonboat every {number(theirs)} µs.\n"
+        f"A call that only awaits a plain future takes **{number(median(results.task_us))} µs in asyncio alone**."
+    )
+
+
 def conditions(results: Results) -> str:
     return (
         f"The run was on {results.date}, with {results.machine}.\n"
@@ -192,7 +208,7 @@ def tpcc_details(results: Results) -> str:
 
 def fill(document: str, results: Results) -> str:
     """Replaces the text between ``<!-- peers: NAME -->`` and ``<!-- end -->`` by what the function NAME returns."""
-    known = (calls, services, long, details, summary, conditions, versions, tpcc, tpcc_details)
+    known = (calls, services, long, details, summary, workers, floor, conditions, versions, tpcc, tpcc_details)
     parts = {part.__name__: part for part in known}
     return re.sub(
         r"(<!-- peers: (\w+) -->).*?(<!-- end -->)",

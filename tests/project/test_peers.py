@@ -45,6 +45,22 @@ def test_a_page_gets_medians_with_two_digits(monkeypatch: pytest.MonkeyPatch) ->
     assert page.splitlines()[4].replace("|", "").split() == ["etcd", "0.60", "38,000", "10", "-"]
 
 
+def test_the_workers_and_the_floor_have_their_own_figures(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(TOP / "benchmarks")
+    tables = importlib.import_module("peers.tables")
+    results = tables.Results("", "", 1, task_us=[9, 5.2, 1])
+    rates = {"workers": 1700, "postgresql-workers": 2900, "execute": 125_000, "dragonboat": 100_000}
+    for name, rate in rates.items():
+        windows = {"workers" if "workers" in name else "1000": [{"values_per_s": rate, "p50_ms": 4, "p99_ms": 12}]}
+        results.systems[name] = tables.Measured(name, "", windows)
+    words = " ".join(
+        tables.fill("<!-- peers: workers --><!-- end --><!-- peers: floor --><!-- end -->", results).split()
+    )
+    assert "this library | 1,700 | 4.0 | 12 | | PostgreSQL, two standbys | 2,900 |" in words
+    assert "every 8.0 µs, and dragonboat every 10 µs" in words
+    assert "5.2 µs in asyncio" in words
+
+
 def test_each_call_is_compared_with_its_own_yardstick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(TOP / "benchmarks")
     tables = importlib.import_module("peers.tables")
