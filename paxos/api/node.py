@@ -109,15 +109,8 @@ class Node(FirstGroup, AnyNode):
     def _drain(self) -> None:
         if self._forked:  # a forked child may continue to run the event loop
             return
-        runtime = self._runtime
-        woken = runtime.groups.turn.run(self._loop, self._take_events)
-        # A lone caller has often made its next call by now. The leader can run that at once, without an iteration of the loop.
-        if woken == 1 and not (self._forked or runtime.first.closed or runtime.behind) and runtime.engine.has_events():
-            self._take_events()
-
-    def _take_events(self) -> None:
         if self._runtime.drain() > 2:
-            # Tasks of several groups will wake, up to the next loop iteration. Batch their new proposals into one log write.
+            # Tasks of several groups will wake in the next loop iteration. Batch their new proposals into one log write.
             self._runtime.first.proposals.gather(True)
             self._loop.call_soon(self._runtime.first.proposals.gather, False)
 

@@ -10,7 +10,6 @@ from typing_extensions import disjoint_base
 
 from paxos.group.tasks.completion import Completion
 from paxos.machine.calls import Request
-from paxos.native.engine._wakeups import Turn
 
 __test__: dict[str, str]
 
@@ -33,7 +32,6 @@ class FastSender:
     def __init__(
         self,
         group: Any,
-        turn: Turn,
         bounds: dict[int, int],
         owners: dict[int, type | None],
         sizes: tuple[int, int, int, int],

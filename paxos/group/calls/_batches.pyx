@@ -11,7 +11,7 @@ from libc.string cimport memcpy
 from paxos.native.engine._call_head cimport CALLS, CALLS_KIND, SYSTEM, CallHead
 from paxos.native.engine._receiver cimport Callers
 from paxos.native.engine._timeline cimport Timeline
-from paxos.native.engine._wakeups cimport TaskFuture, Turn
+from paxos.native.engine._wakeups cimport TaskFuture
 from paxos.group.calls._caller cimport Numbers, Series, Ticket, deliver
 from paxos.machine._calls cimport EncodedCall
 
@@ -50,15 +50,13 @@ cdef class FastSender:
     cdef Callers proposals
     cdef Numbers numbers
     cdef Timeline times
-    cdef Turn turn
     cdef object now, submit, state, agreed, group_id, leadership
     cdef dict bounds, owners
     cdef Py_ssize_t most_bytes, best_bytes, most_values, largest, each
     cdef int64_t margin, longest
 
-    def __init__(self, group, Turn turn not None, dict bounds not None, dict owners not None, tuple sizes not None,
-                 int64_t margin, int64_t longest):
-        self.turn = turn
+    def __init__(self, group, dict bounds not None, dict owners not None, tuple sizes not None, int64_t margin,
+                 int64_t longest):
         self.proposals, self.numbers, self.times = group.proposals, group.proposals.numbers, group.agreed.times
         self.now = group.engine.node.now
         self.submit = group.engine.submit_request if group.agreed.is_typed else group.engine.submit
@@ -250,7 +248,7 @@ cdef class Together:
         self.collector.alone = len(results) == 1
         if self.of_threads:
             self.collector.expected += len(results)
-        deliver(self.completions, self.forms, results, self.sender.proposals.gather, self.sender.turn)
+        deliver(self.completions, self.forms, results, self.sender.proposals.gather)
 
     def set_exception(self, error, /):
         self.sender.fail(self, error)
@@ -313,13 +311,20 @@ cdef class CallCollector:
         if (machine != batch.machine or len(batch.values) >= batch.most_calls
                 or batch.size + size > batch.sender.best_bytes):
             return False
-        batch.values.append(value)
-        batch.completions.append(completion)
-        batch.forms.append(form)
-        batch.timeouts.append(timeout)
+        cdef Py_ssize_t count = len(batch.values)
+        try:
+            batch.completions.append(completion)
+            batch.forms.append(form)
+            batch.timeouts.append(timeout)
+            if request is not None:
+                batch.requests.append(request)
+            batch.values.append(value)
+        except MemoryError:         # or a later call would get the result of another one
+            del batch.completions[count:], batch.forms[count:], batch.timeouts[count:]
+            if request is not None:
+                del batch.requests[count:]
+            raise
         batch.shortest, batch.timeout = min(batch.shortest, timeout), max(batch.timeout, timeout)
-        if request is not None:
-            batch.requests.append(request)
         batch.size += size
         if batch.of_threads and len(batch.values) >= MOST_THREADS and current_thread() is not main_thread():
             self.send_if_open(batch)
@@ -342,10 +347,10 @@ cdef class CallCollector:
             self.send()
             return batch.send()
         batch.opened = sender.proposals.meter.call_begins(sender.now())
+        if self.batch is None:
+            completion.get_loop().call_soon(self.send)      # first, or a MemoryError would leave a batch that nobody sends
         earlier, self.batch = self.batch, batch
-        if earlier is None:
-            completion.get_loop().call_soon(self.send)
-        else:
+        if earlier is not None:
             earlier.send()          # the callback that is already scheduled will send the new batch
         return 0
 

@@ -1,7 +1,6 @@
 # cython: language_level=3
 cimport cython
 from libc.stdint cimport uint64_t
-from paxos.native.engine._wakeups cimport Turn
 
 
 @cython.final
@@ -25,4 +24,4 @@ cdef class Numbers:
     cpdef close(self, Ticket ticket)
 
 
-cpdef deliver(list completions, list forms, list results, gather, Turn turn)
+cpdef deliver(list completions, list forms, list results, gather)

@@ -4,7 +4,6 @@ from collections.abc import Callable
 from typing import Any, TypeAlias, final
 
 from paxos.group.tasks.completion import Completion
-from paxos.native.engine._wakeups import Turn
 
 __test__: dict[str, str]
 
@@ -34,10 +33,6 @@ class Numbers:
         """Call this when a batch makes no more attempts. The group may then drop its results."""
 
 def deliver(
-    completions: list[Completion],
-    forms: list[_Form],
-    results: list[object],
-    gather: Callable[[bool], object] | None,
-    turn: Turn | None,
+    completions: list[Completion], forms: list[_Form], results: list[object], gather: Callable[[bool], object] | None
 ) -> None:
     """Gives each completion its result, or the exception that its form raises. ``gather`` is that of the engine."""

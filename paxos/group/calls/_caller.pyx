@@ -4,7 +4,7 @@ cimport cython
 from cpython.list cimport PyList_GET_ITEM
 from libc.stdint cimport uint64_t
 from paxos.native.engine._prefetch cimport prefetch
-from paxos.native.engine._wakeups cimport Turn, Wakeups, complete, complete_in_row
+from paxos.native.engine._wakeups cimport Wakeups, complete, complete_in_row
 
 from paxos.alarm import ends_process
 from paxos.group.system import caller_table as callers
@@ -60,9 +60,8 @@ cdef class Numbers:
 
 
 @cython.boundscheck(True)
-cpdef deliver(list completions, list forms, list results, gather, Turn turn):
-    cdef bint is_alone = len(completions) == 1
-    cdef Wakeups wakeups = None if turn is None else turn.open_wakeups(None if is_alone else gather)
+cpdef deliver(list completions, list forms, list results, gather):
+    cdef Wakeups wakeups = None
     cdef Py_ssize_t i
     for i in range(len(completions)):
         if i + 2 < len(completions):
@@ -77,7 +76,7 @@ cpdef deliver(list completions, list forms, list results, gather, Turn turn):
                 complete_raised(completions[i], error)
                 wakeups = None      # start a new batch of wake-ups, so that later tasks wake after this one
                 continue
-        if is_alone and wakeups is None:
+        if len(completions) == 1:
             complete(completions[i], result)
         else:
             wakeups = complete_in_row(wakeups, completions[i], result, gather)

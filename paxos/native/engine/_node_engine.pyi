@@ -89,9 +89,6 @@ class NodeEngine:
         """
     def note_turn(self) -> None:
         """Call this in place of drain() if older events come first. Otherwise the thread would seem blocked (rule 78)."""
-    def has_events(self) -> bool:
-        """Returns whether the descriptor is readable. This takes no lock, so the answer may be a moment old."""
-
     def report_alive(self) -> None:
         """Shows the engine that the Python side is alive. Call this between the steps of long work."""
     @property

@@ -18,7 +18,7 @@ from paxos.native.engine._queues cimport (
     ORDER_OFFER, ORDER_PATIENT, ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_STOP_VOTING, ORDER_TIMESTAMPS,
     ORDER_TRANSFER, ORDER_TRIM_LOG, ORDER_WALL, REASON_COUNT, Status, clock_now, queues_add, queues_alive, queues_disk_full,
     queues_forget, queues_gather, queues_group, queues_leased, queues_members, queues_membership, queues_order, queues_poke,
-    queues_note_turn, queues_remove, queues_share_lease, queues_status, queues_wanted,
+    queues_note_turn, queues_remove, queues_share_lease, queues_status,
 )
 from paxos.native.protocol._formation cimport STATE_EMPTY, STATE_FORMED, formation_init
 from paxos.native.log._log_format cimport SEGMENT_FOR_ANY_BYTES, SEGMENT_MAX_BYTES, SEGMENT_MIN_BYTES, RecordRef
@@ -429,9 +429,6 @@ cdef class NodeEngine:
     def gather(self, bint begin):
         if not self.stopped:            # a task may fork during a burst, and the child may inherit a locked mutex
             queues_gather(&self.host.queues, begin)
-
-    def has_events(self):
-        return not self.stopped and queues_wanted(&self.host.queues)
 
     def report_alive(self):
         queues_alive(&self.host.queues)

@@ -23,15 +23,6 @@ cdef class Wakeups:
     cdef int run(self) except -1
 
 
-@cython.final
-cdef class Turn:
-    cdef object loop                # None outside of `run`
-    cdef Wakeups wakeups
-
-    # Returns the first argument for complete_in_row. The tasks then wake at the end of `run`. None: the loop must wake them.
-    cdef Wakeups open_wakeups(self, object gather)
-
-
 cdef TaskFuture new_task_future(object loop)
 # Gives a caller its result, unless the call was cancelled.
 cpdef complete(object caller, object result)

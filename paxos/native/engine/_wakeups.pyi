@@ -24,16 +24,6 @@ class TaskFuture:
     def set_exception(self, error: BaseException, /) -> None: ...
 
 @final
-class Turn:
-    """Saves the calls of ``execute``, and a client's reads, an iteration of the event loop. Use it on the loop's thread only."""
-
-    def run(self, loop: asyncio.AbstractEventLoop, work: Callable[[], object]) -> int:
-        """Calls ``work``. Then runs the tasks to which it has delivered results, and returns their number.
-
-        So no task runs in the middle of ``work``. If ``work`` raises an exception, the loop wakes the tasks.
-        """
-
-@final
 class Wakeups:
     """The callbacks of futures that were completed consecutively. Only compiled code makes it."""
 

@@ -1,11 +1,15 @@
 # cython: language_level=3, binding=False
-"""Wakes the tasks of many calls with one callback of the event loop, or with none. See the stub _wakeups.pyi.
+"""Wakes the tasks of many calls with one callback of the event loop. See the stub _wakeups.pyi.
 
 ``set_result`` schedules the callback that wakes the waiting task. In asyncio, this takes six calls of Python functions,
 and costs more than the replication of a small value. So this module takes the callbacks from the futures of an instance,
-and schedules a single callback that runs them all. Within a ``Turn``, it runs them without the loop.
+and schedules a single callback that runs them all.
 
-Each task wakes in its own context. In debug mode, each future schedules its own callback, so that the loop can name a slow task.
+A task sees no difference: it wakes in the same turn of the loop, in the same order, and in its own context. In debug mode,
+each future schedules its own callback, so that the loop can name a slow task.
+
+Tasks could wake a turn earlier, inside the callback that has read their results. But uvloop swallows a KeyboardInterrupt or
+SystemExit that passes a protocol, and a nested event loop cannot enter that callback again.
 """
 cimport cython
 from cpython.object cimport PyObject
@@ -23,7 +27,6 @@ cdef extern from "Python.h":
         PYGEN_NEXT
 
 cdef object Future = asyncio.Future
-cdef object current_task = asyncio.current_task
 
 cdef enum:
     PENDING, RETURNED, RAISED, CANCELLED
@@ -41,6 +44,10 @@ cdef class TaskFuture:
 
     def __repr__(self):
         return "<the result of a call of paxos>"
+
+    @property
+    def __class__(self):
+        return Future               # a cancel scope of anyio spares a task whose result has come, but only in a Future
 
     # -- for `await`
 
@@ -166,46 +173,6 @@ cdef class Wakeups:
         return 0
 
 
-cdef Wakeups _new_wakeups(object loop, object gather):
-    """Returns None in debug mode."""
-    if loop.get_debug():
-        return None
-    cdef Wakeups wakeups = Wakeups.__new__(Wakeups)
-    wakeups.loop, wakeups.gather, wakeups.calls = loop, gather, []
-    return wakeups
-
-
-@cython.final
-cdef class Turn:
-    """See the stub _wakeups.pyi."""
-
-    def run(self, loop, work):
-        cdef Wakeups wakeups
-        if self.loop is not None:
-            work()
-            return 0
-        self.loop = loop
-        try:
-            work()
-        except BaseException:
-            if self.wakeups is not None:
-                loop.call_soon(self.wakeups)
-            raise
-        finally:
-            wakeups, self.wakeups, self.loop = self.wakeups, None, None
-        if wakeups is None:
-            return 0
-        wakeups()
-        return len(wakeups.calls) // 3
-
-    cdef Wakeups open_wakeups(self, object gather):
-        if self.wakeups is not None:
-            self.wakeups.gather = self.wakeups.gather or gather
-        elif self.loop is not None and current_task(self.loop) is None:     # no task can run inside another one
-            self.wakeups = _new_wakeups(self.loop, gather)
-        return self.wakeups
-
-
 cpdef complete(object caller, object result):
     if not caller.done():
         try:
@@ -217,9 +184,11 @@ cpdef complete(object caller, object result):
 cdef Wakeups _wakeups_in(object loop, Wakeups wakeups, object gather):
     """Returns `wakeups` if it belongs to this loop. Otherwise schedules a new one. Returns None in debug mode."""
     if wakeups is None or wakeups.loop is not loop:
-        wakeups = _new_wakeups(loop, gather)
-        if wakeups is not None:
-            loop.call_soon(wakeups)
+        if loop.get_debug():
+            return None
+        wakeups = Wakeups.__new__(Wakeups)
+        wakeups.loop, wakeups.gather, wakeups.calls = loop, gather, []
+        loop.call_soon(wakeups)
     return wakeups
 
 

@@ -190,8 +190,7 @@ class Sender(FastSender):
         proposals = group.proposals
         self.watch = Deadlines(lambda: group.engine.now() / 1e9, proposals.background.later).watch
         owners = {id_: each.commands_of for id_, each in proposals.machines.items() if not proposals.validates(id_)}
-        bounds = node.cluster.versions.timestamps.bounds
-        super().__init__(group, node.groups.turn, bounds, owners, sizes, MARGIN_NS, MAX_EXPIRY_NS)
+        super().__init__(group, node.cluster.versions.timestamps.bounds, owners, sizes, MARGIN_NS, MAX_EXPIRY_NS)
 
     def send(self, batch: Together) -> None:
         run_call(self._send(batch, self._group.engine.now() + nanoseconds(batch.timeout)), batch)
@@ -240,7 +239,7 @@ class Sender(FastSender):
             elif isinstance(outcome := outcomes[index], PaxosError):
                 complete_with(completion, outcome)
             else:
-                deliver([completion], [batch.forms[index]], [outcome], None, None)
+                deliver([completion], [batch.forms[index]], [outcome], None)
 
 
 def execute(

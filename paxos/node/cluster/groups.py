@@ -20,7 +20,6 @@ from paxos.group.members.group_members import staying_voters, wanted_everywhere
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.logger import logger
 from paxos.native.engine._node_engine import NodeEngine
-from paxos.native.engine._wakeups import Turn
 from paxos.node.cluster.dropped_files import DroppedFiles
 from paxos.node.cluster.learners import Learners
 from paxos.node.cluster.moved_groups import MovedGroups
@@ -76,8 +75,6 @@ class Groups:
         self.first = running[0]
         #: The appliers of these groups, for the fast path of the engine.
         self.appliers: dict[int, Applier] = {0: self.first.applier}
-        #: Wakes the callers of all these groups.
-        self.turn = Turn()
         self.table = table
         self._changes = changes.queue
         self._builder = builder

@@ -31,9 +31,7 @@ class CallList:
     is_sent: bool
     """Whether an attempt is under way. Even cancelled calls need its answer, because the leader may not have run them."""
 
-    def __init__(self, collector: RequestCollector, group: Any, name: str) -> None: ...
-    @property
-    def collector(self) -> RequestCollector: ...
+    def __init__(self, group: Any, name: str) -> None: ...
     def has_cancelled(self) -> bool: ...
     def fits(self, size: int, count: int) -> bool:
         """Returns whether the calls fit into a batch of ``count`` values and ``size`` bytes."""
@@ -58,11 +56,9 @@ class RequestCollector:
         """
 
     def collect(self, kind: object, calls: Completion, send: Callable[[], object]) -> None:
-        """Keeps ``calls`` open until the next iteration of the event loop at the latest, and then calls ``send``."""
+        """Keeps ``calls`` open until the next iteration of the event loop, and then calls ``send``."""
 
     def send_all(self) -> None: ...
-    def after_replies(self, take: Callable[[], object]) -> None:
-        """Calls ``take``, which ends calls. Then runs their tasks, and sends the calls that these have made."""
 
 def collecting_writes(new_request: _NewRequest) -> Callable[..., None]:
     """Returns ``execute(link, completion, group, value, key, form, owner, timeout, machine)``, which begins a call.

@@ -2,7 +2,6 @@
 """The work that a client does for each call of ``execute``, and for each typed read. See the stub _collector.pyi."""
 cimport cython
 from paxos.group.calls._caller cimport deliver
-from paxos.native.engine._wakeups cimport Turn
 
 from paxos.group.tasks._pending import is_foreign
 from paxos.group.tasks.completion import complete_with, nanoseconds
@@ -18,11 +17,10 @@ cdef class CallList:
     cdef public str name
     cdef public list completions, deadlines, forms, handles, keys, values
     cdef public bint is_sent
-    cdef readonly RequestCollector collector
     cdef dict untils                # the deadlines by timeout, so that equal timeouts make no mixed batch
 
-    def __init__(self, RequestCollector collector not None, group, str name not None):
-        self.collector, self.group, self.name, self.untils = collector, group, name, {}
+    def __init__(self, group, str name not None):
+        self.group, self.name, self.untils = group, name, {}
         self.completions, self.deadlines, self.forms, self.handles, self.keys, self.values = [], [], [], [], [], []
 
     cdef int add(self, completion, handle, value, key, form, timeout, until) except -1:
@@ -63,7 +61,7 @@ cdef class CallList:
     def set_result(self, list results not None, /):
         if self.handles:
             self.group.pass_on(self.handles)
-        deliver(self.completions, self.forms, results, None, self.collector.turn)
+        deliver(self.completions, self.forms, results, None)
 
 
 @cython.final
@@ -71,14 +69,12 @@ cdef class RequestCollector:
     """See the stub _collector.pyi."""
 
     cdef object link, loop
-    cdef Turn turn
     cdef dict open                  # by the group and the options that their calls have in common
     cdef list senders               # for each open list: the list, and the function that sends it
-    cdef bint will_send             # whether `send_all` will be called
     cdef bint names_thread
 
     def __init__(self, link, loop):
-        self.link, self.loop, self.turn, self.open, self.senders = link, loop, Turn(), {}, []
+        self.link, self.loop, self.open, self.senders = link, loop, {}, []
         self.names_thread = hasattr(loop, "_thread_id")
 
     @property
@@ -102,29 +98,19 @@ cdef class RequestCollector:
             complete_with(completion, error)
 
     cpdef collect(self, kind, calls, send):
-        if not self.will_send:
+        if not self.senders:
             self.loop.call_soon(self.send_all)
-            self.will_send = True
         self.senders.append((calls, send))
         self.open[kind] = calls
 
     cpdef send_all(self):
         cdef list senders = self.senders
-        self.senders, self.open, self.will_send = [], {}, False
+        self.senders, self.open = [], {}
         for calls, send in senders:
             try:
                 send()
             except Exception as error:
                 complete_with(calls, error)
-
-    def after_replies(self, take):
-        self.will_send = True
-        try:
-            self.turn.run(self.loop, take)
-        except BaseException:
-            self.loop.call_soon(self.send_all)
-            raise
-        self.send_all()
 
     cdef until(self, CallList calls, timeout):
         until = None if calls is None else calls.untils.get(timeout)
@@ -136,11 +122,12 @@ def collecting_writes(new_request):
         cdef RequestCollector collector = link.collector
         kind = group.wire_name, group.moves, owner, machine, key is None
         cdef CallList calls = collector.open.get(kind)
-        until = collector.until(calls, timeout)
+        until, send = collector.until(calls, timeout), None
         if calls is None:
             calls, send = new_request(link, group, owner, machine, key is not None, until)
-            collector.collect(kind, calls, send)
         calls.add(completion, group, value, key, form, timeout, until)
+        if send is not None:
+            collector.collect(kind, calls, send)
 
     return execute
 
@@ -150,10 +137,11 @@ def collecting_reads(new_request):
         cdef RequestCollector collector = link.collector
         kind = group.wire_name, group.moves, owner, machine, consistency, staleness
         cdef CallList calls = collector.open.get(kind)
-        until = collector.until(calls, timeout)
+        until, send = collector.until(calls, timeout), None
         if calls is None:
             calls, send = new_request(link, group, owner, machine, consistency, staleness)
-            collector.collect(kind, calls, send)
         calls.add(completion, group, query, None, form, timeout, until)
+        if send is not None:
+            collector.collect(kind, calls, send)
 
     return read

@@ -876,9 +876,6 @@ class Wire(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         self._parser.feed(self._buffer, 0, nbytes)
         self.received_at = self.link.loop.time()
-        self.link.collector.after_replies(self._take_replies)
-
-    def _take_replies(self) -> None:
         while self.open and (reply := self._reply()) is not False:
             if type(reply) is list and 2 <= len(reply) <= 3:
                 if reply[0] in self.calls:

@@ -114,7 +114,7 @@ class _Callers(CallList):
         return parts
 
     def part(self, start: int, end: int) -> _Callers:
-        part = _Callers(self.collector, self.group, self.name)
+        part = _Callers(self.group, self.name)
         part.handles, part.deadlines = self.handles[start:end], self.deadlines[start:end]
         part.completions, part.forms = self.completions[start:end], self.forms[start:end]
         part.values, part.keys = self.values[start:end], self.keys[start:end]
@@ -163,9 +163,9 @@ def _new_write(
 ) -> tuple[_Callers, Callable[[], None]]:
     """``owner`` is the class of the commands, or None for bytes."""
     if group.wire_name and not group.bound:
-        callers = _Callers(link.collector, link.known.of_name(group.wire_name), group.wire_name)
+        callers = _Callers(link.known.of_name(group.wire_name), group.wire_name)
     else:
-        callers = _Callers(link.collector, group if group.heard else link.known.of_handle(group), "")
+        callers = _Callers(group if group.heard else link.known.of_handle(group), "")
     args = machine, type_name(owner) if owner else ""
     return callers, partial(_send_batch, Attempts(link, callers.group, until, has_keys), callers, args)
 
@@ -177,7 +177,7 @@ def resume(
     attempts: Attempts, completion: Completion, value: bytes, key: bytes | None, form: _Form, args: tuple[Arg, ...]
 ) -> None:
     """Continues a call of ``execute`` after :mod:`paxos.remote.client.direct` has made the first attempt."""
-    callers = _Callers(attempts.link.collector, attempts.group, "")
+    callers = _Callers(attempts.group, "")
     callers.completions, callers.forms, callers.values = [completion], [form], [value]
     callers.keys, callers.deadlines = [] if key is None else [key], [attempts.retry.until]
     _send_batch(attempts, callers, args)
@@ -428,7 +428,7 @@ async def _abandon(attempts: Attempts, key: bytes) -> Outcome:
 def _new_read(
     link: ClientLink, group: TargetGroup, owner: type, machine: Arg, consistency: str, staleness: Arg
 ) -> tuple[_Callers, Callable[[], None]]:
-    callers = _Callers(link.collector, group, "" if group.bound else group.wire_name)
+    callers = _Callers(group, "" if group.bound else group.wire_name)
     return callers, partial(_send_reads, link, callers, (machine, type_name(owner), consistency, staleness))
 
 

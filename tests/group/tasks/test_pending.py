@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import itertools
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from pathlib import Path
 from typing import Any, assert_type
-from unittest.mock import Mock, create_autospec
+from unittest.mock import create_autospec
 
 import pytest
 import uvloop
@@ -28,6 +29,10 @@ class Tally(paxos.Replicated):
     def add(self) -> tuple[int]:  # StopIteration takes a tuple for its arguments, unless it is made with care
         self.total += 1
         return (self.total,)
+
+    @paxos.command
+    def echo(self, number: int) -> int:
+        return number
 
     @paxos.query
     def get(self) -> tuple[int]:
@@ -122,24 +127,74 @@ def test_execute_is_an_ordinary_coroutine() -> None:
         world.run(story(world))
 
 
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
 @pytest.mark.parametrize("at_client", [False, True])
-def test_a_lone_caller_takes_one_callback_of_the_loop_for_each_call(
-    monkeypatch: pytest.MonkeyPatch, at_client: bool
-) -> None:
+def test_an_exit_after_a_call_leaves_the_loop(tmp_path: Path, new_loop: Any, at_client: bool) -> None:
+    """uvloop swallows it if the task runs inside a callback of a protocol."""
+    serve = f"unix:{tmp_path}/s"
+
+    async def leave(at: Any) -> None:
+        await at.execute(Tally.add())
+        raise SystemExit
+
+    async def story() -> None:
+        async with (
+            paxos.Node.open(tmp_path / "1", node_id=1, cluster=book(1), state_machine=Tally, serve=serve) as node,
+            paxos.connect(serve) as client,
+        ):
+            await node.wait_ready(DEADLINE)
+            task = asyncio.create_task(leave(client if at_client else node))
+            task.add_done_callback(asyncio.Task.exception)
+            await asyncio.wait([task])
+
+    with asyncio.Runner(loop_factory=new_loop) as runner, pytest.raises(SystemExit):
+        runner.run(story())
+
+
+@pytest.mark.parametrize("at_client", [False, True])
+@pytest.mark.parametrize("has_keys", [False, True])
+def test_a_call_that_lacks_memory_leaves_its_neighbours_their_results(at_client: bool, has_keys: bool) -> None:
+    testcapi = pytest.importorskip("_testcapi")
+
     async def story(world: SimCluster) -> None:
         await world.settle()
-        leader = world.leader()
-        assert leader is not None
-        at = await world.connect((await leader.status()).node_id) if at_client else leader
-        for _ in range(2):
-            await at.execute(Tally.add())
-        monkeypatch.setattr(world.loop, "call_soon", scheduled := Mock(wraps=world.loop.call_soon))
-        for _ in range(10):
-            await at.execute(Tally.add())
-            if at_client:
-                await at.read(Tally.get())
-        names = [repr(each.args[0]) for each in scheduled.call_args_list]
-        assert not [name for name in names if "wakeup" in name.lower() or "send" in name]
+        at = await world.connect(1) if at_client else world.node(1)
+        failures = 0
+
+        async def echo(number: int, failing_allocation: int | None) -> None:
+            nonlocal failures
+            call = at.execute(Tally.echo(number), key=str(number) if has_keys else None)
+            if failing_allocation is None:
+                assert await call == number
+                return
+            testcapi.set_nomemory(failing_allocation, failing_allocation + 1)
+            try:
+                call.send(None)
+            except MemoryError:
+                failures += 1
+            finally:
+                testcapi.remove_mem_hooks()
+
+        await asyncio.gather(echo(-1, None), echo(-2, None))
+        for number, (place, allocation) in enumerate(itertools.product((0, 1), range(30))):
+            await asyncio.gather(*(echo(4 * number + each, allocation if each == place else None) for each in range(4)))
+        assert failures > 2
+
+    with SimCluster(Tally, nodes=3) as world:
+        world.run(story(world))
+
+
+def test_each_command_of_a_list_is_checked_with_its_own_method() -> None:
+    class Other(paxos.Replicated):
+        @paxos.command
+        def add(self) -> None: ...
+
+    async def story(world: SimCluster) -> None:
+        await world.settle()
+        for total, at in enumerate((world.node(1), await world.connect(1)), 1):
+            assert await at.execute_many([Tally.echo(1), Tally.echo(2), Tally.add()]) == [1, 2, (total,)]
+            with pytest.raises(TypeError, match="Other"):
+                await at.execute_many([Tally.echo(1), Other.add()])
 
     with SimCluster(Tally, nodes=3) as world:
         world.run(story(world))
