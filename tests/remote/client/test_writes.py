@@ -435,6 +435,17 @@ def test_keys_of_a_mixed_batch_wait_for_room_beside_a_bad_value(net: Net, group:
     assert [*map(outcome, calls)] == [InvalidValue, b"9"]
 
 
+def test_the_error_of_one_query_does_not_end_a_neighbour_with_a_shorter_timeout(net: Net) -> None:
+    link, calls = net.connect(), {time: Future[Any]() for time in (1, 9)}
+    for time, done in calls.items():
+        writes.read(link, done, TargetGroup(), b"%d" % time, None, Echo, "lease", "", time, "")
+    net.request().answer(ValueTooLarge("an answer is too large"))
+    short, long = net.requests(0.01)
+    short.answer([b"small"])
+    long.answer(ValueTooLarge("an answer is too large"))
+    assert [*map(outcome, calls.values())] == [b"small", ValueTooLarge]
+
+
 @pytest.mark.parametrize("times", [(1, 9), (9, 1)])
 def test_queries_with_different_timeouts_share_a_request(net: Net, times: tuple[int, int]) -> None:
     link, calls = net.connect(), {time: Future[Any]() for time in times}
