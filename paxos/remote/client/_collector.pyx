@@ -3,23 +3,23 @@
 cimport cython
 from paxos.group.calls._caller cimport deliver
 
+import asyncio
+
 from paxos.group.tasks._pending import is_foreign
 from paxos.group.tasks.completion import complete_with, nanoseconds
 
-cdef extern from "Python.h":
-    unsigned long PyThread_get_thread_ident()
+cdef object running_loop = asyncio._get_running_loop       # None outside a loop, and in a forked child
 
 
 cdef class CallList:
     """See the stub _collector.pyi."""
 
-    cdef public object group
-    cdef public str name
+    cdef public object group, name
     cdef public list completions, deadlines, forms, handles, keys, values
     cdef public bint is_sent
     cdef dict untils                # the deadlines by timeout, so that equal timeouts make no mixed batch
 
-    def __init__(self, group, str name not None):
+    def __init__(self, group, name):
         self.group, self.name, self.untils = group, name, {}
         self.completions, self.deadlines, self.forms, self.handles, self.keys, self.values = [], [], [], [], [], []
 
@@ -71,20 +71,16 @@ cdef class RequestCollector:
     cdef object link, loop
     cdef dict open                  # by the group and the options that their calls have in common
     cdef list senders               # for each open list: the list, and the function that sends it
-    cdef bint names_thread
 
     def __init__(self, link, loop):
         self.link, self.loop, self.open, self.senders = link, loop, {}, []
-        self.names_thread = hasattr(loop, "_thread_id")
 
     @property
     def is_empty(self):
         return not self.senders
 
     cpdef check_loop(self):
-        # Getting the running loop costs a system call in Python 3.11, so check the thread id that asyncio loops record.
-        thread = self.loop._thread_id if self.names_thread else None
-        if (thread is None or <unsigned long>thread != PyThread_get_thread_ident()) and is_foreign(self.loop):
+        if running_loop() is not self.loop and is_foreign(self.loop):
             raise RuntimeError(
                 "this client belongs to another event loop, so nothing was sent. Call paxos.connect() in each loop, or "
                 "share a client of paxos.connect_sync()"

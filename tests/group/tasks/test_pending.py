@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import enum
 import gc
 import itertools
 import weakref
@@ -20,6 +21,10 @@ from paxos.group.tasks._pending import pending
 from paxos.testing import SimCluster
 
 Call = Coroutine[Any, Any, Any]
+
+
+class Tenant(enum.StrEnum):
+    A = "a"
 
 
 class Tally(paxos.Replicated):
@@ -94,7 +99,7 @@ def test_nodes_groups_and_clients(tmp_path: Path, new_loop: Callable[[], asyncio
         ):
             await node.wait_ready(DEADLINE)
             group = await node.create_group("a", kind="k", timeout=DEADLINE)
-            for at in (node, group, client, client.group("a")):
+            for at in (node, group, client, client.group(Tenant.A)):
                 await use_all_tools(at)
             assert_type(await asyncio.create_task(node.propose(Tally.add())), tuple[int])
             assert_type((await asyncio.wait([client.read(Tally.get())]))[0].pop().result(), tuple[int])

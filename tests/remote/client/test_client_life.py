@@ -125,6 +125,26 @@ def test_a_call_in_another_loop_or_thread_is_refused_before_it_is_sent(tmp_path:
     asyncio.run(refused(asyncio.run(main())))
 
 
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_a_forked_child_cannot_use_the_connection_of_its_parent(tmp_path: Path) -> None:
+    """The child's thread has the same id as that of the parent's loop."""
+
+    def is_refused(client: paxos.Client) -> bool:
+        try:
+            client.propose(b"a")
+        except RuntimeError as error:
+            return "belongs to another event loop" in str(error)
+        return False
+
+    async def main() -> None:
+        async with Fake(tmp_path / "1", done) as node, paxos.connect(node.address) as client:
+            if not (child := os.fork()):
+                os._exit(not is_refused(client))
+            assert os.waitpid(child, 0)[1] == 0
+
+    asyncio.run(main())
+
+
 @pytest.mark.parametrize("call", ["propose", "execute", "read"])
 def test_a_call_that_meets_close_ends_with_an_error_of_the_library(
     call: str, address: str, monkeypatch: pytest.MonkeyPatch
