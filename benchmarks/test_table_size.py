@@ -19,7 +19,7 @@ import paxos
 from harness.orders import CUSTOMERS, NOTE, ROWS_PER_COMMAND, Order, Orders, key_of
 from harness.report import Report
 from lone_leader import LoneLeader
-from paxos.typed.commits.branch import DIVERGED_BYTES
+from paxos.typed.commits._branch import DIVERGED_BYTES
 
 pytestmark = pytest.mark.long
 
@@ -79,7 +79,7 @@ class Table:
 
     def share_again(self) -> float:
         """Changes rows until the leader shares its blocks anew, or has changed all. Returns the time of that step."""
-        while self.leader.tentative.diverged < min(DIVERGED_BYTES, self.leader.applied.size() // 2):
+        while self.leader.tentative.journal.diverged < min(DIVERGED_BYTES, self.leader.applied.size() // 2):
             self.leader.run(*[self._put(self.dice.randrange(self.rows)) for _ in range(CALLS_PER_COMMIT)])
         return microseconds(lambda: self.leader.lead(Shop))
 

@@ -19,7 +19,7 @@ from paxos.offline.replay import GroupSource, OfflineReplica, replica
 from paxos.typed.codec.class_codec import BareResults
 from paxos.typed.codec.errors import Malformed, MissingResource
 from paxos.typed.commits._admission import KEY_BYTES
-from paxos.typed.commits.commit_applier import commits_of
+from paxos.typed.commits._commit_applier import commits_of
 from paxos.typed.outcomes import for_people, reason_in
 from paxos.typed.tables._journal import INIT_MARK, split_changes
 from paxos.typed.tables._keys import decode_key

@@ -59,7 +59,7 @@ from paxos.testing.simbackground import SimBackground, SimMaker, SimWorkers
 from paxos.testing.simfolders import SimFolder, TemporaryFolder, image_of
 from paxos.testing.simlinks import Link, Links, each_direction
 from paxos.typed._call_limit import CallClock
-from paxos.typed.commits.commit_applier import commits_of
+from paxos.typed.commits._commit_applier import commits_of
 from paxos.typed.replicated import Replicated, applied_state
 
 __all__ = ["MS", "SECOND", "Cluster", "Disk", "Diverged", "SimReplica", "Violation", "quiet"]

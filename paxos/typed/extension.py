@@ -10,7 +10,7 @@ from paxos.group.system.system_machine import SystemMachine
 from paxos.machine.statemachine import StateMachine, unwrapped
 from paxos.typed._call_context import CallContexts
 from paxos.typed._call_limit import CallClock
-from paxos.typed.commits.commit_applier import CommitApplier
+from paxos.typed.commits._commit_applier import CommitApplier
 from paxos.typed.commits.commit_sender import CommitSender
 from paxos.typed.commits.committer import Committer
 from paxos.typed.releases.schema import class_of as class_of

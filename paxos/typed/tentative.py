@@ -31,7 +31,7 @@ class Tentative:
     Without a ``kind`` it runs no code, and serves only for layouts and chores.
     Raises TypeError if the layout lacks the class. ``failed(what, error)`` gets each undeclared exception of a command.
 
-    See :class:`CommandRunner` for ``run``, ``wake`` and ``ask``, and :class:`Journal` for the other methods.
+    See :class:`CommandRunner` for ``run``, ``wake`` and ``ask``. ``journal`` has the changes of the open commit.
     """
 
     def __init__(
@@ -54,11 +54,9 @@ class Tentative:
             marks = {INIT_MARK + name: transaction.codec.encode_row(None) for name in own.assigned}
             own = own._replace(classes={checksum: own.classes[""]}, assigned=own.assigned | marks)
         self._begin(own, {name: stored.encode() for stored, name in attribute_names(kind).items()}, others)
-        transaction.journal, layout = self._journal, own.layout()
+        transaction.journal, layout = self.journal, own.layout()
         try:
-            self._journal.start_from(
-                applied.laid_out(layout).sections(), None if layout == applied.layout() else layout
-            )
+            self.journal.start_from(applied.laid_out(layout).sections(), None if layout == applied.layout() else layout)
         except OverflowError:
             raise TypeError(
                 f"the first rows of {kind.__name__} are larger than {MOST_COMMIT_BYTES:,} bytes. Begin with an empty table, "
@@ -69,22 +67,21 @@ class Tentative:
 
     def _begin(self, state: StoredState, stored_names: dict[str, bytes], others: int) -> None:
         self._state = state
-        self._journal = Journal(state.sections(), stored_names, MOST_CALL_BYTES, MOST_COMMIT_BYTES)
-        self.take, self.checksum = self._journal.take, self._journal.checksum
+        self.journal = Journal(state.sections(), stored_names, MOST_CALL_BYTES, MOST_COMMIT_BYTES)
         self.leave_room(others)
 
     def leave_room(self, others: int) -> None:
         """Notes how many bytes of the open commit the other state machines of the group have taken."""
         self._others = others
-        self._journal.set_limit(max(MOST_COMMIT_BYTES - others, 0))
+        self.journal.set_limit(max(MOST_COMMIT_BYTES - others, 0))
 
     def lay_out(self, layout: bytes) -> None:
         """Gives the state another layout. No code may run afterwards. Raises ValueError, and has then changed nothing."""
-        laid_out = self._state._replace(assigned=self._journal.assigned_attributes()).laid_out(layout)
+        laid_out = self._state._replace(assigned=self.journal.assigned_attributes()).laid_out(layout)
         self._state = with_swept_attributes(laid_out) if laid_out.dropped else laid_out
         self.leave_room(self._others)  # ends the limit of the last call
-        self._journal.follow(self._state.sections())
-        self._journal.start_from(laid_out.sections(), layout)
+        self.journal.follow(self._state.sections())
+        self.journal.start_from(laid_out.sections(), layout)
 
     @property
     def has_chores(self) -> bool:
@@ -94,12 +91,4 @@ class Tentative:
         """Does one page, if any. Call this before the calls of a commit. After an exception, drop this object."""
         self.leave_room(self._others)
         for section in do_page(self._state):
-            section.write_to(self._journal, False)
-
-    @property
-    def size(self) -> int:
-        return self._journal.size
-
-    @property
-    def diverged(self) -> int:
-        return self._journal.diverged
+            section.write_to(self.journal, False)

@@ -24,7 +24,7 @@ from paxos.machine.statemachine import StateMachine
 from paxos.offline.backups.archive_reader import ArchiveSource
 from paxos.offline.replay import replica
 from paxos.testing.cluster import Cluster, Violation
-from paxos.typed.commits.commit_applier import commits_of
+from paxos.typed.commits._commit_applier import commits_of
 from paxos.typed.replicated import applied_state
 
 __all__ = ["RestoredRegisters", "entries_in", "judge_state", "length_of"]

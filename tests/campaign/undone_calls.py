@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Final
-from unittest.mock import patch
 
 from paxos.testing.cluster import Cluster
-from paxos.typed.commits.branch import Branch
+from paxos.typed.commits._branch import Branch
+from watched_branches import running_requests_with
 
 __all__ = ["FATES", "STRAINED", "STRAINS", "HostError", "Strain", "meet_host", "straining_hosts"]
 
@@ -52,7 +52,6 @@ def meet_host(request: str) -> None:
 @contextmanager
 def straining_hosts(cluster: Cluster) -> Iterator[None]:
     """Makes each line of a strained request slow."""
-    run = Branch.run
     usual = cluster.replicas[0].call_clock.line_seconds
 
     def set_speed(line_seconds: float) -> None:
@@ -62,12 +61,12 @@ def straining_hosts(cluster: Cluster) -> Iterator[None]:
     def run_slowly(branch: Branch, into: int, values: list[bytes], until: int | None) -> None:
         set_speed(LINE_SECONDS if any(STRAINED.encode() in value for value in values) else usual)
         try:
-            run(branch, into, values, until)
+            Branch.run(branch, into, values, until)
         finally:
             set_speed(usual)
 
     try:
-        with patch.object(Branch, "run", run_slowly):
+        with running_requests_with(run_slowly):
             yield
     finally:
         STRAINS.clear()

@@ -158,7 +158,7 @@ def changes() -> list[bytes]:
         made.append(leader.changes)
     filling = Tentative(leader.root, None, Context(), print)
     filling.lay_out(extended_layout(leader.applied.pinned(), Unique, "unique"))
-    return [*made, made[2] + filling.take(), leader.lead(Shop)]
+    return [*made, made[2] + filling.journal.take(), leader.lead(Shop)]
 
 
 def tables() -> list[bytes]:

@@ -150,8 +150,8 @@ def _do_chores(state: AppliedState) -> None:
             leader.do_chores()
         except (*forged, MissingResource):
             return
-        state.apply_changes(leader.take(), max)
-        assert state.checksum() == leader.checksum()
+        state.apply_changes(leader.journal.take(), max)
+        assert state.checksum() == leader.journal.checksum()
     for checksum in state.classes:
         with suppress(*forged):
             state.index_state(checksum)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
 from typing import Any
 from unittest.mock import Mock
 
@@ -14,8 +15,9 @@ from lone_leader import LoneLeader
 from paxos.group.system.records import Chore, decode
 from paxos.offline.backups.archive_reader import group_in_archive
 from paxos.offline.commit_history import CommittedCall, RowChange, committed_calls
-from paxos.typed.commits.branch import Branch
+from paxos.typed.commits._branch import Branch
 from paxos.typed.tables.applied_state import read_changes
+from watched_branches import running_requests_with
 
 
 class Bank(paxos.Replicated):
@@ -66,15 +68,14 @@ async def test_a_refused_call_keeps_its_name_and_its_outcome(sim: Archiving, key
 
 
 @pytest.fixture
-def call_before_each_layout(monkeypatch: pytest.MonkeyPatch) -> None:
-    run = Branch.run
-
+def call_before_each_layout() -> Iterator[None]:
     def run_both(branch: Branch, into: int, values: list[bytes], until: int | None) -> None:
         if isinstance(record := decode(values[0]), Chore) and record.layouts and branch.runs_calls:
-            run(branch, 0, [Bank.pay("ada").data], until)
-        run(branch, into, values, until)
+            Branch.run(branch, 0, [Bank.pay("ada").data], until)
+        Branch.run(branch, into, values, until)
 
-    monkeypatch.setattr(Branch, "run", run_both)
+    with running_requests_with(run_both):
+        yield
 
 
 @pytest.mark.usefixtures("call_before_each_layout")

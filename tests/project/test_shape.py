@@ -35,7 +35,6 @@ NO_PARTS = {
     "paxos.typed.tables.stored": {"empty", "rows"},  # the rows that it is making
     "paxos.typed.tables.attributes": {"transaction"},  # its native part
     "paxos.typed.tables.stored_index": {"entries"},  # the object that it is making
-    "paxos.typed.commits.commit_applier": {"system"},  # the state that commits change
     "paxos.kv.machine": {"state", "self._state"},  # the data of the service, without methods
     "paxos.offline.recovery.recover": {"found", "report"},  # the report that it is writing
     "paxos.remote.server.tls_transport": {"context"},  # of the standard library

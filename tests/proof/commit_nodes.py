@@ -30,7 +30,7 @@ SECOND = 10**9
 LEASE_SECONDS = 10
 #: A larger commit travels in parts. A call may change twice as much.
 PART_BYTES = 3000
-#: These replace the limits in ``paxos.typed.commits.branch``.
+#: These replace the limits in ``paxos.typed.commits._branch``.
 FULL_BYTES = 1000
 FULL_OF_TIMERS_BYTES = 2000
 #: The size of the row that a verb writes. "bulky" fills a commit, and "huge" exceeds the limit of a call.

@@ -25,8 +25,7 @@ from paxos.group.tasks.completion import complete
 from paxos.native.engine.engine_events import GivenRequest, RequestEnd
 from paxos.testing import Violation
 from paxos.typed import tentative
-from paxos.typed.commits import branch as branches
-from paxos.typed.commits import committer
+from paxos.typed.commits import _branch, _commit_loop
 from paxos.typed.tables import chores
 from paxos.typed.tables.applied_state import AppliedState
 from paxos.typed.tables.loading import extended_layout
@@ -212,7 +211,7 @@ class World:
         for node in self.nodes.values():
             require(node.machines.system.commits.states[0].checksum() == applied, "the nodes have different rows")
         if (branch := self.nodes["1"].committer._branch) is not None:
-            require(branch.states[0].checksum() == applied, "the leader goes on with wrong rows")
+            require(branch.states[0].journal.checksum() == applied, "the leader goes on with wrong rows")
         require(self.nodes["2"].committer._branch is None, "a follower has a tentative state")
 
     # -- steps of the callers. They see what node 1 has applied
@@ -507,8 +506,8 @@ def has_no_outcome(answer: object) -> bool:
 @patch.multiple(callers, MOST_CALLERS=MOST_CALLERS, MOST_BATCHES=2 * MOST_CALLERS)
 @patch.object(chores, "PAGE_ROWS", 2)
 @patch.multiple(tentative, MOST_CALL_BYTES=MOST_CALL_BYTES, MOST_COMMIT_BYTES=MOST_COMMIT_BYTES)
-@patch.object(branches, "FULL_BYTES", FULL_BYTES)
-@patch.multiple(committer, COMMIT_BYTES=FULL_BYTES, FULL_BYTES=FULL_BYTES, FULL_OF_TIMERS_BYTES=FULL_OF_TIMERS_BYTES)
+@patch.object(_branch, "FULL_BYTES", FULL_BYTES)
+@patch.multiple(_commit_loop, COMMIT_BYTES=FULL_BYTES, FULL_BYTES=FULL_BYTES, FULL_OF_TIMERS_BYTES=FULL_OF_TIMERS_BYTES)
 def log_of(story: str) -> list[Instance]:
     """Plays a story with small limits. Raises Violation."""
     world = World()

@@ -13,17 +13,17 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
     Mutant(
         "batch-without-a-slice",
         "88: a batch holds the leader until its end",
-        "typed/commits/committer.py:_fill",
-        "request.deadline < slice_end",
-        "slice_end",
+        "typed/commits/_commit_loop.pyx:_fill",
+        "min(deadline, slice_end)",
+        "deadline",
         hunt=_SPLIT + "test_a_batch_holds_the_leader_for_one_slice_and_its_first_results_come_at_once",
     ),
     Mutant(
         "call-begins-after-its-deadline",
         "88: the leader runs the calls of callers that have gone",
-        "typed/commits/committer.py:_fill",
-        "now < request.deadline",
-        "now < request.deadline + 10**10",
+        "typed/commits/_commit_loop.pyx:_fill",
+        "now < deadline",
+        "now < deadline + 10**10",
         hunt=_SPLIT + "test_no_call_begins_after_its_deadline",
     ),
     Mutant(
@@ -53,7 +53,7 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
     Mutant(
         "timer-takes-the-whole-commit",
         "88: each page of a timer lets only one request pass",
-        "typed/commits/committer.py:_fill",
+        "typed/commits/_commit_loop.pyx:_fill",
         "self._timers_ns >= COMMIT_NS",
         "False",
         hunt=_SPLIT + "test_a_timer_with_a_backlog_gets_half_of_the_time",

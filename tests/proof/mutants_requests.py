@@ -106,7 +106,7 @@ REQUESTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "commands-look-like-other-work",
         "78: the engine does not learn that the group's own command runs",
-        "typed/commits/committer.py:_commit",
+        "typed/commits/_commit_loop.pyx:_commit",
         "set_working(True)",
         "set_working(False)",
         hunt="test native/engine/test_busy_leader.py::test_a_slow_command_keeps_its_leader_even_beyond_stuck_limit",

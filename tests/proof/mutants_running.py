@@ -74,8 +74,8 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "rows-wait-for-a-digest",
         "19: among many groups, a wrong row is found only after minutes",
-        "typed/commits/commit_applier.py:_apply_commit",
-        "state.checksum() >> 1",
+        "typed/commits/_commit_applier.pyx:_apply_commit",
+        "(<Sections?>state).checksum() >> 1",
         "0",
         hunt="test group/checks/test_checks.py::test_one_different_row_stops_its_node",
     ),

@@ -14,7 +14,7 @@ STANDING: Final = (
     Mutant(
         "chore-on-any-layout",
         "89: a layout replaces another one than it was computed from",
-        "typed/commits/branch.py:_take_chore",
+        "typed/commits/_branch.pyx:_take_chore",
         "chore.basis == self._view.basis(self._system.agreed.classes_seen)",
         "True",
         hunt="explore commits",
@@ -22,7 +22,7 @@ STANDING: Final = (
     Mutant(
         "branch-outlives-its-layout",
         "89: commands run on the old layout, and miss the new index",
-        "typed/commits/branch.py:end_with",
+        "typed/commits/_branch.pyx:end_with",
         "seen, layouts, True",
         "seen, layouts, not layouts",
         hunt="explore commits",
@@ -30,7 +30,7 @@ STANDING: Final = (
     Mutant(
         "chore-forgets-the-timer",
         "89: a leader that runs no calls takes back the time of the next timer",
-        "typed/commits/branch.py:end",
+        "typed/commits/_branch.pyx:end",
         "if not self.runs_calls:",
         "if False:",
         hunt="explore commits",

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from marks import nightly, proofs
-from paxos.typed.commits.branch import FULL_BYTES, FULL_OF_TIMERS_BYTES
-from paxos.typed.commits.committer import COMMIT_BYTES
+from paxos.typed.commits._branch import FULL_BYTES, FULL_OF_TIMERS_BYTES
+from paxos.typed.commits._commit_loop import COMMIT_BYTES
 from paxos.typed.tentative import MOST_CALL_BYTES, MOST_COMMIT_BYTES
 from proof.commit_judge import Rare
 from proof.explore_commits import NIGHTLY, PROOFS, SMALL, log_of

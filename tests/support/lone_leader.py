@@ -18,7 +18,7 @@ def record_class(root: Any, kind: Any) -> bytes:
         tentative.lay_out(layout)
     while tentative.has_chores:
         tentative.do_chores()
-    applied.apply_changes(changes := tentative.take(), print)
+    applied.apply_changes(changes := tentative.journal.take(), print)
     return changes
 
 
@@ -43,11 +43,11 @@ class LoneLeader:
         return changes + self.commit()
 
     def commit(self) -> bytes:
-        self.changes = self.tentative.take()
+        self.changes = self.tentative.journal.take()
         self.applied.apply_changes(self.changes, lambda _, data: self.events.append(event_value(self.kind, data)))
         if not self.applied.is_shown:
             self.applied.show_in(self.view)
-        assert self.applied.checksum() == self.tentative.checksum()
+        assert self.applied.checksum() == self.tentative.journal.checksum()
         return self.changes
 
     def run(self, *calls: Any) -> list[bytes]:

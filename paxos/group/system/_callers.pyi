@@ -6,7 +6,6 @@ from typing import Any, Final, final
 from typing_extensions import disjoint_base
 
 from paxos.group.system.answers import Answer, AnswerCode
-from paxos.group.system.records import Calls
 
 __test__: dict[str, str]
 
@@ -65,9 +64,12 @@ class CallerStore:
 
         Otherwise returns the answer, or ``given`` of the first copy.
         """
-    def refusal(self, record: Calls, time: int, pending: int) -> AnswerCode | None:
-        """Tells the leader of a typed group why it must not run a batch. ``pending`` batches need room, too. Changes nothing."""
-    def take_outcomes(self, record: Calls, time: int, outcomes: Sequence[object]) -> Answer:
+    def refusal(self, data: bytes, time: int, pending: int) -> AnswerCode | None:
+        """Tells the leader of a typed group why it must not run a batch. Changes nothing.
+
+        ``data`` begins with the record of the batch. ``pending`` batches need room, too.
+        """
+    def take_outcomes(self, data: bytes, time: int, outcomes: Sequence[object]) -> Answer:
         """Keeps the outcomes of a batch in a commit, and returns the answer."""
     def keep(self, batch: CallerBatch, results: list[object]) -> None:
         """Keeps copies of the results of a batch."""

@@ -3,8 +3,7 @@
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport uint64_t
-from libc.string cimport memcpy
-from paxos.native.engine._call_head cimport CallHead
+from paxos.native.engine._call_head cimport CallHead, call_head_read
 
 from collections import OrderedDict, defaultdict
 from hashlib import blake2b
@@ -51,6 +50,13 @@ cdef inline bytes _id_in(bytes name):
     if len(name) != 16:
         raise ValueError(f"the name of a caller must have 16 bytes, but it is {name!r}")
     return PyBytes_FromStringAndSize(<const char *>name + <int>PREFIX_BYTES, 16 - PREFIX_BYTES)  # a slice takes much longer
+
+
+cdef bytes _read(bytes data, CallHead *record):
+    """Reads the record of a batch, and returns the name of its caller."""
+    if not call_head_read(data, record):
+        raise ValueError(f"{data[:20]!r} is not the record of a batch")
+    return PyBytes_FromStringAndSize(<const char *>record.caller, sizeof(record.caller))
 
 
 cdef inline bint _has_room(Py_ssize_t own, Py_ssize_t total, Py_ssize_t limit, int role) except -1:
@@ -167,9 +173,11 @@ cdef class CallerStore:
         cdef _Share share = self.shares.get(name[:PREFIX_BYTES])
         return _has_room(0 if share is None else share.callers, len(self.callers) + pending, self.most_callers, name[0])
 
-    def refusal(self, record, uint64_t time, Py_ssize_t pending):
-        cdef Caller caller = self.callers.get(_id_in(record.caller))
-        if not 0 <= record.number - record.watermark < WINDOW_NUMBERS:
+    def refusal(self, bytes data not None, uint64_t time, Py_ssize_t pending):
+        cdef CallHead record
+        cdef bytes name = _read(data, &record)
+        cdef Caller caller = self.callers.get(_id_in(name))
+        if record.number < record.watermark or record.number - record.watermark >= WINDOW_NUMBERS:
             return answers.AnswerCode.MALFORMED
         if caller is not None and (record.number < caller.watermark or record.number in caller.batches):
             return answers.AnswerCode.REPEATED
@@ -177,18 +185,20 @@ cdef class CallerStore:
             return answers.AnswerCode.EXPIRED
         if caller is not None and record.watermark > caller.watermark and caller.watermark in caller.batches:
             return None             # it frees a slot
-        return None if self.has_room(record.caller, caller, pending) else answers.AnswerCode.FULL
+        return None if self.has_room(name, caller, pending) else answers.AnswerCode.FULL
 
-    def take_outcomes(self, record, uint64_t time, list outcomes not None):
+    def take_outcomes(self, bytes data not None, uint64_t time, list outcomes not None):
+        cdef CallHead record
+        cdef bytes name = _read(data, &record)
         if not outcomes or (type(outcomes[0]) is int and outcomes[0] == answers.AnswerCode.MALFORMED):
             return answers.MALFORMED
-        earlier = self.earlier(record.caller, record.number, record.watermark, len(outcomes), time)
+        earlier = self.earlier(name, record.number, record.watermark, len(outcomes), time)
         if type(outcomes[0]) is int and outcomes[0] != NOT_RUN:
             # The table may have forgotten a repeated batch, which has then expired.
             return earlier or (answers.FULL if outcomes[0] == answers.AnswerCode.FULL else answers.EXPIRED)
         if earlier is not None:
             raise ValueError(f"a commit runs batch {record.number} of a caller for the second time")
-        cdef CallerBatch batch = self.add(record.caller, record.number, record.watermark, record.expiry)
+        cdef CallerBatch batch = self.add(name, record.number, record.watermark, record.expiry)
         if type(outcomes[len(outcomes) - 1]) is not int:
             self.keep(batch, outcomes)
             return Answer(DONE, outcomes)
@@ -319,11 +329,8 @@ cdef class CallerStore:
     def enter(self, bytes record not None, Py_ssize_t start, uint64_t time):
         cdef CallHead head
         cdef _Entered entered
-        if <size_t>len(record) < sizeof(CallHead):
-            raise ValueError(f"the record of a batch has {sizeof(CallHead)} bytes or more, but this one has {len(record)}")
-        memcpy(&head, <const char *>record, sizeof(CallHead))
+        name = _read(record, &head)
         cdef Py_ssize_t count = head.count or 1
-        name = PyBytes_FromStringAndSize(<const char *>head.caller, sizeof(head.caller))
         found = self.admit(name, head.number, head.watermark, head.expiry, count, time)
         if type(found) is not CallerBatch:
             self.entered.append(found)

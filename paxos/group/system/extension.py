@@ -88,8 +88,9 @@ class TypedState(Protocol):
 class TypedLeader(Protocol):
     """Makes the commits of one group while this node leads it."""
 
-    #: The requests that the engine has handed to this node, in their order.
-    inbox: deque[GivenRequest]
+    @property
+    def inbox(self) -> deque[GivenRequest]:
+        """The requests that the engine has handed to this node, in their order."""
 
     @property
     def is_able(self) -> bool:

@@ -268,7 +268,7 @@ class Answered(msgspec.Struct, array_like=True, gc=False):
 
 
 class Commit(msgspec.Struct, array_like=True, gc=False):
-    """The changes and outcomes on the state ``base``; see :mod:`paxos.typed.commits.commit_applier`. Times are in ns."""
+    """The changes and outcomes on the state ``base``; see :mod:`paxos.typed.commits._commit_applier`. Times are in ns."""
 
     PREFIX: ClassVar[bytes] = _prefix(25)
 

@@ -78,6 +78,7 @@ class _Callers(CallList):
     __slots__ = ()
 
     group: TargetGroup
+    name: str
 
     def keep(self, indexes: Sequence[int]) -> None:
         """Forgets all calls but those at ``indexes``."""

@@ -3,7 +3,7 @@
 from typing import Final, final
 
 from paxos.group.system.answers import AnswerCode
-from paxos.group.system.records import AbandonKey, Calls, KeyedCalls, Refusal
+from paxos.group.system.records import AbandonKey, KeyedCalls, Refusal
 from paxos.group.system.system_machine import SystemMachine
 
 __test__: dict[str, str]
@@ -29,8 +29,8 @@ class Admission:
     def release(self, claims: Claims) -> None:
         """Forgets the claims of an applied commit, unless a later commit has renewed them."""
 
-    def batch(self, record: Calls, time: int) -> AnswerCode | None:
-        """Returns why a batch must not run. After None, the caller must run it."""
+    def batch(self, data: bytes, time: int) -> AnswerCode | None:
+        """Returns why the batch whose record begins ``data`` must not run. After None, the caller must run it."""
 
     def keyed(self, record: KeyedCalls, time: int, count: int) -> dict[int, AnswerCode]:
         """Returns why calls must not run, by their rising indexes. The caller must run or free all others."""

@@ -5,25 +5,21 @@ It only decides. The tables change when the commit is applied, and only then doe
 See the stub _admission.pyi.
 """
 cimport cython
-from libc.stdint cimport int64_t
+from paxos.native.engine._call_head cimport CallHead, call_head_read
 
 from paxos.group.system.answers import AnswerCode
-from paxos.group.system import caller_table
+from paxos.group.system.caller_table import NODES
 from paxos.group.system.records import KeyedCalls, Refusal
 
 cdef Py_ssize_t _KEY_BYTES = 16
 KEY_BYTES = _KEY_BYTES
 cdef Py_ssize_t CALL_BYTES = KeyedCalls.CALL_BYTES
+cdef Py_ssize_t PREFIX_BYTES = len(NODES)     # of the name of a caller, before its id
 cdef object MALFORMED = AnswerCode.MALFORMED, NOT_RUN = AnswerCode.NOT_RUN
 
 
 @cython.final
 cdef class Claims:
-    cdef set batches                # the id of a caller, and the number of a batch that has run
-    cdef dict watermarks            # by caller: its highest watermark, and the number of the last commit with a batch of it
-    cdef dict keys                  # the steady time in ns until which each key is kept
-    cdef Py_ssize_t new_keys
-
     def __cinit__(self):
         self.batches, self.watermarks, self.keys = set(), {}, {}
 
@@ -47,31 +43,29 @@ cdef bytes _key_at(bytes keys, Py_ssize_t index):
 
 @cython.final
 cdef class Admission:
-    cdef object _system
-    cdef readonly Claims _all       # of all unapplied commits
-    cdef Claims _open               # of the commit that is being made
-    cdef int64_t _commits
-
     def __init__(self, system):
         self._system, self._all, self._open = system, Claims(), Claims()
 
-    def end_commit(self):
+    cpdef Claims end_commit(self):
         claims, self._open = self._open, Claims.__new__(Claims)
         self._commits += 1
         return claims
 
-    def release(self, Claims claims not None):
-        self._all.batches -= claims.batches
+    cpdef release(self, Claims claims):
+        self._all.batches -= (<Claims?>claims).batches
         self._all.new_keys -= claims.new_keys
         _forget(claims.watermarks, self._all.watermarks)
         _forget(claims.keys, self._all.keys)
 
-    def batch(self, record, time):
+    cpdef batch(self, bytes data, time):
+        cdef CallHead record
         cdef Claims pending = self._all
-        caller = record.caller[len(caller_table.NODES) :]
+        if not call_head_read(data, &record):
+            raise ValueError(f"{data[:20]!r} is not the record of a batch")
+        caller = (<const char *>record.caller)[PREFIX_BYTES : sizeof(record.caller)]
         batch = caller, record.number
         watermark, _ = pending.watermarks.get(caller, (0, 0))
-        refusal = self._system.callers.refusal(record, time, len(pending.batches))
+        refusal = self._system.callers.refusal(data, time, len(pending.batches))
         if refusal is MALFORMED:
             return refusal
         if batch in pending.batches or record.number < watermark:

@@ -22,7 +22,7 @@ from paxos.group.tasks.messages import AskUnused, Unused
 from paxos.group.tasks.runner import Tasks
 from paxos.status import UnusedData
 from paxos.typed.codec.errors import Malformed, MissingResource
-from paxos.typed.commits.commit_applier import commits_of
+from paxos.typed.commits._commit_applier import commits_of
 from paxos.typed.tables.dropping import count_values, droppable, due_drops, names_without, tables_to_sweep, title_of
 from paxos.typed.tables.names import decode_names, encode_names
 from paxos.typed.tables.stored import StoredState

@@ -7,7 +7,7 @@ from typing import Final
 
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.runner import Task
-from paxos.typed.commits.commit_applier import commits_of
+from paxos.typed.commits._commit_applier import commits_of
 from paxos.typed.tables.state_check import check_rows
 
 #: The pause after a failed scan is so many times as long as the scan.

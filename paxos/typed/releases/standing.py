@@ -20,7 +20,7 @@ from paxos.group.system.kind_classes import NO_CLASSES, KindClasses
 from paxos.group.system.records import ASK_TIME, Chore, ClassesSeen, Drop
 from paxos.group.tasks.runner import Future, Task
 from paxos.status import Leader
-from paxos.typed.commits.commit_applier import commits_of
+from paxos.typed.commits._commit_applier import commits_of
 from paxos.typed.releases.row_scan import RowScan
 from paxos.typed.releases.verdict import Candidate, Verdict
 from paxos.typed.tables.dropping import due_drops, layout_after, tables_to_sweep

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -12,7 +13,8 @@ from paxos.group.calls.proposals import Proposals
 from paxos.group.system import records
 from paxos.native.engine.engine_events import UNKNOWN_CODE
 from paxos.remote.client import remote
-from paxos.typed.commits.branch import Branch
+from paxos.typed.commits._branch import Branch
+from watched_branches import running_requests_with
 from workshop import CALLERS, Scene, Workshop, kinds, play
 
 everywhere = pytest.mark.parametrize("how", CALLERS)
@@ -21,16 +23,16 @@ lists = pytest.mark.parametrize("method", ["execute_many", "propose_many"])
 
 
 @pytest.fixture
-def requests(monkeypatch: pytest.MonkeyPatch) -> list[list[bytes]]:
+def requests() -> Iterator[list[list[bytes]]]:
     """The requests that leaders have taken."""
-    seen, run = [], Branch.run
+    seen = []
 
     def note(branch: Branch, into: int, values: list[bytes], until: int | None) -> None:
         seen.append(values)
-        run(branch, into, values, until)
+        Branch.run(branch, into, values, until)
 
-    monkeypatch.setattr(Branch, "run", note)
-    return seen
+    with running_requests_with(note):
+        yield seen
 
 
 async def lose_answer(proposals: Proposals) -> None:

@@ -18,10 +18,10 @@ from typing_extensions import override
 
 import paxos
 from failing import Bug, Failing
+from paxos.group.system.agreed import Agreed
 from paxos.group.system.records import Commit
 from paxos.recipes import Dict
 from paxos.testing import SimCluster, Violation
-from paxos.typed.commits.commit_applier import CommitApplier
 
 lacking = Mock(return_value="")
 
@@ -269,13 +269,12 @@ def test_a_failed_call_publishes_no_event() -> None:
 @KINDS
 @pytest.mark.parametrize("size", [1, 200_000], ids=["small", "in parts"])
 def test_a_skipped_commit_is_void(options: dict[str, Any], size: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    sim, apply = Banks(**options), CommitApplier._apply_commit
+    sim, take = Banks(**options), Agreed.take_commit
 
-    def apply_and_fail(chain: CommitApplier, instance: int, commit: Commit) -> object:
-        answers = apply(chain, instance, commit)
+    def take_and_fail(agreed: Agreed, commit: Commit) -> None:
+        take(agreed, commit)  # the rows have changed by now
         if b"poison" in b"".join(commit.changes.values()):
             raise Bug
-        return answers
 
     async def story() -> None:
         await sim[1].execute(Bank.gift())
@@ -295,7 +294,7 @@ def test_a_skipped_commit_is_void(options: dict[str, Any], size: int, monkeypatc
         await sim.restart(1, 2, 3)
         assert (await sim.stopped(), await sim.views()) == ([], {(100, 2)})
 
-    monkeypatch.setattr(CommitApplier, "_apply_commit", apply_and_fail)
+    monkeypatch.setattr(Agreed, "take_commit", take_and_fail)
     sim.play(story)
 
 

@@ -257,7 +257,7 @@ class Nodes:
     def commit(self, leader: int, *calls: bytes) -> None:
         tentative = Tentative(self.machines[leader], self.codes[leader].shop, Context(), pytest.fail)
         self.outcomes += tentative.run(calls)
-        self.apply(tentative.take())
+        self.apply(tentative.journal.take())
         self.machines[leader].snapshot(stream := io.BytesIO())()
         self.snapshots.append((len(self.log), stream.getvalue()))
 

@@ -56,7 +56,7 @@ def decided(admission: Admission, record: Request, time: int, values: list[bytes
     if isinstance(record, AbandonKey):
         return [int(admission.abandon(record, time))]
     if isinstance(record, Calls):
-        refusal = admission.batch(record, time)
+        refusal = admission.batch(record.encode(), time)
         return values if refusal is None else [int(refusal)] * len(values)
     refusals = admission.keyed(record, time, len(values))
     return [int(refusals[at]) if at in refusals else value for at, value in enumerate(values)]
@@ -67,7 +67,9 @@ def committed(system: Any, record: Request, time: int, outcomes: Sequence[bytes 
     keys.forget(time)
     if isinstance(record, AbandonKey):
         return keys.take_abandoned(record, time, outcomes[0])
-    return (system.callers if isinstance(record, Calls) else keys).take_outcomes(record, time, outcomes)
+    if isinstance(record, Calls):
+        return system.callers.take_outcomes(record.encode(), time, outcomes)
+    return keys.take_outcomes(record, time, outcomes)
 
 
 @pytest.mark.parametrize("most_pending", [0, 3, 30])

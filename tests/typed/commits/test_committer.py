@@ -13,8 +13,9 @@ from failing import Failing
 from paxos.group.system.records import CALLS_ID
 from paxos.native.engine.engine_events import Intake
 from paxos.testing import SimCluster
-from paxos.typed.commits import committer
-from paxos.typed.commits.branch import Branch
+from paxos.typed.commits import _commit_loop, committer
+from paxos.typed.commits._branch import Branch
+from watched_branches import running_requests_with
 
 
 class Tally(paxos.Replicated):
@@ -63,7 +64,7 @@ def test_the_leader_waits_for_its_state_leaves_the_thread_in_time_and_joins_requ
         with mock.patch.object(group.applier, "intake", Intake.SUSPENDED):
             leader.run(until=0)
         assert len(leader.inbox) == 3
-        with mock.patch.object(committer, "COMMIT_BYTES", 0):
+        with mock.patch.object(_commit_loop, "COMMIT_BYTES", 0):
             leader.run(until=0)
         assert len(leader.inbox) == 2
         leader.run(until=0)
@@ -90,10 +91,15 @@ def test_later_commits_do_not_report_a_failure_again() -> None:
 
 
 def test_an_invalid_request_or_commit_is_refused() -> None:
+    requests = []
+
+    def note(*request: Any) -> None:
+        requests.append(request)
+        Branch.run(*request)
+
     async def story() -> None:
-        with mock.patch.object(Branch, "run", autospec=True, side_effect=Branch.run) as run:
-            await cluster.node(1).execute(Tally.add(), key="a")
-        branch, _, (head, *_), until = run.call_args.args
+        await cluster.node(1).execute(Tally.add(), key="a")
+        branch, _, (head, *_), until = requests[-1]
         with pytest.raises(ValueError, match="100 calls, but fewer keys"):
             branch.run(CALLS_ID, [head, *[Tally.add().data] * 100], until)
         with pytest.raises(ValueError, match="state machine 7"):
@@ -101,7 +107,7 @@ def test_an_invalid_request_or_commit_is_refused() -> None:
         with pytest.raises(ValueError, match="1025 calls, but the limit is 1024"):
             branch.run(0, [Tally.add().data] * 1025, until)
         with pytest.raises(ValueError, match="instance 9 has a commit that cannot be read"):
-            branch._system.commits.apply_batch(9, [head])
+            cluster.node(1)._runtime.first.applier.machines.system.commits.apply_batch(9, [head])
 
-    with SimCluster(Tally, nodes=1) as cluster:
+    with running_requests_with(note), SimCluster(Tally, nodes=1) as cluster:
         cluster.run(story())

@@ -59,17 +59,17 @@ class Both:
         return leader
 
     def commit(self, leader: Tentative) -> None:
-        changes = leader.take()
+        changes = leader.journal.take()
         for root in self.roots:
             applied_state(root).apply_changes(changes, print)
-        assert self.applied.checksum() == leader.checksum()
+        assert self.applied.checksum() == leader.journal.checksum()
 
     def call(self, code: str, given: str = "None", caller: int = OLD) -> Any:
         return self.kinds[caller].do(code, eval(given, self.code[caller]))
 
     def do(self, side: int, *arguments: Any) -> None:
         leader, call = self.lead(side), self.call(*arguments)
-        assert leader.take() == b"", "a new leader changes nothing"
+        assert leader.journal.take() == b"", "a new leader changes nothing"
         (outcome,) = leader.run([call.data])
         self.commit(leader)
         call.method.result(outcome)

@@ -25,8 +25,8 @@ def drop(leader: LoneLeader, *names: str) -> None:
     """Begins the drop. The next call of ``lead`` with the same class sweeps the rows."""
     tentative = Tentative(leader.root, None, Context(), print)
     tentative.lay_out(layout_after(leader.applied.pinned(), [Drop(b"", 0, name, 0, ("",)) for name in names]))
-    leader.applied.apply_changes(tentative.take(), print)
-    assert leader.applied.checksum() == tentative.checksum()
+    leader.applied.apply_changes(tentative.journal.take(), print)
+    assert leader.applied.checksum() == tentative.journal.checksum()
 
 
 def counted(leader: LoneLeader, *names: str) -> list[int]:

@@ -61,8 +61,8 @@ class Group:
         self.kind, self.tentative = kind, Tentative(self.root, kind, Context(), lambda *_: None, checksum=checksum)
 
     def commit(self) -> bytes:
-        self.applied.apply_changes(changes := self.tentative.take(), max)
-        assert self.applied.checksum() == self.tentative.checksum()
+        self.applied.apply_changes(changes := self.tentative.journal.take(), max)
+        assert self.applied.checksum() == self.tentative.journal.checksum()
         return changes
 
     def do(self, code: str) -> None:

@@ -149,9 +149,11 @@ def test_the_applied_state_equals_a_plain_object(seeds: range) -> None:
             TRANSACTIONS[id(leader.tentative.machine)].least_room = rng.choice([-1, 5000, 1 << 30])
             calls = [Shop.play(program(rng)).data for _ in range(rng.randrange(5))]
             assert leader.tentative.run(calls) == plain.apply_batch(0, calls), seed
-            size, changes = leader.tentative.size, leader.tentative.take()
+            size, changes = leader.tentative.journal.size, leader.tentative.journal.take()
             assert (kinds(changes).count("call"), len(changes) <= size) == (len(calls), True), seed
-            waiting.append((changes, leader.tentative.checksum(), content(plain), shown(plain), [*plain.paxos.emitted]))
+            waiting.append(
+                (changes, leader.tentative.journal.checksum(), content(plain), shown(plain), [*plain.paxos.emitted])
+            )
             while waiting and rng.random() < 0.6:
                 changes, checksum, rows, objects, emitted = waiting.popleft()
                 write = follower.snapshot(stream := io.BytesIO())
@@ -374,12 +376,12 @@ def test_a_tentative_state_shares_its_blocks_and_counts_the_others() -> None:
 
     leader = LoneLeader(Bare())
     act(leader, lambda shop: shop.texts.update(dict.fromkeys(range(1000), "a" * 100)))
-    assert leader.tentative.diverged >= unshared() > 100_000
+    assert leader.tentative.journal.diverged >= unshared() > 100_000
     leader.lead(Bare)
     assert unshared() == 0
     for letter in "bcd":
         leader.execute(Bare.play([("text", key, Row(letter * 100)) for key in (1, 500)]))
-        assert 1000 < unshared() <= leader.tentative.diverged < unshared() + 100 < 5000
+        assert 1000 < unshared() <= leader.tentative.journal.diverged < unshared() + 100 < 5000
 
 
 def test_dropped_objects_do_not_wait_for_the_garbage_collector() -> None:

@@ -1,0 +1,42 @@
+"""Applies the commits of a typed group, each only on the state from which it was computed (rule 86)."""
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final, final
+
+from paxos.group.system.records import Commit
+from paxos.group.system.system_machine import SystemMachine
+from paxos.machine.statemachine import StateMachine
+from paxos.native.engine.engine_events import RequestEnd
+from paxos.typed.releases.class_view import ClassView
+from paxos.typed.tables.applied_state import AppliedState
+
+__test__: dict[str, str]
+
+VOID: Final[RequestEnd]
+NOT_RUN: Final[RequestEnd]
+
+@final
+class CommitApplier:
+    """Takes the values for ``COMMITS_ID``, as a state machine would. Use it on the applying thread only.
+
+    ``TypedState`` in :mod:`paxos.group.system.extension` describes the methods, and the attributes that the kernel knows.
+    """
+
+    calls: int
+    large: set[int]
+    waits: bool
+
+    def __init__(self, machines: Mapping[int, StateMachine], system: SystemMachine) -> None: ...
+    @property
+    def view(self) -> ClassView: ...
+    @property
+    def states(self) -> dict[int, AppliedState]: ...
+    @property
+    def watchers(self) -> list[Callable[[int, Commit, bool], object]]:
+        """Called after each commit with its instance, the commit, and whether it was valid."""
+    def hide(self) -> None: ...
+    def show(self) -> None: ...
+    def apply_batch(self, instance: int, values: Iterable[bytes]) -> list[object]: ...
+
+def commits_of(system: SystemMachine) -> CommitApplier:
+    """Returns the typed state of a typed group. The kernel knows only a part of its attributes."""

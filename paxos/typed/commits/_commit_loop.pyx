@@ -1,0 +1,170 @@
+# cython: language_level=3, binding=False
+"""The steps of a leader for each commit (rule 86). :mod:`paxos.typed.commits.committer` has the chart, and all rare steps."""
+cimport cython
+from libc.stdint cimport int64_t
+from paxos.typed.commits._branch cimport Branch, PendingCommit
+
+import itertools
+from collections import deque
+
+from paxos.group.system.records import COMMIT_ID_BYTES
+from paxos.typed.commits._branch import FULL_BYTES, FULL_OF_TIMERS_BYTES
+
+# A commit takes no further request after this many ns or bytes. The disks then work while the leader runs the next one.
+cdef int64_t COMMIT_NS = 2_000_000
+COMMIT_BYTES = 128 << 10
+# While so many requests wait, a commit may take this many ns instead. Its fixed cost would lower the goodput by a tenth.
+cdef Py_ssize_t BACKLOG_REQUESTS = 16
+cdef int64_t BACKLOG_COMMIT_NS = 10_000_000
+# A commit begins no further call after this many ns. The owner of the batch sends its rest again (rule 88).
+SLICE_NS = 50_000_000
+# The leader runs no calls while its pending commits have more bytes. Short calls may change many rows.
+cdef Py_ssize_t PENDING_BYTES = 16 << 20
+
+
+cdef class CommitLoop:
+    """See the stub _commit_loop.pyi."""
+
+    cdef readonly object inbox, standing, _engine, _applier
+    cdef public object _sender, _since, _restores
+    cdef public Branch _branch
+    cdef readonly dict _work
+    cdef public int64_t slice_ns
+    cdef object _now, _ids
+    cdef int64_t _timers_ns             # how long the timers of the last commit have run
+    cdef bytes _full_of_timers          # the id of the last commit in which they left no room for a call
+
+    def __init__(self, engine, applier, sender, standing, first_id):
+        self._engine, self._applier, self._sender, self.standing = engine, applier, sender, standing
+        self._now, self._ids = engine.now, itertools.count(first_id)
+        self._since, self._restores = engine.now(), applier.restores
+        self.inbox, self._work, self.slice_ns = deque(), {}, SLICE_NS
+
+    cpdef bint _has_state(self) except -1:
+        applier = self._applier
+        return not (applier.applying or applier.suspended or applier.state.stopped or applier.state.needs_checkpoint)
+
+    def drop_branch(self):
+        self._branch = None
+
+    # -- making commits
+
+    def run(self, until):
+        applier, inbox = self._applier, self.inbox
+        if self._restores != applier.restores:
+            self._note_restore()
+        while inbox and not applier.state.closed:
+            if applier.state.stopped:
+                self._give_back()
+                self._branch = None
+            elif not CommitLoop._has_state(self) or self._sender.is_busy or self._is_ahead(inbox[0]):
+                return
+            elif not (self.standing.may_run or self._put_chore_first()):
+                if self._awaits_relief():
+                    return
+                self._give_back()
+            elif not applier.timed_calls(self._commit, self.standing.may_run):
+                return
+            elif inbox and self._now() >= until:
+                self._sort_backlog()
+                self._engine.poke()
+                return
+
+    @cython.final
+    cdef bint _is_ahead(self, request) except -1:
+        """Returns whether a request must see instances that this node has not applied yet."""
+        return <int64_t>request.after > <int64_t>self._applier.applied + 1
+
+    def _commit(self, bint runs_calls):
+        """Makes one commit. Returns False if it must wait for the pending ones."""
+        cdef Branch branch
+        cdef list receipts = []
+        self._engine.set_working(True)
+        try:
+            branch = self._branch_for(runs_calls)
+            if branch is None:
+                return False
+            self._fill(branch, receipts)
+            ended = self._sender.proposals.meter.call_begins(self._now())   # the wait for the log begins now
+            self._sender.send(branch.end(ended, self._work), receipts, self.drop_branch)
+        except BaseException as error:      # not an error of a call, which is its outcome
+            self._note_failure(error, receipts)
+        finally:
+            self._engine.set_working(False)
+        return True
+
+    @cython.final
+    cdef Branch _branch_for(self, bint runs_calls):
+        cdef Branch branch = self._branch
+        if branch is not None and not branch.is_broken():
+            if self._timers_ns >= COMMIT_NS and branch.pending:
+                return None     # or the callers of that commit would wait for the next page of the timer, too
+            if branch.runs_calls == runs_calls and not (branch.is_over or branch.wastes_memory()):
+                return branch if branch.pending_bytes <= PENDING_BYTES else None
+            if branch.pending:
+                return None
+        branch = self._branch = None        # so its blocks are free before the next branch needs memory
+        self._branch = self._new_branch(runs_calls)
+        return self._branch
+
+    @cython.final
+    cdef _fill(self, Branch branch, list receipts):
+        """Runs timers, and then requests for at least as long. Adds the receipt of each request that it takes."""
+        cdef int64_t now = self._now(), begun, before, deadline, slice_end, most_ns
+        cdef Py_ssize_t calls_before, most_bytes
+        inbox = self.inbox
+        offset = inbox[len(inbox) - 1].wall_offset
+        cdef bytes id_ = next(self._ids).to_bytes(COMMIT_ID_BYTES, "big")
+        branch.begin(id_, now, 0 if offset is None else now + offset, self._full_of_timers)
+        begun = self._now()
+        self._timers_ns, self._work = begun - now, {}
+        if branch.timers_bytes >= FULL_OF_TIMERS_BYTES:
+            self._full_of_timers = id_
+            return
+        slice_end = begun + max(self._timers_ns, self.slice_ns)
+        now = begun
+        while not branch.is_over:
+            request = inbox.popleft()
+            receipts.append(request.receipt)
+            before, calls_before, deadline = now, branch.calls_run, request.deadline
+            branch.run(request.into, request.values, <object>min(deadline, slice_end) if now < deadline else None)
+            now = self._now()
+            calls, ns = self._work.get(request.origin, (0, 0))
+            self._work[request.origin] = calls + (branch.calls_run - calls_before), ns + (now - before)
+            if not inbox or self._is_ahead(inbox[0]) or not branch.runs_calls:
+                break
+            if self._timers_ns >= COMMIT_NS:
+                most_ns, most_bytes = self._timers_ns, FULL_BYTES
+            else:
+                most_ns, most_bytes = COMMIT_NS if len(inbox) < BACKLOG_REQUESTS else BACKLOG_COMMIT_NS, COMMIT_BYTES
+            if now - begun >= most_ns or branch.size() - branch.timers_bytes >= most_bytes:
+                break
+
+    # -- applied commits
+
+    def _note_applied(self, instance, commit, bint is_valid):
+        cdef Branch branch = self._branch
+        if (work := commit.work.get(self._sender.node_id)) is not None:
+            self._sender.proposals.note_work(*work)
+        if commit.seen is not None:
+            self.standing.update()
+            self._engine.poke()     # else the node would not notice, after the fast path
+        if not is_valid:
+            # Only an own commit counts. After a break, the void commits of the branch before are still to come.
+            if branch is not None and any([each.id == commit.id for each in branch.pending]):
+                self._branch = None
+        elif branch is not None and branch.pending and (<PendingCommit>branch.pending[0]).id == commit.id:
+            self._confirm(branch, instance)
+        else:
+            self._since = self._now()
+
+    @cython.final
+    cdef _confirm(self, Branch branch, instance):
+        cdef PendingCommit own = branch.pending[0]
+        self._since = own.made_at
+        self._sender.proposals.note_run(own.made_at, own.ended_at)
+        if not branch.confirm():
+            self._branch = None
+            self._report_differing_rows(instance)
+        for what, error in own.failures.items():
+            self._report(what, error, instance)
