@@ -29,7 +29,7 @@ class Choice:
 
     def __init__(self, machines: Mapping[int, StateMachine]) -> None:
         self._machines = machines
-        self._found: dict[type, int] = {}  # by the class of a single command or query
+        self._found: dict[type | bytes, int] = {}  # by the class of a single command or query, or by its name
         #: The id of the state machine, if there is only one.
         self.only = next(iter(machines)) if len(machines) == 1 else None
         #: The ids of the state machines that have ``validate``.
@@ -60,6 +60,16 @@ class Choice:
                 if owner is None or name not in calls_of(owner).accepted_names:
                     raise wrong_machine(f"this call of {name}", there)
         return machine
+
+    def of_request(self, classes: bytes, any_values: bool, machine: bytes) -> int:
+        """Like :meth:`of_client`, for the arguments as a client sends them."""
+        if not machine and classes in self._found:
+            return self._found[classes]
+        names = classes.decode().split()
+        found = self.of_client(names, any_values, int(machine) if machine else None)
+        if not machine and names == [classes.decode()]:  # a state machine accepts this name, so the cache stays small
+            self._found[classes] = found
+        return found
 
     def of_subscriber(self, machine: int | type | None, names: Collection[str] = ()) -> int | None:
         """Returns the id of the state machine whose events a subscriber wants. None means all state machines.

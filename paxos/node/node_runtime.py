@@ -173,11 +173,11 @@ class NodeRuntime:
 
         Returns the number of groups that have applied values on the fast path.
         """
-        engine, appliers = self.engine, self.groups.appliers
+        engine, appliers, unhandled = self.engine, self.groups.appliers, self._unhandled
         applied: dict[int, None] = {}
         now = engine.now()
-        until = now + (TURN_NS if self._unhandled.left_at is None else self._unhandled.resume(now))
-        if not self._unhandled:
+        until = now + (TURN_NS if unhandled.left_at is None else unhandled.resume(now))
+        if not unhandled:
             events: dict[int, list[EngineEvent]] = {}
             limit = VALUES_OF_ONE if len(appliers) == 1 else VALUES_OF_MANY
             try:
@@ -195,22 +195,26 @@ class NodeRuntime:
                 for id_ in applied:  # the fast path brings no event, but it may have set a timer
                     if (timed := with_timers.get(id_)) is not None:
                         timed.guard(self.cluster.versions.notice, timed)
-            if len(self._unhandled) == 1 and not poked:
+            if len(unhandled) == 1 and not poked:
                 self._answer_lone_read()
         else:
             engine.note_turn()
-        if applied and self._unhandled and engine.now() >= until:
-            self._yield()
-        elif len(self._unhandled) > 1:
-            self._in_burst(partial(self._handle_events, until))
-        elif self._unhandled:
-            self._handle_events(until)
+        if unhandled:
+            self._handle_in_turn(until, has_applied=bool(applied))
         if now >= self._check_at and not self.first.closed:
             self._check_at = now + CHECK_EVERY_NS
             self.first.guard(self._scheduler.start_if_due)
             if self.survey.room.has_states and not self.first.applier.applying:
                 self.first.guard(self._limits.check, self.first)  # a bulk import can fill a small volume within seconds
         return len(applied)
+
+    def _handle_in_turn(self, until: int, *, has_applied: bool) -> None:
+        if has_applied and self.engine.now() >= until:
+            self._yield()
+        elif len(self._unhandled) > 1:
+            self._in_burst(partial(self._handle_events, until))
+        else:
+            self._handle_events(until)
 
     @property
     def behind(self) -> bool:

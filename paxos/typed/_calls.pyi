@@ -108,3 +108,6 @@ class Answerer:
     ) -> None: ...
     def answer(self, machine: object, queries: Iterable[object]) -> list[object]:
         """Returns a copy of the result for each Query, and the encoded outcome for each query in bytes."""
+
+def first_without_head(values: Iterable[bytes]) -> bytes | None:
+    """Returns the first value that does not begin like a call: ``method(parameter,parameter)``."""

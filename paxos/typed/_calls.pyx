@@ -449,3 +449,22 @@ cdef class Answerer:
             del answering[number]
             self.transaction.end_query(machine)
         return outcome if method is None else method.result(outcome)
+
+
+cdef Py_ssize_t _end_of_names(bytes call, Py_ssize_t at, bint has_commas) noexcept:
+    cdef const unsigned char *text = call
+    while at < len(call) and (b"a" <= text[at] | 0x20 <= b"z" or b"0" <= text[at] <= b"9" or text[at] == b"_" or text[at] >= 0x80
+                              or (has_commas and text[at] == b",")):
+        at += 1
+    return at
+
+
+def first_without_head(values):
+    cdef bytes call
+    cdef Py_ssize_t at
+    for value in values:
+        call = value if type(value) is bytes else bytes(memoryview(value))
+        at = _end_of_names(call, 0, False)
+        if at == 0 or not call.startswith(b"(", at) or not call.startswith(b")", _end_of_names(call, at + 1, True)):
+            return value
+    return None

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import re
 import weakref
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import filterfalse
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
 
@@ -25,7 +23,7 @@ from paxos.machine.topics import Unfit
 from paxos.typed import outcomes
 from paxos.typed._call_context import CallContexts
 from paxos.typed._call_limit import CallClock
-from paxos.typed._calls import ANSWERING, Answerer, CommandRunner
+from paxos.typed._calls import ANSWERING, Answerer, CommandRunner, first_without_head
 from paxos.typed.class_calls import ClassCalls
 from paxos.typed.codec.errors import Malformed
 from paxos.typed.codec.texts import brief
@@ -42,8 +40,6 @@ from paxos.typed.tables.declared import check_state
 from paxos.typed.tables.loading import load_alone
 from paxos.typed.tables.state_check import check_rows
 from paxos.typed.tables.stored import held_by
-
-_CALL_HEAD: Final = re.compile(rb"[\w\x80-\xff]++\([\w\x80-\xff,]*+\)")
 
 
 class Replicated(StateMachine):
@@ -162,7 +158,7 @@ class Replicated(StateMachine):
 
     def _paxos_refuse(self, values: Sequence[bytes]) -> None:
         # The leader may have another class than this node. So only the leader decodes a call, and judges it.
-        for value in filterfalse(_CALL_HEAD.match, values):
+        if (value := first_without_head(values)) is not None:
             name = type(self).__name__
             raise InvalidValue(
                 f"{bytes(value[:40])!r} is not a command of {name}: it does not begin with the name of a method. Make a command "

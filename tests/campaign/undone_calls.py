@@ -7,9 +7,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Final
 
+from campaign.watched_branches import running_requests_with
 from paxos.testing.cluster import Cluster
 from paxos.typed.commits._branch import Branch
-from watched_branches import running_requests_with
 
 __all__ = ["FATES", "STRAINED", "STRAINS", "HostError", "Strain", "meet_host", "straining_hosts"]
 

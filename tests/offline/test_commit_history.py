@@ -11,13 +11,13 @@ import pytest
 
 import paxos
 from archives import Archiving, scene
+from campaign.watched_branches import running_requests_with
 from lone_leader import LoneLeader
 from paxos.group.system.records import Chore, decode
 from paxos.offline.backups.archive_reader import group_in_archive
 from paxos.offline.commit_history import CommittedCall, RowChange, committed_calls
 from paxos.typed.commits._branch import Branch
 from paxos.typed.tables.applied_state import read_changes
-from watched_branches import running_requests_with
 
 
 class Bank(paxos.Replicated):
@@ -57,6 +57,7 @@ def paid(account: str) -> CommittedCall:
 async def test_a_refused_call_keeps_its_name_and_its_outcome(sim: Archiving, keys: Any, refusals: int) -> None:
     client = await sim.connect()
     await client.execute(Closing.pay("first"), key="first")
+    client._link.collector.is_alone = False  # so all calls share a batch
     calls = Closing.close("eve"), Closing.pay("ada"), Closing.close("eve"), Closing.pay("bob"), Closing.pay("cy")
     pending = [client.execute(call, key=key) for call, key in zip(calls, keys, strict=True)]
     refusal, *_ = await asyncio.gather(*pending, return_exceptions=True)

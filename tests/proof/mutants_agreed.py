@@ -339,7 +339,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "first-attempt-outlasts-key",
         "39: a first attempt expires later than a lifetime after the time that its node has seen",
-        "group/calls/_batches.pyx:attempt",
+        "group/calls/_batches.pyx:times_at",
         "seen + lifetime)",
         "steady + lifetime)",
         hunt="test node/calls/test_keyed_batches.py::test_a_first_attempt_expires_within_a_lifetime_after_the_present_time",
@@ -467,7 +467,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-chooses-its-user",
         "39: a client takes the place of a node",
-        "remote/server/repeated_writes.py:batch",
+        "remote/server/repeated_writes.py:begin_batch",
         "(caller, number, watermark)",
         "(secret, number, watermark)",
         hunt="test group/system/test_caller_limits.py::test_the_login_decides_whose_place_a_client_takes",

@@ -29,8 +29,8 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "line-forgets-its-attempt",
         "39: the link does not hear of an attempt on the direct connection",
         "remote/client/write_attempts.py:go_on_after",
-        "call, sent\n",
-        "None\n",
+        "self._made.settle(reply, error)",
+        "self._made = None",
         hunt="test remote/client/test_direct.py::test_a_lost_attempt_leaves_doubt_and_a_refusal_leaves_none",
     ),
     Mutant(
@@ -84,7 +84,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-renames-a-batch",
         "39: each attempt of a client's batch has a new number",
-        "remote/client/write_attempts.py:name",
+        "remote/client/_attempts.pyx:name",
         "if self._ticket is None:",
         "if True:",
         hunt="test remote/client/test_batches.py::test_all_attempts_have_one_name_and_one_expiry",
@@ -116,7 +116,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-outlasts-abandoned-key",
         "39: a client's call with a key expires after the lifetime of keys",
-        "remote/client/write_attempts.py:_set_expiry",
+        "remote/client/_attempts.pyx:_set_expiry",
         "min(expiry, limits.key_expiry)",
         "expiry",
         hunt="test remote/client/test_batches.py::test_a_call_with_a_key_expires_within_the_lifetime",
@@ -156,8 +156,8 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "limits-of-an-earlier-cluster",
         "47: a new write uses the steady time of the cluster that the client has left",
-        "remote/client/write_attempts.py:_is_current",
-        " or heard.moves != link.cluster_identity.moves",
+        "remote/client/_attempts.pyx:_is_current",
+        " or moves != self.link.cluster_identity.moves",
         "",
         hunt="test remote/client/test_batches.py::test_the_limits_of_a_cluster_are_not_used_in_a_restored_one",
     ),
@@ -172,10 +172,33 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "node-renews-an-expiry",
         "39: a node counts the expiry of a late request from its arrival",
-        "remote/server/repeated_writes.py:_allowed",
-        "Expiry(latest.lifetime_start, expires)",
-        "Expiry(latest.lifetime_start, latest.lifetime_start + 10**10)",
+        "remote/server/repeated_writes.py:begin_batch",
+        "int(digits),",
+        "group.agreed.times.steady + 10**10,",
         hunt="clients",
+        more=(
+            (
+                "remote/server/repeated_writes.py:_allowed",
+                "Expiry(latest.lifetime_start, expires)",
+                "Expiry(latest.lifetime_start, latest.lifetime_start + 10**10)",
+            ),
+        ),
+    ),
+    Mutant(
+        "first-attempt-takes-any-expiry",
+        "39: the first attempt of a client's batch can make the group keep a caller for ever",
+        "group/calls/_batches.pyx",
+        " <= times.lifetime_start + furthest_ns",
+        "",
+        hunt="test remote/client/test_lone_calls.py::test_a_far_expiry_is_refused_after_a_near_one",
+    ),
+    Mutant(
+        "first-attempt-takes-any-value",
+        "65: the first attempt of a client's batch proposes a built-in command without the right",
+        "group/calls/_batches.pyx",
+        "sender.proposals.check_commands(self.values, self.machine)",
+        "pass",
+        hunt="test remote/client/test_lone_calls.py::test_a_bad_value_is_refused_after_a_good_one",
     ),
     Mutant(
         "lost-write-is-refused",

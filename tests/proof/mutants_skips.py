@@ -177,8 +177,8 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "node-repeats-an-overdue-call",
         "64: a node repeats a client's mixed batch until its last deadline",
-        "remote/client/write_attempts.py:call",
-        "if self.retry.doubt:",
+        "remote/client/_attempts.pyx:call",
+        "if self._earlier and self.retry.doubt:",
         "if False:",
         hunt=DEADLY + "test_a_deadly_command_ends_with_its_timeout_and_its_neighbour_succeeds",
     ),

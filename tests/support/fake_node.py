@@ -10,7 +10,7 @@ from typing import Any
 import hiredis
 
 from nodes import until
-from paxos.remote.rpc.replies import Limits, encode
+from paxos.remote.rpc.replies import LIMITS, encode
 
 Answer = Callable[[list[bytes]], bytes | None]
 
@@ -71,7 +71,7 @@ def hang_up(words: list[bytes]) -> bytes:
 
 def told(*outcomes: object, now: int = 10**12, key_expiry: int = 10**15, refused: bool = False) -> bytes:
     """Returns the reply to LIMITS, or to a write with these outcomes."""
-    return encode([Limits(now, key_expiry, 1 << 17, 1024, 1024, refused).encode(), *outcomes])
+    return encode([LIMITS.pack(now, key_expiry, 1 << 17, 1024, 1024, refused), *outcomes])
 
 
 def done(words: list[bytes]) -> bytes:

@@ -71,7 +71,7 @@ def test_a_node_that_loses_changes_is_found(monkeypatch: pytest.MonkeyPatch) -> 
 def test_a_commit_that_is_void_on_one_node_is_found() -> None:
     with SimCluster(Orders) as sim:
         sim.run(order(sim))
-        system = chain_of(sim, follower_of(sim))._system
+        system = sim.cluster.replicas[follower_of(sim) - 1].groups.first.applier.machines.system
         system.commit_base = system.commit_base[::-1]
         with pytest.raises(Diverged, match="a void commit"):
             sim.run(order(sim))

@@ -4,7 +4,7 @@
 """
 
 from collections.abc import Callable
-from typing import Any, TypeAlias, final
+from typing import Any, Final, TypeAlias, final
 
 from typing_extensions import disjoint_base
 
@@ -44,6 +44,51 @@ class FastSender:
         record. A batch expires ``margin`` ns after its time limit, but after ``longest`` ns at most.
         """
 
+@disjoint_base
+class ClientBatch:
+    """A batch that a client has collected and named, and the completion of its first attempt. A subclass has these methods:
+
+    - ``finish(results)`` answers the client, if the first attempt has returned all results.
+    - ``resume()`` returns the completion for each other outcome of that attempt.
+
+    ``name`` is the id of the caller, the number and the watermark. For ``more`` and ``has_begun``, see ``Proposing``.
+    """
+
+    sender: Final[Any]
+    reply: Final[Completion]
+    values: Final[list[bytes]]
+    machine: Final[int]
+    name: Final[tuple[bytes, int, int]]
+    expiry: Final[int]
+    timeout: Final[float]
+    more: Final[float]
+    has_begun: Final[bool]
+    arrived_at: Final[int]
+    """On the engine's clock, in ns."""
+    lifetime_start: Final[int]
+    key_expiry: Final[int]
+    """After the first attempt has begun, these two are the ``Expiry`` of a call without a time limit."""
+
+    def __init__(
+        self,
+        sender: FastSender,
+        reply: Completion,
+        values: list[bytes],
+        machine: int,
+        name: tuple[bytes, int, int],
+        expiry: int,
+        timeout: float,
+        more: float,
+        has_begun: bool,
+    ) -> None: ...
+    def attempt(self, furthest_ns: int) -> bool:
+        """Submits the first attempt. Returns False, and does nothing, if the batch needs the
+        general path. So does a batch that expires in more than ``furthest_ns``."""
+    def done(self) -> bool: ...
+    def set_result(self, answer: object, /) -> None: ...
+    def set_results(self, answers: list[object], /) -> None: ...
+    def set_exception(self, error: BaseException, /) -> None: ...
+
 @final
 class Together:
     """The calls of ``execute`` that share a batch, and the completion of this batch."""
@@ -81,14 +126,13 @@ class CallCollector:
     their next calls can join its batch.
     """
 
+    sender: FastSender | None
+    """None before the first call, and after ``close``."""
     alone: bool
     """Whether the next call is likely to be the only one, so that it must not wait for others."""
 
     def __init__(self, shared: bool) -> None:
         """``shared``: threads may share a batch. This needs a Python that keeps the GIL while it changes a list."""
-    @property
-    def sender(self) -> FastSender | None:
-        """The sender that was last passed to :meth:`add_checked`."""
     def add(self, completion: Completion, value: object, timeout: float, machine: int) -> bool:
         """Begins a call, if it needs no checks in Python. Returns whether it has begun."""
     def add_keyed(self, completion: Completion, value: object, key: object, timeout: float, machine: int) -> bool:

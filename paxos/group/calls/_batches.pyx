@@ -11,8 +11,8 @@ from libc.string cimport memcpy
 from paxos.native.engine._call_head cimport CALLS, CALLS_KIND, SYSTEM, CallHead
 from paxos.native.engine._receiver cimport Callers
 from paxos.native.engine._timeline cimport Timeline
-from paxos.native.engine._wakeups cimport TaskFuture
-from paxos.group.calls._caller cimport Numbers, Series, Ticket, deliver
+from paxos.native.engine._wakeups cimport TaskFuture, complete
+from paxos.group.calls._caller cimport Numbers, Ticket, deliver
 from paxos.machine._calls cimport EncodedCall
 
 from threading import current_thread, main_thread
@@ -44,6 +44,26 @@ cdef enum:
     WARY_CALLS = 256                # once a wait reaches GATHER_NS, this many calls wait only if a full batch is expected
 
 
+cdef struct Times:
+    int64_t lifetime_start
+    int64_t key_expiry
+
+
+cdef list _chunk(list values, uint32_t machine, bytes caller, uint64_t number, uint64_t watermark, uint64_t expiry):
+    """Returns what to propose for calls without keys: a record with the only value, or a record and then the values."""
+    cdef CallHead head
+    cdef bytes value = values[0] if len(values) == 1 else b""
+    if len(caller) != sizeof(head.caller):
+        raise ValueError(f"the id of a caller must have {sizeof(head.caller)} bytes, but it is {caller!r}")
+    head.kind, head.padding, head.machine, head.count = CALLS_KIND, 0, machine, 0 if len(values) == 1 else <uint32_t>len(values)
+    memcpy(head.caller, <const char *>caller, sizeof(head.caller))
+    head.number, head.watermark, head.expiry = number, watermark, expiry
+    cdef bytes record = PyBytes_FromStringAndSize(NULL, sizeof(CallHead) + len(value))
+    memcpy(PyBytes_AS_STRING(record), &head, sizeof(CallHead))
+    memcpy(PyBytes_AS_STRING(record) + sizeof(CallHead), <const char *>value, len(value))
+    return [record] if len(values) == 1 else [record, *values]
+
+
 cdef class FastSender:
     """See the stub _batches.pyi."""
 
@@ -67,31 +87,43 @@ cdef class FastSender:
         self.best_bytes = min(self.most_bytes, <Py_ssize_t>SHORT_BATCH_BYTES)
         self.margin, self.longest = margin, longest
 
+    cdef bint takes(self, Py_ssize_t size, double timeout_ns) except -1:
+        """Whether a batch whose calls have `size` bytes can go to the engine now, and in one piece."""
+        return (size + <Py_ssize_t>sizeof(CallHead) <= self.proposals.batch_limit
+                and Callers.may_skip_queue(self.proposals, timeout_ns))
+
+    cdef Times times_at(self, int64_t now) except *:
+        """Returns the times of `Proposing.choose_expiry` for a call without a time limit, or zeros if that method would wait."""
+        offset = self.bounds.get(self.group_id)
+        if offset is None:
+            return Times(0, 0)
+        cdef int64_t seen = self.times.steady, steady = now + <int64_t>offset, lifetime = self.agreed.keys.lifetime
+        return Times(0, 0) if steady - seen > lifetime // 2 else Times(max(steady, seen, 1), seen + lifetime)
+
+    cdef int note_answer(self, int64_t proposed_at) except -1:
+        self.bounds[self.group_id] = self.times.steady - proposed_at        # see `Timestamps.note_answer`
+        return 0
+
     cdef bint attempt(self, Together batch) except -1:
         """Submits the first attempt of a batch. Returns False, and does nothing, if the batch needs the general path."""
-        cdef Callers proposals = self.proposals
-        offset = self.bounds.get(self.group_id)
-        if offset is None or batch.timeout < 0 or batch.size + <Py_ssize_t>sizeof(CallHead) > proposals.batch_limit:
-            return False
-        if not Callers.may_skip_queue(proposals, batch.shortest * 1e9):
+        if batch.timeout < 0 or not self.takes(batch.size, batch.shortest * 1e9):
             return False
         if batch.shortest < batch.timeout and not self.leadership.leader_id:
             return False
-        # The same times as in `Proposing.choose_expiry`.
-        cdef int64_t now = self.now(), seen = self.times.steady, length = <int64_t>(batch.timeout * 1e9)
-        cdef int64_t steady = now + <int64_t>offset, lifetime = self.agreed.keys.lifetime
-        if steady - seen > lifetime // 2:
+        cdef int64_t now = self.now(), length = <int64_t>(batch.timeout * 1e9)
+        cdef Times times = self.times_at(now)
+        if not times.lifetime_start:
             return False
         cdef _Attempt attempt = _Attempt.__new__(_Attempt)
         attempt.batch, attempt.proposed_at, attempt.until = batch, now, now + length
-        attempt.lifetime_start = max(steady, seen, 1)
+        attempt.lifetime_start = times.lifetime_start
         if batch.requests is None:
             attempt.expiry = attempt.lifetime_start + min(length + self.margin, self.longest)
             attempt.ticket = self.numbers.next_ticket(None)
             if attempt.ticket is None:
                 return False
         else:
-            attempt.expiry = min(attempt.lifetime_start + length + self.margin, seen + lifetime)
+            attempt.expiry = min(attempt.lifetime_start + length + self.margin, times.key_expiry)
         batch.sent_at = now / 1e9
         try:
             if batch.shortest < batch.timeout:
@@ -101,31 +133,86 @@ cdef class FastSender:
                     self.numbers.close(attempt.ticket)
                 return False
         except Exception as error:
-            attempt.set_exception(proposals.counted(error) if isinstance(error, PaxosError) else error)
+            attempt.set_exception(self.proposals.counted(error) if isinstance(error, PaxosError) else error)
         return True
 
     cdef bint hand_over(self, _Attempt attempt) except -1:
+        cdef Together batch = attempt.batch
+        cdef Ticket ticket = attempt.ticket
+        if ticket is None:
+            chunk = self.keyed_chunk(batch, attempt.lifetime_start, attempt.expiry)
+        else:
+            chunk = _chunk(batch.values, <uint32_t>batch.machine, ticket.series.id, ticket.number, ticket.series.watermark,
+                           <uint64_t>attempt.expiry)
+        called = self.proposals.meter.call_begins(attempt.proposed_at)
+        if batch.opened is not None:
+            called, attempt.gathered = batch.opened, attempt.proposed_at - <int64_t>batch.opened
+        return self.propose(attempt, chunk, len(batch.values), attempt.until, called)
+
+    cdef bint propose(self, completion, chunk, Py_ssize_t calls, deadline, called) except -1:
         """Like `Proposals.hand_over`. Returns False if another thread has just closed the fast path."""
         cdef Callers proposals = self.proposals
-        cdef list values = attempt.batch.values
-        if attempt.ticket is None:
-            chunk = self.keyed_chunk(attempt.batch, attempt.lifetime_start, attempt.expiry)
-        elif len(values) == 1:
-            chunk = [attempt.record(0, values[0])]
-        else:
-            chunk = [attempt.record(<uint32_t>len(values), b""), *values]
-        into = SYSTEM if len(values) == 1 else CALLS
-        deadline = <object>attempt.until
-        called = proposals.meter.call_begins(attempt.proposed_at)
-        if attempt.batch.opened is not None:
-            called, attempt.gathered = attempt.batch.opened, attempt.proposed_at - <int64_t>attempt.batch.opened
-        entry = attempt, deadline, called, len(values)
+        entry = completion, deadline, called, calls
         with proposals.lock:
             if proposals.batch_limit < 0:
                 return False
-            proposals.waiting[self.submit(into, chunk, deadline)] = entry
-            proposals.in_flight += len(values)
+            proposals.waiting[self.submit(SYSTEM if calls == 1 else CALLS, chunk, deadline)] = entry
+            proposals.in_flight += calls
         return True
+
+
+cdef class ClientBatch:
+    """See the stub _batches.pyi."""
+
+    cdef readonly FastSender sender
+    cdef readonly object reply, machine, expiry
+    cdef readonly list values
+    cdef readonly tuple name
+    cdef readonly double timeout, more
+    cdef readonly bint has_begun
+    cdef readonly int64_t arrived_at, lifetime_start, key_expiry
+
+    def __init__(self, FastSender sender not None, reply, list values not None, machine, tuple name not None, expiry,
+                 double timeout, double more, bint has_begun):
+        self.sender, self.reply, self.values, self.machine, self.name = sender, reply, values, machine, name
+        self.expiry, self.timeout, self.more, self.has_begun = expiry, timeout, more, has_begun
+        self.arrived_at = sender.now()
+
+    def attempt(self, int64_t furthest_ns):
+        cdef FastSender sender = self.sender
+        cdef Times times = sender.times_at(self.arrived_at)
+        cdef double seconds = self.timeout + (self.more if sender.leadership.leader_id else 0)
+        cdef Py_ssize_t size = 0
+        for value in self.values:
+            size += 4 + len(<bytes?>value)
+        if not (times.lifetime_start and 0 <= self.expiry <= times.lifetime_start + furthest_ns and self.machine in sender.owners
+                and 0 <= self.timeout <= seconds <= <double>MOST_SECONDS and sender.takes(size, seconds * 1e9)):
+            return False
+        self.lifetime_start, self.key_expiry = times.lifetime_start, times.key_expiry
+        caller, number, watermark = self.name
+        chunk = _chunk(self.values, self.machine, caller, number, watermark, self.expiry)
+        called = sender.proposals.meter.call_begins(self.arrived_at)
+        try:
+            sender.proposals.check_commands(self.values, self.machine)
+            return sender.propose(self, chunk, len(self.values), self.arrived_at + <int64_t>(seconds * 1e9), called)
+        except PaxosError:
+            return False            # nothing was proposed. The general path finds the bad value, or the calls that must pass
+
+    def done(self):
+        return self.reply.done()
+
+    def set_results(self, answers, /):
+        complete(self, answers[0])
+
+    def set_result(self, answer, /):
+        if answer.code is DONE and answer.result is not None:
+            self.sender.note_answer(self.arrived_at)
+            self.finish(answer.result)
+        else:
+            self.resume().set_result(answer)
+
+    def set_exception(self, error, /):
+        self.resume().set_exception(error)
 
 
 @cython.final
@@ -136,19 +223,6 @@ cdef class _Attempt:
     cdef Ticket ticket              # None: the calls have keys
     cdef int64_t proposed_at, until, lifetime_start, expiry
     cdef readonly int64_t gathered  # ns that the first call has waited for other calls
-
-    cdef bytes record(self, uint32_t count, bytes value):
-        cdef CallHead head
-        cdef Series series = self.ticket.series
-        if len(series.id) != sizeof(head.caller):
-            raise ValueError(f"the id of a caller must have {sizeof(head.caller)} bytes, but it is {series.id!r}")
-        head.kind, head.padding, head.machine, head.count = CALLS_KIND, 0, <uint32_t>self.batch.machine, count
-        memcpy(head.caller, <const char *>series.id, sizeof(head.caller))
-        head.number, head.watermark, head.expiry = self.ticket.number, series.watermark, <uint64_t>self.expiry
-        cdef bytes record = PyBytes_FromStringAndSize(NULL, sizeof(CallHead) + len(value))
-        memcpy(PyBytes_AS_STRING(record), &head, sizeof(CallHead))
-        memcpy(PyBytes_AS_STRING(record) + sizeof(CallHead), <const char *>value, len(value))
-        return record
 
     cdef object resumed(self):
         return self.batch.sender.resume(self.batch, self.ticket, self.lifetime_start, self.expiry, self.proposed_at)
@@ -165,7 +239,7 @@ cdef class _Attempt:
         if answer.code is not DONE or results is None:
             self.resumed().set_result(answer)
             return
-        sender.bounds[sender.group_id] = sender.times.steady - self.proposed_at     # see `Timestamps.note_answer`
+        sender.note_answer(self.proposed_at)
         if self.batch.size > SHORT_BATCH_BYTES // 2:
             slow = <int64_t>sender.now() - self.proposed_at > SLOW_BATCH_NS
             sender.best_bytes = min(sender.most_bytes, <Py_ssize_t>SHORT_BATCH_BYTES) if slow else sender.most_bytes
@@ -258,7 +332,7 @@ cdef class Together:
 cdef class CallCollector:
     """See the stub _batches.pyi."""
 
-    cdef readonly FastSender sender
+    cdef public FastSender sender
     cdef Together batch
     cdef public bint alone
     cdef bint shared

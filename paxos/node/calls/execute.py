@@ -27,7 +27,7 @@ from paxos.group.calls.deadlines import Deadlines, batches_of_rest, not_run_in_t
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.caller_table import MARGIN_NS, MAX_EXPIRY_NS, MOST_BYTES, MOST_VALUES, NODES
-from paxos.group.system.records import Calls
+from paxos.group.system.records import Calls, KeyedCalls
 from paxos.group.tasks.completion import (
     Completion,
     NotRun,
@@ -43,6 +43,7 @@ from paxos.node.node_runtime import NodeRuntime
 
 #: The bytes that the record adds to a batch.
 HEAD_BYTES: Final = Calls.LAYOUT.size
+_ANY_HEAD_BYTES: Final = 128  # an upper bound for the record of any batch, without its keys
 
 _Form = Callable[[Any], object] | None
 _Sending = Coroutine[Any, Any, list[object]]
@@ -79,6 +80,13 @@ def limits(group: GroupRuntime) -> tuple[int, int]:
     """Returns the maximum size in bytes and the maximum number of values of a batch."""
     size, count = group.proposals.chunk_limits
     return min(size - HEAD_BYTES - 4, MOST_BYTES), max(min(count - 1, MOST_VALUES), 1)
+
+
+def client_limits(group: GroupRuntime) -> tuple[int, int]:
+    """Like :func:`limits`, for the batches of a client. They may have keys."""
+    size, count = group.proposals.chunk_limits
+    keys = (group.proposals.max_value - _ANY_HEAD_BYTES) // KeyedCalls.CALL_BYTES  # the record is a value, too
+    return max(min(size - _ANY_HEAD_BYTES, MOST_BYTES), 0), max(min(count - 1, MOST_VALUES, keys), 1)
 
 
 def outcomes_of(call: Proposing, answer: Answer) -> list[object]:
@@ -183,28 +191,28 @@ async def _send_numbered(
 class Sender(FastSender):
     """Sends the batches of ``execute`` in one group. The base class describes the methods, and ``sizes``."""
 
-    __slots__ = ("_group", "_node", "watch")
+    __slots__ = ("client_limits", "group", "node", "watch")
 
     def __init__(self, node: NodeRuntime, group: GroupRuntime, sizes: tuple[int, int, int, int]) -> None:
-        self._node, self._group = node, group
+        self.node, self.group, self.client_limits = node, group, client_limits(group)
         proposals = group.proposals
         self.watch = Deadlines(lambda: group.engine.now() / 1e9, proposals.background.later).watch
         owners = {id_: each.commands_of for id_, each in proposals.machines.items() if not proposals.validates(id_)}
         super().__init__(group, node.cluster.versions.timestamps.bounds, owners, sizes, MARGIN_NS, MAX_EXPIRY_NS)
 
     def send(self, batch: Together) -> None:
-        run_call(self._send(batch, self._group.engine.now() + nanoseconds(batch.timeout)), batch)
+        run_call(self._send(batch, self.group.engine.now() + nanoseconds(batch.timeout)), batch)
 
     def resume(
         self, batch: Together, ticket: Ticket | None, lifetime_start: int, expiry: int, proposed_at: int
     ) -> Future[Answer]:
-        call = Proposing(self._node, self._group, proposed_at + nanoseconds(batch.timeout), proposed_at)
+        call = Proposing(self.node, self.group, proposed_at + nanoseconds(batch.timeout), proposed_at)
         first: Future[Answer] = Future()
         run_call(self._resume(call, batch, ticket, Expiry(lifetime_start, expiry), first), batch)
         return first
 
     async def _send(self, batch: Together, deadline: int) -> list[object]:
-        sending = _send_new(self._node, self._group, deadline, batch.machine, batch.values, False, batch)
+        sending = _send_new(self.node, self.group, deadline, batch.machine, batch.values, False, batch)
         return await self._with_rest(sending, batch, self._send_rest)
 
     async def _resume(
@@ -215,7 +223,7 @@ class Sender(FastSender):
         return await self._with_rest(sending, batch, self._send_rest)
 
     async def _send_rest(self, batch: Together, deadline: int) -> list[object]:
-        sending = _send_new(self._node, self._group, deadline, batch.machine, batch.values, True, batch)
+        sending = _send_new(self.node, self.group, deadline, batch.machine, batch.values, True, batch)
         return await self._with_rest(sending, batch, self._send_rest)
 
     async def _with_rest(
@@ -226,7 +234,7 @@ class Sender(FastSender):
             return await sending
         except PartialOutcome as error:
             rest, deadlines = [at for at, each in enumerate(error.outcomes) if type(each) is NotRun], batch.deadlines
-            for indexes in batches_of_rest(rest, deadlines, self._group.proposals.batch_calls):
+            for indexes in batches_of_rest(rest, deadlines, self.group.proposals.batch_calls):
                 part = batch.move_out(indexes)
                 run_call(send_rest(part, int(deadlines[indexes[0]] * 1e9)), part)
             raise
@@ -242,6 +250,16 @@ class Sender(FastSender):
                 deliver([completion], [batch.forms[index]], [outcome], None)
 
 
+def sender_of(node: NodeRuntime, group: GroupRuntime) -> FastSender:
+    """Returns the sender of a group's batches without keys. Raises the error of a group that takes no calls."""
+    collector = group.proposals.collector
+    if (sender := collector.sender) is None:
+        if (refusal := group.state.refusal(None)) is not None:
+            raise refusal  # a closed group must not get a sender, which refers to it
+        sender = collector.sender = Sender(node, group, (*limits(group), group.proposals.max_value - HEAD_BYTES, 0))
+    return sender
+
+
 def execute(
     node: NodeRuntime,
     group: GroupRuntime,
@@ -254,9 +272,7 @@ def execute(
     """The slow path: begins a call that ``CallCollector.add`` declined."""
     seconds = nanoseconds(timeout) / 1e9  # a wrong timeout must fail here, and not when the batch is sent
     (value,) = checked(group, (value,), machine)
-    collector = group.proposals.collector
-    sender = collector.sender or Sender(node, group, (*limits(group), group.proposals.max_value - HEAD_BYTES, 0))
-    collector.add_checked(sender, completion, value, form, None, seconds, machine)
+    group.proposals.collector.add_checked(sender_of(node, group), completion, value, form, None, seconds, machine)
 
 
 def execute_many(

@@ -172,10 +172,10 @@ class _KeyedSender(Sender):
         super().__init__(node, group, (size, count, largest - HEAD_BYTES, KeyedCalls.CALL_BYTES))
 
     def keyed_chunk(self, batch: Together, lifetime_start: int, expiry: int) -> list[bytes]:
-        return _chunk(self._group, batch.machine, lifetime_start, expiry, 0, batch.requests, batch.values)
+        return _chunk(self.group, batch.machine, lifetime_start, expiry, 0, batch.requests, batch.values)
 
     async def _send(self, batch: Together, deadline: int) -> list[object]:
-        call = Proposing(self._node, self._group, deadline)
+        call = Proposing(self.node, self.group, deadline)
         return await self._resume(call, batch, None, await call.choose_expiry(nanoseconds(batch.timeout)), None)
 
     async def _resume(
@@ -186,9 +186,9 @@ class _KeyedSender(Sender):
 
     async def _continue(self, before: Proposing, expiry: Expiry, rest: Together, deadline: int) -> list[object]:
         """An earlier attempt may still run these calls. So they keep their expiry and their doubt."""
-        if self._group.engine.now() >= deadline:
-            raise before.retry.for_caller(self._group.proposals.counted(not_run_in_time()))
-        call = Proposing(self._node, self._group, deadline, has_begun=True)
+        if self.group.engine.now() >= deadline:
+            raise before.retry.for_caller(self.group.proposals.counted(not_run_in_time()))
+        call = Proposing(self.node, self.group, deadline, has_begun=True)
         call.retry.inherit_doubt(before.retry)
         return await self._resume(call, rest, None, expiry, None)
 

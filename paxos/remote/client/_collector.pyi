@@ -43,6 +43,9 @@ class CallList:
 class RequestCollector:
     """The requests of one link that still take calls. Use it in the event loop only."""
 
+    is_alone: bool
+    """Whether the next call is likely to be the only one, so that it must not wait for others."""
+
     def __init__(self, link: object, loop: asyncio.AbstractEventLoop) -> None: ...
     @property
     def is_empty(self) -> bool: ...
@@ -58,16 +61,21 @@ class RequestCollector:
     def collect(self, kind: object, calls: Completion, send: Callable[[], object]) -> None:
         """Keeps ``calls`` open until the next iteration of the event loop, and then calls ``send``."""
 
+    def note_lone_answer(self, number: int) -> None:
+        """Call this when a request with a single call has its result. Unless another has followed, the next call goes alone."""
+
     def send_all(self) -> None: ...
 
-def collecting_writes(new_request: _NewRequest) -> Callable[..., None]:
+def collecting_writes(new_request: _NewRequest, new_lone: Callable[..., Any]) -> Callable[..., None]:
     """Returns ``execute(link, completion, group, value, key, form, owner, timeout, machine)``, which begins a call.
 
     It calls ``new_request(link, group, owner, machine, has_keys, deadline)`` if the call fits no open request.
+    ``new_lone`` gets the arguments of a call that goes alone; see ``_lone_calls.pyi``.
     """
 
-def collecting_reads(new_request: _NewRequest) -> Callable[..., None]:
+def collecting_reads(new_request: _NewRequest, new_lone: Callable[..., Any]) -> Callable[..., None]:
     """Returns ``read(link, completion, group, query, form, owner, consistency, staleness, timeout, machine)``.
 
     It calls ``new_request(link, group, owner, machine, consistency, staleness)`` if the read fits no open request.
+    ``new_lone`` gets the arguments of a read that goes alone.
     """

@@ -17,6 +17,8 @@ cdef class CallList:
     cdef public object group, name
     cdef public list completions, deadlines, forms, handles, keys, values
     cdef public bint is_sent
+    cdef RequestCollector collector # None: the list is a part of another one
+    cdef Py_ssize_t number          # of the request
     cdef dict untils                # the deadlines by timeout, so that equal timeouts make no mixed batch
 
     def __init__(self, group, name):
@@ -61,6 +63,8 @@ cdef class CallList:
     def set_result(self, list results not None, /):
         if self.handles:
             self.group.pass_on(self.handles)
+        if self.collector is not None and len(results) == 1:
+            self.collector.note_lone_answer(self.number)
         deliver(self.completions, self.forms, results, None)
 
 
@@ -71,6 +75,8 @@ cdef class RequestCollector:
     cdef object link, loop
     cdef dict open                  # by the group and the options that their calls have in common
     cdef list senders               # for each open list: the list, and the function that sends it
+    cdef Py_ssize_t requests        # how many were opened
+    cdef public bint is_alone
 
     def __init__(self, link, loop):
         self.link, self.loop, self.open, self.senders = link, loop, {}, []
@@ -99,6 +105,19 @@ cdef class RequestCollector:
         self.senders.append((calls, send))
         self.open[kind] = calls
 
+    cdef Py_ssize_t new_number(self) noexcept:
+        self.is_alone = False
+        self.requests += 1
+        return self.requests
+
+    cpdef note_lone_answer(self, Py_ssize_t number):
+        self.is_alone = number == self.requests
+
+    cdef int collect_calls(self, kind, CallList calls, send) except -1:
+        calls.collector, calls.number = self, self.new_number()
+        self.collect(kind, calls, send)
+        return 0
+
     cpdef send_all(self):
         cdef list senders = self.senders
         self.senders, self.open = [], {}
@@ -113,9 +132,18 @@ cdef class RequestCollector:
         return self.loop.time() + nanoseconds(timeout) / 1e9 if until is None else until
 
 
-def collecting_writes(new_request):
+cdef bint _goes_alone(RequestCollector collector, completion, group) except -1:
+    """Only a request for many calls can bind a handle to its group, or leave out a call that was cancelled."""
+    return collector.is_alone and (not group.wire_name or group.bound) and not completion.done()
+
+
+def collecting_writes(new_request, new_lone):
     def execute(link, completion, group, value, key, form, owner, timeout, machine):
         cdef RequestCollector collector = link.collector
+        if _goes_alone(collector, completion, group):
+            lone = new_lone(link, completion, group, value, key, form, owner, timeout, machine)
+            if lone.send(collector, collector.new_number()):
+                return
         kind = group.wire_name, group.moves, owner, machine, key is None
         cdef CallList calls = collector.open.get(kind)
         until, send = collector.until(calls, timeout), None
@@ -123,14 +151,18 @@ def collecting_writes(new_request):
             calls, send = new_request(link, group, owner, machine, key is not None, until)
         calls.add(completion, group, value, key, form, timeout, until)
         if send is not None:
-            collector.collect(kind, calls, send)
+            collector.collect_calls(kind, calls, send)
 
     return execute
 
 
-def collecting_reads(new_request):
+def collecting_reads(new_request, new_lone):
     def read(link, completion, group, query, form, owner, consistency, staleness, timeout, machine):
         cdef RequestCollector collector = link.collector
+        if _goes_alone(collector, completion, group):
+            lone = new_lone(link, completion, group, query, form, owner, consistency, staleness, timeout, machine)
+            lone.send(collector, collector.new_number())
+            return
         kind = group.wire_name, group.moves, owner, machine, consistency, staleness
         cdef CallList calls = collector.open.get(kind)
         until, send = collector.until(calls, timeout), None
@@ -138,6 +170,6 @@ def collecting_reads(new_request):
             calls, send = new_request(link, group, owner, machine, consistency, staleness)
         calls.add(completion, group, query, None, form, timeout, until)
         if send is not None:
-            collector.collect(kind, calls, send)
+            collector.collect_calls(kind, calls, send)
 
     return read

@@ -19,19 +19,19 @@ from time import monotonic
 from typing import Any, Final
 
 import hiredis
+from msgspec.structs import replace
 
 from paxos.errors import PaxosError
-from paxos.group.tasks.completion import NOBODY, Completion, Then, nanoseconds
+from paxos.group.tasks.completion import NOBODY, Completion
 from paxos.kernel import keep_alive, show_in_top
 from paxos.logger import logger
 from paxos.machine.calls import WITHHELD_MARK
-from paxos.remote.client import writes
+from paxos.remote.client._lone_calls import LoneRead
 from paxos.remote.client.link import GRACE_SECONDS, KEEPALIVE, Arg, Call, ClientLink, Sent, TargetGroup, Wire
-from paxos.remote.client.write_attempts import Attempts
+from paxos.remote.client.writes import LoneWrite
 from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import Identity
 from paxos.remote.rpc.replies import VERSION, decode_error
-from paxos.typed.codec.classes import type_name
 
 #: A client opens its direct connection after this many calls. Most short programs thus need no second connection.
 WARM_UP_CALLS: Final = 16
@@ -246,8 +246,9 @@ class Direct:
         """The same as :func:`writes.read`."""
         if monotonic() < self._shared_until:
             return False
-        args = machine, type_name(owner), consistency, staleness, 1, query
-        return self.begin(Call(Then(done, form), group, "READ", timeout, args, False, forms=(form,)))
+        return self.begin(
+            LoneRead(self._link, done, group, query, form, owner, consistency, staleness, timeout, machine).call()
+        )
 
     def execute(
         self, done: Completion, group: TargetGroup, value: bytes, key: bytes | None, form: _Form, owner: type | None,
@@ -260,23 +261,18 @@ class Direct:
             conn.socket.close()
             return False
         link, begun = self._link, monotonic()
-        attempts = Attempts(link, group, link.loop.time() + nanoseconds(timeout) / 1e9, key is not None, conn.moves)
-        if not attempts.choose_expiry_now():
-            self._give_back(conn)
-            return False
-        args = machine, type_name(owner) if owner else ""
+        write = LoneWrite(link, done, group, value, key, form, owner, timeout, machine, conn.moves)
         try:
-            name, identity = ("BATCH", attempts.name()) if key is None else ("KEYED", key)
-            call = attempts.call(done, name, (attempts.expiry or 0, *args, identity, value), True)
+            if (call := write.call(done)) is None:
+                self._give_back(conn)
+                return False
             outcome = self._exchange(conn, call)
         except BaseException:
-            attempts.close()
+            write.attempts.close()
             raise
-        if attempts.ends_with(outcome):
-            (done if form is None else Then(done, form)).set_result(outcome[1])
-        else:
-            attempts.go_on_after(call, Sent(conn.wire, conn.moves, monotonic() - begun, outcome))
-            self._resume(call, writes.resume, attempts, done, value, key, form, args)
+        if not write.ends_with(outcome):
+            sent = Sent(conn.wire, conn.moves, monotonic() - begun, outcome)
+            self._resume(call, link.resume, replace(call, completion=write), sent)
         return True
 
     def sockets(self) -> list[object]:

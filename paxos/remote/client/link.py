@@ -43,7 +43,7 @@ from paxos.kernel import keep_alive
 from paxos.logger import logger
 from paxos.machine.calls import WITHHELD_MARK
 from paxos.remote.client._collector import RequestCollector
-from paxos.remote.rpc._packing import packed
+from paxos.remote.rpc._packing import packed, time_limits
 from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity, node_tag
 from paxos.remote.rpc.login import Login
@@ -127,10 +127,6 @@ class TargetGroup:
         if id_ and "\0" not in self.wire_name:
             self.wire_name += f"\0{id_}"
 
-    def hear(self, heard: Heard) -> None:
-        """Stores the limits that a reply has reported."""
-        self.heard = heard
-
     def follow(self, moves: int) -> UnknownGroup | None:
         """Updates the count of cluster moves. Returns an error instead if the handle names a group of an earlier cluster."""
         if self.moves != moves:
@@ -183,13 +179,13 @@ class Call(msgspec.Struct, eq=False):
     timeout: float
     arguments: tuple[Arg, ...]
     changes: bool
-    until: float = 0.0
-    tried: int = 0  # number of connections on which the call has failed
     moves: int | None = None  # the client's count of cluster moves when the first attempt was sent
-    hold: float = 0.0  # seconds for which a node may keep the call after its time limit
     # Seconds by which a write attempt may exceed its timeout, as long as the node keeps sending bytes.
     more: float = 0.0
     mixed: bool = False  # whether the node must refuse the write at once if it has no leader or no room
+    until: float = 0.0
+    tried: int = 0  # number of connections on which the call has failed
+    hold: float = 0.0  # seconds for which a node may keep the call after its time limit
     watches: bool = False  # whether the call waits for a change; such a call does not keep a dropped client alive
     refused: bool = False  # whether the last node has answered that it cannot serve the call
     stays: bool = False  # whether the call concerns one node, and so goes only to the given address
@@ -207,7 +203,7 @@ class Call(msgspec.Struct, eq=False):
         if self.mixed:
             limit = b"0 %.3f" % (timeout + self.more)
         elif self.more:
-            limit = b"%.3f %.3f" % (timeout, self.more)
+            limit = time_limits(timeout, self.more)
         return packed(("CALL", number, self.group.wire_name, self.name, limit, *self.arguments))
 
     def refusal_in(self, answers: list[Any]) -> VersionRefused | None:
@@ -370,7 +366,8 @@ class ClientLink:
         """Asks the node of ``wire``, and no other one, where a group is. A group that the user may not see has no nodes."""
         verb, reply, until = VERBS["LOCATE"], self.loop.create_future(), self.loop.time() + _DIAL_SECONDS
         args = (verb.encode({"name": name}),)
-        wire.send(Call(reply, TargetGroup(), "LOCATE", _DIAL_SECONDS, args, False, until, sys.maxsize), _DIAL_SECONDS)
+        call = Call(reply, TargetGroup(), "LOCATE", _DIAL_SECONDS, args, False, until=until, tried=sys.maxsize)
+        wire.send(call, _DIAL_SECONDS)
         if not self._checking:
             self._check_soon()
         try:
@@ -538,6 +535,8 @@ class ClientLink:
             wire.heard_at = self.loop.time()
         if call.forms and type(result) is list:
             result = call.refusal_in(result) or result
+        elif call.forms and type(result) is bytes and WITHHELD_MARK in result:
+            result = call.refusal_in([result]) or result
         if type(result) is not list and isinstance(result, PaxosError) and call.may_go_on(result):
             closed = isinstance(result, NodeClosed)
             if (elsewhere := isinstance(result, NotHere)) and self._new_routes and not self.routes:

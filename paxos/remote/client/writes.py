@@ -3,6 +3,7 @@
 Calls that begin in the same iteration of the event loop share a request, if they have the same group, class and options. Their
 timeouts may differ; see :mod:`paxos.group.calls.deadlines`. The client, not its node, is the caller in
 :mod:`paxos.group.system.caller_table`. So a batch keeps its name after a failover.
+A call does not wait for others if the last request had a single call, and has got its result; see ``_lone_calls.pyi``.
 
 Handles share requests, too. A new handle has only a name. It is bound to a group when its call gets a result (rule 41).
 
@@ -45,6 +46,7 @@ from paxos.group.tasks.retry import TRANSIENT, Retry, in_doubt
 from paxos.group.tasks.runner import Future, run_call
 from paxos.machine.calls import Outcome
 from paxos.remote.client._collector import CallList, collecting_reads, collecting_writes
+from paxos.remote.client._lone_calls import FirstWrite, LoneRead
 from paxos.remote.client.link import Arg, Call, ClientLink, TargetGroup
 from paxos.remote.client.write_attempts import Attempts
 from paxos.remote.rpc._packing import size_if_bytes
@@ -171,17 +173,22 @@ def _new_write(
     return callers, partial(_send_batch, Attempts(link, callers.group, until, has_keys), callers, args)
 
 
-execute: Final = collecting_writes(_new_write)
+class LoneWrite(FirstWrite):
+    """A call of ``execute`` that has a request of its own."""
+
+    __slots__ = ()
+
+    def resume(self, reply: object, error: BaseException | None) -> None:
+        """Continues as a batch of one call, after this outcome of the first attempt."""
+        attempts = self.attempts
+        attempts.go_on_after(reply, error)
+        callers = _Callers(attempts.group, "")
+        callers.completions, callers.forms, callers.values = [self.completion], [self.form], [self.value]
+        callers.keys, callers.deadlines = [] if self.key is None else [self.key], [attempts.retry.until]
+        _send_batch(attempts, callers, self.args)
 
 
-def resume(
-    attempts: Attempts, completion: Completion, value: bytes, key: bytes | None, form: _Form, args: tuple[Arg, ...]
-) -> None:
-    """Continues a call of ``execute`` after :mod:`paxos.remote.client.direct` has made the first attempt."""
-    callers = _Callers(attempts.group, "")
-    callers.completions, callers.forms, callers.values = [completion], [form], [value]
-    callers.keys, callers.deadlines = [] if key is None else [key], [attempts.retry.until]
-    _send_batch(attempts, callers, args)
+execute: Final = collecting_writes(_new_write, LoneWrite)
 
 
 def _send_batch(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]) -> None:
@@ -433,7 +440,7 @@ def _new_read(
     return callers, partial(_send_reads, link, callers, (machine, type_name(owner), consistency, staleness))
 
 
-read: Final = collecting_reads(_new_read)
+read: Final = collecting_reads(_new_read, LoneRead)
 
 
 def _send_reads(link: ClientLink, callers: _Callers, args: tuple[Arg, ...]) -> None:

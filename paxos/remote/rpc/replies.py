@@ -26,6 +26,8 @@ VERSION: Final = 12
 MAX_VALUE_BYTES: Final = int(BOUNDS["max_value"].most)
 #: The name of a batch in the call BATCH: the id of the caller, the number, and the watermark.
 NAME: Final = struct.Struct("<16sQQ")
+#: The fields of :class:`Limits` in a reply.
+LIMITS: Final = struct.Struct("<QQIII?")
 #: Follows the expiry of a batch that load must not refuse: the rest of a split batch, or one in doubt.
 BEGUN: Final = b" begun"
 
@@ -40,7 +42,6 @@ _ERRORS: Final[dict[str, type[Exception]]] = {
 }
 _TABLE: Final = ClassCodec((), {})
 _WAIT: Final = "expected_wait="
-_LIMITS: Final = struct.Struct("<QQIII?")
 _BREAK: Final = "\N{LINE SEPARATOR}"  # stands for a line break in the text of an error
 _SHORT_RESULT_BYTES: Final = 256  # a result of this many bytes takes no more room than an error in its place
 
@@ -61,12 +62,9 @@ class Limits(msgspec.Struct, frozen=True, gc=False):
     refused: bool
     """Whether the node has refused the batch of this reply, because of bad values."""
 
-    def encode(self) -> bytes:
-        return _LIMITS.pack(*msgspec.structs.astuple(self))
-
     @classmethod
     def of(cls, data: bytes) -> Limits:
-        return cls(*_LIMITS.unpack(data))
+        return cls(*LIMITS.unpack(data))
 
 
 def encode(reply: object) -> bytes:

@@ -11,20 +11,22 @@ from functools import lru_cache
 from typing import Final
 
 from paxos.errors import AccessDenied, InvalidValue, NotAvailable, PartialOutcome, PaxosError
+from paxos.group.calls._batches import ClientBatch
 from paxos.group.group_runtime import GroupRuntime
-from paxos.group.system.caller_table import MAX_EXPIRY_NS, MOST_BYTES, MOST_VALUES, client_name
-from paxos.group.system.records import KeyedCalls
-from paxos.group.tasks.completion import FOREVER_NS
-from paxos.node.calls.execute import HEAD_BYTES, checked, send_batch
+from paxos.group.system.answers import Answer
+from paxos.group.system.caller_table import MAX_EXPIRY_NS, MOST_VALUES, client_name
+from paxos.group.tasks.completion import FOREVER_NS, Completion, nanoseconds
+from paxos.group.tasks.runner import Future, run_call
+from paxos.node.calls.execute import HEAD_BYTES, checked, client_limits, send_batch, sender_of
 from paxos.node.calls.keyed import Admit, send_abandon, send_keyed
 from paxos.node.calls.proposing import Expiry, Proposing
-from paxos.remote.rpc.replies import NAME, Limits, Outcomes
+from paxos.node.node_runtime import NodeRuntime
+from paxos.remote.rpc.replies import BEGUN, LIMITS, NAME, Outcomes
 from paxos.remote.server.users import User
 
 #: A node refuses an expiry that is more than this many ns away. Otherwise a client could pin memory on all nodes for ever.
 #: The limit is higher than any client asks for, because the nodes and the client only estimate the steady time.
 FURTHEST_EXPIRY_NS: Final = 2 * MAX_EXPIRY_NS
-_HEAD_BYTES: Final = 128  # an upper bound for the size of a batch's record, in bytes
 _client_name: Final = lru_cache(maxsize=1024)(client_name)  # it takes two hashes, and each batch of a client needs it
 
 
@@ -33,24 +35,60 @@ async def limits(call: Proposing) -> Outcomes:
     return _reply(call.group, await call.choose_expiry(FOREVER_NS), Outcomes())
 
 
-async def batch(
-    call: Proposing, user: User, expires: int, machine: int, name: bytes, values: Sequence[bytes], admit: Admit
-) -> Outcomes:
+def begin_batch(
+    node: NodeRuntime, group: GroupRuntime, reply: Completion, timeout: float, more: float, user: User, expiry: bytes,
+    machine: int, name: bytes, values: list[bytes], admit: Admit,
+) -> None:  # fmt: skip
     """Executes values without keys. If one of them is bad, none is proposed, and the reply has the error of each."""
     if len(name) != NAME.size or not 0 < len(values) <= MOST_VALUES:
         raise PaxosError(f"a batch needs a name of {NAME.size} bytes, and 1 to {MOST_VALUES} values")
-    accepted, refusals = _checked(call.group, list(values), machine, admit)
-    latest = await call.choose_expiry(FOREVER_NS)
-    expiry = _allowed(expires, latest)
-    if refusals:
-        return _reply(call.group, latest, Outcomes(map(refusals.get, range(len(values)))), refused=True)
     secret, number, watermark = NAME.unpack(name)
     caller = _client_name(user.name, user.operator, secret)
-    try:
-        results = await send_batch(call, accepted, machine, lambda: (caller, number, watermark), expiry.expiry)
-    except PartialOutcome as error:
-        return _reply(call.group, latest, Outcomes.of_partial(error))
-    return _reply(call.group, latest, Outcomes.of_results(results))
+    digits = expiry.removesuffix(BEGUN)
+    batch = _Batch(
+        sender_of(node, group), reply, values, machine, (caller, number, watermark), int(digits), timeout, more, digits != expiry
+    )  # fmt: skip
+    if not batch.attempt(FURTHEST_EXPIRY_NS):
+        run_call(batch.check_and_send(admit), reply)
+
+
+class _Batch(ClientBatch):
+    """Does for a client's batch what its first attempt cannot do."""
+
+    __slots__ = ()
+
+    def finish(self, results: list[object]) -> None:
+        outcomes, (size, count) = Outcomes.of_results(results), self.sender.client_limits
+        outcomes.insert(0, _packed_limits(self.sender.group, self.lifetime_start, self.key_expiry, size, count, False))
+        self.reply.set_result(outcomes)
+
+    def resume(self) -> Future[Answer]:
+        first: Future[Answer] = Future()
+        latest = Expiry(self.lifetime_start, self.key_expiry)
+        run_call(self._send(self._proposing(), self.values, latest, first), self.reply)
+        return first
+
+    async def check_and_send(self, admit: Admit) -> Outcomes:
+        call, group = self._proposing(), self.sender.group
+        accepted, refusals = _checked(group, self.values, self.machine, admit)
+        latest = await call.choose_expiry(FOREVER_NS)
+        _allowed(self.expiry, latest)
+        if refusals:
+            return _reply(group, latest, Outcomes(map(refusals.get, range(len(self.values)))), refused=True)
+        return await self._send(call, accepted, latest, None)
+
+    def _proposing(self) -> Proposing:
+        node, group, deadline = self.sender.node, self.sender.group, self.arrived_at + nanoseconds(self.timeout)
+        return Proposing(node, group, deadline, self.arrived_at, self.more, not self.timeout, self.has_begun)
+
+    async def _send(
+        self, call: Proposing, values: list[bytes], latest: Expiry, first: Future[Answer] | None
+    ) -> Outcomes:
+        try:
+            results = await send_batch(call, values, self.machine, lambda: self.name, self.expiry, first)
+        except PartialOutcome as error:
+            return _reply(call.group, latest, Outcomes.of_partial(error))
+        return _reply(call.group, latest, Outcomes.of_results(results))
 
 
 async def keyed(
@@ -94,10 +132,9 @@ def _checked(
     group: GroupRuntime, values: list[bytes], machine: int, admit: Admit
 ) -> tuple[list[bytes], dict[int, PaxosError]]:
     """Returns the values to propose, and the errors of the bad ones by their indexes."""
-    proposals = group.proposals
     if (refusal := group.state.refusal(machine)) is not None:
         raise refusal
-    if proposals.takes_all(values, machine, HEAD_BYTES):
+    if group.proposals.takes_all(values, machine, HEAD_BYTES):
         return values, {}
     accepted: list[bytes] = []
     refusals: dict[int, PaxosError] = {}
@@ -111,14 +148,10 @@ def _checked(
 
 def _reply(group: GroupRuntime, latest: Expiry, outcomes: Outcomes, *, refused: bool = False) -> Outcomes:
     """Puts the limits before the outcomes. ``latest`` is the expiry of a call with a key and without a time limit."""
-    proposals = group.proposals
-    size, count = _batch_limits(*proposals.chunk_limits, proposals.max_value)
-    outcomes.insert(0, Limits(*latest, size, count, min(count, proposals.batch_calls), refused).encode())
+    outcomes.insert(0, _packed_limits(group, *latest, *client_limits(group), refused))
     return outcomes
 
 
-@lru_cache(maxsize=16)
-def _batch_limits(chunk_bytes: int, chunk_values: int, max_value: int) -> tuple[int, int]:
-    """Returns the most bytes and the most values of a client's batch."""
-    keys = (max_value - _HEAD_BYTES) // KeyedCalls.CALL_BYTES  # the record is a value, too
-    return max(min(chunk_bytes - _HEAD_BYTES, MOST_BYTES), 0), max(min(chunk_values - 1, MOST_VALUES, keys), 1)
+def _packed_limits(group: GroupRuntime, now: int, key_expiry: int, size: int, count: int, refused: bool) -> bytes:
+    advised = group.proposals.batch_calls
+    return LIMITS.pack(now, key_expiry, size, count, count if count < advised else advised, refused)

@@ -28,7 +28,6 @@ An interactive client may also send ``AUTH``, ``PING`` and ``ACL LOAD``. Each ca
 from __future__ import annotations
 
 import asyncio
-import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -66,6 +65,7 @@ from paxos.remote.rpc.replies import BEGUN, MAX_VALUE_BYTES, VERSION, Outcomes, 
 from paxos.remote.rpc.rights import ANY_USER, BACKUP, CHANGE, CREATE, EVERYBODY, FOR_PROGRAMS, READ, WRITE
 from paxos.remote.rpc.verbs import VERBS, Scope, Verb
 from paxos.remote.server import repeated_writes
+from paxos.remote.server._outbox import CALL_OVERHEAD_BYTES, FEW_BYTES, ReplyOutbox, size_of_call
 from paxos.remote.server._resp_parser import ProtocolError
 from paxos.remote.server.access import Gate
 from paxos.remote.server.backups import BackupSender
@@ -80,7 +80,6 @@ from paxos.remote.server.users import DEFAULT, NOBODY, digest_of
 from paxos.remote.server.verb_handlers import serve_verb
 from paxos.remote.server.waves import FEW_GROUPS, WAVE_GROUPS, pause_after
 
-_FEW_BYTES: Final = 1 << 14  # up to this size, a connection's bytes are not charged to its user
 _RECEIVE_BYTES: Final = 1 << 18  # bytes that a connection receives at once
 _CALLS_AT_ONCE: Final = 1024  # the most calls that one connection starts before it yields to the event loop
 #: The budgets of one connection, in bytes: for its calls under way, and for replies that wait for the client.
@@ -88,8 +87,6 @@ _CALL_BYTES: Final = 64 << 20
 _REPLY_BYTES: Final = 4 << 20
 #: The most bytes in one reply, and in all waiting results of the writes of one connection.
 _RESULT_BYTES: Final = 2 * MAX_VALUE_BYTES
-#: The bytes charged for each call in addition to its arguments. They cover the call's objects and a short reply.
-_CALL_OVERHEAD_BYTES: Final = 1024
 
 
 class Server(PortClients["_Connection"]):
@@ -161,7 +158,7 @@ class Server(PortClients["_Connection"]):
 
 
 class _Connection(PortConnection, asyncio.BufferedProtocol):
-    """The connection to one client. ``answer``, ``put_off`` and ``held`` may be used on any thread."""
+    """The connection to one client. ``put_off`` may be used on any thread."""
 
     def __init__(self, server: Server, gate: Gate) -> None:
         super().__init__(server, gate, MAX_VALUE_BYTES)
@@ -173,16 +170,13 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         self._loading_users = False  # whether ACL LOAD is under way
         self.user = gate.first_user()
         self._digest = b""  # the hash of the password with which the client has logged in
-        self._lock = threading.Lock()  # for the next five attributes
-        self._out: list[bytes] = []
-        self._sending = False  # whether `_flush` will be called soon
-        self._asked = 0  # bytes of the calls under way
-        self._buffered = 0  # bytes that the transport had not sent at the last check
-        self.held = 0  # bytes of replies: `_buffered`, and those in `_out`
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        server = self.server
+        server, writer = self.server, self._tunnel or self.transport
+        self.outbox = ReplyOutbox(
+            server.loop, server.here, self._todo, self.transport, writer, self.account, self._after_flush
+        )
         self.channels = Channels(
             server.runtime.tasks.background, server.here, server.budgets.subscriptions, self.account, self._count_soon
         )
@@ -193,13 +187,12 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         self.signs.close()
         self.channels.close()
         self._todo.clear()
-        self.account.leave_behind(self._asked)
+        self.account.leave_behind(self.outbox.asked)
         super().connection_lost(exc)
-        with self._lock:
-            self.held += _RESULT_BYTES  # exhaust the budget, so that calls in flight build no more replies
+        self.outbox.exhaust(_RESULT_BYTES)  # so that calls in flight build no more replies
 
     def resume_writing(self) -> None:
-        self.server.loop.call_soon(self._flush)  # not directly: the transport is still in its write callback
+        self.server.loop.call_soon(self.outbox.flush)  # not directly: the transport is still in its write callback
 
     def get_buffer(self, sizehint: int) -> memoryview:
         stranger = self.account.stranger
@@ -207,7 +200,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         known = self.account.stranger is None
-        if known and nbytes > _FEW_BYTES:
+        if known and nbytes > FEW_BYTES:
             self.account.owe(nbytes * SECONDS_PER_BYTE)
         if known and self._tunnel is None:  # this fast path saves a copy and two calls
             self._reader.feed(self.server.buffer[:nbytes])
@@ -320,7 +313,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         if (paused := self.account.share.paused) is not None and self._todo and _is_write(self._todo[0]):
             paused[self._take_soon] = None
             return False
-        return self.held < _REPLY_BYTES and self._asked < _CALL_BYTES and not self._loading_users
+        return self.outbox.held < _REPLY_BYTES and self.outbox.asked < _CALL_BYTES and not self._loading_users
 
     def _take(self) -> None:
         """Starts calls while the budgets allow it, and decides whether to read from the client."""
@@ -353,7 +346,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             account.spend(len(arrived))
         elif count > MANY_COMMANDS:
             self.server.budgets.begin_rounds()
-        if account.held or todo or partial + self._asked > _FEW_BYTES:
+        if account.held or todo or partial + self.outbox.asked > FEW_BYTES:
             self._count()
         if closing():
             return
@@ -366,9 +359,9 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
 
     def _count(self) -> None:
         """Charges this connection's buffered bytes to its account, which may close the connection as a result."""
-        waiting = sum([sum(map(len, args)) + 64 * len(args) for args in self._todo.copy()])
-        sizes = self._reader.held, self._asked + waiting, self.held, self.channels.held
-        self.account.hold(*(sizes if sum(sizes) > _FEW_BYTES else (0, 0, 0, 0)))
+        waiting = sum(map(size_of_call, self._todo.copy()))
+        sizes = self._reader.held, self.outbox.asked + waiting, self.outbox.held, self.channels.held
+        self.account.hold(*(sizes if sum(sizes) > FEW_BYTES else (0, 0, 0, 0)))
         if waiting and self.account.share.clogged:  # restarted reads would only be deferred again
             self.account.wait_for_room()
 
@@ -381,8 +374,8 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             self.server.loop.call_soon(self._take)
 
     def _send_sign(self, number: bytes) -> None:
-        if not self.gone and (number != b"0" or self.held < _REPLY_BYTES):
-            self.answer(b":%b\r\n" % number, 0)
+        if not self.gone and (number != b"0" or self.outbox.held < _REPLY_BYTES):
+            self.outbox.answer(b":%b\r\n" % number, 0)
 
     def greet(self) -> bytes:
         """Returns the result of HELLO."""
@@ -398,51 +391,46 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         except NodeClosed:  # a simulated engine has no status after it has stopped
             return
         if identity.signature:
-            self.answer(b"*2\r\n:0\r\n%b" % encode(msgspec.json.encode(identity)), 0)
+            self.outbox.answer(b"*2\r\n:0\r\n%b" % encode(msgspec.json.encode(identity)), 0)
             self.owes_cluster = False  # last, so that no reply of another thread comes first
 
     def _refuse(self, why: str) -> None:
         if not self.transport.is_closing():
-            self.answer(encode(PaxosError(why)), 0)
+            self.outbox.answer(encode(PaxosError(why)), 0)
             self.end()
 
     def _run(self, args: list[bytes]) -> None:
         if len(args) < 5 or args[0] != b"CALL" or args[3] not in _CALLS or not args[1].isdigit():
             self._start_command(args)
             return
-        cost = sum(map(len, args)) + 64 * len(args) + _CALL_OVERHEAD_BYTES
-        call = _CALLS[args[3]]
-        kind = _Ordinary if call.right in (WRITE, ANY_USER, CREATE) else _Reply
+        right, run = _CALLS[args[3]]
+        cost = self.outbox.charge(args)
+        kind = _Ordinary if right in (WRITE, ANY_USER, CREATE) else _Reply
         reply = _Read(self, args, cost) if args[3] == b"READ" else kind(self, args[1], cost)
-        with self._lock:
-            self._asked += cost
         try:
-            if (
-                self.user is not self.account.user
-                and call.right != EVERYBODY
-                and (full := self.account.enter(self.user))
-            ):
+            if self.user is not self.account.user and right != EVERYBODY and (full := self.account.enter(self.user)):
                 raise full
-            if self.account.share.left_behind and (full := self.account.left_too_much(self._asked <= _FEW_BYTES)):
+            if self.account.share.left_behind and (full := self.account.left_too_much(self.outbox.asked <= FEW_BYTES)):
                 prompt = args[3] in (b"AUTH", b"HELLO", b"PING", b"STATUS") and not args[2]
-                repairs = self.user.operator and call.right not in (READ, WRITE)
-                if self._asked > _FEW_BYTES or not (repairs or prompt):
+                repairs = self.user.operator and right not in (READ, WRITE)
+                if self.outbox.asked > FEW_BYTES or not (repairs or prompt):
                     raise full
-            if not (self.user.keys and call.right in (READ, WRITE) and call.right in self.user.unchecked):
-                self._authorize(call.right, args)
+            if not (self.user.keys and right in (READ, WRITE) and right in self.user.unchecked):
+                self._authorize(right, args)
             args[4], _, more = args[4].partition(b" ")
-            if more and call.right == WRITE:
-                self.signs.watch(reply, args[1], float(args[4]), float(more))
-            if call.right == WRITE:
+            timeout = float(args[4])
+            if right == WRITE:
+                if more:
+                    self.signs.watch(reply, args[1], timeout, float(more))
                 share = self.account.share
                 # A share outlasts its connections. It must not hold a huge name, or a reply, which keeps the node alive.
                 share.wave[args[2][:300]] = partial(_has_ended, ref(reply))
                 if len(share.wave) >= WAVE_GROUPS:
                     self.server.end_wave(share)
-            if args[2] and call.right != EVERYBODY:  # a stranger must not learn which groups exist
+            if args[2] and right != EVERYBODY:  # a stranger must not learn which groups exist
                 self._call_named(reply, args)
             else:
-                call.run(self, self.server.runtime.first, reply, float(args[4]), *args[5:])
+                run(self, self.server.runtime.first, reply, timeout, *args[5:])
         except Exception as error:
             reply.set_exception(error)
 
@@ -471,7 +459,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         name = args[0].upper()
         if name == b"AUTH" and 2 <= len(args) <= 3:
             known = self.log_in(args[1] if len(args) == 3 else DEFAULT, args[-1])
-            self.answer(
+            self.outbox.answer(
                 b"+OK\r\n" if known else b"-WRONGPASS invalid username-password pair or user is disabled.\r\n", 0
             )
             return
@@ -482,10 +470,10 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             self._refuse("this is a node for paxos.connect(), and it knows no such command")
             return
         if (why := self._denial(name)) is not None:
-            self.answer(f"-{'NOAUTH' if self.user is NOBODY else 'NOPERM'} {why}\r\n".encode(), 0)
+            self.outbox.answer(f"-{'NOAUTH' if self.user is NOBODY else 'NOPERM'} {why}\r\n".encode(), 0)
             return
         if name == b"PING":
-            self.answer(b"+PONG\r\n", 0)
+            self.outbox.answer(b"+PONG\r\n", 0)
             return
         self._loading_users = True
         self.server.spawn(self._answer_load())
@@ -497,58 +485,27 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         except Exception as error:
             data = b"-ERR " + encode(error).partition(b" ")[2]  # a person does not need the name of the class
         self._loading_users = False
-        self.answer(data, 0)
-
-    def answer(self, data: bytes, cost: int) -> None:
-        """Ends a call that was charged ``cost`` bytes, and sends its reply. Batches replies into one socket write."""
-        with self._lock:
-            self._asked -= cost
-            self.held += len(data)
-            if self.held > _FEW_BYTES and len(data) > _CALL_OVERHEAD_BYTES:  # throttles other connections' reads too
-                self.account.add_reply(len(data))
-            self._out.append(data)
-            # A flush counts all calls that wait. One for each reply to a pipeline would take quadratic time.
-            at_once = self.server.here and not self._asked and not self._todo
-            if not at_once:
-                if self._sending:
-                    return
-                self._sending = True
-        if at_once:
-            self._flush()
-        elif self.server.here:
-            self.server.loop.call_soon(self._flush)
-        else:
-            self.server.loop.call_soon_threadsafe(self._flush)
+        self.outbox.answer(data, 0)
 
     def put_off(self, args: list[bytes], cost: int) -> None:
         """Defers a read without replying. The read restarts when the client has consumed its pending replies."""
         if not self.gone:
             self._todo.append(args)
-        self.answer(b"", cost)
+        self.outbox.answer(b"", cost)
 
-    def _flush(self) -> None:
-        with self._lock:
-            self._sending = False
-            out, self._out = self._out, []
-        if self.transport.is_closing():
+    def _after_flush(self, is_open: bool) -> None:
+        if not is_open:
             if self.gone:
-                self.account.leave_behind(self._asked)
+                self.account.leave_behind(self.outbox.asked)
             return
-        data = b"".join(out)
-        out.clear()
-        if data:
-            (self._tunnel or self.transport).write(data)
-        with self._lock:
-            before, self._buffered = self._buffered, self.transport.get_write_buffer_size()
-            self.held += self._buffered - before - len(data)
-        if self.account.held or self._buffered or self._todo:
+        if self.account.held or self.outbox.buffered or self._todo:
             self._count()
         if self._todo or not self._reading:
             self._take_soon()
 
     def end(self) -> None:
         """Ends the connection after the last reply."""
-        self._flush()
+        self.outbox.flush()
         super().end()
 
 
@@ -579,13 +536,13 @@ class _Reply:
 
     def set_result(self, result: object, /) -> None:
         if type(result) is Outcomes:
-            self._send(result.encode(_RESULT_BYTES - self._connection.held, self._connection.shown))
+            self._send(result.encode(_RESULT_BYTES - self._connection.outbox.held, self._connection.shown))
             return
         if type(result) is not bytes:
             result = final(result)
         try:
             size = size_of(result)
-            if size > _CALL_OVERHEAD_BYTES and size + self._connection.held > _RESULT_BYTES:
+            if size > CALL_OVERHEAD_BYTES and size + self._connection.outbox.held > _RESULT_BYTES:
                 result = self._too_large(size)
             data = encode(result)
         except (Applied, RecursionError) as error:
@@ -619,9 +576,9 @@ class _Reply:
         if self._connection.owes_cluster:
             self._connection.name_cluster()
         if self._reference is None:
-            self._connection.answer(b"*2\r\n:%b\r\n%b" % (self._number, data), cost)
+            self._connection.outbox.answer(b"*2\r\n:%b\r\n%b" % (self._number, data), cost)
         else:
-            self._connection.answer(b"*3\r\n:%b\r\n%b:%d\r\n" % (self._number, data, self._reference.id), cost)
+            self._connection.outbox.answer(b"*3\r\n:%b\r\n%b:%d\r\n" % (self._number, data, self._reference.id), cost)
 
 
 class _Ordinary(_Reply):
@@ -636,7 +593,7 @@ class _Ordinary(_Reply):
         if self._connection.gone and not self._ended:  # the node drops the call when this returns True
             self._ended = True
             cost, self._cost = self._cost, 0
-            self._connection.answer(b"", cost)
+            self._connection.outbox.answer(b"", cost)
         return self._ended
 
 
@@ -650,7 +607,7 @@ class _Read(_Reply):
         self._args = args
 
     def done(self) -> bool:
-        if not self._ended and (self._connection.held >= _REPLY_BYTES or self._connection.account.share.clogged):
+        if not self._ended and (self._connection.outbox.held >= _REPLY_BYTES or self._connection.account.share.clogged):
             self._ended = True
             cost, self._cost = self._cost, 0
             self._connection.put_off(self._args, cost)
@@ -693,7 +650,7 @@ def _identity(server: Server) -> Identity:
 
 def _machine(group: GroupRuntime, machine: bytes, classes: bytes, values: Sequence[bytes]) -> int:
     """Returns the id of the state machine for a call. Raises TypeError if that machine does not accept ``classes``."""
-    into = group.proposals.choice.of_client(classes.decode().split(), bool(values), int(machine) if machine else None)
+    into = group.proposals.choice.of_request(classes, bool(values), machine)
     if check := getattr(group.proposals.machines.get(into), "_paxos_check_client", None):  # see KvStateMachine
         check(values)
     return into
@@ -753,10 +710,9 @@ def _batch(
     *values: bytes,
 ) -> None:
     into = _machine(group, machine, classes, values)
-    call = _proposing(client, group, reply, timeout, expiry)
-    admit = partial(client.admit, group, into, classes)
-    run_call(
-        repeated_writes.batch(call, client.user, int(expiry.removesuffix(BEGUN)), into, name, values, admit), reply
+    more, admit = client.signs.begin(reply, group), partial(client.admit, group, into, classes)
+    repeated_writes.begin_batch(
+        client.server.runtime, group, reply, timeout, more, client.user, expiry, into, name, [*values], admit
     )
 
 

@@ -30,19 +30,18 @@ cdef class CommitLoop:
     cdef public Branch _branch
     cdef readonly dict _work
     cdef public int64_t slice_ns
-    cdef object _now, _ids
+    cdef object _now, _ids, _state
     cdef int64_t _timers_ns             # how long the timers of the last commit have run
     cdef bytes _full_of_timers          # the id of the last commit in which they left no room for a call
 
     def __init__(self, engine, applier, sender, standing, first_id):
         self._engine, self._applier, self._sender, self.standing = engine, applier, sender, standing
-        self._now, self._ids = engine.now, itertools.count(first_id)
+        self._now, self._ids, self._state = engine.now, itertools.count(first_id), applier.state
         self._since, self._restores = engine.now(), applier.restores
         self.inbox, self._work, self.slice_ns = deque(), {}, SLICE_NS
 
     cpdef bint _has_state(self) except -1:
-        applier = self._applier
-        return not (applier.applying or applier.suspended or applier.state.stopped or applier.state.needs_checkpoint)
+        return not (self._applier.applying or self._applier.suspended or self._state.stopped or self._state.needs_checkpoint)
 
     def drop_branch(self):
         self._branch = None
@@ -53,8 +52,8 @@ cdef class CommitLoop:
         applier, inbox = self._applier, self.inbox
         if self._restores != applier.restores:
             self._note_restore()
-        while inbox and not applier.state.closed:
-            if applier.state.stopped:
+        while inbox and not self._state.closed:
+            if self._state.stopped:
                 self._give_back()
                 self._branch = None
             elif not CommitLoop._has_state(self) or self._sender.is_busy or self._is_ahead(inbox[0]):

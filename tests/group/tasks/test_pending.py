@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import enum
 import gc
+import importlib
 import itertools
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine
@@ -156,10 +157,11 @@ def test_an_exit_after_a_call_leaves_the_loop(tmp_path: Path, new_loop: Any, at_
         runner.run(story())
 
 
+@pytest.mark.proof  # some distributions install _testcapi only with the tests of Python
 @pytest.mark.parametrize("at_client", [False, True])
 @pytest.mark.parametrize("has_keys", [False, True])
 def test_a_call_that_lacks_memory_leaves_its_neighbours_their_results(at_client: bool, has_keys: bool) -> None:
-    testcapi = pytest.importorskip("_testcapi")
+    testcapi = importlib.import_module("_testcapi")
 
     async def story(world: SimCluster) -> None:
         await world.settle()

@@ -28,6 +28,7 @@ from paxos.group.system.records import CALLS_ID, SYSTEM_ID, Calls, Stamp
 from paxos.group.system.skip_list import SkipList
 from paxos.remote.rpc.replies import encode
 from paxos.testing import SimCluster, simulate
+from replies import change_replies
 
 SECOND = 10**9
 
@@ -374,8 +375,7 @@ def test_a_client_repeats_its_batch_at_another_node(tmp_path: Path) -> None:
         async with paxos.connect(sockets) as client:
             assert await client.execute(Bank.deposit(1)) == 1
             (connection,) = c.nodes[1]._server.connections  # type: ignore[union-attr]
-            answer = connection.answer
-            connection.answer = lambda data, cost: answer(b"" if b"$" in data else data, cost)  # results are lost
+            change_replies(connection, lambda data: b"" if b"$" in data else data)  # results are lost
             call = asyncio.create_task(client.execute_many([Bank.deposit(1)] * 3))
             table = c.nodes[2]._calls.group.applier.machines.system.callers
             await until(lambda: [row[3] for row in table.decided()] == [[1]], "the batch is applied")

@@ -22,6 +22,7 @@ from paxos.group.tasks.completion import FOREVER_NS
 from paxos.group.tasks.runner import run_call
 from paxos.node.calls.proposing import Expiry, Proposing
 from paxos.testing import SimCluster, simulate
+from replies import change_replies
 from support.alarm_causes import causes
 
 
@@ -244,8 +245,7 @@ def test_a_client_goes_on_at_another_node(tmp_path: Path) -> None:
             with pytest.raises(paxos.InvalidValue, match="not a command of Bank"):
                 await client.propose(b"this would stop all nodes")
             (connection,) = c.nodes[1]._server.connections  # type: ignore[union-attr]
-            answer = connection.answer
-            connection.answer = lambda data, cost: answer(b"" if b"$" in data else data, cost)  # results are lost
+            change_replies(connection, lambda data: b"" if b"$" in data else data)  # results are lost
             calls = asyncio.gather(*[client.execute(Bank.deposit(1), key=f"k{n}") for n in range(20)])
             await until(lambda: c.nodes[2].status().result().keys == 21, "the values are applied")
             await c.stop(1)

@@ -53,7 +53,7 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     begin = link.ClientLink.begin
     monkeypatch.setattr(link.ClientLink, "begin", lambda self, call: (names.append(call.name), begin(self, call)))
     monkeypatch.setattr(
-        "paxos.remote.client.write_attempts.FIRST_ATTEMPT_SECONDS", DEADLINE
+        "paxos.remote.client._attempts.FIRST_ATTEMPT_SECONDS", DEADLINE
     )  # so a slow machine causes no further attempts
     return names
 

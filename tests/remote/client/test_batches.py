@@ -21,12 +21,12 @@ from fake_node import Fake, told
 from nodes import DEADLINE, book, story, until
 from paxos.errors import ValueTooLarge
 from paxos.group.tasks.completion import ThreadFuture
-from paxos.remote.client import link
-from paxos.remote.client import write_attempts as executing
+from paxos.remote.client import _attempts, link
 from paxos.remote.rpc.cluster_identity import Identity
 from paxos.remote.rpc.replies import NAME, encode
 from paxos.remote.server import server
 from paxos.testing import SimCluster
+from replies import change_replies
 
 pytestmark = pytest.mark.usefixtures("patient_clients")
 
@@ -87,7 +87,7 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[link.Call]:
         send(wire, call, timeout)
 
     monkeypatch.setattr(link.Wire, "send", noted)
-    monkeypatch.setattr(executing, "FIRST_ATTEMPT_SECONDS", DEADLINE)  # so a slow machine causes no further attempts
+    monkeypatch.setattr(_attempts, "FIRST_ATTEMPT_SECONDS", DEADLINE)  # so a slow machine causes no further attempts
     return calls
 
 
@@ -121,6 +121,7 @@ async def faked(path: Path, answer: Callable[[list[bytes]], bytes | None]) -> As
 
 
 def begun(client: Any, values: Iterable[Any], keys: bool) -> list[Any]:
+    client._link.collector.is_alone = False  # or the first call might not wait for the others
     return [asyncio.ensure_future(client.execute(value, key=os.urandom(8) if keys else None)) for value in values]
 
 
@@ -349,7 +350,13 @@ def test_a_value_that_the_next_node_refuses_does_not_shift_the_results(bad: list
     async def body(client: Any, node: Any) -> None:
         await client.execute(b"first")
         (connection,) = node._server.connections
-        connection.answer = lambda data, cost: (machine.bad.update(bad), connection.transport.abort())
+
+        def lose(reply: bytes) -> bytes:
+            machine.bad.update(bad)
+            connection.transport.abort()
+            return reply
+
+        change_replies(connection, lose)
         values = [b"a", b"b", b"c"]
         found = await outcomes(begun(client, values, False))
         assert found == [paxos.OutcomeUnknown if value in bad else value for value in values]
@@ -419,7 +426,7 @@ def test_the_next_attempt_leaves_a_silent_node(tmp_path: Path, monkeypatch: pyte
             assert await client.execute(b"a", timeout=DEADLINE) == b"a"
             assert b"BATCH BATCH" not in b" ".join(silent.calls)
 
-    monkeypatch.setattr(executing, "FIRST_ATTEMPT_SECONDS", 0.05)
+    monkeypatch.setattr(_attempts, "FIRST_ATTEMPT_SECONDS", 0.05)
     monkeypatch.setattr(link, "GRACE_SECONDS", 0.05)
     asyncio.run(body())
 

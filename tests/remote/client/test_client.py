@@ -22,6 +22,7 @@ from nodes import DEADLINE, Journal, book, story, until
 from paxos.errors import ValueTooLarge
 from paxos.group.tasks.completion import ThreadFuture
 from paxos.remote.rpc.replies import encode
+from paxos.remote.server._outbox import ReplyOutbox
 
 
 class Overdrawn(Exception):
@@ -242,7 +243,10 @@ def test_many_calls_share_writes_in_both_directions(tmp_path: Path) -> None:
         assert node._server is not None
         client._link.wire.transport = counted("client", client._link.wire.transport)
         (connection,) = node._server.connections
-        connection.transport = counted("node", connection.transport)
+        connection.outbox = ReplyOutbox(
+            node._server.loop, True, connection._todo, connection.transport, counted("node", connection.transport),
+            connection.account, connection._after_flush,
+        )  # fmt: skip
         await asyncio.gather(*[client.propose(b"%d" % i) for i in range(1000)])
         assert writes["client"] == 2
         assert writes["node"] < 100

@@ -21,7 +21,7 @@ from nodes import DEADLINE, book
 from paxos.group.tasks.loop_thread import LoopThread
 from paxos.machine.calls import WITHHELD_MARK
 from paxos.recipes import Counter
-from paxos.remote.client import direct, write_attempts
+from paxos.remote.client import _attempts, direct
 from paxos.remote.rpc.replies import NAME, encode
 from ports import free_port
 from tests.support.two_releases import modules
@@ -110,7 +110,7 @@ def test_usual_calls_need_no_other_thread(tmp_path: Path, secure: bool) -> None:
 def test_the_link_repeats_the_same_write(
     pair: Pair, fault: bytes | None, key: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(write_attempts, "FIRST_ATTEMPT_SECONDS", 0.05)
+    monkeypatch.setattr(_attempts, "FIRST_ATTEMPT_SECONDS", 0.05)
     monkeypatch.setattr(direct, "GRACE_SECONDS", 0.0)
     pair.script = [fault]
     assert pair.client.execute(b"w", key=key) == b"w"

@@ -15,7 +15,7 @@ from paxos.errors import Applied, InvalidValue, NotAvailable, OutcomeUnknown, Pa
 from paxos.remote.client import remote, writes
 from paxos.remote.client.link import TargetGroup
 from paxos.remote.client.remote import RemoteGroup, RemoteNode
-from paxos.remote.rpc.replies import NAME, Limits, Raised
+from paxos.remote.rpc.replies import LIMITS, NAME, Raised
 from scripted_nodes import RESTORED, Net, Sent, outcome
 
 SECOND = 10**9
@@ -32,7 +32,7 @@ class Echo(paxos.Replicated):
 
 def limits(size: int = 10_000, values: int = 10, *, refused: bool = False) -> bytes:
     """The group's time is 1000 s, and keys live for 100 s."""
-    return Limits(1000 * SECOND, 1100 * SECOND, size, values, values, refused).encode()
+    return LIMITS.pack(1000 * SECOND, 1100 * SECOND, size, values, values, refused)
 
 
 def execute(group: RemoteGroup, *values: bytes, keys: bool = False, timeout: float = 20.0) -> list[Future[Any]]:

@@ -86,7 +86,7 @@ async def test_reads_wait_until_the_client_takes_its_replies(
     loop = asyncio.get_running_loop()
     async with serving(tmp_path, threads) as (port, client, sock), asyncio.timeout(DEADLINE):
         await loop.sock_sendall(sock, reads(100, group, consistency))
-        await until(lambda: any(one.held >= 500_000 for one in list(port.connections)))
+        await until(lambda: any(one.outbox.held >= 500_000 for one in list(port.connections)))
         assert await (client.group(group) if group else client).read(b"other") == b"other"
         assert Large.reads < 20
         parser, numbers = hiredis.Reader(), []
@@ -96,7 +96,7 @@ async def test_reads_wait_until_the_client_takes_its_replies(
                 assert reply[1] == LARGE
                 numbers.append(reply[0])
         assert sorted(numbers) == list(range(100))
-        await until(lambda: not any(one._asked or one._todo for one in list(port.connections)))
+        await until(lambda: not any(one.outbox.asked or one._todo for one in list(port.connections)))
 
 
 @pytest.mark.parametrize("threads", [False, True])

@@ -9,13 +9,13 @@ from unittest import mock
 import pytest
 
 import paxos
+from campaign.watched_branches import running_requests_with
 from failing import Failing
 from paxos.group.system.records import CALLS_ID
 from paxos.native.engine.engine_events import Intake
 from paxos.testing import SimCluster
 from paxos.typed.commits import _commit_loop, committer
 from paxos.typed.commits._branch import Branch
-from watched_branches import running_requests_with
 
 
 class Tally(paxos.Replicated):

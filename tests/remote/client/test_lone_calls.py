@@ -1,0 +1,174 @@
+"""A call that is alone goes out at once, and its first attempt needs no coroutine at either end (rule 39)."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from typing import Any
+from unittest.mock import Mock, patch
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+import paxos
+from paxos.remote.client import link, writes
+from paxos.remote.rpc._packing import packed, time_limits
+from paxos.remote.rpc.replies import NAME
+from paxos.remote.server import repeated_writes, server
+from paxos.testing import SimCluster, simulate
+from paxos.typed._calls import first_without_head
+
+QUIET: Any = {"seeds": 1, "faults": "none", "nodes": 1, "tuning": paxos.Tuning(batch_bytes=1 << 16)}
+KEYS = pytest.mark.parametrize("key", [None, "k"])
+
+
+class Till(paxos.Replicated):
+    total: int = 0
+
+    @paxos.command(raises=ValueError)
+    def add(self, amount: int) -> int:
+        if amount < 0:
+            raise ValueError(amount)
+        self.total += amount
+        return self.total
+
+    @paxos.query
+    def share(self, parts: int) -> int:
+        return self.total // parts
+
+
+async def warm_client(world: SimCluster) -> Any:
+    """Returns a client whose next call goes alone."""
+    await world.settle()
+    client: Any = await world.connect(1)
+    assert await client.execute(Till.add(1)) == 1
+    assert client._link.collector.is_alone
+    return client
+
+
+async def raw_batch(client: Any, expiry: int, value: bytes, machine: object = "") -> Any:
+    reply = asyncio.get_running_loop().create_future()
+    args: Any = expiry, machine, "", NAME.pack(bytes(16), 0, 0), value
+    client._link.begin(link.Call(reply, link.TargetGroup(), "BATCH", 5, args, True))
+    return await reply
+
+
+def soon(world: SimCluster) -> int:
+    """Returns an expiry that a node accepts."""
+    return int(world.node(1).status().result().steady_time * 1e9) + 10**10
+
+
+@KEYS
+@simulate(Till, **QUIET)
+async def test_calls_in_a_row_need_no_coroutine(world: SimCluster, key: str | None) -> None:
+    client = await warm_client(world)
+    with patch.object(writes, "run_call", Mock()) as here, patch.object(repeated_writes, "run_call", Mock()) as there:
+        assert await client.execute(Till.add(2), key=key) == 3
+        assert await client.read(Till.share(3)) == 1
+        with pytest.raises(ValueError, match="-1"):
+            await client.execute(Till.add(-1))
+        assert await client.execute(Till.add(1)) == 4
+        with pytest.raises(ZeroDivisionError):
+            await client.read(Till.share(0))
+    assert not here.called
+    assert not there.called
+    assert len(world.node(1)._runtime.first.applier.machines.system.callers.decided()[0][3]) == 1, "the watermark rises"
+
+
+@simulate(Till, **QUIET)
+async def test_a_burst_shares_one_request_again_after_its_first_round(world: SimCluster) -> None:
+    client, sizes = await warm_client(world), []
+    begin = client._link.begin
+    with patch.object(client._link, "begin", lambda call: (sizes.append(len(call.arguments) - 4), begin(call))):
+        for _ in range(3):
+            await asyncio.gather(*[client.execute(Till.add(1)) for _ in range(10)])
+    assert sizes == [1, 9, 10, 10]
+
+
+@simulate(Till, **QUIET)
+async def test_an_earlier_answer_lets_no_call_go_alone(world: SimCluster) -> None:
+    client = await warm_client(world)
+    first, *others = [asyncio.ensure_future(client.execute(Till.add(1))) for _ in range(3)]
+    await first
+    assert not client._link.collector.is_alone
+    await asyncio.gather(*others)
+
+
+@KEYS
+@simulate(Till, **QUIET)
+async def test_a_lost_answer_is_fetched_again(world: SimCluster, key: str | None) -> None:
+    client = await warm_client(world)
+    lost: list[bytes] = []
+    send = server._Reply._send
+
+    def lose_first(reply: Any, data: bytes) -> None:
+        if not lost:
+            lost.append(data)
+            reply._connection.transport.abort()
+        send(reply, data)
+
+    with patch.object(server._Reply, "_send", lose_first):
+        assert await client.execute(Till.add(2), key=key) == 3
+    assert lost
+    assert await client.read(Till.share(1)) == 3
+
+
+@simulate(Till, **QUIET)
+async def test_a_cancelled_call_frees_its_number(world: SimCluster) -> None:
+    client = await warm_client(world)
+    call = asyncio.ensure_future(client.execute(Till.add(1)))
+    await asyncio.sleep(0)
+    call.cancel()
+    await asyncio.sleep(1)
+    assert await client.execute(Till.add(1)) == 3
+    assert world.node(1)._runtime.first.applier.machines.system.callers.decided()[0][3] == [2]
+
+
+@simulate(Till, **QUIET)
+async def test_a_call_in_flight_is_in_doubt_when_its_client_closes(world: SimCluster) -> None:
+    client = await warm_client(world)
+    call = asyncio.ensure_future(client.execute(Till.add(1)))
+    await asyncio.sleep(0)
+    await client.close()
+    with pytest.raises(paxos.OutcomeUnknown):
+        await call
+
+
+@simulate(Till, **QUIET)
+async def test_a_bad_value_is_refused_after_a_good_one(world: SimCluster) -> None:
+    client = await warm_client(world)
+    _, refusal = await raw_batch(client, soon(world), b"no command")
+    assert isinstance(refusal, paxos.InvalidValue)
+    with pytest.raises(paxos.ConfigError, match="no state machine 7"):
+        await raw_batch(client, soon(world), Till.add(1).data, machine=7)
+    assert world.node(1)._runtime.first.applier.machines.system.callers.decided()[1:] == []
+
+
+@pytest.mark.parametrize("expiry", [-1, 3 * 3600 * 10**9, 1 << 70])
+@simulate(Till, **QUIET)
+async def test_a_far_expiry_is_refused_after_a_near_one(world: SimCluster, expiry: int) -> None:
+    client = await warm_client(world)
+    with pytest.raises(paxos.NotAvailable, match="must expire within"):
+        await raw_batch(client, expiry, Till.add(1).data)
+    assert await client.read(Till.share(1)) == 1
+
+
+@given(
+    st.lists(st.sampled_from([*(bytes([each]) for each in b"azAZ09_,() @[`{/:\x00\x7f\x80\xff"), b"f("])).map(b"".join)
+)
+def test_the_head_of_a_call_is_a_name_and_parameters(value: bytes) -> None:
+    has_head = re.match(rb"[\w\x80-\xff]+\([\w\x80-\xff,]*\)", value)
+    assert first_without_head([b"f()", value]) == (None if has_head else value)
+    assert first_without_head([memoryview(value)]) == (None if has_head else value)  # type: ignore[list-item]
+
+
+@given(st.integers() | st.sampled_from([0, 9, 10, (1 << 63) - 1, 1 << 63]))
+def test_a_number_is_sent_in_decimal(number: int) -> None:
+    assert packed([number]) == b"*1\r\n$%d\r\n%d\r\n" % (len(str(number)), number)
+
+
+@given(st.floats(0, 1e8) | st.just(float("inf")), st.floats(-1, 1e8))
+def test_time_limits_are_sent_in_milliseconds(timeout: float, more: float) -> None:
+    sent = [*map(float, time_limits(timeout, more).split(b" "))]
+    assert sent == pytest.approx([timeout, more], abs=0.000501, rel=0)
