@@ -125,7 +125,7 @@ cdef class CommitApplier:
         record, keys = r.decode(request.record), self._system.agreed.keys
         if not isinstance(record, (r.KeyedCalls, r.AbandonKey)) or not outcomes:
             raise ValueError(f"a commit answers the record {request.record[:20]!r}, which is no request")
-        if outcomes.count(AnswerCode.FULL) == len(outcomes) and keys.room(record.user):
+        if outcomes[0] == AnswerCode.FULL and outcomes.count(AnswerCode.FULL) == len(outcomes) and keys.room(record.user):
             return NOT_RUN
         if isinstance(record, r.KeyedCalls):
             return keys.take_outcomes(record, time, outcomes)
