@@ -4,6 +4,7 @@ The type of an error tells whether the proposal was executed:
 
 - :class:`Refused` and its subclasses: the proposal was not executed, and never will be.
 - :class:`Applied` and its subclasses: the proposal was executed, but the caller gets no result.
+- :class:`CommandFailed`: the command ran, and was undone.
 - :class:`OutcomeUnknown` and its subclasses: the proposal may have been executed, or may be executed later.
 """
 
@@ -210,10 +211,11 @@ class ResultNotKept(Applied):
     """
 
 
-class CommandFailed(Applied):
-    """A command has raised an exception that it does not declare. A copy of the exception is in ``__cause__``.
+class CommandFailed(PaxosError):
+    """A command ran, and was undone, because it raised an exception that it does not declare.
 
-    The command has changed nothing. The group goes on. The leader's alarm ``command-failed`` has the traceback.
+    A copy of the exception is in ``__cause__``. The command has changed nothing, and the group goes on.
+    The leader's alarm ``command-failed`` has the traceback.
     A command that exceeds its time limit, or changes more than 64 MiB, fails in the same way.
     """
 
@@ -229,7 +231,8 @@ class PartialOutcome(PaxosError):
     """``execute_many`` or ``propose_many`` has no result for some of its values.
 
     ``outcomes`` has one item for each value, in order. An item is the result of ``apply``, or the error for this value:
-    a :class:`Refused`, an :class:`Applied`, an :class:`OutcomeUnknown`, or an exception that its command declares.
+    a :class:`Refused`, an :class:`Applied`, a :class:`CommandFailed`, an :class:`OutcomeUnknown`, or an exception that its
+    command declares.
     """
 
     def __init__(self, message: str, outcomes: list[object]) -> None:

@@ -20,6 +20,7 @@ import paxos.recipes
 import paxos.testing
 from nodes import DEADLINE, book
 from paxos.errors import ValueTooLarge
+from paxos.group.tasks.retry import in_doubt
 from paxos.remote.rpc.replies import Outcomes, Raised, decode_error, encode
 from paxos.typed import outcomes
 from paxos.typed.codec.class_codec import ClassCodec
@@ -66,9 +67,16 @@ def test_a_client_gets_a_private_error_as_it_is() -> None:
 
 
 def test_no_error_tells_two_outcomes() -> None:
+    refused = paxos.Refused | TypeError | ValueError
     for kind in PUBLIC:
-        bases = (paxos.Refused | TypeError | ValueError, paxos.Applied, paxos.OutcomeUnknown, paxos.PartialOutcome)
+        bases = refused, paxos.Applied, paxos.CommandFailed, paxos.OutcomeUnknown, paxos.PartialOutcome
         assert sum(issubclass(kind, base) for base in bases) <= 1, kind
+
+
+@pytest.mark.parametrize("cls", [paxos.Applied, paxos.CommandFailed, paxos.KeyReused, paxos.Fenced])
+def test_an_earlier_attempt_casts_no_doubt_on_the_outcome_of_a_call(cls: type[paxos.PaxosError]) -> None:
+    error = cls("text")
+    assert in_doubt(error) is error
 
 
 @dataclasses.dataclass

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from paxos.errors import Applied, DiskFull, Fenced, KeyReused, NotAvailable, OutcomeUnknown, Overloaded
+from paxos.errors import Applied, CommandFailed, DiskFull, Fenced, KeyReused, NotAvailable, OutcomeUnknown, Overloaded
 
 #: Seconds before the second attempt. The pauses then double, up to the longest one.
 FIRST_PAUSE_SECONDS: Final = 0.005
@@ -53,7 +53,7 @@ def in_doubt(error: BaseException) -> BaseException:
 
     Most errors become OutcomeUnknown, because they describe only the last attempt: say, a TypeError from a node with other code.
     """
-    if isinstance(error, OutcomeUnknown | Applied | KeyReused | Fenced):
+    if isinstance(error, OutcomeUnknown | Applied | CommandFailed | KeyReused | Fenced):
         return error
     doubt = OutcomeUnknown(f"an attempt of this call may have been executed. The last attempt has ended with {error!r}")
     doubt.__cause__ = error

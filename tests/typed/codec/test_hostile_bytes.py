@@ -362,7 +362,7 @@ def attack(seed: int, inputs: int) -> None:
         else:
             assert not call(fresh, data).startswith(REFUSED)
 
-    outcomes = (paxos.Applied, paxos.VersionRefused, Refusal, OSError, ExceptionGroup)
+    outcomes = (paxos.Applied, paxos.CommandFailed, paxos.VersionRefused, Refusal, OSError, ExceptionGroup)
     for _ in range(inputs):
         for use, data, errors in (
             (propose, mutated(dice, calls, dice.choice([0, 15, 15, 15])), ()),
