@@ -5,8 +5,7 @@
 ## make format        corrects the style
 ## make site          the documentation site, in build/site
 ## make check         what CI runs for each change: about half an hour     `.ci/run --help` says more
-## make nightly       all long proofs: hours. It continues after Ctrl-C
-## make proof         one part of these two, such as the fuzzer            without KIND=, it lists the parts
+## make nightly       all long tests: hours. It continues after Ctrl-C
 ## make bench         benchmarks, with round trips and syncs: 4 minutes    ARGS="-m long" runs the others
 ## make peers         the library beside dragonboat, etcd and others       ARGS=--help
 ## make instructions  instructions per value, against the baseline         ARGS=--record
@@ -25,13 +24,13 @@ PY     := $(BIN)/python
 # Most modules of the packages are never imported, so pip need not compile them.
 INSTALL = $(PY) -m pip install --quiet --disable-pip-version-check --no-compile
 # Tests wait for disks and timers more than for processors, so there are more workers than those. With four workers, two
-# processors were idle for a quarter of `make test-all`. Quick tests and proofs mostly compute, and each worker collects all tests.
+# processors were idle for a quarter of `make test-all`. Quick and long tests mostly compute, and each worker collects all tests.
 WORKERS ?= $(if $(filter test-all,$@),7,4)
 # Only the plugins that tests need. If pytest looked for plugins, it would also compile all of Hypothesis and of this package a
 # second time, to rewrite their assertions.
 PLUGINS := --disable-plugin-autoload $(addprefix -p ,xdist timeout random_order hypothesispytest paxos.testing.plugin)
-# Except in proofs, one worker runs all tests of a file. So they share its clusters and its other fixtures.
-PYTEST   = $(PY) -m pytest -n $(WORKERS) --dist $(if $(filter proof,$@),worksteal,loadfile) $(PLUGINS)
+# Except in long tests, one worker runs all tests of a file. So they share its clusters and its other fixtures.
+PYTEST   = $(PY) -m pytest -n $(WORKERS) --dist $(if $(filter test-long test-programs mutants,$@),worksteal,loadfile) $(PLUGINS)
 TOOL    := PYTHONPATH=tests:tests/support $(PY) -m
 
 # Tests start hundreds of interpreters. Without bytecode files each of them would compile all modules again.
@@ -41,10 +40,10 @@ unexport PYTHONDONTWRITEBYTECODE
 STUBS   := $(subst /,.,$(patsubst %.pyi,%,$(shell find paxos -name "_*.pyi")))
 SOURCES := $(shell find paxos tests/proof -name "*.pyx" -o -name "*.pxd") setup.py
 
-.PHONY: help build demo test test-all lint format site check nightly proof bench peers instructions wheel clean
+.PHONY: help build demo test test-all lint format site check nightly bench peers instructions wheel clean
 
 help:
-	@sed -n 's/^## \{0,1\}//p' Makefile
+	@sed -n 's/^## \{0,1\}//p' Makefile .ci/long_tests.mk
 
 # -- set-up: a stamp each, so that nothing is done twice
 
@@ -141,7 +140,7 @@ check:
 nightly:
 	bash .ci/run nightly
 
-include .ci/proofs.mk
+include .ci/long_tests.mk
 
 bench: build
 	$(PY) -m pytest --benchmark $(ARGS)

@@ -11,7 +11,7 @@ from harness.report import Report
 @pytest.mark.long
 @pytest.mark.parametrize("faults", ["all", "none"])
 def test_campaign(report: Report, tiny: bool, faults: str) -> None:
-    """Three nodes with the workload of ``make proof KIND=campaign``, on one core. All checks run, linearizability included.
+    """Three nodes with the workload of ``make simulate``, on one core. All checks run, linearizability included.
 
     The reported time is that of one simulated second. Each round runs the same seeds.
     """

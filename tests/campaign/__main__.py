@@ -1,4 +1,4 @@
-"""``python -m campaign``, which ``make proof KIND=campaign`` runs."""
+"""``python -m campaign``, which ``make simulate`` runs."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""``make proof KIND=campaign``: simulates clusters with many seeds, or repeats the run of one seed."""
+"""``make simulate``: simulates clusters with many seeds, or repeats the run of one seed."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from proof._rare_states import NAMES, ONLY_WITH_SMALL_ALPHA
 
 @dataclass(frozen=True)
 class SimOptions:
-    """The options of ``make proof KIND=campaign``."""
+    """The options of ``make simulate``."""
 
     seeds: range
     nodes: str
@@ -251,9 +251,7 @@ def _tell(found: dict[str, Any]) -> None:
     click.echo(f"faults that are needed ({len(found['schedule'])} of {found['faults_before_shrinking']}):")
     for line in found["schedule"]:
         click.echo(f"  {line}")
-    click.echo(
-        f"to repeat it, with a timeline:\n  make proof KIND=campaign ARGS='{found['replay']} --trace timeline.json'"
-    )
+    click.echo(f"to repeat it, with a timeline:\n  make simulate ARGS='{found['replay']} --trace timeline.json'")
 
 
 def _replay(options: SimOptions) -> bool:
@@ -324,10 +322,10 @@ def parse_faults(text: str) -> tuple[str, ...]:
     "campaign",
     epilog="""\b
 Examples:
-  make proof KIND=campaign ARGS='--seeds 0:1000 --nodes 3 --minutes 0.5 --faults all'
-  make proof KIND=campaign ARGS='--seeds 0:1000 --faults crash,disk --json'
-  make proof KIND=campaign ARGS='--seeds 17 --trace timeline.json'        # one run; open the file at https://ui.perfetto.dev
-  make proof KIND=campaign ARGS='--seeds 0:100000 --ray --ray-address auto'
+  make simulate ARGS='--seeds 0:1000 --nodes 3 --minutes 0.5 --faults all'
+  make simulate ARGS='--seeds 0:1000 --faults crash,disk --json'
+  make simulate ARGS='--seeds 17 --trace timeline.json'        # one run; open the file at https://ui.perfetto.dev
+  make simulate ARGS='--seeds 0:100000 --ray --ray-address auto'
 """,
 )
 @click.option("--seeds", metavar="A:B", callback=parsed(parse_seeds), default="0:100", show_default=True,

@@ -43,11 +43,11 @@ def mutated(suffix: str) -> tuple[str, ...]:
 
 
 INSTALL: Final = "sh .ci/programs --install"
-FAULTS: Final = f"{INSTALL} go ip && make proof KIND=faults"
-FUZZ: Final = f"{INSTALL} clang && make proof KIND=fuzz"
-PROOFS: Final = f"{INSTALL} go ip && make proof KIND=long"
-MUTANTS: Final = f"{INSTALL} go ip && make proof KIND=mutants"
-PROGRAMS: Final = f"{INSTALL} && make proof KIND=programs"
+FAULTS: Final = f"{INSTALL} go ip && make faults"
+FUZZ: Final = f"{INSTALL} clang && make fuzz"
+PROOFS: Final = f"{INSTALL} go ip && make test-long"
+MUTANTS: Final = f"{INSTALL} go ip && make mutants"
+PROGRAMS: Final = f"{INSTALL} && make test-programs"
 BENCHMARKS: Final = f"{INSTALL} ip && make bench"
 TEST_OUTPUT: Final = "build/test.txt"
 
@@ -126,9 +126,9 @@ LONG: Final = [
     Step("python-mutants", 150, f'{MUTANTS} PART="not compiled and not nightly"', mutated(".py")),
     Step("docs", 120, f'{PROOFS} PART="not nightly" TESTS="{" ".join(DOCS)}"',
          ("README.md", "docs/**/*.md", "examples/**/*.py", *DOCS)),
-    Step("cross", 80, "make proof KIND=cross", (*CYTHON, ".ci/cross.py")),
-    Step("hints", 100, "make proof KIND=hints", (*CYTHON, ".ci/performance_hints.py", ".ci/narrowed_numbers.py")),
-    Step("newest", 300, "make proof KIND=newest", (*INTERNALS, "setup.py", "pyproject.toml", ".ci/newest")),
+    Step("cross", 80, "make cross-compile", (*CYTHON, ".ci/cross.py")),
+    Step("hints", 100, "make compiler-hints", (*CYTHON, ".ci/performance_hints.py", ".ci/narrowed_numbers.py")),
+    Step("newest", 300, "make test-newest", (*INTERNALS, "setup.py", "pyproject.toml", ".ci/newest")),
     *parts(14, Step("proofs", 160,
                     f'{PROOFS} PART="not nightly" ARGS="{{part}} {without(*EXPLORED, *DOCS)}"')),
     *parts(2, Step("programs", 300, f'{PROGRAMS} PART="not nightly" ARGS={{part}}')),
@@ -137,16 +137,16 @@ LONG: Final = [
     *parts(4, Step("long-benchmarks", 160, f'{BENCHMARKS} ARGS="--benchmark-disable -m long {{part}}"')),
     *parts(4, Step("longest-proofs", 900, f'{PROOFS} PART=nightly ARGS="{{part}} {without(*MANY_CASES)}"')),
     Step("heavy-programs", 1200, f"{PROGRAMS} PART=nightly"),
-    Step("pages", 900, "make proof KIND=pages"),
-    Step("lowest", 600, "make proof KIND=lowest"),
-    Step("sanitizers", 1800, "make proof KIND=sanitizers"),
+    Step("pages", 900, "make test-pages"),
+    Step("lowest", 600, "make test-lowest"),
+    Step("sanitizers", 1800, "make sanitizers"),
     Step("long-faults", 960, f'{FAULTS} ARGS="--seconds 900"', random=True),
     Step("zones", 360, f'{FAULTS} ARGS="--zones --seconds 300"', random=True),
     Step("properties", 120, "make test-all ARGS=\"-m 'hypothesis and not proof' --hypothesis-profile=paxos-random\"",
          random=True),
-    *parts(5, Step("campaign", 900, 'make proof KIND=campaign ARGS="--seeds new:200"', random=True)),
-    Step("rare-states", 1500, f'make proof KIND=campaign ARGS="--seeds new:{RARE_STATES}"', random=True),
-    Step("search", 1300, 'make proof KIND=search ARGS="--seconds 1200 --rare-states"', random=True),
+    *parts(5, Step("campaign", 900, 'make simulate ARGS="--seeds new:200"', random=True)),
+    Step("rare-states", 1500, f'make simulate ARGS="--seeds new:{RARE_STATES}"', random=True),
+    Step("search", 1300, 'make search-schedules ARGS="--seconds 1200 --rare-states"', random=True),
     Step("fuzz", 700, FUZZ, random=True),
     Step("fuzz-large", 1000, f'{FUZZ} ARGS="--large --seconds 120"', random=True),
 ]

@@ -140,4 +140,4 @@ def test_slices_fill_their_time_and_reach_each_short_step_without_new_seeds() ->
     assert all(0.75 * SLICE_SECONDS <= sum(step.seconds for step in each) <= SLICE_SECONDS for each in slices)
     drawn = {step for each in slices for step in each}
     assert drawn == {step for step in LONG if step.seconds <= SLICE_SECONDS and not step.random}
-    assert [step.name for step in drawn if re.search("new:|random|KIND=faults", step.command)] == []
+    assert [step.name for step in drawn if re.search("new:|random|make faults", step.command)] == []

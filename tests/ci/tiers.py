@@ -13,7 +13,7 @@ from typing import Final
 import pytest
 
 SLOW_TESTS: Final = "tests/slow_tests.toml"
-#: Tests with these markers are in no tier. `make proof` runs them.
+#: Tests with these markers are in no tier. Each marker has a target of its own, such as `make test-long`.
 LONG_MARKERS: Final = {"proof", "mutants", "programs"}
 #: For each file and each of its slow tests, the cases that `make test` runs nevertheless.
 SlowTests = dict[str, dict[str, list[str]]]
@@ -48,7 +48,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--tier",
         choices=["quick", "slow", "all"],
-        help=f"leave out the tests of `make proof`, unless -m asks for their marker; {SLOW_TESTS} divides the others",
+        help=f"leave out the long tests, unless -m asks for their marker; {SLOW_TESTS} divides the others",
     )
     parser.addoption("--part", type=_part, metavar="K/N", help="run only part K of N; the name of a test decides")
 
@@ -98,7 +98,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
     if _tier(config) == "quick":
         terminalreporter.write_line("These were the quick tests. `make test-all` also runs the slow ones.")
     elif _tier(config) == "all":
-        command = shlex.join(["make", "proof", "KIND=long", f"TESTS={' '.join(config.args)}"])
+        command = shlex.join(["make", "test-long", f"TESTS={' '.join(config.args)}"])
         terminalreporter.write_line(
             f"If there are tests with the marker proof, they have not run. They need: {command}"
         )

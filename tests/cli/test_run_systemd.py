@@ -1,4 +1,4 @@
-"""What ``paxos run`` tells systemd. ``make proof KIND=pages`` tries the same with the real one."""
+"""What ``paxos run`` tells systemd. ``make test-pages`` tries the same with the real one."""
 
 from __future__ import annotations
 

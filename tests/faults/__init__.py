@@ -1,1 +1,1 @@
-"""``make proof KIND=faults``: real processes under faults, judged by Porcupine. See docs/internals/simulation.md."""
+"""``make faults``: real processes under faults, judged by Porcupine. See docs/internals/simulation.md."""

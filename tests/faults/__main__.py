@@ -124,7 +124,7 @@ def interrupt(*_: object) -> None:
 
 def main() -> None:
     names = [*FAULTS, *PROCEDURES]
-    parser = argparse.ArgumentParser(usage='make proof KIND=faults ARGS="OPTIONS"', description=__doc__)
+    parser = argparse.ArgumentParser(usage='make faults ARGS="OPTIONS"', description=__doc__)
     parser.add_argument(
         "--seconds",
         type=float,

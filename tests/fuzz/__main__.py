@@ -1,4 +1,4 @@
-"""The command behind ``make proof KIND=fuzz``. It runs one target after the other, each on one core."""
+"""The command behind ``make fuzz``. It runs one target after the other, each on one core."""
 
 from __future__ import annotations
 
@@ -165,9 +165,9 @@ def main(names: tuple[str, ...], seconds: int | None, runs: int | None, save: bo
     """Fuzzes the named targets, or all of them. A later run continues with the inputs of earlier runs.
 
     \b
-    make proof KIND=fuzz
-    make proof KIND=fuzz ARGS="replica records --seconds 3600 --save"
-    make proof KIND=fuzz ARGS="frames --planted"
+    make fuzz
+    make fuzz ARGS="replica records --seconds 3600 --save"
+    make fuzz ARGS="frames --planted"
     """
     if (planted or large) and save:
         raise click.UsageError(

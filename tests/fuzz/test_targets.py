@@ -1,4 +1,4 @@
-"""CI does not run ``make proof KIND=fuzz ARGS=--planted``. These tests keep its bugs, and the nightly targets, up to date."""
+"""CI does not run ``make fuzz ARGS=--planted``. These tests keep its bugs, and the nightly targets, up to date."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Nodes with different Pythons form one cluster.
 
-``make proof KIND=newest`` gives this test another Python; see ``other_pythons``.
+``make test-newest`` gives this test another Python; see ``other_pythons``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Follows docs/how-to/run.md and backup.md on three machines under systemd-nspawn: ``make proof KIND=pages``.
+"""Follows docs/how-to/run.md and backup.md on three machines under systemd-nspawn: ``make test-pages``.
 
 The commands are the blocks of these pages. An ordinary user with sudo runs them. MinIO is the bucket, and Prometheus has the
 shipped files.

@@ -90,7 +90,7 @@ def remove_cgroup(cgroup: Path) -> None:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser("make proof KIND=pages", description=sys.modules["pages"].__doc__)
+    parser = argparse.ArgumentParser("make test-pages", description=sys.modules["pages"].__doc__)
     parser.add_argument("--cache", type=Path, default=TOP / "build/pages", help="the folder that keeps the downloads")
     parser.add_argument("--wheels", type=Path, help="a folder with the wheels of the library and of its requirements")
     arguments = parser.parse_args()

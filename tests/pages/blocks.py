@@ -6,7 +6,7 @@ from fences import Block, parse
 from sources import TOP
 
 #: The mark of a block that the story must run.
-MARK = "`make proof KIND=pages` runs it"
+MARK = "`make test-pages` runs it"
 ALL = [
     each for page in ("docs/how-to/run.md", "docs/how-to/backup.md") for each in parse((TOP / page).read_text(), page)
 ]

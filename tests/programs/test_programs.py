@@ -1,6 +1,6 @@
 """Real programs, unchanged, keep their data in a replicated database while a node is killed.
 
-``jobs.py`` has their jobs. ``make proof KIND=programs`` installs ``light.txt`` and ``heavy.txt``, each into a folder of its own.
+``jobs.py`` has their jobs. ``make test-programs`` installs ``light.txt`` and ``heavy.txt``, each into a folder of its own.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ def cases(*names: str) -> list[object]:
 def environment_of(name: str, **more: str) -> dict[str, str]:
     parts = ["light"] if package(name) in pins("light") else ["light", "heavy"]
     folders = [Path(sys.prefix, "programs", part) for part in parts]
-    assert all(folder.is_dir() for folder in folders), "`make proof KIND=programs` installs the packages of this test"
+    assert all(folder.is_dir() for folder in folders), "`make test-programs` installs the packages of this test"
     return environment(*folders, **more)
 
 

@@ -39,7 +39,7 @@ SHORTER = {
     "seeds=50,": "seeds=2,",
     "--paxos-seeds 5 ": "--paxos-seeds 1 ",
 }
-# Each example starts processes. So `make test-all` runs only those of these pages, and `make proof KIND=long` all others.
+# Each example starts processes. So `make test-all` runs only those of these pages, and `make test-long` all others.
 FIRST_PAGES = {"README.md", "docs/tutorial.md"}
 
 

@@ -142,7 +142,7 @@ def _is_named(name: str, given: str) -> bool:
 
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
-        prog="make proof KIND=changes ARGS=",
+        prog="make model-check-changes ARGS=",
         description="Explores each sequence of two changes among three nodes. Exit status 1: a violation was found.",
         epilog="Examples: ARGS=reads; ARGS='writes:123,13,1:rival --max-states 20000000'",
     )

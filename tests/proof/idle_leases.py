@@ -1,6 +1,6 @@
 """An idle cluster with leases, for a long time. Two nodes must never hold a lease at the same moment.
 
-``python -m proof.idle_leases SECONDS [SEED]`` simulates SECONDS seconds (``make proof KIND=leases``).
+``python -m proof.idle_leases SECONDS [SEED]`` simulates SECONDS seconds (``make simulate-leases``).
 """
 
 from __future__ import annotations

@@ -39,9 +39,7 @@ def find(name: str) -> Mutant:
     for mutant in MUTANTS:
         if mutant.name == name:
             return mutant
-    raise ConfigError(
-        f"there is no mutant {name!r}; make proof KIND=mutants ARGS=--collect-only lists all {len(MUTANTS)}"
-    )
+    raise ConfigError(f"there is no mutant {name!r}; make mutants ARGS=--collect-only lists all {len(MUTANTS)}")
 
 
 def build(mutant: Mutant, folder: Path) -> Path:

@@ -160,7 +160,7 @@ def judge(project: Path, mutation: Mutation, offset: int, tests: dict[str, Passe
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(usage='make proof KIND=mutant-sample ARGS="OPTIONS"', description=__doc__)
+    parser = argparse.ArgumentParser(usage='make mutant-sample ARGS="OPTIONS"', description=__doc__)
     parser.add_argument("--seed", type=int, default=0, help="the same seed and sources give the same sample")
     parser.add_argument("--count", type=int, default=150, help="mutants in the sample")
     parser.add_argument("--only", default="", metavar="REGEX", help="draws from the mutants whose description matches")

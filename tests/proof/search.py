@@ -295,7 +295,7 @@ def _replay(file: Path) -> int:
 
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
-        prog="make proof KIND=search ARGS=",
+        prog="make search-schedules ARGS=",
         description="Searches schedules of up to six real cores for a broken rule. Exit status 1: it has found one.",
         epilog="Examples: ARGS='--seconds 3600 --rare-states'; ARGS='--seed 7 --runs 5000'; ARGS='--replay schedule.txt'",
     )

@@ -31,7 +31,7 @@ KEPT: Final = (
 )
 HEADER: Final = """\
 # `make test` leaves these tests to `make test-all`, except for the cases in brackets. It runs each test that is not here.
-# `make proof KIND=slow-tests` measures the tests, and writes this file.
+# `make measure-tests` measures the tests, and writes this file.
 """
 
 
@@ -100,7 +100,7 @@ def listing(quick: set[str], slow: set[str]) -> str:
 
 
 def main() -> None:
-    argparse.ArgumentParser(usage="make proof KIND=slow-tests", description=__doc__).parse_args()
+    argparse.ArgumentParser(usage="make measure-tests", description=__doc__).parse_args()
     with copied(TOP, {}) as project:
         tests = record(project, sources_of(project), workers=4)
     quick = choose(tests)

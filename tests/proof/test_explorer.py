@@ -69,7 +69,7 @@ SEEN = {
     "read-rivals": (7_713_457, 6, 4),
 }
 LONG = 100_000
-"""Scopes with more states run only in ``make proof KIND=long``."""
+"""Scopes with more states run only in ``make test-long``."""
 MARKS = {name: [pytest.mark.proof] for name, seen in SEEN.items() if seen[0] > LONG}
 MARKS |= {name: [pytest.mark.proof, pytest.mark.nightly] for name in ("read-replace", "read-rivals")}
 

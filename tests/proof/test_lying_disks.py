@@ -1,4 +1,4 @@
-"""``make proof KIND=faults`` must fail if the disks have a bug."""
+"""``make faults`` must fail if the disks have a bug."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The simulator, the explorer or a test must find every bug put in on purpose. ``make proof KIND=mutants`` runs all hunts."""
+"""The simulator, the explorer or a test must find every bug put in on purpose. ``make mutants`` runs all hunts."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Runs Django's own tests on a plain file and on three nodes, and compares the outcome of each test.
 
-``make proof KIND=django`` runs this script. It is not part of CI, because it downloads the sources of the installed Django, and
+``make test-django`` runs this script. It is not part of CI, because it downloads the sources of the installed Django, and
 takes some minutes. The exit status is 1 if an outcome differs.
 """
 

@@ -25,7 +25,7 @@ HIDDEN = "Hidden"
 def s3_server() -> Iterator[int]:
     """Yields the port of moto's server. It does not check signatures."""
     folder, port = Path(sys.prefix, "programs", "s3"), free_port()
-    assert folder.is_dir(), "`make proof KIND=programs` installs the packages of this test"
+    assert folder.is_dir(), "`make test-programs` installs the packages of this test"
 
     def listens() -> bool:
         assert process.poll() is None, "the S3 server has ended"

@@ -11,7 +11,7 @@ from paxos.testing.settings import current
 
 
 def proofs(*cases: object) -> list[object]:
-    """Returns cases for ``parametrize`` that only ``make proof KIND=long`` runs.
+    """Returns cases for ``parametrize`` that only ``make test-long`` runs.
 
     A tuple holds the values of several parameters.
     """
@@ -25,7 +25,7 @@ def nightly(*cases: object) -> list[object]:
 
 
 def first_seeds(count: int) -> Callable[[Callable[[], None]], Callable[..., None]]:
-    """Put it above ``@simulate``. Then ``make test-all`` runs only ``count`` seeds, and ``make proof KIND=long`` runs all."""
+    """Put it above ``@simulate``. Then ``make test-all`` runs only ``count`` seeds, and ``make test-long`` runs all."""
 
     def decorate(simulation: Callable[[], None]) -> Callable[..., None]:
         @pytest.mark.parametrize("seeds", [count, *proofs(None)], ids=["first", "all"])

@@ -1,7 +1,7 @@
 """Runs programs on other interpreters, whose results must be those of this one.
 
 ``PAXOS_OTHER_PYTHONS`` names interpreters that have this package and the extra ``test``, with colons between them.
-``make proof KIND=newest`` sets it. Without it, the other interpreter is this one, with another hash seed.
+``make test-newest`` sets it. Without it, the other interpreter is this one, with another hash seed.
 """
 
 from __future__ import annotations

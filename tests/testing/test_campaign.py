@@ -35,14 +35,12 @@ CHECKED = bool(os.environ.get("PAXOS_DEBUG"))
 
 @pytest.mark.parametrize(("first", "seeds"), [(0, 1), *proofs((1, 9), (10, 100)), *nightly((110, 100), (210, 100))])
 def test_random_faults_violate_no_guarantee(first: int, seeds: int) -> None:
-    """Runs clusters under random faults. ``make proof KIND=campaign`` runs more of them."""
+    """Runs clusters under random faults. ``make simulate`` runs more of them."""
     plan = Plan(nodes=0)
     total = Outcome()
     for seed in range(first, first + seeds):
         outcome = run(plan, seed)
-        assert outcome.violation is None, (
-            f"make proof KIND=campaign ARGS='--seeds {seed} --nodes mixed': {outcome.violation}"
-        )
+        assert outcome.violation is None, f"make simulate ARGS='--seeds {seed} --nodes mixed': {outcome.violation}"
         total.add(outcome)
     # Otherwise nothing was tested.
     assert total.seconds > 29 * seeds

@@ -1,4 +1,4 @@
-"""``make proof KIND=campaign`` as a contributor runs it."""
+"""``make simulate`` as a contributor runs it."""
 
 from __future__ import annotations
 
@@ -95,10 +95,8 @@ def test_a_violation_is_reported_with_faults_and_a_command_to_repeat_it(
     status, out, _ = sim(capsys, "--seeds", "0:8", "--jobs", "1")
     assert status == 1
     assert "VIOLATION with seed 3: it is so" in out
-    command = next(line.strip() for line in out.splitlines() if line.strip().startswith("make proof KIND=campaign"))
-    assert (
-        command == "make proof KIND=campaign ARGS='--seeds 3 --nodes 3 --minutes 0.5 --keep 1,4 --trace timeline.json'"
-    )
+    command = next(line.strip() for line in out.splitlines() if line.strip().startswith("make simulate"))
+    assert command == "make simulate ARGS='--seeds 3 --nodes 3 --minutes 0.5 --keep 1,4 --trace timeline.json'"
     status, report = as_json(capsys, "--seeds", "3", "--keep", "1,4")
     assert status == 1
     assert report["violations"][0]["keep"] == [1, 4]

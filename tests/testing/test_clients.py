@@ -44,7 +44,7 @@ def test_every_call_keeps_its_promises_while_connections_break(spares: int, firs
     total = Outcome()
     for seed in range(first, first + seeds):
         outcome = run(Plan(seconds=3, spares=spares, groups=None, workload="clients"), seed)
-        command = f"make proof KIND=campaign ARGS='--seeds {seed} --minutes 0.05 --spares {spares} --workload clients'"
+        command = f"make simulate ARGS='--seeds {seed} --minutes 0.05 --spares {spares} --workload clients'"
         assert outcome.violation is None, f"{command}: {outcome.violation}"
         total.add(outcome)
     assert total.operations["connections broken"] > seeds

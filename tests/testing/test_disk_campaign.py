@@ -27,7 +27,7 @@ def test_a_state_on_disk_keeps_its_promises_under_faults(workload: str) -> None:
     total = Outcome()
     for seed in range(12):
         outcome = run(Plan(seconds=3, groups=1, workload=workload), seed)
-        command = f"make proof KIND=campaign ARGS='--seeds {seed} --minutes 0.05 --groups 1 --workload {workload}'"
+        command = f"make simulate ARGS='--seeds {seed} --minutes 0.05 --groups 1 --workload {workload}'"
         assert outcome.violation is None, f"{command}: {outcome.violation}"
         total.add(outcome)
     assert [feature for feature in FEATURES[workload] if not total.operations[feature]] == []

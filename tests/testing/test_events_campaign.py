@@ -28,9 +28,7 @@ FEATURES = (
 
 def play(seed: int, spares: int = 0) -> Outcome:
     outcome = run(Plan(seconds=3, rate=20, spares=spares, groups=None, workload="events"), seed)
-    command = (
-        f"make proof KIND=campaign ARGS='--seeds {seed} --minutes 0.05 --rate 20 --spares {spares} --workload events'"
-    )
+    command = f"make simulate ARGS='--seeds {seed} --minutes 0.05 --rate 20 --spares {spares} --workload events'"
     assert outcome.violation is None, f"{command}: {outcome.violation}"
     return outcome
 

@@ -16,7 +16,7 @@ FEATURES = (
 
 def play(seed: int, spares: int = 0) -> Outcome:
     outcome = run(Plan(seconds=3, spares=spares, groups=None, workload="rows"), seed)
-    command = f"make proof KIND=campaign ARGS='--seeds {seed} --minutes 0.05 --spares {spares} --workload rows'"
+    command = f"make simulate ARGS='--seeds {seed} --minutes 0.05 --spares {spares} --workload rows'"
     assert outcome.violation is None, f"{command}: {outcome.violation}"
     return outcome
 

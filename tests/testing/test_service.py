@@ -52,7 +52,7 @@ def test_all_features_together_keep_their_promises_under_faults(spares: int, fir
     for seed in range(first, first + seeds):
         outcome = run(plan, seed)
         words = f"--seeds {seed} --nodes mixed --minutes 0.1 --spares {spares} --workload service"
-        assert outcome.violation is None, f"make proof KIND=campaign ARGS='{words}': {outcome.violation}"
+        assert outcome.violation is None, f"make simulate ARGS='{words}': {outcome.violation}"
         total.add(outcome)
     assert total.operations["deployments"] == seeds
     assert total.faults.total() > seeds

@@ -1,7 +1,7 @@
 """Power loss of real processes: all are killed, and their disks keep only what was synced.
 
 A kill alone cannot show that a sync is missing, since the page cache survives it. ``shim`` undoes all writes that were
-not durable. ``make proof KIND=faults`` has many rounds, and also tears writes.
+not durable. ``make faults`` has many rounds, and also tears writes.
 """
 
 from __future__ import annotations
