@@ -658,7 +658,7 @@ class SyncGroup:
 
     def __init__(self, calls: GroupCalls) -> None:
         self._calls = calls
-        self._waiter = ThreadWaiter(calls.refuse_own_thread)
+        self._waiter = ThreadWaiter(calls.refuse_own_thread, calls.in_process)
         self._expect = self._expect_awaited = self._waiter.expect
 
     @property

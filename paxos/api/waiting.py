@@ -32,6 +32,8 @@ T = TypeVar("T")
 
 #: A thread waits this many seconds beyond its timeout, so that the node can report the call's actual outcome first.
 GRACE_SECONDS: Final = 0.5
+#: At a client, it waits this much longer. The link has the same grace, and must leave a silent node before the next call begins.
+LINK_SECONDS: Final = 0.5
 STUCK: Final = (
     "the thread that applies values did not answer in time. "
     "Perhaps a method of the state machine or a callback is blocked, or the network of a client needs a longer timeout="
@@ -100,12 +102,12 @@ class LoopWaiter:
 class ThreadAnswer:
     """The completion of a call whose thread waits. It needs no condition variable, so it is much cheaper than a future."""
 
-    __slots__ = ("_done", "_late", "_outcomes", "_result", "_timeout", "unchecked")
+    __slots__ = ("_done", "_late", "_longer", "_outcomes", "_result", "_timeout", "unchecked")
 
-    def __init__(self, timeout: float, late: type[PaxosError]) -> None:
+    def __init__(self, timeout: float, late: type[PaxosError], longer: float = 0.0) -> None:
         if timeout != timeout:  # reject a NaN timeout before the call begins
             nanoseconds(timeout)
-        self._timeout, self._late = timeout, late
+        self._timeout, self._late, self._longer = timeout, late, longer
         self._done = False
         self._result: object = None
         self._outcomes: queue.SimpleQueue[tuple[Any, BaseException | None]] = queue.SimpleQueue()  # the first one wins
@@ -130,7 +132,7 @@ class ThreadAnswer:
         if self.unchecked is not None and not self._done:
             self.unchecked()
         try:
-            seconds = min(max(self._timeout, 0) + GRACE_SECONDS, threading.TIMEOUT_MAX / 2)
+            seconds = min(max(self._timeout, 0) + GRACE_SECONDS + self._longer, threading.TIMEOUT_MAX / 2)
             self._result, error = self._outcomes.get(True, seconds)
         except queue.Empty:
             raise self._late(STUCK) from None
@@ -163,19 +165,19 @@ class _Pause(ThreadAnswer):
 class ThreadWaiter:
     """Lets threads wait. ``refuse_own_thread`` raises RuntimeError on a thread that must not block."""
 
-    def __init__(self, refuse_own_thread: Callable[[], None]) -> None:
-        self._refuse_own_thread = refuse_own_thread
+    def __init__(self, refuse_own_thread: Callable[[], None], in_process: bool) -> None:
+        self._refuse_own_thread, self._longer = refuse_own_thread, 0.0 if in_process else LINK_SECONDS
 
     def expect(self, timeout: float, late: type[PaxosError] = OutcomeUnknown, /) -> ThreadAnswer:
         self.check()
         if type(timeout) is not float:
             nanoseconds(timeout)  # a wrong timeout must fail before the call begins
-        return ThreadAnswer(timeout, late)
+        return ThreadAnswer(timeout, late, self._longer)
 
     expect_awaited = expect
 
     def expect_fact(self, timeout: float, /) -> ThreadAnswer:
-        answer = ThreadAnswer(timeout, NotAvailable)
+        answer = ThreadAnswer(timeout, NotAvailable, self._longer)
         answer.unchecked = self.check
         return answer
 

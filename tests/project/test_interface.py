@@ -141,7 +141,7 @@ def test_ctrl_c_before_the_question_to_the_leader_holds_up_no_later_read(tmp_pat
 
 
 def test_a_thread_whose_time_is_over_still_waits_for_the_node() -> None:
-    answer = ThreadWaiter(lambda: None).expect(-60.0)
+    answer = ThreadWaiter(lambda: None, in_process=True).expect(-60.0)
     answer._outcomes = Mock(**{"get.return_value": (None, None)})
     answer.wait()
     answer._outcomes.get.assert_called_once_with(True, GRACE_SECONDS)

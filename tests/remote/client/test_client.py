@@ -425,6 +425,24 @@ async def test_a_silent_node_is_left_after_the_time_limit(tmp_path: Path) -> Non
         assert len(client._link._wires) == 1
 
 
+def test_a_thread_waits_until_its_client_has_left_a_silent_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("paxos.api.waiting.LINK_SECONDS", DEADLINE)
+
+    def call(addresses: list[str]) -> None:
+        with paxos.connect_sync(addresses) as client:
+            with pytest.raises(paxos.NotAvailable, match=r"has not answered within 0.05 s"):
+                client.read(b"a", timeout=0.05)
+            assert client.propose(b"b") == b"done"
+
+    async def main() -> None:
+        async with Fake(tmp_path / "1", lambda words: None) as first, Fake(tmp_path / "2", done) as second:
+            await asyncio.to_thread(call, [first.address, second.address])
+
+    asyncio.run(main())
+
+
 @story
 async def test_a_cancelled_proposal_is_not_sent_later(tmp_path: Path) -> None:
     async with Fake(tmp_path / "1", done) as node:
