@@ -45,6 +45,7 @@ import Cython
 from Cython.Build import cythonize
 from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
+from setuptools.command.build_py import build_py
 
 if sys.platform in ("win32", "cygwin"):
     raise SystemExit(
@@ -160,6 +161,19 @@ class Progress:
             if rewrites or self.done == self.total or self.done % 10 == 0:
                 line = f"{self.step}: {self.done} of {self.total} modules"
                 print(line, end="\r" if rewrites else "\n", file=sys.stderr, flush=True)
+
+
+class BuildPy(build_py):
+    """Adds the pages of ``paxos help``. In a checkout, paxos/cli/pages.py finds the same ones in docs."""
+
+    def run(self) -> None:
+        super().run()
+        if not self.editable_mode:
+            folder = Path(self.build_lib, "paxos", "pages")
+            folder.mkdir(parents=True, exist_ok=True)
+            for pattern in ("how-to/*.md", "reference/redis-commands.md", "explanation/reads-and-time.md"):
+                for page in Path("docs").glob(pattern):
+                    shutil.copyfile(page, folder / page.name)
 
 
 class BuildExt(build_ext):
@@ -325,7 +339,7 @@ if __name__ == "__main__":
     gc.set_threshold(200_000)  # with the default, Cython spends a sixth of its time in the garbage collector
     setup(
         ext_modules=wanted_modules(),
-        cmdclass={"build_ext": BuildExt},
+        cmdclass={"build_ext": BuildExt, "build_py": BuildPy},
         package_dir={"proof": "tests/proof"},
         options={"build": {"build_temp": f"build/temp-{VARIANT}"}},
     )

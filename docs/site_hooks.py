@@ -24,6 +24,7 @@ from sphinx.util.docutils import SphinxDirective
 
 import paxos
 from paxos.alarm import HELP
+from paxos.cli import pages
 from paxos.config import BOUNDS, DEFAULTS
 from paxos.remote.metrics import catalog
 
@@ -105,13 +106,20 @@ class Metrics(SphinxDirective):
         return self.parse_text_to_nodes("\n".join(items))
 
 
+HELP_COMMAND = re.compile(r"`+paxos help ([a-z-]+)`+")
+
+
+def page_of(command: re.Match[str]) -> str:
+    return f"/{pages.paths()[command[1]].relative_to(TOP).with_suffix('')}"
+
+
 class Alarms(SphinxDirective):
     """Shows the table of alarms. A page that the advice names becomes a link."""
 
     def run(self) -> list[nodes.Node]:
         rows = [f"| `{kind}` | {meaning} | {advice} |" for kind, (meaning, advice) in HELP.items()]
         table = "\n".join(["| kind | meaning | what to do |", "| --- | --- | --- |", *rows])
-        return self.parse_text_to_nodes(re.sub(r"(docs/[\w/-]+)\.md", r"{doc}`/\1`", table))
+        return self.parse_text_to_nodes(HELP_COMMAND.sub(lambda found: f"{{doc}}`{page_of(found)}`", table))
 
 
 # -- docstrings
@@ -144,6 +152,7 @@ def comment_of(name: str) -> list[str]:
 
 def link_pages(lines: list[str]) -> None:
     lines[:] = [re.sub(r"(?<![`/])\b(docs/[\w/-]+)\.md\b", r":doc:`/\1`", line) for line in lines]
+    lines[:] = [HELP_COMMAND.sub(lambda found: f":doc:`{page_of(found)}`", line) for line in lines]
 
 
 def complete_docstring(app: Sphinx, what: str, name: str, value: Any, options: Any, lines: list[str]) -> None:

@@ -118,11 +118,11 @@ class Help(NamedTuple):
 HELP: Final[dict[str, Help]] = {
     "apply-failed": Help(
         "A state machine has raised, or could not be built. The node applies no values of its group, but still votes",
-        "Do what the alarm says. Usually, you remove the cause and restart the node; see docs/how-to/repair.md",
+        "Do what the alarm says. Usually, you remove the cause and restart the node; see `paxos help repair`",
     ),
     "archive-failed": Help(
         "The archive cannot be used, is two minutes behind, has a gap, or is not renewed in time. Writes go on",
-        "Remove the cause. A new login needs a restart. The archive then catches up by itself; see docs/how-to/backup.md",
+        "Remove the cause. A new login needs a restart. The archive then catches up by itself; see `paxos help backup`",
     ),
     "bug": Help("The library itself has an error", "Report the bug, with the log of the node"),
     "callback-failed": Help(
@@ -131,7 +131,7 @@ HELP: Final[dict[str, Help]] = {
     ),
     "certificate": Help(
         "A certificate expires soon or has expired, or a new certificate or secret cannot be used",
-        "Replace the files that the alarm names; see docs/how-to/security.md",
+        "Replace the files that the alarm names; see `paxos help security`",
     ),
     "checkpoint-failed": Help(
         "A checkpoint has failed or hangs, or the log has more than twice `log_budget`. The log keeps growing",
@@ -143,20 +143,20 @@ HELP: Final[dict[str, Help]] = {
     ),
     "command-failed": Help(
         "A command or a timer has failed at the leader, and not with a declared exception. The nodes go on",
-        "The call has changed nothing. Deploy a correction; see docs/how-to/repair.md",
+        "The call has changed nothing. Deploy a correction; see `paxos help repair`",
     ),
     "data-damaged": Help(
         "The log, a checkpoint or a state on disk is damaged, is an old copy, or differs from the majority's",
-        "Check the disk, unless the node was started on an old data directory. Delete nothing; see docs/how-to/repair.md",
+        "Check the disk, unless the node was started on an old data directory. Delete nothing; see `paxos help repair`",
     ),
     "disk-full": Help(
         "The disk has no room for the log or a state on disk, or the process has too many open files",
         "Make room on the volume, but delete nothing in the data directory. "
-        "If an alarm names open files, raise their limit instead; see docs/how-to/repair.md",
+        "If an alarm names open files, raise their limit instead; see `paxos help repair`",
     ),
     "diverged": Help(
         "Values, results or state differ from other nodes or an earlier execution. The node applies no more values",
-        "Follow the text of the alarm; see docs/how-to/repair.md",
+        "Follow the text of the alarm; see `paxos help repair`",
     ),
     "duplicate-node": Help(
         "Another process with the same id has replaced this node, or one of two nodes runs on an old copy",
@@ -168,7 +168,7 @@ HELP: Final[dict[str, Help]] = {
     ),
     "insecure": Help(
         "Strangers can act as a member, or use `serve=` without a password",
-        "Use TLS and passwords, and no auto_init; see docs/how-to/security.md",
+        "Use TLS and passwords, and no auto_init; see `paxos help security`",
     ),
     "log-lost": Help(
         "The earlier log of this node is gone, or was set aside. The node asks to join the cluster again",
@@ -176,11 +176,11 @@ HELP: Final[dict[str, Help]] = {
     ),
     "majority-lost": Help(
         "A named group has lost at least half of its voters for good. It can never elect a leader again",
-        "Keep all data directories, and choose a way out in docs/how-to/groups.md",
+        "Keep all data directories, and choose a way out in `paxos help groups`",
     ),
     "mirror-differs": Help(
         "The child process that makes checkpoints has computed other results or another state",
-        "Find the setting that the child process lacks; see docs/how-to/repair.md",
+        "Find the setting that the child process lacks; see `paxos help repair`",
     ),
     "other-cluster": Help(
         "This node has met a node of another cluster, and has refused its data",
@@ -189,16 +189,16 @@ HELP: Final[dict[str, Help]] = {
     "removed": Help("This node was removed from the cluster", "Stop the node"),
     "restart-needed": Help(
         "The data directory is an old copy, another one has taken its place, or the cluster has skipped a value",
-        "Restart the node; see docs/how-to/repair.md",
+        "Restart the node; see `paxos help repair`",
     ),
     "state-warning": Help("A limit is 80 % used, or a state machine reports a problem, such as a long transaction"),
     "stuck": Help(
         "A state machine or other code has not returned for `stuck_limit`",
-        "If the code does not return, restart the node, twice if needed; see docs/how-to/repair.md",
+        "If the code does not return, restart the node, twice if needed; see `paxos help repair`",
     ),
     "upgrade-overdue": Help(
         "This node has known newer rules for an hour, but they are not in force",
-        "Finish the deployment, or go back to the old code; see docs/how-to/bytes.md",
+        "Finish the deployment, or go back to the old code; see `paxos help bytes`",
     ),
     "values-differ": Help(
         "A message shows that another node has different values",
@@ -206,7 +206,7 @@ HELP: Final[dict[str, Help]] = {
     ),
     "wrong-code": Help(
         "The code of this node does not fit the cluster or its rows. The node refuses some or all calls, but still votes",
-        "Start the node with the right code, or correct the rows; see docs/how-to/change-your-code.md",
+        "Start the node with the right code, or correct the rows; see `paxos help change-your-code`",
     ),
 }
 #: How many alarms a node remembers, and the maximum length in characters of an alarm's text and of its exception.
@@ -262,7 +262,7 @@ class Alarm:
     """A problem that needs an operator."""
 
     kind: Kind
-    """The kind of problem, such as ``disk-full``. Programs can rely on these names. docs/how-to/monitor.md explains
+    """The kind of problem, such as ``disk-full``. Programs can rely on these names. ``paxos help monitor`` explains
     them."""
     text: str
     """The message that was logged, without the node id. It describes the problem, names the location, and says what to do."""

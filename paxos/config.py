@@ -182,7 +182,7 @@ class Tuning:
 class Access:
     """Access control for a client port: the TCP address in the option ``serve``, or the Redis port of ``paxos run``.
 
-    Without arguments, every client has all rights. Conflicting arguments raise :exc:`ConfigError`. See docs/how-to/security.md.
+    Without arguments, every client has all rights. Conflicting arguments raise :exc:`ConfigError`. See ``paxos help security``.
     """
 
     password_file: str | os.PathLike[str] | None = None
@@ -261,7 +261,7 @@ class Options:
     """The options of a node. Times are in seconds and sizes in bytes.
 
     Every option may differ between the nodes of a cluster. So you can change an option on one node after the other. For ``tls``
-    and ``secret``, follow the steps in docs/how-to/security.md.
+    and ``secret``, follow the steps in ``paxos help security``.
 
     Invalid values, and combinations that cannot work, raise :exc:`ConfigError`.
     """
@@ -276,13 +276,13 @@ class Options:
     repeated hand-overs. 0: this node votes, but never becomes the leader. A newer typed class counts before the priority."""
     zone: str | None = None
     """The name that this node shares with the nodes that may fail together with it, such as a rack or a data centre. The cluster
-    puts the voters of a group into different zones. Default: the host of its address in ``cluster``. See docs/how-to/grow.md."""
+    puts the voters of a group into different zones. Default: the host of its address in ``cluster``. See ``paxos help grow``."""
     stuck_limit: float = _number(15.0, Bounds(0.1, 3600, "seconds"))
     """A leader gives up the leadership if new chosen values wait for its Python code for longer than this time. Keep it above
     the ``time_limit`` of your classes, so that an interrupted call causes no elections."""
     stop_delay: float = _number(0.0, Bounds(0, 3600, "seconds"))
     """When it is stopped, the node reports "not ready" but keeps serving for this long, so that load balancers can react. It then
-    waits up to 2 s for the calls in flight, and hands over. 0: the node stops at once. See docs/how-to/deploy.md."""
+    waits up to 2 s for the calls in flight, and hands over. 0: the node stops at once. See ``paxos help deploy``."""
     slow_call: float = _number(0.2, Bounds(0.001, 3600, "seconds", or_zero=True))
     """A write or a read that takes longer than this at this node logs a warning with a breakdown of its time. For 5 s after such
     a warning, only a call that is twice as slow logs another. The limit is at least three round trips to the farthest node. 0: no
@@ -339,14 +339,14 @@ class Options:
     join: str | None = None
     """``HOST:PORT`` of any member. If this node is not a member yet, it asks at this address to be added. ``cluster`` then needs
     only the node itself. The node needs the ``tls`` or ``secret`` of the cluster; without TLS, the members need ``insecure``. A
-    node with this option never forms a cluster. Members skip the request. See docs/how-to/members.md."""
+    node with this option never forms a cluster. Members skip the request. See ``paxos help members``."""
     auto_init: bool | None = None
     """Whether empty nodes form a cluster without ``paxos init``. They would also form a new one after their disks are lost, so
     this is for throwaway clusters. Default: only if all addresses in ``cluster`` and ``bind`` are loopback. Set it to False if
     the addresses are tunnels. With other addresses, True raises the alarm ``insecure``. All initial nodes need the same value."""
     tls: str | os.PathLike[str] | None = None
     """Folder with the certificates for TLS between the nodes: ``ca.crt``, ``tls.crt`` and ``tls.key``. ``paxos certs`` makes
-    such folders. The node reads the files again when they change. See docs/how-to/security.md."""
+    such folders. The node reads the files again when they change. See ``paxos help security``."""
     secret: bytes | str | os.PathLike[str] | None = field(default=None, repr=False)
     """A secret that all nodes share, for TLS without certificates: 32 random bytes, or the path of a file that
     ``paxos certs --secret`` has made. The node reads the file again when it changes."""
@@ -358,18 +358,18 @@ class Options:
     """Address at which the node serves other processes: ``unix:PATH`` or ``HOST:PORT``. They use it with
     :func:`paxos.connect`. Only processes of the same user can use a socket in the file system, because its mode is 0600.
     An address that other machines may reach needs passwords, client certificates, or ``insecure``. See
-    docs/how-to/other-processes.md."""
+    ``paxos help other-processes``."""
     access: Access | None = None
     """The passwords and certificates for the TCP address in ``serve``."""
     share: Mapping[str, str | int] | None = None
     """Shares databases with programs of other Unix users, as in ``{"shop": "www-data"}``. Each value is the name or the number of
     a Unix group. That group's members can use that database, and nothing else, at the address ``unix:PATH.share/shop/sock``.
-    ``PATH`` is the data directory. A container needs only the folder of that socket. See docs/how-to/sqlite.md."""
+    ``PATH`` is the data directory. A container needs only the folder of that socket. See ``paxos help sqlite``."""
     archive: str | os.PathLike[str] | None = None
     """Location of a continuous backup, from which you can restore any moment of the last 7 days. It is a folder,
     ``s3://BUCKET/PATH``, ``gs://BUCKET/PATH`` or ``az://CONTAINER/PATH``. The suffix ``?days=30&key=FILE`` keeps more days, and
     encrypts the files. ``login=FILE`` names the credentials of a bucket. Buckets and keys need the extra ``cypaxos[archive]``.
-    See docs/how-to/backup.md."""
+    See ``paxos help backup``."""
     tuning: Tuning = field(default_factory=Tuning)
     """The options that few clusters need, as in ``tuning=paxos.Tuning(window=16)``."""
     on_alarm: Callable[[Alarm], object] | None = None

@@ -132,7 +132,7 @@ class AccessDenied(Refused):
 #: The advice for a cluster that cannot repair itself. The log, the alarms and the status all use this text.
 IF_MAJORITY_LOST = (
     "If the cluster stays down because at least half of the voters have lost their log for good, or have set it aside, stop all "
-    "nodes, and give all data directories to `paxos recover`. If none is left, restore a backup; see docs/how-to/backup.md"
+    "nodes, and give all data directories to `paxos recover`. If none is left, restore a backup; see `paxos help backup`"
 )
 #: The advice for a node that waits to join.
 IF_NO_MEMBER = (
@@ -145,7 +145,7 @@ def no_cluster_advice(knows_cluster: bool) -> str:
     if knows_cluster:
         return (
             "Its cluster exists. If another process has its id, stop this one. Otherwise start the members. If they run, restart "
-            "this node with the address of one in join=. If none of them has a sound log, see docs/how-to/repair.md"
+            "this node with the address of one in join=. If none of them has a sound log, see `paxos help repair`"
         )
     return (
         "A new cluster waits for all its nodes. Then run `paxos init` once, unless it has auto_init. If there was data, do not "

@@ -68,12 +68,13 @@ def check_database(folder: str) -> None:
 def main(folder: str) -> None:
     check_files()
     check_database(folder)
+    command = Path(sys.executable).with_name("paxos")
+    assert subprocess.check_output([command, "help", "repair"], cwd=folder).startswith(b"# Repair")
     if sys.argv[1:] == ["--without-extras"]:
         secret = os.urandom(32)
         check_cluster(folder, {node_id: {"secret": secret} for node_id in (1, 2)})
         return
     importlib.import_module("paxos.remote.metrics.page")  # reads the files of the status page
-    command = Path(sys.executable).with_name("paxos")
     subprocess.run([command, "certs", "certs", "--nodes", "1,2"], cwd=folder, check=True)
     check_cluster(folder, {node_id: {"tls": f"{folder}/certs/node-{node_id}"} for node_id in (1, 2)})
     subprocess.run([command, "demo", "--json"], cwd=folder, check=True)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the wheel in wheelhouse/ into a fresh environment and runs the demo from outside the tree.
+# Installs the wheel in wheelhouse/ into a fresh environment and runs the demo and some tests from outside the tree.
 # Usage: wheels/try.sh PYTHON
 set -euo pipefail
 python=$1
@@ -23,3 +23,6 @@ symbols=$(nm --dynamic env/lib/*/site-packages/paxos/native/network/_host.*.so)
 grep -q __stack_chk_fail <<<"$symbols" || fail "the wheel was built without stack protection"
 grep -q printf_chk <<<"$symbols" || fail "the wheel was built without FORTIFY"
 env/bin/python "$top/wheels/check.py"
+env/bin/python -m pip install --quiet --disable-pip-version-check \
+    $(env/bin/python -c 'import sys, tomllib; print(*tomllib.load(sys.stdin.buffer)["tool"]["cibuildwheel"]["test-requires"])' <"$top/pyproject.toml")
+bash "$top/wheels/test.sh" env/bin/python

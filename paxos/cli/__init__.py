@@ -1,4 +1,4 @@
-"""The command ``paxos``. It needs the extra ``cypaxos[cli]``.
+"""The command ``paxos``. It needs the extra ``cypaxos[cli]``, except for ``paxos help``.
 
 Exit status:
 
@@ -24,6 +24,7 @@ import importlib
 import sys
 from collections.abc import Sequence
 
+from paxos.cli import pages
 from paxos.group.tasks.garbage import freeze_if_slow
 
 __all__ = ["main"]
@@ -64,5 +65,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             return 1
         if (error.name or "").partition(".")[0] not in ("click", "cryptography", "prometheus_client", "rich"):
             raise
+        given = sys.argv[1:] if arguments is None else list(arguments)
+        if given[:1] == ["help"]:
+            return pages.print_plain(given[1:])
         print(f"paxos: the command line needs {error.name}: pip install 'cypaxos[cli]'", file=sys.stderr)
         return 1

@@ -191,7 +191,7 @@ def upgrade(group: str | None, at: Target) -> None:
     """Put new rules and formats in force. All nodes must have the new code.
 
     All groups of a kind share one version of the rules, and the whole cluster has one format. There is no way back. If some
-    members still have the old code, the command names them. Typed classes need no upgrade. See docs/how-to/bytes.md.
+    members still have the old code, the command names them. Typed classes need no upgrade. See `paxos help bytes`.
     """
     at.run(lambda client: _upgrade(client, group), late=". You may repeat the command")
 
@@ -254,7 +254,7 @@ def skip(instance: int, index: int, checksum: str, group: str | None, yes: bool,
 
     The alarm apply-failed names INSTANCE, INDEX, CHECKSUM and the group. Ask a node that has raised this alarm. The command
     also skips the following failures of the same method and error, among the calls that are in the log already. See
-    docs/how-to/repair.md.
+    `paxos help repair`.
     """
 
     async def skip_in(client: Operator, name: str) -> tuple[str, FailedValue | None]:
@@ -368,7 +368,7 @@ def drop(group: str, force: bool, at: Target, timeout: float) -> None:
     """Drop a group, and DELETE ITS DATA on all nodes.
 
     Ask any node. The drop needs a majority of the cluster, and a majority of the nodes of the group. After a drop has begun,
-    the cluster finishes it by itself, even if this command fails. See docs/how-to/groups.md.
+    the cluster finishes it by itself, even if this command fails. See `paxos help groups`.
     """
 
     async def work(client: Operator) -> None:
@@ -398,7 +398,7 @@ def reset_time(group: str, at: Target) -> None:
 
     Correct the clocks of all nodes first. Then run this command for each group that has the alarm, at one node of this group.
     The agreed time goes back to the wall clocks of a majority. Leases, timers and keys stay as they are. See
-    docs/explanation/reads-and-time.md.
+    `paxos help reads-and-time`.
     """
     at.run(
         lambda client: _group(client, group).admin.reset_time(timeout=TIMEOUT_SECONDS),

@@ -37,7 +37,7 @@ def command(names: tuple[str, ...], yes: bool, at: Target | None, path: Path | N
 
     The command shows the counts in all groups, and asks. Without a NAME, it offers all that no member's class has. Writes go on
     meanwhile. Once the drop is recorded, the cluster finishes it by itself. A stopped lone node may also drop a NAME of its last
-    class, and does so at its next start. See docs/how-to/change-your-code.md.
+    class, and does so at its next start. See `paxos help change-your-code`.
     """
     if yes and not names:
         raise click.UsageError("--yes needs the names to drop. The command without --yes lists them")

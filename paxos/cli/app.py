@@ -14,8 +14,8 @@ from paxos.cli.output import complain
 
 #: Each subcommand is the object ``command`` in the module with its name.
 SUBCOMMANDS: Final = (
-    "admin", "backup", "bench", "certs", "demo", "doctor", "export", "import", "init", "inspect", "member", "recover",
-    "run", "shell", "sim", "sql", "status",
+    "admin", "backup", "bench", "certs", "demo", "doctor", "export", "help", "import", "init", "inspect", "member",
+    "recover", "run", "shell", "sim", "sql", "status",
 )  # fmt: skip
 
 EXAMPLES = """\b
@@ -25,6 +25,7 @@ Examples:
   paxos run node.toml --node-id 1
   paxos init -c node.toml            # once, when all nodes of a new cluster run
   paxos status -c node.toml
+  paxos help repair                  # `paxos help` lists all guides
   paxos shell -c node.toml
   paxos sql shop "select count(*) from orders" -c node.toml
   paxos inspect state -c node.toml

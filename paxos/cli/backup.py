@@ -32,7 +32,7 @@ GROUPS_SHOWN: Final = 20
 def command() -> None:
     """Go back to an earlier state, or save a cluster to a file.
 
-    The setting `archive` keeps a backup current. `paxos inspect verify` checks it. See docs/how-to/backup.md.
+    The setting `archive` keeps a backup current. `paxos inspect verify` checks it. See `paxos help backup`.
     """
 
 
@@ -77,7 +77,7 @@ def create(file: str, at: Target, partial: bool, rate: float | None, timeout: fl
     """Write a backup of a running cluster to a new FILE. With -, it goes to stdout.
 
     The backup has every write that was acknowledged before the command began. FILE appears only after it is complete,
-    verified and on disk. An existing file is never overwritten. See docs/how-to/backup.md.
+    verified and on disk. An existing file is never overwritten. See `paxos help backup`.
     """
     if file == "-" and sys.stdout.isatty():
         raise click.UsageError("stdout is a terminal: name a file, or use a pipe")

@@ -45,7 +45,7 @@ def command(file: str, only: tuple[str, ...], group: str, before: Moment | None,
     only when it is complete, and only its owner can read it. With -, JSON Lines go to stdout.
 
     The command needs none of your code and little memory, but room in $TMPDIR for about three times the state. At a running
-    node, the user needs the right +backup. See docs/how-to/your-data.md.
+    node, the user needs the right +backup. See `paxos help your-data`.
     """
     if file != "-" and not file.endswith((".jsonl", *_SQLITE_SUFFIXES)):
         raise click.UsageError(f"the name {file} does not say the format. Let it end with .jsonl or .sqlite")

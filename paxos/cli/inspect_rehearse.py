@@ -148,7 +148,7 @@ def _findings(reports: list[Rehearsal]) -> Iterator[str]:
             arg for key in ("at", "path", "group") if given[key] for arg in (f"--{key}", str(given[key]))
         ]
         yield f"`paxos inspect history {shlex.join(args)} --from {found.first} --to {found.last}` shows the values."
-        yield "The cause may also be an installed library or a setting: see docs/how-to/repair.md."
+        yield "The cause may also be an installed library or a setting: see `paxos help repair`."
 
 
 def _comparisons(reports: list[Rehearsal]) -> Iterator[str]:

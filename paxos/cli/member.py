@@ -149,7 +149,7 @@ def _change(change: Callable[..., Awaitable[Members]]) -> click.Command:
 def command() -> None:
     """Change the members of a running cluster, at any of its nodes.
 
-    You may repeat a command: if the change is already made, it succeeds. See docs/how-to/members.md.
+    You may repeat a command: if the change is already made, it succeeds. See `paxos help members`.
     """
 
 
@@ -301,7 +301,7 @@ def rebalance(
     """Spread the groups evenly over the zones and nodes. Shows its plan, asks, and moves a few groups at a time.
 
     All groups take writes meanwhile. You may interrupt the command, and repeat it. It refuses while a member is down, or a
-    deployment is open. Across machines, each voter needs serve at a TCP address. See docs/how-to/grow.md.
+    deployment is open. Across machines, each voter needs serve at a TCP address. See `paxos help grow`.
     """
 
     async def show_plan(client: Operator) -> RebalancePlan:

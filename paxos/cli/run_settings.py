@@ -53,7 +53,7 @@ class RedisSettings(Access):
 
 @dataclass(frozen=True)
 class RunSettings:
-    """The checked settings of a node; see docs/how-to/run.md. All paths are absolute."""
+    """The checked settings of a node; see ``paxos help run``. All paths are absolute."""
 
     node_id: int = 0
     cluster: dict[int, str] = field(default_factory=dict)

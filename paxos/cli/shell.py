@@ -144,7 +144,7 @@ def command(script: BinaryIO | None, lines: tuple[str, ...], app: Any, group: st
     """Read and correct rows, in Python with your classes.
 
     It runs SCRIPT, -c CODE or stdin. At a terminal, it is an interactive shell: IPython, if that is installed. The code has the
-    names of the module of your class, and those below. See docs/how-to/your-data.md.
+    names of the module of your class, and those below. See `paxos help your-data`.
 
     \b
       client  runs the commands and queries of the group

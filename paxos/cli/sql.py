@@ -45,7 +45,7 @@ def command() -> None:
     """Use replicated SQLite databases. Without a subcommand, this is the shell.
 
     A database is a group. So `paxos backup`, `paxos member` and the other commands work for databases, too. See
-    docs/how-to/sqlite.md.
+    `paxos help sqlite`.
     """
 
 

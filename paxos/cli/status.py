@@ -72,7 +72,7 @@ def _expiring(told: dict[str, Any]) -> Iterator[str]:
         yield ""
         yield from _item(
             f"note: a certificate of {_nodes(soon)} expires in {_duration(min(soon.values()))}",
-            "what to do: Unless a tool renews it, replace it before then; see docs/how-to/security.md",
+            "what to do: Unless a tool renews it, replace it before then; see `paxos help security`",
         )
 
 

@@ -17,8 +17,8 @@ _PORT: Final = Port(
     acl_file="redis.acl_file",
     tls="redis.tls",
     client_ca="redis.client_ca",
-    page="docs/how-to/security.md",
-    commands_page="docs/reference/redis-commands.md",
+    page="`paxos help security`",
+    commands_page="`paxos help redis-commands`",
     lacking=LACKING | LACKING_SUBCOMMANDS,
 )
 

@@ -81,7 +81,7 @@ def check_storage(kind: type[StateMachine]) -> None:
             raise ConfigError(
                 f"{kind.__name__} has last_applied() but no apply_batch(). An instance has many values, so after a crash between "
                 "two calls of apply(), the node would skip the rest. Define apply_batch(), and commit all its values in one "
-                "transaction with the number of the instance; see docs/how-to/bytes.md"
+                "transaction with the number of the instance; see `paxos help bytes`"
             )
         return
     if missing:
@@ -106,7 +106,7 @@ class StateMachine:
 
     **Determinism.** The result of ``apply`` and the new state must depend on the old state and the value only. Do not
     use clocks, random numbers, ``hash()`` of strings, or the order of a set. The nodes compare their results. If you define a
-    method ``digest()`` that returns a checksum of the state, they compare this, too; see docs/how-to/repair.md.
+    method ``digest()`` that returns a checksum of the state, they compare this, too; see ``paxos help repair``.
 
     **Time.** ``self.paxos.instance`` is the number of the present instance, and ``self.paxos.now`` is its timestamp.
     ``self.paxos.steady`` measures durations; see :class:`paxos.Context`. All three are the same on all nodes and in each replay.

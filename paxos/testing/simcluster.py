@@ -235,7 +235,7 @@ class SimCluster:
     :param kinds: the kinds of groups that the nodes know, as for :meth:`paxos.Node.open`.
     :param seed: decides the faults, the delays and the order of events.
     :param faults: "all", "none", or names of groups and kinds of faults, such as "crash,loss"; see
-        docs/how-to/testing.md. Faults occur during the first ``seconds`` simulated seconds.
+        ``paxos help testing``. Faults occur during the first ``seconds`` simulated seconds.
     :param invariant: a function that is called after each commit or each instance of bytes that a node has applied, and
         for all nodes after :meth:`settle`.
     :param limit: the maximum number of simulated seconds for one :meth:`run`.

@@ -71,7 +71,7 @@ class Replicated(StateMachine):
     ``typing_extensions.override`` or ``typing.override``. Otherwise the definition of the class raises TypeError.
 
     **New code.** Restart the nodes one by one. A release may add to the schema, and gives no stored value another meaning.
-    A rename needs :func:`stored_as`, and a removal needs :func:`retired`. See docs/how-to/change-your-code.md.
+    A rename needs :func:`stored_as`, and a removal needs :func:`retired`. See ``paxos help change-your-code``.
     """
 
     emits: ClassVar[Any] = ()
@@ -102,7 +102,7 @@ class Replicated(StateMachine):
         if has_numbers and "versions" not in annotated_names(cast("type", cls)):
             raise TypeError(
                 f"{cls.__name__} needs no `versions`, because only the leader runs its commands. Remove the line; see "
-                "docs/how-to/change-your-code.md"
+                "`paxos help change-your-code`"
             )
 
     def emit(self, topic: str, event: object) -> None:

@@ -286,7 +286,7 @@ def test_the_text(original: Path, app_with_fault: Any) -> None:
         The replay of the main state machine began with a new object.
         The instances ~ to ~ share one checksum, so the log cannot say which value differs. Replayed instances with values ...
         `paxos inspect history --app ~:Till --path ~/1 --from ~ --to ~` shows the values.
-        The cause may also be an installed library or a setting: see docs/how-to/repair.md.
+        The cause may also be an installed library or a setting: see `paxos help repair`.
         groups: 1; instances with values replayed: 2
         found equal: the results of 1 instances, and ~ digests of the state
         groups not rehearsed (see --kind and --group): 3 of kind 'bank', 1 of kind 'notes'

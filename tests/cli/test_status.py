@@ -155,7 +155,7 @@ def test_the_whole_screen(monkeypatch: pytest.MonkeyPatch) -> None:
         note: databases may use less than the disk has free, because most of a volume is reserved for the log and for full ...
 
         note: a certificate of node 3 expires in 2 h
-          what to do: Unless a tool renews it, replace it before then; see docs/how-to/security.md
+          what to do: Unless a tool renews it, replace it before then; see `paxos help security`
 
         problem: it is bad
           what to do: Mend it

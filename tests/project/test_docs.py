@@ -9,6 +9,7 @@ joins a block with the one before it.
 
 from __future__ import annotations
 
+import ast
 import doctest
 import fcntl
 import functools
@@ -202,9 +203,20 @@ def test_the_list_of_pages_has_each_page() -> None:
     assert pages - set(listed) == {"README.md"}
 
 
+def test_no_message_names_a_file_that_a_wheel_lacks() -> None:
+    """Only comments and docstrings for maintainers may name a file. Users get ``paxos help``."""
+    for path in [path for path in sources() if path.suffix == ".py"]:
+        tree = ast.parse(path.read_text())
+        docstrings = [node.value for node in ast.walk(tree) if isinstance(node, ast.Expr) and path.parent.name != "cli"]
+        texts = [
+            str(node.value) for node in ast.walk(tree) if isinstance(node, ast.Constant) and node not in docstrings
+        ]
+        assert not [text for text in texts if re.search(r"docs/[\w/-]+\.md", text)], path
+
+
 def test_each_page_that_the_code_names_exists() -> None:
     named = {page for path in sources() for page in re.findall(r"docs/[\w/-]+\.md", path.read_text())}
-    assert "docs/reference/options.md" in named
+    assert "docs/internals/log-format.md" in named
     assert [page for page in sorted(named) if not (TOP / page).exists()] == []
 
 

@@ -17,7 +17,7 @@ COUNTS = {
     "public errors": 28,
     "public names": 72,
     "methods of StateMachine": 18,
-    "top-level commands": 17,
+    "top-level commands": 18,
 }
 
 

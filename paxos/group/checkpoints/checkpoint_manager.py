@@ -440,7 +440,7 @@ class CheckpointManager:
                 "%s are other ones in the child process that makes checkpoints, so its checkpoint was discarded. Until its "
                 "restart, this node makes checkpoints itself, and applies nothing meanwhile. Perhaps the state machine depends "
                 "on a setting that only main() makes, or restore() does not give back the whole state. See "
-                "docs/how-to/repair.md",
+                "`paxos help repair`",
                 error, level=logging.ERROR,
             )  # fmt: skip
         if isinstance(error, OtherCode | MirrorDiffers):

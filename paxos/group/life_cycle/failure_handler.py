@@ -130,7 +130,7 @@ class FailureHandler:
             self._alarms.sound(
                 "apply-failed",
                 "%s. It applies no values, but still votes. If another node has this checkpoint or a later one, this node "
-                "continues by itself. Otherwise, repair the disk and restart the node; see docs/how-to/repair.md",
+                "continues by itself. Otherwise, repair the disk and restart the node; see `paxos help repair`",
                 text, instance=instance, error=error,
             )  # fmt: skip
             self._state.fail(error, text, resumes_from)
@@ -141,7 +141,7 @@ class FailureHandler:
                 text += ". A restart lets it try again"
             self._alarms.sound(
                 "apply-failed",
-                "%s. This node applies no values, but still votes; see docs/how-to/repair.md%s",
+                "%s. This node applies no values, but still votes; see `paxos help repair`%s",
                 text, way_out, instance=instance, index=value.index if value else None,
                 checksum=value.checksum if value else None,
             )  # fmt: skip
@@ -150,7 +150,7 @@ class FailureHandler:
         self._alarms.sound(
             "apply-failed",
             "the state machine raised at instance %d%s. This node stops applying and gives up the leadership, but "
-            "still votes. Give the node what it lacks, such as memory or a module (see docs/how-to/repair.md), and restart the "
+            "still votes. Give the node what it lacks, such as memory or a module (see `paxos help repair`), and restart the "
             "node: it continues with instance %d%s",
             instance, which, instance, way_out, instance=instance, index=value.index if value else None,
             checksum=value.checksum if value else None, error=error,

@@ -78,7 +78,7 @@ def ways_on(revision: int) -> str:
     return (
         "If the code or its settings have changed, start the node with the old ones, and make the change as a new "
         f"version. If you know that the change is harmless, give each node results_revision={revision + 1} together "
-        "with the new code, and keep this option. See docs/how-to/repair.md"
+        "with the new code, and keep this option. See `paxos help repair`"
     )
 
 

@@ -338,7 +338,7 @@ cdef int _check_own(TlsContext *c, object credentials, int purpose, dict trusted
             refused = o.X509_STORE_CTX_get_current_cert(check)
             if refused != NULL and _facts(refused)[0] in trusted:
                 raise ConfigError(f"other nodes would refuse the authority in {credentials.authorities.path}: {why}. Check "
-                                  "the clock, or replace the authority; see docs/how-to/security.md")
+                                  "the clock, or replace the authority; see `paxos help security`")
             raise ConfigError(f"other nodes would refuse {credentials.certificate.path}: {why}. Check the clock, or get a valid "
                               f"certificate for servers and clients, from an authority in {credentials.authorities.path}")
         chain = o.X509_STORE_CTX_get0_chain(check)

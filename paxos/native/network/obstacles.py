@@ -18,7 +18,7 @@ _CERTIFICATES: Final = (
 _RENEW: Final = (
     "Run `paxos doctor` on both nodes, and renew the file that it names. If it names none, correct the clocks"
 )
-_TLS: Final = "Give all nodes the same secret= or tls=, and restart those that you change; see docs/how-to/security.md"
+_TLS: Final = "Give all nodes the same secret= or tls=, and restart those that you change; see `paxos help security`"
 _TWICE: Final = "Make sure that only one process has the id of the refused node, and follow its alarm"
 _CAUSES: Final = {
     1: ("a node with another id answers at its address", _ADDRESS),
@@ -33,7 +33,7 @@ _CAUSES: Final = {
     ),
     4: ("one side knows the other with another data directory", _TWICE),
     5: ("it has other nodes in cluster=", "Give all nodes the same cluster=, and restart those that you change"),
-    6: ("its release has no version of the protocol in common", "Run the same release; see docs/how-to/deploy.md"),
+    6: ("its release has no version of the protocol in common", "Run the same release; see `paxos help deploy`"),
     7: ("it knows a newer process or data directory of {own}", _TWICE),
     100: ("it does not have the secret of {own}", _TLS),
     101: ("its certificate is of another authority or cluster, or is unfit for a node", _CERTIFICATES),

@@ -174,7 +174,7 @@ class Bucket:
             if not self._has_read and _NO_CREDENTIALS.search(text):
                 raise StorageError(
                     f"{self.location}: the credentials are missing. Give this machine a role, or add ?login=FILE to the archive; "
-                    f"see docs/how-to/backup.md. The search for them has ended with: {text}"
+                    f"see `paxos help backup`. The search for them has ended with: {text}"
                 ) from None
             raise (_Away if _TRANSIENT.search(str(error)) else StorageError)(f"{self.location}: {text}") from None
         except BaseException as error:

@@ -19,7 +19,7 @@ MOST_GROUPS: Final = 200
 
 LOST: Final = (
     "The group has lost its majority for good: of its voters {voters}, the nodes {lost} have lost their data directory or have "
-    "left the cluster. Keep all data directories. 'A group that has lost its majority' in docs/how-to/groups.md has the ways out"
+    "left the cluster. Keep all data directories. 'A group that has lost its majority' in `paxos help groups` has the ways out"
 )
 
 

@@ -1,6 +1,6 @@
 """The whole cluster as one node sees it, in plain data. ``paxos status`` and the status page show these data.
 
-docs/how-to/monitor.md describes their form in JSON. All texts are printable, but they are not escaped for HTML.
+``paxos help monitor`` describes their form in JSON. All texts are printable, but they are not escaped for HTML.
 """
 
 from __future__ import annotations
@@ -384,7 +384,7 @@ def _fatal_zones(groups: Groups, facts: dict[int, Facts]) -> Iterator[Problem]:
     if len(spread) >= ENOUGH_VOTERS and (zone := placement.fatal_zone(voters, voters, ENOUGH_VOTERS)):
         yield Problem(
             f"the loss of zone {printable(zone)} would stop the cluster, because at least half of all voters are there",
-            "Add nodes in other zones, or remove nodes of this one; see docs/how-to/grow.md",
+            "Add nodes in other zones, or remove nodes of this one; see `paxos help grow`",
         )
 
     @functools.cache

@@ -41,8 +41,8 @@ _PORT: Final = Port(
     acl_file="access.acl_file",
     tls="access.tls",
     client_ca="access.client_ca",
-    page="docs/how-to/other-processes.md",
-    commands_page="docs/how-to/other-processes.md",
+    page="`paxos help other-processes`",
+    commands_page="`paxos help other-processes`",
     waiver="If you trust everybody who reaches it, add insecure=True. ",
 )
 

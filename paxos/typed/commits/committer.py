@@ -224,6 +224,6 @@ class Committer(CommitLoop):
                 "may also declare the exception with raises="
             )
         self._alarms.sound(
-            "command-failed", "%s; see docs/how-to/repair.md. This alarm comes at most once in a minute", text,
+            "command-failed", "%s; see `paxos help repair`. This alarm comes at most once in a minute", text,
             level=logging.ERROR, instance=instance, error=error,
         )  # fmt: skip

@@ -43,7 +43,7 @@ from paxos.typed.tables.names import (
     union_of,
 )
 
-GUIDE: Final = "docs/how-to/change-your-code.md"
+GUIDE: Final = "`paxos help change-your-code`"
 #: The shortest texts of a float, an int and a token that may come from a clock or from chance.
 _GENERATED_FLOAT_CHARS, _GENERATED_INT_CHARS, _GENERATED_TOKEN_CHARS = 12, 10, 6
 #: ``time.time()`` has been larger since 2001.

@@ -1,0 +1,65 @@
+"""Finds the pages of ``paxos help``. It needs no extra, so an operator can read them wherever the library is installed."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+#: The pages in a checkout. setup.py copies the same ones into the folder ``pages`` of a wheel.
+_IN_DOCS: Final = "how-to/*.md", "reference/redis-commands.md", "explanation/reads-and-time.md"
+_PACKAGE: Final = Path(__file__).resolve().parent.parent
+_COMMENT: Final = re.compile(r"^<!--.*?-->\n", re.MULTILINE | re.DOTALL)
+_CODE_OR_LINK: Final = re.compile(
+    r"(?s:^```.*?^```)|`[^`\n]*`|!?\[(?P<text>[^]]+)\]\((?P<target>[^) ]+)\)", re.MULTILINE
+)
+
+
+def paths() -> dict[str, Path]:
+    """Returns the files of the pages by their names."""
+    found = [*(_PACKAGE / "pages").glob("*.md")] or [
+        path for pattern in _IN_DOCS for path in (_PACKAGE.parent / "docs").glob(pattern)
+    ]
+    return dict(sorted((path.stem, path) for path in found))
+
+
+def listing() -> str:
+    """Returns a line with the name and the title of each page."""
+    titles = {name: path.read_text("utf-8").partition("\n")[0].removeprefix("# ") for name, path in paths().items()}
+    return "\n".join(f"paxos help {name:<18}{title}" for name, title in titles.items())
+
+
+def markdown(name: str) -> str:
+    """Returns a page. A link to another page becomes the command that shows it."""
+    pages = paths()
+
+    def unlinked(found: re.Match[str]) -> str:
+        if found["target"] is None or "://" in found["target"]:
+            return found[0]
+        file = found["target"].partition("#")[0]
+        # Other folders have pages with the same names as guides.
+        is_page = file.endswith(".md") and any(
+            Path("how-to", file).match(each) or file == f"../{each}" for each in _IN_DOCS
+        )
+        other = Path(file).stem
+        return (
+            f"{found['text']} (`paxos help {other}`)" if is_page and other in pages and other != name else found["text"]
+        )
+
+    return _CODE_OR_LINK.sub(unlinked, _COMMENT.sub("", pages[name].read_text("utf-8")))
+
+
+def print_plain(arguments: Sequence[str]) -> int:
+    """Runs ``paxos help`` without the extra ``cli``. Returns the exit status."""
+    if not arguments or arguments[0] in ("-h", "--help"):
+        print(listing())
+    elif len(arguments) == 1 and arguments[0] in paths():
+        print(markdown(arguments[0]), end="")
+    else:
+        print(
+            f"paxos help: there is no page {' '.join(arguments)!r}. These are the pages:\n{listing()}", file=sys.stderr
+        )
+        return 2
+    return 0

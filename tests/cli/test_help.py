@@ -1,0 +1,68 @@
+"""``paxos help`` shows each page that a message names, also from a wheel and without extras."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import paxos
+from paxos.cli import main, pages
+
+WITHOUT_EXTRAS = "import sys; sys.modules.update(click=None, rich=None); from paxos.cli import main; sys.exit(main())"
+
+
+def without_extras(*arguments: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-c", WITHOUT_EXTRAS, *arguments]
+    return subprocess.run(command, capture_output=True, text=True, check=False)
+
+
+def test_each_page_that_the_package_names_exists() -> None:
+    texts = [path.read_text() for path in Path(paxos.__file__).parent.rglob("*.py*") if path.suffix != ".pyc"]
+    named = {name for text in texts for name in re.findall(r"`paxos help ([a-z-]+)`", text)}
+    assert {"repair", "redis-commands", "reads-and-time"} <= named <= pages.paths().keys()
+
+
+def test_the_list_has_the_command_and_the_title_of_each_page(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["help"]) == 0
+    listed = capsys.readouterr().out
+    assert re.search(r"^paxos help repair +Repair", listed, re.MULTILINE)
+    assert without_extras("help").stdout == listed
+
+
+def test_a_pipe_gets_the_plain_page_with_and_without_extras(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["help", "repair"]) == 0
+    page = capsys.readouterr().out
+    assert page.startswith("# Repair")
+    assert "(`paxos help backup`)" in page
+    assert without_extras("help", "repair").stdout == page
+
+
+def test_an_unknown_page_names_the_others(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["help", "../README"]) == 2
+    assert "repair" in capsys.readouterr().err
+    run = without_extras("help", "nothing")
+    assert (run.returncode, "paxos help repair" in run.stderr) == (2, True)
+    assert "pip install 'cypaxos[cli]'" in without_extras("status").stderr
+
+
+@pytest.mark.parametrize("name", pages.paths())
+def test_a_page_keeps_its_code_and_has_no_link_to_a_file(name: str) -> None:
+    blocks = re.compile(r"^```.*?^```", re.MULTILINE | re.DOTALL)
+    page = pages.markdown(name)
+    assert blocks.findall(page) == blocks.findall(pages.paths()[name].read_text("utf-8"))
+    assert not re.findall(r"\]\((?!http)[^) ]+\)|<!--", re.sub(r"`[^`\n]*`", "", blocks.sub("", page)))
+
+
+def test_a_terminal_gets_each_word_of_a_table(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("TTY_COMPATIBLE", "1")
+    monkeypatch.setenv("COLUMNS", "50")
+    assert main(["help", "repair"]) == 0
+    shown = capsys.readouterr().out
+    assert "# Repair" not in shown
+    assert shown.count("…") == pages.markdown("repair").count("…")
