@@ -77,7 +77,7 @@ class Group:
         """Applies a command of a :class:`Replicated`, or a value in bytes, exactly once. Returns its result.
 
         When the call returns, the value is on the disks of a majority, and applied on this node. The call retries after a leader
-        change. A client also fails over to its next node. Calls that begin together share one write to the log. Their order is
+        change. A client also fails over to its next node. Calls that begin together usually share a log write. Their order is
         not defined; :meth:`execute_many` keeps an order. Cancelling a call does not withdraw its value.
 
         The leader runs a command, and logs its changes. A retry may run it again, but only one run counts.

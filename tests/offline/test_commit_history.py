@@ -57,7 +57,6 @@ def paid(account: str) -> CommittedCall:
 async def test_a_refused_call_keeps_its_name_and_its_outcome(sim: Archiving, keys: Any, refusals: int) -> None:
     client = await sim.connect()
     await client.execute(Closing.pay("first"), key="first")
-    client._link.collector.is_alone = False  # so all calls share a batch
     calls = Closing.close("eve"), Closing.pay("ada"), Closing.close("eve"), Closing.pay("bob"), Closing.pay("cy")
     pending = [client.execute(call, key=key) for call, key in zip(calls, keys, strict=True)]
     refusal, *_ = await asyncio.gather(*pending, return_exceptions=True)

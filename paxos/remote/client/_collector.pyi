@@ -43,9 +43,6 @@ class CallList:
 class RequestCollector:
     """The requests of one link that still take calls. Use it in the event loop only."""
 
-    is_alone: bool
-    """Whether the next call is likely to be the only one, so that it must not wait for others."""
-
     def __init__(self, link: object, loop: asyncio.AbstractEventLoop) -> None: ...
     @property
     def is_empty(self) -> bool: ...
@@ -62,7 +59,10 @@ class RequestCollector:
         """Keeps ``calls`` open until the next iteration of the event loop, and then calls ``send``."""
 
     def note_lone_answer(self, number: int) -> None:
-        """Call this when a request with a single call has its result. Unless another has followed, the next call goes alone."""
+        """Call this when a request with a single call has its result."""
+
+    def expects_lone_call(self) -> bool:
+        """Whether the last few calls have come one after the other. The next one then does not wait for others."""
 
     def send_all(self) -> None: ...
 

@@ -9,6 +9,8 @@ from paxos.group.tasks._pending import is_foreign
 from paxos.group.tasks.completion import complete_with, nanoseconds
 
 cdef object running_loop = asyncio._get_running_loop       # None outside a loop, and in a forked child
+# After so many lone calls in a row, the next one does not wait for others. A wrong guess splits a request, and costs a commit.
+cdef Py_ssize_t LONE_CALLS = 4
 
 
 cdef class CallList:
@@ -76,7 +78,8 @@ cdef class RequestCollector:
     cdef dict open                  # by the group and the options that their calls have in common
     cdef list senders               # for each open list: the list, and the function that sends it
     cdef Py_ssize_t requests        # how many were opened
-    cdef public bint is_alone
+    cdef Py_ssize_t last_shared     # the number of the last request that had several calls, or overlapped the next one
+    cdef bint was_alone             # whether the newest request had one call, and has its answer
 
     def __init__(self, link, loop):
         self.link, self.loop, self.open, self.senders = link, loop, {}, []
@@ -105,13 +108,18 @@ cdef class RequestCollector:
         self.senders.append((calls, send))
         self.open[kind] = calls
 
+    cpdef bint expects_lone_call(self) noexcept:
+        return self.was_alone and self.requests - self.last_shared >= LONE_CALLS
+
     cdef Py_ssize_t new_number(self) noexcept:
-        self.is_alone = False
+        if not self.was_alone:
+            self.last_shared = self.requests
+        self.was_alone = False
         self.requests += 1
         return self.requests
 
     cpdef note_lone_answer(self, Py_ssize_t number):
-        self.is_alone = number == self.requests
+        self.was_alone |= number == self.requests
 
     cdef int collect_calls(self, kind, CallList calls, send) except -1:
         calls.collector, calls.number = self, self.new_number()
@@ -134,7 +142,7 @@ cdef class RequestCollector:
 
 cdef bint _goes_alone(RequestCollector collector, completion, group) except -1:
     """Only a request for many calls can bind a handle to its group, or leave out a call that was cancelled."""
-    return collector.is_alone and (not group.wire_name or group.bound) and not completion.done()
+    return collector.expects_lone_call() and (not group.wire_name or group.bound) and not completion.done()
 
 
 def collecting_writes(new_request, new_lone):

@@ -3,7 +3,7 @@
 Calls that begin in the same iteration of the event loop share a request, if they have the same group, class and options. Their
 timeouts may differ; see :mod:`paxos.group.calls.deadlines`. The client, not its node, is the caller in
 :mod:`paxos.group.system.caller_table`. So a batch keeps its name after a failover.
-A call does not wait for others if the last request had a single call, and has got its result; see ``_lone_calls.pyi``.
+A call does not wait for others if the last few calls have come one after the other; see ``_lone_calls.pyi``.
 
 Handles share requests, too. A new handle has only a name. It is bound to a group when its call gets a result (rule 41).
 

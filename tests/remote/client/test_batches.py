@@ -121,7 +121,6 @@ async def faked(path: Path, answer: Callable[[list[bytes]], bytes | None]) -> As
 
 
 def begun(client: Any, values: Iterable[Any], keys: bool) -> list[Any]:
-    client._link.collector.is_alone = False  # or the first call might not wait for the others
     return [asyncio.ensure_future(client.execute(value, key=os.urandom(8) if keys else None)) for value in values]
 
 

@@ -42,8 +42,10 @@ async def warm_client(world: SimCluster) -> Any:
     """Returns a client whose next call goes alone."""
     await world.settle()
     client: Any = await world.connect(1)
-    assert await client.execute(Till.add(1)) == 1
-    assert client._link.collector.is_alone
+    for amount in 1, 0, 0, 0:
+        assert not client._link.collector.expects_lone_call()
+        assert await client.execute(Till.add(amount)) == 1
+    assert client._link.collector.expects_lone_call()
     return client
 
 
@@ -76,14 +78,18 @@ async def test_calls_in_a_row_need_no_coroutine(world: SimCluster, key: str | No
     assert len(world.node(1)._runtime.first.applier.machines.system.callers.decided()[0][3]) == 1, "the watermark rises"
 
 
+@pytest.mark.parametrize(
+    ("bursts", "expected"),
+    [([10] * 3, [1, 9, 10, 10]), ([2] * 6, [1, 1, 2, 2, 2, 2, 2]), ([5, 1] * 3, [1, 4, 1, 5, 1, 5, 1])],
+)
 @simulate(Till, **QUIET)
-async def test_a_burst_shares_one_request_again_after_its_first_round(world: SimCluster) -> None:
+async def test_only_the_first_burst_is_split(world: SimCluster, bursts: list[int], expected: list[int]) -> None:
     client, sizes = await warm_client(world), []
     begin = client._link.begin
     with patch.object(client._link, "begin", lambda call: (sizes.append(len(call.arguments) - 4), begin(call))):
-        for _ in range(3):
-            await asyncio.gather(*[client.execute(Till.add(1)) for _ in range(10)])
-    assert sizes == [1, 9, 10, 10]
+        for calls in bursts:
+            await asyncio.gather(*[client.execute(Till.add(1)) for _ in range(calls)])
+    assert sizes == expected
 
 
 @simulate(Till, **QUIET)
@@ -91,7 +97,7 @@ async def test_an_earlier_answer_lets_no_call_go_alone(world: SimCluster) -> Non
     client = await warm_client(world)
     first, *others = [asyncio.ensure_future(client.execute(Till.add(1))) for _ in range(3)]
     await first
-    assert not client._link.collector.is_alone
+    assert not client._link.collector.expects_lone_call()
     await asyncio.gather(*others)
 
 
@@ -122,7 +128,7 @@ async def test_a_cancelled_call_frees_its_number(world: SimCluster) -> None:
     call.cancel()
     await asyncio.sleep(1)
     assert await client.execute(Till.add(1)) == 3
-    assert world.node(1)._runtime.first.applier.machines.system.callers.decided()[0][3] == [2]
+    assert world.node(1)._runtime.first.applier.machines.system.callers.decided()[0][3] == [5]
 
 
 @simulate(Till, **QUIET)
