@@ -67,18 +67,18 @@ def test_quiet_tenants(report: Report, start_nodes: Callable[..., Nodes], tiny: 
 
 
 def test_tenth_of_a_core(report: Report, start_nodes: Callable[..., Nodes], tmp_path: Path, tiny: bool) -> None:
-    """Each of 1,000 groups has a busy caller. Goal: 0.8 times the rate of nodes without upkeep."""
+    """Each of 1,000 groups has a busy caller. Goal: 0.8 times the rate of nodes without maintenance."""
     count, seconds, cores = (2, 0.03, 0.5) if tiny else (1000, 10, 0.1)
     with Nodes(tmp_path, shops.Shop, group_count=count) as without:
         clusters = [start_nodes(shops.Shop, group_count=count), without]
         load = {"command": "put", "rows": 100, "clients": count}
         together(clusters, shops.execute, seconds=seconds / 5, **load)  # the nodes spread the leaders meanwhile
-        everywhere([without], probes.end_upkeep)
+        everywhere([without], probes.end_maintenance)
         with quota.limited([member.pid for nodes in clusters for member in nodes.members.values()], cores):
             results = window(clusters, shops.execute, seconds=seconds, **load)
     rates = [result["calls"] / result["seconds"] for result in results]
-    figures = {"against no upkeep": rates[0] / (rates[1] or 1)}
-    for prefix, rate, result in zip(("", "no upkeep: "), rates, results, strict=True):
+    figures = {"against no maintenance": rates[0] / (rates[1] or 1)}
+    for prefix, rate, result in zip(("", "no maintenance: "), rates, results, strict=True):
         figures |= {f"{prefix}calls/s": rate, f"{prefix}failed": sum(result["errors"].values())}
         figures |= {prefix + name: result[name] for name in ("ms a call", "% of a core")}
     report.times("a tenth of a core", [results[0]["ms a call"] / 1000], figures)

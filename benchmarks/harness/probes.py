@@ -37,10 +37,10 @@ async def checkpoint(node: paxos.Node) -> None:
     await resolved(node.admin.checkpoint())
 
 
-def end_upkeep(node: paxos.Node) -> None:
-    """No option does this, because a node needs its upkeep."""
+def end_maintenance(node: paxos.Node) -> None:
+    """No option does this, because a node needs its maintenance."""
     runtime = node._runtime
-    type(runtime)._tend_groups = type(runtime._upkeep).run = lambda self: None
+    type(runtime)._tend_groups = type(runtime._maintenance).run = lambda self: None
     type(runtime._comparisons).continue_with = lambda self, changed: None
 
 

@@ -72,8 +72,8 @@ async def serve(settings: RunSettings, machines: dict[str, Any], say: Say, stop:
                     await port.start(node)
                     stack.push_async_callback(port.close)
                 notify_started()  # all settings have been used, and what follows may need a majority
-                upkeep = [port.look_after(node)] if port else []
-                await keep_running(node, (stop, again), _get_ready(node, settings, missing, say), *upkeep)
+                maintenance = [port.look_after(node)] if port else []
+                await keep_running(node, (stop, again), _get_ready(node, settings, missing, say), *maintenance)
         if again.is_set():
             unfreeze()
 

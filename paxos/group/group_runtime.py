@@ -86,7 +86,7 @@ class GroupRuntime:
     guard: Guard
     tasks: Tasks
     #: The tasks whose steps do not wait for the state machines. Same as ``tasks`` if no method runs on another thread.
-    upkeep: Tasks
+    maintenance: Tasks
     peers: Peers
     proposals: Proposals
     applier: Applier
@@ -482,7 +482,7 @@ class GroupRuntime:
         self.proposals.follow_state()
         failed = change in (StateChange.FAIL, StateChange.DIVERGE)
         if change not in (StateChange.LOSE_STATE, StateChange.DROP, StateChange.LEAVE, StateChange.CLOSE):
-            self.upkeep.background.soon(self._follow_failure)
+            self.maintenance.background.soon(self._follow_failure)
         if failed:
             if self.state.cause.compared:
                 self.checkpoints.retention.server.withdraw()
@@ -567,7 +567,7 @@ class GroupRuntime:
         self.checkpoints.close()
         self.fetcher.close()
         self.tasks.background.close()
-        self.upkeep.background.close()
+        self.maintenance.background.close()
 
     def close(self, gone: Callable[[], PaxosError] = node_closed) -> None:
         """Stops the group, and ends all waiting calls with an error. Later calls raise ``gone()``."""
@@ -585,7 +585,7 @@ class GroupRuntime:
         self.leadership.end()
         self.members.close()
         self.tasks.close(self.state.gone)
-        self.upkeep.close(self.state.gone)
+        self.maintenance.close(self.state.gone)
         self.checkpoints.abandon()
         if self.applier.marked is not None and self.checkpoints.release(self.applier.marked.close):
             self.applier.marked.close()

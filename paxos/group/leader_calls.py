@@ -46,7 +46,7 @@ def hand_over(group: GroupRuntime, node_id: int, completion: Completion) -> Lead
         ask_core(0.05)
     else:  # a timer is pending and the new leader may have just started, so first log the elapsed time in a timestamp
         propose_timestamp(group)
-        group.upkeep.background.later(0.05, partial(ask_core, 0.05))
+        group.maintenance.background.later(0.05, partial(ask_core, 0.05))
     return leader
 
 

@@ -304,7 +304,7 @@ class KvStateMachine(StateMachine):
 
     # -- expiry
 
-    _paxos_upkeep = True  # a paused group hides expired keys anyway, so it may free them
+    _paxos_maintenance = True  # a paused group hides expired keys anyway, so it may free them
 
     def wake_at(self) -> float | None:
         """Returns the steady time of the earliest deadline, but at most ``LONGEST_WAIT_SECONDS`` from now."""

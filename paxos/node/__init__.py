@@ -16,6 +16,6 @@ Each part exists once in a node. The parts that exist once in each group are in 
     the owner                                        NodeRuntime
     opens the node          |-- start ------------>| GroupRuntime.start restores the first group, whose table names the others
     the engine has events   |-- drain ------------>| GroupRuntime.handle, for each group that has events
-    a second has passed     |-- do_regular_work -->| times out calls; `upkeep.py` limits the time for work that can wait
+    a second has passed     |-- do_regular_work -->| times out calls; `maintenance.py` limits the time for work that can wait
     closes the node         |-- close ------------>| GroupRuntime.close ends the calls that still wait
 """

@@ -62,10 +62,10 @@ from paxos.node.cluster.learners import Learners
 from paxos.node.cluster.moved_groups import MovedGroups
 from paxos.node.cluster.versions import Versions
 from paxos.node.hangs import Hangs
+from paxos.node.maintenance import Maintenance
 from paxos.node.node_runtime import NodeRuntime
 from paxos.node.platform import Platform
 from paxos.node.status.survey import Survey
-from paxos.node.upkeep import Upkeep
 
 if TYPE_CHECKING:
     from paxos.node.archive.archiver import Archiver
@@ -76,8 +76,8 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     """Returns a node that is not started yet; see :meth:`NodeRuntime.start`. Makes the state machines of the first group."""
     engine, background = platform.engine, platform.background
     running: dict[int, GroupRuntime] = {}  # only Groups changes this dictionary
-    upkeep = Upkeep(engine, running, background)
-    scheduler = CheckpointScheduler(engine, running, upkeep)
+    maintenance = Maintenance(engine, running, background)
+    scheduler = CheckpointScheduler(engine, running, maintenance)
     shutdown_checksums = ShutdownChecksums(engine.group(0).files(), engine.incarnation, background)
     slow = SlowCalls(engine, options.slow_call, alarms, platform.simulated)
     changes = TableChanges()
@@ -119,7 +119,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     )
     free_space = (lambda: 1 << 40) if platform.simulated else platform.free_space  # a simulated disk has no size
     archiver: Archiver | None = None  # it needs the survey, so it is made later
-    comparisons = Comparisons(running, upkeep)
+    comparisons = Comparisons(running, maintenance)
     survey = Survey(
         groups,
         cluster.missing_voters,
@@ -146,7 +146,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         groups,
         cluster,
         survey,
-        upkeep,
+        maintenance,
         comparisons,
         scheduler,
         Balancer(first, table, running, tasks, LeaderScores(first, options.priority)),
@@ -269,30 +269,32 @@ class _GroupBuilder:
         # Most other parts use the state machines. So their callbacks wait while a method of a state machine runs.
         tasks, peers = Tasks(Shared(platform.background, applier.when_idle), engine.now, guard.report), Peers(engine)
         # Checkpoints free log space, and LastResort gives the group a leader. Both must work while a state machine hangs.
-        upkeep = Tasks(Shared(platform.background, call), engine.now, guard.report) if applier.restores_apart else tasks
+        maintenance = (
+            Tasks(Shared(platform.background, call), engine.now, guard.report) if applier.restores_apart else tasks
+        )
         members = KnownMembers(engine, peers, alarms, self._own)
         store = CheckpointStore(engine.files())
         directory = platform.directory / f"group-{id_}" if id_ else platform.directory
-        maker = platform.new_maker(engine, store, upkeep.background, applier, directory, factory)
+        maker = platform.new_maker(engine, store, maintenance.background, applier, directory, factory)
         checkpoints = platform.manager(
-            engine, store, peers, upkeep, applier, platform.policy, maker, directory, alarms,
+            engine, store, peers, maintenance, applier, platform.policy, maker, directory, alarms,
             partial(self._scheduler.may_begin, id_), platform.free_space, self._sizes,
         )  # fmt: skip
         repair = None if applier.marked is None else Repair(engine, tasks, applier, checkpoints, alarms)
         recovery = GroupRecovery(
-            engine, upkeep.background, applier, checkpoints, repair, directory, self._folders, alarms
+            engine, maintenance.background, applier, checkpoints, repair, directory, self._folders, alarms
         )
         rate = platform.policy.fetch_rate
-        fetcher = Fetcher(engine, peers, upkeep, tasks, applier, checkpoints, recovery, rate, alarms)
+        fetcher = Fetcher(engine, peers, maintenance, tasks, applier, checkpoints, recovery, rate, alarms)
         diverged = applier.failures.diverge
         # Each node has the first group, so only that group compares checksums on a timer. An idle named group has no timer.
         divergence = Divergence(engine, peers, tasks, alarms, diverged, heal=options.self_repair, timed=not id_)
         skip_vote = SkipVote(engine, peers, tasks, alarms, applier, proposals, checkpoints, diverged)
         leadership = Leadership(alarms)
-        last_resort = LastResort(engine, peers, state, leadership, upkeep, options.election_timeout)
+        last_resort = LastResort(engine, peers, state, leadership, maintenance, options.election_timeout)
         publisher = Publisher(engine, applier, reads, leadership, proposals.choice, tasks.background)
         group = GroupRuntime(
-            id_, kind, engine, state, guard, tasks, upkeep, peers, proposals, applier, reads, leadership, members,
+            id_, kind, engine, state, guard, tasks, maintenance, peers, proposals, applier, reads, leadership, members,
             checkpoints, divergence, ChecksumVote(engine, peers, applier, proposals), skip_vote, last_resort, fetcher, recovery,
             publisher, self._relief,
         )  # fmt: skip

@@ -33,11 +33,11 @@ from paxos.node.cluster.cluster_runtime import ClusterRuntime
 from paxos.node.cluster.groups import Groups
 from paxos.node.cluster.lookups import Lookups
 from paxos.node.hangs import Hangs
+from paxos.node.maintenance import Maintenance
 from paxos.node.platform import Platform
 from paxos.node.status.limit_watcher import LimitWatcher
 from paxos.node.status.state_machine_figures import Reports
 from paxos.node.status.survey import Survey
-from paxos.node.upkeep import Upkeep
 from paxos.status import NodeStatus
 
 if TYPE_CHECKING:
@@ -115,7 +115,7 @@ class NodeRuntime:
         groups: Groups,
         cluster: ClusterRuntime,
         survey: Survey,
-        upkeep: Upkeep,
+        maintenance: Maintenance,
         comparisons: Comparisons,
         scheduler: CheckpointScheduler,
         balancer: Balancer,
@@ -136,7 +136,7 @@ class NodeRuntime:
         self.lookups = Lookups(groups, tasks)
         self.cluster = cluster
         self.survey = survey
-        self._upkeep = upkeep
+        self._maintenance = maintenance
         self._scheduler = scheduler
         self.balancer = balancer
         self._scrub = scrub
@@ -146,7 +146,7 @@ class NodeRuntime:
         self._closing = closing
         self._comparisons = comparisons
         self._limits = LimitWatcher(groups, survey.room, None if platform.simulated else platform.directory)
-        self.reports = Reports(upkeep)
+        self.reports = Reports(maintenance)
         self._unhandled = _Unhandled()
         # These have the ids of groups as keys. An idle group is in neither of them, so the regular work costs nothing for it.
         self._active: dict[int, None] = {}  # groups with events in this second, except on the fast path
@@ -312,8 +312,10 @@ class NodeRuntime:
                 group.guard(group.publisher.check)
             changed = self._active | self._written
             self.cluster.versions.timestamps.check_clocks(changed)
-            self._upkeep.add(self._limits.check, [0], urgent=True)  # other programs can fill the volume of an idle node
-            self._upkeep.add(self._limits.check, filter(None, changed))
+            self._maintenance.add(
+                self._limits.check, [0], urgent=True
+            )  # other programs can fill the volume of an idle node
+            self._maintenance.add(self._limits.check, filter(None, changed))
             self.reports.check(changed)
             self._comparisons.continue_with(changed)
             if self.archiver is not None:
@@ -325,16 +327,16 @@ class NodeRuntime:
             self.first.guard(self._scheduler.start_if_due)  # the log may be long although no values arrive
             self.first.guard(self._log_budget.check)
             self.first.applier.when_idle(self._tend_groups)  # the table of groups is a state machine of the first group
-            self._upkeep.tick()
+            self._maintenance.tick()
 
     def _tend_groups(self) -> None:
         """Adapts the members of the named groups. Then places the leaders of all groups."""
-        self._written = self.groups.take_changed()  # these groups get their upkeep in the next second
+        self._written = self.groups.take_changed()  # these groups get their maintenance in the next second
         active, self._active = self._active | self._written, {}
         active.pop(0, None)
         self.cluster.tend_members(active)
         self.balancer.note_second(bool(active))
-        self._upkeep.add(self.balancer.balance, [0])
+        self._maintenance.add(self.balancer.balance, [0])
 
     # -- any thread
 
@@ -465,4 +467,4 @@ class NodeRuntime:
             group.state.close()
             group.stop()
             group.tasks.abandon()
-            group.upkeep.abandon()
+            group.maintenance.abandon()

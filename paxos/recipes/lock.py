@@ -113,7 +113,7 @@ class Lock(Recipe):
     """A state machine with any number of locks. :meth:`on` returns one of them."""
 
     emits: ClassVar[Any] = Grant
-    _paxos_upkeep = True  # leases must expire even in a paused copy, where the holders never release their locks
+    _paxos_maintenance = True  # leases must expire even in a paused copy, where the holders never release their locks
     _paxos_urgent: ClassVar[tuple[bytes, ...]] = b"acquire(name,claim", b"renew(name,token", b"release(name,claim"
 
     _lines: Table[str, _Line]

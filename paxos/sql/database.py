@@ -134,7 +134,7 @@ class Database(paxos.StateMachine):
 
     versions = (1,)
     _paxos_on_all_nodes = True
-    _paxos_upkeep = True  # a dead writer must lose the write lock in a paused group, too
+    _paxos_maintenance = True  # a dead writer must lose the write lock in a paused group, too
 
     # Both exist only between `open_files` and `close_files`.
     _store: PageStore

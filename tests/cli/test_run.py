@@ -386,7 +386,7 @@ def test_a_node_is_not_ready_before_its_replay_has_ended(tmp_path: Path, monkeyp
     assert "applies no values" in said[0]
 
 
-def test_run_ends_if_its_upkeep_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_run_ends_if_its_maintenance_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def fail(*_: object) -> None:
         raise ZeroDivisionError
 

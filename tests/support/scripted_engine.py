@@ -150,7 +150,10 @@ def end_tasks() -> None:
     """Ends the tasks of all scripted nodes. Python warns of a coroutine that never ran, and so would fail a later test."""
     while _NODES:
         made = _NODES.pop()
-        for tasks in (made.tasks, *(t for each in made.groups.running.values() for t in (each.tasks, each.upkeep))):
+        for tasks in (
+            made.tasks,
+            *(t for each in made.groups.running.values() for t in (each.tasks, each.maintenance)),
+        ):
             tasks.abandon()
 
 

@@ -37,7 +37,7 @@ from paxos.group.system.records import (
     sized,
     take_sized,
 )
-from paxos.group.system.timers import NEVER_SECONDS, checked_wake_at, due_ns, has_timers, upkeep_bases
+from paxos.group.system.timers import NEVER_SECONDS, checked_wake_at, due_ns, has_timers, maintenance_bases
 from paxos.group.system.version_table import FIRST, VersionTable
 from paxos.machine.context import Context, GroupContext
 from paxos.machine.inspection import known_versions, of_library, span_text
@@ -235,7 +235,7 @@ class Agreed:
 
     def _wake_at(self, machine: StateMachine) -> float:
         if self._context.paused:
-            times = [checked_wake_at(machine, base.wake_at(machine)) for base in upkeep_bases(machine)]
+            times = [checked_wake_at(machine, base.wake_at(machine)) for base in maintenance_bases(machine)]
             return min(times, default=NEVER_SECONDS)
         return checked_wake_at(machine, machine.wake_at())
 

@@ -30,9 +30,9 @@ def due_ns(seconds: float) -> int | None:
     return int(max(seconds, 0) * 1e9) if seconds < NEVER_SECONDS else None
 
 
-def upkeep_bases(machine: StateMachine) -> list[type[StateMachine]]:
+def maintenance_bases(machine: StateMachine) -> list[type[StateMachine]]:
     """Returns the bases whose timers run even in a paused group. These timers only free expired locks and the like (rule 43)."""
-    return [each for each in type(machine).__mro__ if "_paxos_upkeep" in vars(each)]
+    return [each for each in type(machine).__mro__ if "_paxos_maintenance" in vars(each)]
 
 
 def awaits_resume(pauses: Mapping[int, TimerPauses]) -> bool:

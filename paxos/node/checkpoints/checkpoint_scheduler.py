@@ -10,7 +10,7 @@ from typing import Final
 from paxos.group.checkpoints.checkpoint_manager import CheckpointManager
 from paxos.group.group_runtime import GroupRuntime
 from paxos.native.engine._node_engine import NodeEngine
-from paxos.node.upkeep import Upkeep
+from paxos.node.maintenance import Maintenance
 
 #: Checkpoints are due if the replay time that they would save exceeds their total cost by this many ns.
 REPLAY_NS: Final = 3_000_000_000
@@ -44,10 +44,10 @@ def _shorten_replay(group: GroupRuntime) -> None:
 class CheckpointScheduler:
     """Gives the ``running`` groups their turns to make checkpoints. Use it on the applying thread only."""
 
-    def __init__(self, engine: NodeEngine, running: Mapping[int, GroupRuntime], upkeep: Upkeep) -> None:
+    def __init__(self, engine: NodeEngine, running: Mapping[int, GroupRuntime], maintenance: Maintenance) -> None:
         self._engine = engine
         self._running = running
-        self._upkeep = upkeep
+        self._maintenance = maintenance
         self._busy: list[GroupRuntime] = []  # groups that make a checkpoint
         self._mirrored: dict[int, GroupRuntime] = {}  # by id: the groups that make a checkpoint with a mirror
         self._promised: tuple[int, int] | None = None  # the id of the group that gets the next mirror, and until when
@@ -82,14 +82,18 @@ class CheckpointScheduler:
         self._seconds += 1
         self._forget_finished()  # or the state of a dropped group would stay in memory
         if not self._seconds % SHRINK_CHECK_SECONDS:
-            self._upkeep.add(_follow_shrinking, [id_ for id_, group in self._running.items() if group.applier.marked])
+            self._maintenance.add(
+                _follow_shrinking, [id_ for id_, group in self._running.items() if group.applier.marked]
+            )
         if self._running[0].checkpoints.timed:  # all groups have the same policy
             unsaved = [id_ for id_, group in self._running.items() if group.checkpoints.newest <= group.applied]
-            self._upkeep.add(_start_if_due, unsaved, urgent=True)  # the upkeep budget must not delay timed checkpoints
-        self._upkeep.add(self._note_saving, changed)
+            self._maintenance.add(
+                _start_if_due, unsaved, urgent=True
+            )  # the maintenance budget must not delay timed checkpoints
+        self._maintenance.add(self._note_saving, changed)
         if sum(self._savings.values()) >= REPLAY_NS:  # a starting node replays all groups, even those that are idle now
-            self._upkeep.add(_shorten_replay, self._savings, urgent=True)
-            self._upkeep.add(self._note_saving, self._savings)
+            self._maintenance.add(_shorten_replay, self._savings, urgent=True)
+            self._maintenance.add(self._note_saving, self._savings)
             self._savings = {}
 
     def _note_saving(self, group: GroupRuntime) -> bool:

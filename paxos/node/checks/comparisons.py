@@ -1,6 +1,6 @@
 """Decides when the groups compare their values, results and states with those of other nodes (rule 19).
 
-These checks are limited by the upkeep budget, so they may be delayed for minutes with many groups. So each node also sends the
+These checks are limited by the maintenance budget, so they may be delayed for minutes with many groups. So each node also sends the
 checksums of all its changed groups to each peer, in one message a second. A mismatch in that message is not conclusive. It only
 makes the checks of that group urgent.
 """
@@ -14,7 +14,7 @@ from typing import Final
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.messages import MOST_CHECKSUMS, GroupChecksums, LatestChecksums
 from paxos.machine._checksums import REMEMBERED_INSTANCES
-from paxos.node.upkeep import Upkeep
+from paxos.node.maintenance import Maintenance
 
 #: The checks of a group stay urgent for this many ns after a difference, or after a request for a digest.
 URGENT_NS: Final = 10 * 10**9
@@ -25,8 +25,8 @@ ANSWER_COST_NS: Final = 300_000
 class Comparisons:
     """Begins the checks of the ``running`` groups. Use it on the applying thread only."""
 
-    def __init__(self, running: Mapping[int, GroupRuntime], upkeep: Upkeep) -> None:
-        self._running, self._upkeep, self._first = running, upkeep, running[0]
+    def __init__(self, running: Mapping[int, GroupRuntime], maintenance: Maintenance) -> None:
+        self._running, self._maintenance, self._first = running, maintenance, running[0]
         self._untold: dict[int, None] = {}
         self._differing: dict[int, int] = {}  # by group: until when its checks are urgent
         self._awaited: dict[int, int] = {}  # the same for groups whose digest the archive needs (rule 75)
@@ -43,8 +43,8 @@ class Comparisons:
         self._tell(now)
         self._differing = {id_: until for id_, until in self._differing.items() if until > now}
         self._awaited = {id_: until for id_, until in self._awaited.items() if until > now}
-        self._upkeep.add(self._check, [0, *self._differing, *self._awaited], urgent=True)
-        self._upkeep.add(self._check_unless_urgent, named)
+        self._maintenance.add(self._check, [0, *self._differing, *self._awaited], urgent=True)
+        self._maintenance.add(self._check_unless_urgent, named)
         waiting = (at for id_, (at, _) in self._uncompared.items() if id_ in self._running)
         self.lag = (now - next(waiting, now)) / 1e9
 
@@ -53,14 +53,14 @@ class Comparisons:
         results = group.checks.step(group.leads(), group.id in self._differing)
         values = group.id != 0 and group.divergence.catch_up(group.applied + 1)
         if results or values:
-            self._upkeep.charge(ANSWER_COST_NS + (0 if group.applier.own_thread else group.checks.take_cost()))
+            self._maintenance.charge(ANSWER_COST_NS + (0 if group.applier.own_thread else group.checks.take_cost()))
         return results or values
 
     def _check_unless_urgent(self, group: GroupRuntime) -> bool:
         return group.id in self._differing or group.id in self._awaited or self._check(group)
 
     def _check_fast_group(self, group: GroupRuntime) -> None:
-        """Checks a group whose checksums are out of date when they arrive. A separate method gets a separate upkeep queue."""
+        """Checks a group whose checksums are out of date when they arrive. A separate method gets a separate maintenance queue."""
         self._check_unless_urgent(group)
 
     def _tell(self, now: int) -> None:
@@ -100,7 +100,7 @@ class Comparisons:
             ):
                 found.append(id_)
         self._found.update(found)  # report these to the peers, because only the leader can begin a check
-        self._upkeep.add(self._check_fast_group, fast)
+        self._maintenance.add(self._check_fast_group, fast)
         self._hurry([*found, *message.differing])
 
     def _hurry(self, groups: Iterable[int]) -> None:

@@ -77,7 +77,7 @@ class Balancer:
         self._leave()
 
     def balance(self, _first: GroupRuntime) -> None:
-        """Does one step of upkeep. Runs at most once a second."""
+        """Does one step of maintenance. Runs at most once a second."""
         now, active = self._engine.now(), False
         if now >= self._measure_at:
             self._measure_at = now + PERIOD_NS

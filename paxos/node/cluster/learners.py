@@ -51,7 +51,7 @@ class Learners:
             if (task := self._asking.pop(group.id, None)) is not None:
                 task.cancel()
         elif group.id not in self._asking:
-            self._asking[group.id] = group.upkeep.start(self._ask(group))
+            self._asking[group.id] = group.maintenance.start(self._ask(group))
 
     # -- on a learner
 
@@ -67,7 +67,7 @@ class Learners:
                 begun, target, last_round = engine.now(), engine.chosen(), this_round
             message = AskPromotion(group.id, caught_up and not _is_broken(group), _is_broken(group))
             self._first.peers.tell(group.members.now.voters, message)
-            await group.upkeep.sleep(min(number * PAUSE_STEP_SECONDS, 1))
+            await group.maintenance.sleep(min(number * PAUSE_STEP_SECONDS, 1))
 
     # -- on a voter
 

@@ -67,7 +67,7 @@ class MovedGroups:
         if confirmed == _position(group):
             return True
         if group.id not in self.asking or self.asking[group.id].done():
-            self.asking[group.id] = group.upkeep.start(self._ask_voters(group))
+            self.asking[group.id] = group.maintenance.start(self._ask_voters(group))
         return False
 
     async def _ask_voters(self, group: GroupRuntime) -> None:
@@ -87,7 +87,7 @@ class MovedGroups:
                     self._confirmed[group.id] = members.version, needed
                     return
             group.members.ask(row.voters[number % len(row.voters)])  # nobody tells a node that has left
-            await group.upkeep.sleep(min(number * PAUSE_SECONDS, LONGEST_PAUSE_SECONDS))
+            await group.maintenance.sleep(min(number * PAUSE_SECONDS, LONGEST_PAUSE_SECONDS))
 
     def _abstain(self, group: GroupRuntime, abstains: bool) -> None:
         if not (group.closed or group.state.differs or group.id in self._freed):
@@ -113,17 +113,17 @@ class MovedGroups:
         if group.id in self._freed:
             group.engine.abstain(True)  # after the loss of the log, the replica is new
             group.state.await_initial_checkpoint(True)
-            group.upkeep.start(self._vote_after_checkpoint(group))
+            group.maintenance.start(self._vote_after_checkpoint(group))
 
     async def _vote_after_checkpoint(self, group: GroupRuntime) -> None:
         checkpoints = group.checkpoints
         while checkpoints.unapplied.end(checkpoints.newest) < (needed := max(group.engine.chosen(), 1)):
             group.fetcher.look_for(needed, urgent=True)
-            await group.upkeep.sleep(PAUSE_SECONDS)
+            await group.maintenance.sleep(PAUSE_SECONDS)
         self._unmarking.add(group.id)
-        while (error := await group.upkeep.submit(partial(_unmark, group.engine.files())).error()) is not None:
+        while (error := await group.maintenance.submit(partial(_unmark, group.engine.files())).error()) is not None:
             logger.error("this node cannot vote in group %r until it can remove a file: %s", group.name, error)
-            await group.upkeep.sleep(LONGEST_PAUSE_SECONDS)
+            await group.maintenance.sleep(LONGEST_PAUSE_SECONDS)
         self._unmarking.remove(group.id)
         del self._freed[group.id]
         self.stop_asking(group)

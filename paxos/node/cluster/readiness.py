@@ -113,7 +113,7 @@ class Readiness:
 
     def wait(self, group: GroupRuntime, completion: Completion) -> None:
         """Begins ``wait_ready``."""
-        group.upkeep.start(self._wait(group), completion)
+        group.maintenance.start(self._wait(group), completion)
 
     def _awaits_groups(self, group: GroupRuntime) -> bool:
         serves = not group.state.stopped and group.state.outside is None

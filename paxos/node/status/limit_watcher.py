@@ -40,7 +40,7 @@ class LimitWatcher:
                         yield "inodes", used, used + found.f_favail
 
     def check(self, group: GroupRuntime) -> None:
-        """Does one step of upkeep for a group that may have new values."""
+        """Does one step of maintenance for a group that may have new values."""
         group.alarms.note_limits(self._measure(group))
 
 

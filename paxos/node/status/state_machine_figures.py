@@ -9,7 +9,7 @@ from weakref import WeakKeyDictionary
 
 from paxos.group.group_runtime import GroupRuntime
 from paxos.machine.statemachine import StateMachine, unwrapped
-from paxos.node.upkeep import Upkeep
+from paxos.node.maintenance import Maintenance
 
 #: Seconds between two calls of ``local_status`` in an idle group, whose files may change even without new values.
 _IDLE_SECONDS: Final = 10
@@ -59,8 +59,8 @@ def _has_report(group: GroupRuntime) -> bool:
 class Reports:
     """Calls ``local_status`` in the groups of a node."""
 
-    def __init__(self, upkeep: Upkeep) -> None:
-        self._upkeep = upkeep
+    def __init__(self, maintenance: Maintenance) -> None:
+        self._maintenance = maintenance
         self._reports: WeakKeyDictionary[GroupRuntime, _Report | None] = WeakKeyDictionary()
         self._reporting: set[int] = set()  # the ids of the groups that have a report
         self._checks = 0
@@ -68,9 +68,9 @@ class Reports:
     def check(self, changed: Collection[int]) -> None:
         """Call this once a second, with the ids of the groups that have applied values."""
         self._checks += 1
-        self._upkeep.add(self._renew, changed)
+        self._maintenance.add(self._renew, changed)
         if not self._checks % _IDLE_SECONDS:
-            self._upkeep.add(self._renew, sorted(self._reporting))
+            self._maintenance.add(self._renew, sorted(self._reporting))
             self._reporting.clear()
 
     def _renew(self, group: GroupRuntime) -> None:

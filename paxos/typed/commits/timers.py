@@ -13,7 +13,7 @@ from typing import Any, Final
 from paxos.alarm import is_from_signal
 from paxos.group.system.machines import ValueHeld
 from paxos.group.system.records import TimerPauses
-from paxos.group.system.timers import NEVER_SECONDS, UNTIL_RESUMED, checked_wake_at, upkeep_bases
+from paxos.group.system.timers import NEVER_SECONDS, UNTIL_RESUMED, checked_wake_at, maintenance_bases
 from paxos.machine.context import Context
 from paxos.native.engine._running import NEXT_WAKE, TIMER, RunningCall
 from paxos.typed._calls import NotUndone
@@ -59,7 +59,7 @@ class Timers:
         """Returns the bases whose timers run in place of the whole one."""
         machine = self._state.machine
         if self._context.paused:
-            return upkeep_bases(machine)
+            return maintenance_bases(machine)
         return [*getattr(machine, "_paxos_timers", ())] if WHOLE in self.pauses else []
 
     def run(self) -> None:

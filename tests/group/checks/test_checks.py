@@ -27,7 +27,7 @@ from paxos.group.system.records import NO_STATE, SYSTEM_ID, Check, CheckAgain, C
 from paxos.group.system.results import Results
 from paxos.group.tasks.messages import LatestChecksums
 from paxos.group.tasks.runner import Future
-from paxos.node.upkeep import Upkeep
+from paxos.node.maintenance import Maintenance
 from paxos.offline import Recovery, make_cluster
 from paxos.offline.log_records import batch_value
 
@@ -526,9 +526,9 @@ def test_busy_groups_share_the_time_for_digests(
 
 
 def without_budget(patch: pytest.MonkeyPatch) -> None:
-    """Lets only urgent upkeep run, as if thousands of other groups came first."""
-    may_run = Upkeep._may_run
-    patch.setattr(Upkeep, "_may_run", lambda self, key: key[1] and may_run(self, key))
+    """Lets only urgent maintenance run, as if thousands of other groups came first."""
+    may_run = Maintenance._may_run
+    patch.setattr(Maintenance, "_may_run", lambda self, key: key[1] and may_run(self, key))
 
 
 @pytest.mark.parametrize(("pause", "leader"), [(0.01, 1), (0.3, 3), (4.5, 1), (4.5, 3)])

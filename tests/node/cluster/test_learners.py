@@ -87,8 +87,8 @@ def test_a_group_that_has_stopped_can_move() -> None:
 def scripted(node: int) -> tuple[VirtualTime, Mock, Mock, Learners]:
     """Returns the time, the first group, and a group with the voter 1 and the learners 2 and 3."""
     time, first = VirtualTime(), Mock()
-    group = Mock(id=1, node_id=node, applied=-1, upkeep=time.tasks(), state=Mock(stopped=False, hangs=False))
-    group.engine = Mock(now=group.upkeep.now, membership=lambda: bytes(HEAD.size), chosen=lambda: 100)
+    group = Mock(id=1, node_id=node, applied=-1, maintenance=time.tasks(), state=Mock(stopped=False, hangs=False))
+    group.engine = Mock(now=group.maintenance.now, membership=lambda: bytes(HEAD.size), chosen=lambda: 100)
     group.members.now = Mock(voters=(1,), learners=(2, 3))
     (learners := Learners(Mock(), {0: first, 1: group})).admit(group)
     return time, first, group, learners

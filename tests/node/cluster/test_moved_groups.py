@@ -346,6 +346,6 @@ def test_a_freed_group_abstains_also_after_the_loss_of_the_log() -> None:
     engine.group(0).files.return_value = Mock(
         names=lambda: ["g1-freed-2"], part=lambda _: Mock(names=lambda: ["freed-2"])
     )
-    group.upkeep.start = lambda work: work.close()
+    group.maintenance.start = lambda work: work.close()
     MovedGroups(engine, Mock(), Mock(), bool).admit(group)
     group.engine.abstain.assert_called_once_with(True)

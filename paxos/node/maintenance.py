@@ -12,9 +12,9 @@ from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.background import Background
 from paxos.native.engine._node_engine import NodeEngine
 
-#: The ns per second for the upkeep that a node begins itself. Answering the checks of other nodes may cost as much again.
+#: The ns per second for the maintenance that a node begins itself. Answering the checks of other nodes may cost as much again.
 BUDGET_NS: Final = 10_000_000
-#: After this many ns, upkeep yields to the event loop, and the next kind of work gets its turn.
+#: After this many ns, maintenance yields to the event loop, and the next kind of work gets its turn.
 SLICE_NS: Final = 2_000_000
 #: A step is charged at most this many ns, because the process may have been paused.
 LONGEST_STEP_NS: Final = 5 * BUDGET_NS
@@ -35,7 +35,7 @@ class _Step(Struct, frozen=True):
         self.group.guard(self.do, self.work, self.group, self.urgent)
 
 
-class Upkeep:
+class Maintenance:
     """Has a queue of ``running`` groups for each kind of work. Use it on the applying thread only.
 
     The kinds have equal shares of the budget, so cheap work never waits for expensive work. An unused share goes to the others.

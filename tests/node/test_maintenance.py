@@ -1,4 +1,4 @@
-"""The budget of time for the upkeep of a node."""
+"""The budget of time for the maintenance of a node."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from paxos.node.upkeep import BUDGET_NS, LONGEST_STEP_NS, SLICE_NS, Upkeep
+from paxos.node.maintenance import BUDGET_NS, LONGEST_STEP_NS, SLICE_NS, Maintenance
 
 MS, SECOND = 10**6, 10**9
 
@@ -22,7 +22,7 @@ class Host:
         self.steps: dict[str, Counter[int]] = {}
         self.applier = SimpleNamespace(when_idle=lambda call: call())
         parts = {"closed": False, "applier": self.applier, "guard": lambda call, *values: call(*values)}
-        self.upkeep = Upkeep(self, {id_: SimpleNamespace(id=id_, **parts) for id_ in range(100)}, self)
+        self.maintenance = Maintenance(self, {id_: SimpleNamespace(id=id_, **parts) for id_ in range(100)}, self)
 
     def now(self) -> int:
         return self.time
@@ -45,7 +45,7 @@ class Host:
 
     def second(self) -> None:
         end = self.time + SECOND
-        self.upkeep.tick()
+        self.maintenance.tick()
         while self.timers and self.time < end:
             seconds, call = self.timers.pop()
             self.time += int(seconds * SECOND)
@@ -57,10 +57,10 @@ class Host:
 def test_all_kinds_and_groups_share_one_budget_even_beside_urgent_work(urgent: int) -> None:
     host, costs = Host(), {"digests": 5 * MS, "figures": MS // 2}
     for name, cost in costs.items():
-        host.upkeep.add(host.work(name, cost), range(100))
+        host.maintenance.add(host.work(name, cost), range(100))
     hurry = host.work("urgent", MS)
     for _ in range(200):
-        host.upkeep.add(hurry, range(urgent), urgent=True)
+        host.maintenance.add(hurry, range(urgent), urgent=True)
         host.second()
     assert host.steps.pop("urgent", Counter()).total() == 200 * urgent
     assert 0.98 < sum(cost * host.steps[name].total() for name, cost in costs.items()) / 200 / BUDGET_NS < 1.02
@@ -70,8 +70,8 @@ def test_all_kinds_and_groups_share_one_budget_even_beside_urgent_work(urgent: i
 
 def test_cheap_work_does_not_wait_for_expensive_work_and_leaves_it_the_rest() -> None:
     host = Host()
-    host.upkeep.add(host.work("digests", 40 * MS), range(100))
-    host.upkeep.add(host.work("balancing", 2 * MS), [0])
+    host.maintenance.add(host.work("digests", 40 * MS), range(100))
+    host.maintenance.add(host.work("balancing", 2 * MS), [0])
     for _ in range(100):
         host.second()
     assert (host.steps["balancing"].total(), host.steps["digests"].total()) == (100, 21)
@@ -79,7 +79,7 @@ def test_cheap_work_does_not_wait_for_expensive_work_and_leaves_it_the_rest() ->
 
 def test_a_pause_of_the_process_within_a_step_is_soon_forgiven() -> None:
     host = Host()
-    host.upkeep.add(host.work("paused", 60 * SECOND), [0])
+    host.maintenance.add(host.work("paused", 60 * SECOND), [0])
     for _ in range(LONGEST_STEP_NS // BUDGET_NS + 1):
         host.second()
     assert host.steps["paused"] == {0: 2}
@@ -89,6 +89,6 @@ def test_the_steps_for_a_busy_state_machine_are_equal_calls() -> None:
     host, calls = Host(), []
     host.applier.when_idle, work = calls.append, host.work("any", 0)
     for _ in range(2):
-        host.upkeep.add(work, [0])
+        host.maintenance.add(work, [0])
         host.second()
     assert calls[0] == calls[1]
