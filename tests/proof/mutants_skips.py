@@ -10,7 +10,7 @@ __all__ = ["SKIPS"]
 
 FAILED: Final = "test group/life_cycle/test_failed_groups.py::"
 RESCUE: Final = "test group/applying/test_rescue.py::"
-DEADLY: Final = "test group/applying/test_deadly_leaders.py::"
+POISON: Final = "test group/applying/test_poisoned_leaders.py::"
 WITNESSES: Final = "test group/checks/test_witnesses.py::"
 
 SKIPS: Final[tuple[Mutant, ...]] = (
@@ -172,7 +172,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "group/calls/deadlines.py:still_wanted",
         " if deadline >= since",
         "",
-        hunt=DEADLY + "test_a_deadly_command_ends_with_its_timeout_and_its_neighbour_succeeds",
+        hunt=POISON + "test_a_poison_command_ends_with_its_timeout_and_its_neighbour_succeeds",
     ),
     Mutant(
         "node-repeats-an-overdue-call",
@@ -180,7 +180,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "remote/client/_attempts.pyx:call",
         "if self._earlier and self.retry.doubt:",
         "if False:",
-        hunt=DEADLY + "test_a_deadly_command_ends_with_its_timeout_and_its_neighbour_succeeds",
+        hunt=POISON + "test_a_poison_command_ends_with_its_timeout_and_its_neighbour_succeeds",
     ),
     Mutant(
         "deaths-of-commands-counted",
@@ -188,7 +188,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "group/applying/deaths.py:count",
         "call[:2] == (UNLOGGED_INSTANCE, VALUE)",
         "False",
-        hunt=DEADLY + "test_a_deadly_command_ends_with_its_timeout_and_its_neighbour_succeeds",
+        hunt=POISON + "test_a_poison_command_ends_with_its_timeout_and_its_neighbour_succeeds",
     ),
     Mutant(
         "timer-acquitted-without-a-run",
@@ -196,7 +196,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "group/applying/deaths.py:run_alone",
         "is_logged or self.is_met",
         "True",
-        hunt=DEADLY + "test_a_deadly_timer_pauses_until_it_is_resumed",
+        hunt=POISON + "test_a_poison_timer_pauses_until_it_is_resumed",
     ),
     Mutant(
         "skip-in-copied-values-stops-the-group",
@@ -207,11 +207,11 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         hunt="test group/applying/test_hanging_groups.py::test_a_replay_from_copied_values_may_be_ahead_of_the_state",
     ),
     Mutant(
-        "deadly-timer-tries-again",
-        "64: a deadly timer pauses only as long as one that has raised",
+        "poison-timer-tries-again",
+        "64: a poison timer pauses only as long as one that has raised",
         "typed/commits/timers.py:_pause",
         "isinstance(error, ValueHeld)",
         "False",
-        hunt=DEADLY + "test_a_deadly_timer_pauses_until_it_is_resumed",
+        hunt=POISON + "test_a_poison_timer_pauses_until_it_is_resumed",
     ),
 )

@@ -311,17 +311,17 @@ class Machines(Storage):
         return id_ == COMMITS_ID and all(each.startswith((GiveBack.PREFIX, RECEIPT)) for each in values)
 
     def _apply_unskipped(self, step: Step, id_: int, instance: int, values: list[bytes]) -> Sequence[object]:
-        """Like ``_apply_one``, but follows ``skips``, and names a deadly value. The result of a skipped value is FENCED."""
+        """Like ``_apply_one``, but follows ``skips``, and names a poison value. The result of a skipped value is FENCED."""
         indexes = {value.index for value in self.skips.instances.get(instance, ())}
         skipped = {at for at in range(len(values)) if indexes and step.position(id_, at) in indexes}
         if self.is_typed:  # without one receipt, the later ones would get the answers of other callers
             skipped = {at for at in skipped if not values[at].startswith(RECEIPT)}
         kept = [at for at in range(len(values)) if at not in skipped]
-        deadly = self.running.inquiry.identify(id_, kept) if instance == self.running.suspect else None
+        poison = self.running.inquiry.identify(id_, kept) if instance == self.running.suspect else None
         try:
             results = iter(self._apply_one(id_, instance, [values[at] for at in kept]))
         except ValueHeld:
-            self._failed_at = None if deadly is None else (id_, deadly)
+            self._failed_at = None if poison is None else (id_, poison)
             raise
         except BaseException:
             self._failed_at = self._failed_at and (id_, kept[self._failed_at[1]])

@@ -28,7 +28,7 @@ from paxos.native.network.obstacles import explain
 from paxos.native.protocol.signatures import age_of, id_of
 from paxos.node.cluster.groups import Groups
 from paxos.node.node_runtime import NodeRuntime
-from paxos.node.status.survey import DEADLY_TIMER, FAILED, HANGS, MAX_LAG_INSTANCES, NO_VOTE, NOT_READY, printable
+from paxos.node.status.survey import FAILED, HANGS, MAX_LAG_INSTANCES, NO_VOTE, NOT_READY, POISON_TIMER, printable
 from paxos.status import GroupInfo
 
 #: Seconds to wait for the members that have a connection.
@@ -172,7 +172,7 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool, fresh_ns: int) -
     problems = outages + list(_problems(own, views, facts, native, python))
     problems += _unarchived(runtime.groups.table.rows.copy().values(), views)
     problems += _fatal_zones(runtime.groups, facts)
-    problems += _deadly_timers(runtime.groups.table.rows.copy(), facts)
+    problems += _poison_timers(runtime.groups.table.rows.copy(), facts)
     alarms = sorted(_alarms(facts), key=lambda alarm: (not alarm.active, alarm.age))
     # Ignore the alarm `insecure`: only an option causes it, so the operator has accepted the risk.
     degraded = problems or any(g.problems for g in groups) or any(a.active and a.kind != "insecure" for a in alarms)
@@ -203,8 +203,8 @@ def _paused(rows: dict[int, GroupRow], facts: dict[int, Facts]) -> Iterator[str]
         yield f"timers, outbox and queues are paused in {titles}. To allow them: paxos admin resume {option}"
 
 
-def _deadly_timers(rows: dict[int, GroupRow], facts: dict[int, Facts]) -> Iterator[Problem]:
-    ids = {id_ for told in facts.values() for id_, trouble in told.troubles.items() if trouble == DEADLY_TIMER}
+def _poison_timers(rows: dict[int, GroupRow], facts: dict[int, Facts]) -> Iterator[Problem]:
+    ids = {id_ for told in facts.values() for id_, trouble in told.troubles.items() if trouble == POISON_TIMER}
     for id_ in sorted(ids & {0, *rows}):
         name = printable(rows[id_].name) if id_ else ""
         yield Problem(

@@ -39,7 +39,7 @@ EVENT_LASTS_NS, ALARM_SHOWN_NS = 10 * MINUTE_NS, 60 * MINUTE_NS
 
 FAILED, HANGS, NO_VOTE = "has failed", "hangs", "has no leader and no vote"
 NOT_READY: Final = "is not ready"
-DEADLY_TIMER: Final = "has paused a deadly timer"
+POISON_TIMER: Final = "has paused a deadly timer"  # nodes send and compare this text, so it keeps its spelling
 #: These alarms are active until ``Alarms.end`` is called, or the node restarts. Only the overview can end ``clock-wrong``.
 _UNTIL_ENDED: Final = {
     "certificate", "clock-wrong", "insecure", "log-too-long", "newer-members", "old-copy", "state-warning", "class-refused",
@@ -178,7 +178,7 @@ class Survey:
             elif state.waits_for is not None and group.committer is not None and group.agreed.has_begun:
                 troubles[id_] = f"{NOT_READY} ({group.committer.unready})"
             elif group.agreed.pauses and awaits_resume(group.agreed.pauses):
-                troubles[id_] = DEADLY_TIMER
+                troubles[id_] = POISON_TIMER
         worst = sorted(troubles, key=lambda id_: (troubles[id_] not in (FAILED, HANGS), id_))[:MOST_FACTS]
         links = sorted(engine.links().items())
         return Facts(

@@ -46,7 +46,9 @@ class Timers:
     ) -> None:
         self._state, self._context, self._failed = state, context, failed
         self._id, self._running = id_, running
-        self._phase = NEXT_WAKE  # TIMER after a wake() in this commit, because its changes may make wake_at() deadly
+        self._phase = (
+            NEXT_WAKE  # TIMER after a wake() in this commit, because its changes may turn wake_at() into a poison call
+        )
         self.pauses = dict(pauses)
 
     def retry(self) -> None:

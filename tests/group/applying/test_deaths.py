@@ -55,10 +55,10 @@ class Stored(Table):
 
 
 class Lone:
-    """A simulated node that is killed in the values of ``deadly``, one after the other."""
+    """A simulated node that is killed in the values of ``poison``, one after the other."""
 
     def __init__(self, kind: type[paxos.StateMachine], name: str = "") -> None:
-        self.kind, self.name, self.deadly, self.alarms = kind, name, list[bytes](), list[paxos.Alarm]()
+        self.kind, self.name, self.poison, self.alarms = kind, name, list[bytes](), list[paxos.Alarm]()
         self.sim = SimCluster(
             kind, kinds={"a": kind}, nodes=1, on_alarm=self.alarms.append, tuning=paxos.Tuning(batch_bytes=4096)
         )
@@ -67,8 +67,8 @@ class Lone:
         meet.side_effect = self._meet
 
     def _meet(self, value: bytes) -> None:
-        if self.deadly[:1] == [value]:
-            del self.deadly[0]
+        if self.poison[:1] == [value]:
+            del self.poison[0]
             self.sim.cluster.replicas[0].runtime.hangs.slots.close()
             self.dead = True
             raise Killed
@@ -108,11 +108,11 @@ class Lone:
 @pytest.mark.parametrize("kind", [Plain, *proofs(Apart, Stored)])
 def test_after_two_deaths_the_call_can_be_skipped(kind: Any, name: str, beside: int, keyed: bool) -> None:
     async def story(node: Lone) -> None:
-        node.deadly = [b"bad"] * 3
+        node.poison = [b"bad"] * 3
         await node.write(*[b"a", b"b"][:beside], b"bad", *[b"c", b"d"][:beside], keyed=keyed)
         alarm = await node.restart()
         assert alarm
-        assert node.deadly == [b"bad"]
+        assert node.poison == [b"bad"]
         assert keyed or (alarm.index or 0) >= beside
         await node.group.admin.skip(alarm.instance, alarm.index, alarm.checksum)
         assert not await node.restart()
@@ -123,14 +123,14 @@ def test_after_two_deaths_the_call_can_be_skipped(kind: Any, name: str, beside: 
     Lone(kind, name).play(story)
 
 
-def test_two_deadly_neighbours_are_held_in_turn_and_a_restart_costs_one_death() -> None:
+def test_two_poison_neighbours_are_held_in_turn_and_a_restart_costs_one_death() -> None:
     async def story(node: Lone) -> None:
-        node.deadly = [b"x"] * 3 + [b"y"] * 2
+        node.poison = [b"x"] * 3 + [b"y"] * 2
         await node.write(b"a", b"b", b"x", b"y", b"c")
         for left, skips in (3, False), (2, True), (0, True):
             alarm = await node.restart()
             assert alarm
-            assert len(node.deadly) == left
+            assert len(node.poison) == left
             if skips:
                 await node.group.admin.skip(alarm.instance, alarm.index, alarm.checksum)
         assert not await node.restart()
@@ -144,7 +144,7 @@ def test_a_call_that_has_succeeded_is_not_skipped_and_runs_after_a_restart() -> 
     async def story(node: Lone) -> None:
         await node.write(b"a")
         await node.sim.sleep(15)  # until the log has its checksum
-        node.deadly = [b"a"] * 2
+        node.poison = [b"a"] * 2
         alarm = await node.restart()
         assert alarm
         with pytest.raises(paxos.Refused, match="acknowledged"):
@@ -158,9 +158,9 @@ def test_a_call_that_has_succeeded_is_not_skipped_and_runs_after_a_restart() -> 
 def test_the_end_of_a_call_clears_its_count() -> None:
     async def story(node: Lone) -> None:
         await node.write(b"a", b"b", b"c")
-        for node.deadly in [b"b", b"c", b"b"], [b"b"], [b"b"]:
+        for node.poison in [b"b", b"c", b"b"], [b"b"], [b"b"]:
             assert not await node.restart()
-            assert not node.deadly
+            assert not node.poison
         assert not node.sim.cluster.replicas[0].runtime.first.applier.machines.failed
 
     Lone(Plain).play(story)
@@ -231,13 +231,13 @@ class Timed(Plain):
 @pytest.mark.parametrize("kind", [Joining, Timed])
 def test_each_restart_lets_a_call_without_a_value_try_once_more(kind: Any) -> None:
     async def story(node: Lone) -> None:
-        node.deadly = [b"bad"] * 3
+        node.poison = [b"bad"] * 3
         await node.write(b"a", b"b", b"c")
         await node.sim.sleep(1)
         for left in 1, 0:
             alarm = await node.restart()
             assert alarm
-            assert (alarm.index, len(node.deadly)) == (None, left)
+            assert (alarm.index, len(node.poison)) == (None, left)
         assert not await node.restart()
         assert await node.write(b"last") == [5]
 

@@ -54,17 +54,17 @@ class Mended(Timed):
 
 
 class Supervised(Failing):
-    """A node dies at the place ``deadly``, and starts again. Node 4 may join as an observer, for callers that survive."""
+    """A node dies at the place ``poison``, and starts again. Node 4 may join as an observer, for callers that survive."""
 
     def __init__(self, name: str = "") -> None:
         super().__init__(Timed, nodes=4)
-        self.name, self.deadly, self.most_deaths = name, "nowhere", 100
+        self.name, self.poison, self.most_deaths = name, "nowhere", 100
         self.deaths: list[float] = []
         self._restarts: list[asyncio.Task[None]] = []
         meet.side_effect = self._meet
 
     def _meet(self, place: str) -> None:
-        if place != self.deadly or len(self.deaths) >= self.most_deaths:
+        if place != self.poison or len(self.deaths) >= self.most_deaths:
             return
         for replica in self.cluster.replicas:
             if replica.up and self._runs_group(replica) and not self._is_dead(replica):
@@ -125,7 +125,7 @@ class Supervised(Failing):
 
 @pytest.mark.parametrize("keys", [False, True])
 @pytest.mark.parametrize("remote", [False, True])
-def test_a_deadly_command_ends_with_its_timeout_and_its_neighbour_succeeds(remote: bool, keys: bool) -> None:
+def test_a_poison_command_ends_with_its_timeout_and_its_neighbour_succeeds(remote: bool, keys: bool) -> None:
     sim = Supervised()
 
     async def story() -> None:
@@ -135,7 +135,7 @@ def test_a_deadly_command_ends_with_its_timeout_and_its_neighbour_succeeds(remot
             return handle.execute(Timed.bump(place), key=place if keys else None, timeout=timeout)
 
         await asyncio.gather(call("a", 5), call("b", 5), call("c", 5))  # so the next calls share a batch
-        sim.deadly, until = "bad", sim.now + 20
+        sim.poison, until = "bad", sim.now + 20
         bad, good = await asyncio.gather(call("bad", 20), call("good", 300), return_exceptions=True)
         assert (type(bad), good) == (paxos.OutcomeUnknown, 5)
         await sim.restart(1, 2, 3)
@@ -149,12 +149,12 @@ def test_a_deadly_command_ends_with_its_timeout_and_its_neighbour_succeeds(remot
 
 @pytest.mark.parametrize("name", ["", *proofs("shop")])
 @pytest.mark.parametrize("place", ["wake", "wake_at", "wake_at after wake"])
-def test_a_deadly_timer_pauses_until_it_is_resumed(place: str, name: str) -> None:
+def test_a_poison_timer_pauses_until_it_is_resumed(place: str, name: str) -> None:
     sim = Supervised(name)
 
     async def story() -> None:
         await sim[4].execute(Timed.remind())
-        sim.deadly = place
+        sim.poison = place
         assert await sim.count_after_a_while() == 2
         assert 2 <= (deaths := len(sim.deaths)) <= 6
         advice = f"paxos admin resume --group {name or repr('')}"
@@ -166,7 +166,7 @@ def test_a_deadly_timer_pauses_until_it_is_resumed(place: str, name: str) -> Non
         assert sim[4]._calls.group.agreed.due is None, "the timer of the recipe has run"
         assert len(sim.deaths) == deaths
         assert advice in await sim.problems()
-        sim.deadly = "nowhere"
+        sim.poison = "nowhere"
         await sim[2].admin.resume()
         meet.reset_mock()
         await sim.sleep(10)
@@ -177,12 +177,12 @@ def test_a_deadly_timer_pauses_until_it_is_resumed(place: str, name: str) -> Non
     sim.play(story)
 
 
-def test_a_new_class_ends_the_pause_of_a_deadly_timer() -> None:
+def test_a_new_class_ends_the_pause_of_a_poison_timer() -> None:
     sim = Supervised()
 
     async def story() -> None:
         await sim[4].execute(Timed.remind())
-        sim.deadly = "wake"
+        sim.poison = "wake"
         assert await sim.count_after_a_while() == 2
         await sim.install_all(Mended)
         assert await sim.count_after_a_while() == 53
@@ -196,7 +196,7 @@ def test_a_timer_that_has_run_meanwhile_is_not_blamed_for_a_second_death() -> No
     async def story() -> None:
         for node in 2, 3:
             await sim.node(1).admin.remove(node)
-        sim.deadly = "wake"
+        sim.poison = "wake"
         for sim.most_deaths in 1, 2, 3:
             await sim[4].execute(Timed.remind(), timeout=30)
             assert await sim.count_after_a_while() == 1 + 101 * sim.most_deaths

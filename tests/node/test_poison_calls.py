@@ -17,13 +17,13 @@ from typing import Any
 
 import pytest
 
-import deadly
 import paxos
+import poison_calls
 from commands import printed, run
-from deadly import Risky
 from nodes import book
 from paxos.group.system.records import Check
 from paxos.native.engine._running import CallSlots
+from poison_calls import Risky
 from process_cluster import DEADLINE, MakeCluster, Node, wait_until
 
 pytestmark = pytest.mark.proof
@@ -31,17 +31,21 @@ pytestmark = pytest.mark.proof
 
 @pytest.fixture(autouse=True)
 def importable(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("PYTHONPATH", str(Path(deadly.__file__).parent))
+    monkeypatch.setenv("PYTHONPATH", str(Path(poison_calls.__file__).parent))
 
 
 class Supervised:
     """Nodes with the groups "a" and "b"."""
 
     def __init__(self, make: MakeCluster, size: int, kind: str = "Risky", exit_after: float = 1) -> None:
-        settings = f"kinds=a=deadly:{kind},b=deadly:Apart", "stuck_limit=0.3", f"exit_after_stuck={exit_after}"
+        settings = (
+            f"kinds=a=poison_calls:{kind},b=poison_calls:Apart",
+            "stuck_limit=0.3",
+            f"exit_after_stuck={exit_after}",
+        )
         self.nodes: list[Node] = [*make(size=size, arguments=[f"--set={each}" for each in settings])]
         self.ends: list[int] = []
-        self._is_typed = issubclass(getattr(deadly, kind), Risky)
+        self._is_typed = issubclass(getattr(poison_calls, kind), Risky)
         for name in "ab":
             self.until(lambda name=name: self.call(lambda client: client.create_group(name, kind=name)))
 
@@ -121,7 +125,7 @@ def test_a_typed_group_returns_without_an_operator(make_cluster: MakeCluster, ho
 
 @pytest.mark.nightly
 @pytest.mark.parametrize(("how", "size"), [("segfault", 3), ("gil", 1)])
-def test_a_deadly_timer_pauses_and_status_names_the_way_out(make_cluster: MakeCluster, how: str, size: int) -> None:
+def test_a_poison_timer_pauses_and_status_names_the_way_out(make_cluster: MakeCluster, how: str, size: int) -> None:
     site = Supervised(make_cluster, size)
 
     def plan(what: str) -> None:
@@ -139,7 +143,7 @@ def test_a_deadly_timer_pauses_and_status_names_the_way_out(make_cluster: MakeCl
 
 
 @pytest.mark.nightly
-def test_a_long_call_beside_a_deadly_one_is_not_held(make_cluster: MakeCluster) -> None:
+def test_a_long_call_beside_a_poison_one_is_not_held(make_cluster: MakeCluster) -> None:
     site = Supervised(make_cluster, 1, "Bytes")
     site.write("b", "6", "slow")
     site.until(lambda: site.write("a", "segfault", "bad") or site.all_say("--group a"))
