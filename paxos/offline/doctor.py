@@ -340,14 +340,14 @@ class Doctor:
             return
         if apart and self._round_trip is None:
             yield DoctorFinding(
-                "latency", "warning", "no majority answers, so a write cannot be predicted: mend the addresses"
+                "latency", "warning", "no majority answers, so a write cannot be predicted: fix the addresses"
             )
             return
         try:
             with self._scratch() as folder:
                 self.write = asyncio.run(self._try_writes(folder, trial))
         except (PaxosError, OSError) as error:
-            yield passed_on("latency", f"a trial node has failed, so mend this first: {error}")
+            yield passed_on("latency", f"a trial node has failed, so fix this first: {error}")
             return
         where = f"with {len(trial)} node{'s' if len(trial) > 1 else ''} on this machine"
         if apart and self._round_trip is not None:

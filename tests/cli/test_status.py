@@ -119,7 +119,7 @@ def test_the_whole_screen(monkeypatch: pytest.MonkeyPatch) -> None:
     told = {
         "health": "degraded", "node_id": 1, "leader": 2, "cluster_id": "c1", "unused": [],
         "cluster_age": 2 * day - 1, "members": members,
-        "problems": rows("text advice", ("it is bad", "Mend it")), "waiting": ["for node 3"], "group_count": 9, "attention": 4,
+        "problems": rows("text advice", ("it is bad", "Fix it")), "waiting": ["for node 3"], "group_count": 9, "attention": 4,
         "slow": rows("text advice", ("s1", "Hurry"), ("s2", "Wait"), ("s3", "Hurry"), ("s4", "Wait")),
         "groups": rows("name leader here", ("a", 2, True), ("b", 0, True), ("c", 0, False), ("d", 1, True),
                        voters=[1, 2], problems=["lags"], changes=["moves"]),
@@ -158,7 +158,7 @@ def test_the_whole_screen(monkeypatch: pytest.MonkeyPatch) -> None:
           what to do: Unless a tool renews it, replace it before then; see `paxos help security`
 
         problem: it is bad
-          what to do: Mend it
+          what to do: Fix it
         waiting: for node 3
 
         slow in the last 5 minutes:

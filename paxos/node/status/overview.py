@@ -271,7 +271,7 @@ def _outages(
     elif 2 * len(lost) >= len(voters):
         yield Problem(
             f"node {own} reaches no majority of the voters",
-            "Mend the problems below"
+            "Fix the problems below"
             if facts[own].obstacles.keys() & lost
             else f"Ask another node. If it answers, node {own} is cut off: check its network. "
             f"Otherwise start {node_names(lost)}. {IF_MAJORITY_LOST}",
@@ -287,9 +287,7 @@ def _outages(
             + f"Check that all volumes are mounted. {IF_MAJORITY_LOST}",
         )
     elif leader is None:
-        yield Problem(
-            f"node {own} knows no leader", "An election takes seconds. If this stays, mend the other problems"
-        )
+        yield Problem(f"node {own} knows no leader", "An election takes seconds. If this stays, fix the other problems")
     elif all(node in facts and facts[node].troubles.get(0) in (FAILED, HANGS) for node in voters if node in reached):
         yield Problem("no voter applies the values of the main state machine", "Follow the alarms")
 

@@ -191,7 +191,7 @@ cdef class Branch:
         if seen is not None:
             self._seen = None
             if pauses and seen.leaders != self._system.agreed.classes_seen.leaders != ():
-                due, pauses = 0, {}  # a new class may have mended a timer
+                due, pauses = 0, {}  # a new class may have fixed a timer
             for machine, layout in self._layouts.items():
                 self.states[machine].lay_out(layout)
         for machine, state in self.states.items():

@@ -192,7 +192,7 @@ class DataDrops:
                     break
                 if self._tasks.now() >= deadline:
                     raise NotAvailable(
-                        f"no leader answers for {group_title(name)}. Mend what `paxos status` shows, and try again"
+                        f"no leader answers for {group_title(name)}. Fix what `paxos status` shows, and try again"
                     )
                 await self._tasks.sleep(ASK_AGAIN_SECONDS)
         return answers

@@ -45,8 +45,8 @@ class Timed(Dict[int]):
         self.count, self.due = self.count + 100, None
 
 
-class Mended(Timed):
-    is_mended: bool = True  # another body alone makes no new class
+class Fixed(Timed):
+    is_fixed: bool = True  # another body alone makes no new class
 
     @override
     def wake(self) -> None:
@@ -184,7 +184,7 @@ def test_a_new_class_ends_the_pause_of_a_poison_timer() -> None:
         await sim[4].execute(Timed.remind())
         sim.poison = "wake"
         assert await sim.count_after_a_while() == 2
-        await sim.install_all(Mended)
+        await sim.install_all(Fixed)
         assert await sim.count_after_a_while() == 53
 
     sim.play(story)

@@ -123,7 +123,7 @@ def test_an_authority_is_renewed_with_the_same_key(tmp_path: Path, kind: str, ke
     port.raised.end.assert_called_once_with("certificate")
 
 
-def test_the_alarm_stays_until_all_ports_are_mended() -> None:
+def test_the_alarm_stays_until_all_ports_are_fixed() -> None:
     alarms = CertificateAlarms(raised := Mock())
     alarms.ports += [Mock(troubles=["first"]), Mock(troubles=["second"])]
     alarms.check()
