@@ -237,13 +237,13 @@ class Trial:
             others = [node for node in self.cluster.nodes if node != leader]
             others = others[self.turn % len(others) :] + others[: self.turn % len(others)]
             links = cut(leader, others)
-            able = connected(len(self.cluster.nodes), links)
-            assert able
+            eligible = connected(len(self.cluster.nodes), links)
+            assert eligible
             ballots = _ballots(await clients.info())
             begun = time.monotonic()
             await asyncio.to_thread(self.network.cut_all, links)
             cutting = time.monotonic() - begun
-            found = await self._watch(clients, able, ballots, begun, cutting, peace, leader)
+            found = await self._watch(clients, eligible, ballots, begun, cutting, peace, leader)
             await asyncio.to_thread(self.network.heal)
             load.cancel()
             await self.calm(clients, links=False)
@@ -257,7 +257,14 @@ class Trial:
             self.network.heal()
 
     async def _watch(
-        self, clients: Clients, able: set[int], ballots: int, begun: float, cutting: float, peace: float, leader: int
+        self,
+        clients: Clients,
+        eligible: set[int],
+        ballots: int,
+        begun: float,
+        cutting: float,
+        peace: float,
+        leader: int,
     ) -> Found:
         behind = begun + cutting
         raised, last, leaders, known = ballots, begun, 0, leader
@@ -266,25 +273,27 @@ class Trial:
             now = time.monotonic()
             if (raised_now := _ballots(infos)) != raised:
                 raised, last = raised_now, now
-            named = {infos[node]["paxos_leader_id"] for node in able}
+            named = {infos[node]["paxos_leader_id"] for node in eligible}
             if len(named) == 1 and "0" not in named:
                 (name,) = named
                 leaders += known != int(name)
                 known = int(name)
-            served = clients.first(behind, able)
+            served = clients.first(behind, eligible)
             # A leader may be handing over just now, before its successor has raised a ballot.
-            leading = [node for node, info in infos.items() if info["paxos_role"] == "leader" and node in able]
+            leading = [node for node, info in infos.items() if info["paxos_role"] == "leader" and node in eligible]
             peaceful = now - max(last, behind) >= peace and len(leading) == 1
-            if peaceful and clients.first(max(last, behind), able).keys() == able:
+            if peaceful and clients.first(max(last, behind), eligible).keys() == eligible:
                 break
             if now - begun > DEADLINE:
                 assert served, f"no node that reaches a majority acknowledges a write: {clients.outcomes}"
-                assert served.keys() == able, (
-                    f"of nodes {able} only {set(served)} acknowledge writes: {clients.outcomes}"
+                assert served.keys() == eligible, (
+                    f"of nodes {eligible} only {set(served)} acknowledge writes: {clients.outcomes}"
                 )
                 assert now - last >= peace, f"the leader keeps changing: {raised - ballots} new ballots, {infos}"
-                assert len(leading) == 1, f"{leading} of {able} are leaders"
-                raise AssertionError(f"the leader stays the same, but not all of {able} acknowledge writes: {infos}")
+                assert len(leading) == 1, f"{leading} of {eligible} are leaders"
+                raise AssertionError(
+                    f"the leader stays the same, but not all of {eligible} acknowledge writes: {infos}"
+                )
             await asyncio.sleep(0.02)
         return Found(
             cutting, min(served.values()) - begun, max(served.values()) - begun, last - begun, raised - ballots, leaders

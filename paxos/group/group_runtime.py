@@ -398,7 +398,7 @@ class GroupRuntime:
             else:  # this node has other state machines than its group, or could not make them
                 give_back(self.engine, [event.receipt], has_run=False)
         elif type(event) is LeaderBusy:
-            self.relief.answer(self.engine, event, self.committer is not None and self.committer.is_able)
+            self.relief.answer(self.engine, event, self.committer is not None and self.committer.is_eligible)
         elif type(event) is LeaderChanged:
             if self.committer is not None:
                 self.committer.follow_leader(event.leader, event.round)

@@ -198,8 +198,8 @@ class Doctor:
             text = f"this user cannot make files in {store.location} ({error.strerror})"
             yield DoctorFinding("archive", "problem", f"{text}: make that folder, and let the user of the node own it")
         else:
-            able = "can be written" if isinstance(store, FolderStore) else "can be listed; no write was tried"
-            yield DoctorFinding("archive", "ok", f"{store.location} {able}")
+            access = "can be written" if isinstance(store, FolderStore) else "can be listed; no write was tried"
+            yield DoctorFinding("archive", "ok", f"{store.location} {access}")
 
     def clock(self) -> Iterator[DoctorFinding]:
         """Asks the kernel whether a service synchronizes the clock."""

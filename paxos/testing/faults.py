@@ -588,7 +588,7 @@ class Faults:
     def _checkpoint(self, kind: str, replica: SimReplica, fault: Fault) -> bool:
         """Begins a checkpoint whose child process is slow, hangs or dies."""
         maker, group = replica.maker, replica.group
-        if maker is None or group is None or group.applied < 0 or not group.checkpoints.able:
+        if maker is None or group is None or group.applied < 0 or not group.checkpoints.supported:
             return False
         if kind == "checkpoint-slow":
             maker.slow_down(fault.length)

@@ -173,10 +173,10 @@ def main(names: tuple[str, ...], seconds: int | None, runs: int | None, save: bo
         raise click.UsageError(
             "--planted and --large run without the corpus, so --save would lose inputs. Leave it out."
         )
-    able = [name for name, target in TARGETS.items() if target.large or not large]
-    if not {*names} <= {*able}:
-        raise click.UsageError(f"only these targets take --large: {', '.join(able)}")
-    names = names or tuple(name for name in able if runs != 0 or not TARGETS[name].nightly)
+    eligible = [name for name, target in TARGETS.items() if target.large or not large]
+    if not {*names} <= {*eligible}:
+        raise click.UsageError(f"only these targets take --large: {', '.join(eligible)}")
+    names = names or tuple(name for name in eligible if runs != 0 or not TARGETS[name].nightly)
     if shutil.which("clang") is None:
         raise click.ClickException("fuzzing needs clang. On Debian and Ubuntu: apt-get install clang llvm")
     if not RUNTIME.exists():

@@ -213,10 +213,10 @@ class Adversary:
     def _leader(self) -> Node:
         """Returns a leader, mostly one that can still get values chosen."""
         leaders = self._leaders()
-        able = [node for node in leaders if not self.cluster.is_deposed(node)]
-        if able and self._chance(0.7):
-            return min(able, key=lambda node: node.ballot)  # a higher one would soon depose it
-        return self._any(able if able and self._chance(0.5) else leaders, self._node())
+        eligible = [node for node in leaders if not self.cluster.is_deposed(node)]
+        if eligible and self._chance(0.7):
+            return min(eligible, key=lambda node: node.ballot)  # a higher one would soon depose it
+        return self._any(eligible if eligible and self._chance(0.5) else leaders, self._node())
 
     def _leader_of(self, node: Node) -> Node:
         return self._nodes[node.leader - 1] if node.leader else self._leader()

@@ -163,7 +163,7 @@ class Truth:
         require(len(commit.requests) == len(attempts), "a commit lacks the receipts of its requests")
         self.paxos.steady, self.time = commit.steady / 1e9, commit.time
         kinds = [change.kind for change in read_changes(commit.changes.get(0, b""))]
-        # A leader that is not able does only chores. An outdated chore changes nothing.
+        # A leader that is not eligible does only chores. An outdated chore changes nothing.
         has_chore = commit.seen is not None or any(each.call.is_chore for each in attempts)
         may_lack_timer = self.was_full_of_timers or (has_chore and "call" not in kinds)
         if "timer" in kinds or not may_lack_timer:

@@ -226,10 +226,10 @@ class Node:
             leadership=self.state, closed=True, id=0, members=SimpleNamespace(now=SimpleNamespace(voters=())),
         )  # fmt: skip
         self.committer = Committer(group, CommitSender(self, self, id_), self.unique().encode())
-        self.committer.standing._rows.fit = True  # no release allows less
+        self.committer.eligibility._rows.fit = True  # no release allows less
         self.committer._has_run_calls = True  # the judge expects each pause of a timer to last
         self.committer.hear(_CLASSES, None)
-        self.committer.standing.update()
+        self.committer.eligibility.update()
 
     def hear(self) -> None:
         """Gives the events of the engine to Python."""

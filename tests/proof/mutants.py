@@ -18,6 +18,7 @@ from proof.mutants_deployments import DEPLOYMENTS
 from proof.mutants_dict import DICT
 from proof.mutants_disk import DISK
 from proof.mutants_drops import DROPS
+from proof.mutants_eligibility import ELIGIBILITY
 from proof.mutants_events import EVENTS
 from proof.mutants_expiry import EXPIRY
 from proof.mutants_explored_commits import EXPLORED_COMMITS
@@ -39,7 +40,6 @@ from proof.mutants_schema import SCHEMA
 from proof.mutants_seeds import SEEDS
 from proof.mutants_segments import SEGMENTS
 from proof.mutants_skips import SKIPS
-from proof.mutants_standing import STANDING
 from proof.mutants_state import STATE
 from proof.mutants_tables import TABLES
 from proof.mutants_tls import TLS
@@ -740,7 +740,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *DEPLOYMENTS,
     *TABLES,
     *EXPLORED_COMMITS,
-    *STANDING,
+    *ELIGIBILITY,
     *DROPS,
     *SCHEMA,
     *DICT,

@@ -28,7 +28,7 @@ DROPS: Final = (
     Mutant(
         "class-runs-before-the-drop",
         "90: a late group deletes the new values of a name",
-        "typed/releases/standing.py:_is_able",
+        "typed/releases/eligibility.py:_is_eligible",
         "self._view.checksum not in each.kept",
         "False",
         hunt=_TEST + "a_late_group_drops_before_the_name_is_used_again",
@@ -36,7 +36,7 @@ DROPS: Final = (
     Mutant(
         "class-recorded-during-the-sweep",
         "90: a new class ends the sweep, and dropped values stay stored",
-        "typed/releases/standing.py:_step",
+        "typed/releases/eligibility.py:_step",
         " and not self._is_dropping()",
         "",
         hunt=_TEST + "a_late_group_drops_before_the_name_is_used_again",

@@ -101,7 +101,7 @@ REQUESTS: Final[tuple[Mutant, ...]] = (
         "group/members/relief.py:answer",
         " and now >= self._declines_until",
         "",
-        hunt="test native/engine/test_busy_leader.py::test_only_a_free_and_able_node_offers_relief",
+        hunt="test native/engine/test_busy_leader.py::test_only_a_free_and_eligible_node_offers_relief",
     ),
     Mutant(
         "commands-look-like-other-work",

@@ -603,7 +603,7 @@ def test_an_installed_checkpoint_drops_older_values_from_memory(make_registers) 
     node.group.checkpoints.store.remove(checkpoint(node))
     cluster.crash(node)
     for other in others:
-        other.group.checkpoints.able = False
+        other.group.checkpoints.supported = False
     assert node.start()
     write(5)
     assert cluster.run_until(lambda: node.status().chosen == leader_of(cluster).status().chosen, 10)
@@ -612,7 +612,7 @@ def test_an_installed_checkpoint_drops_older_values_from_memory(make_registers) 
     write(20)
     assert cluster.run_until(lambda: cluster.level(others), 10)
     for other in others:
-        other.group.checkpoints.able = True
+        other.group.checkpoints.supported = True
         assert checkpoint(other) > node.status().chosen
     cluster.world.heal()
     assert cluster.run_until(lambda: node.group.checkpoints.installed == 1, 30)

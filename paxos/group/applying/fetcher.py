@@ -324,7 +324,7 @@ class Fetcher:
         if (
             self._retention.server.newest < question.needed <= self._applier.applied + 1
             and question.number > (REQUESTS_LEADER_IGNORES if others else 0)
-            and self._checkpoints.able
+            and self._checkpoints.supported
             and self._checkpoints.may_make()
         ):
             # Perhaps no node has a useful checkpoint. In an idle cluster no checkpoint becomes due, so the asking node

@@ -103,7 +103,7 @@ class CheckpointManager:
         self._fetching = False
         self._fetch_instead: Callable[[bool], bool] = lambda applies: False
         self.closed = False
-        self.able = has_checkpoints(state.by_id)
+        self.supported = has_checkpoints(state.by_id)
         self.installed = 0
 
     @property
@@ -199,7 +199,7 @@ class CheckpointManager:
         if self._state.suspended:
             return HUNG if self._state.hangs else SUSPENDED
         failure = None if retry and self.may_make() else self.failures.last
-        if (why := self.refusal() or failure or (None if self.able else UNABLE)) is not None:
+        if (why := self.refusal() or failure or (None if self.supported else UNABLE)) is not None:
             return why
         if self.stalls:
             return "its checkpoint makes no progress"
@@ -264,7 +264,7 @@ class CheckpointManager:
         new = self._state.applied + 1 - self.newest
         if new <= 0 or not (long_log or self.unapplied.size or self._schedule.timed_is_due(new)) or not self.may_make():
             return False
-        if self.able:
+        if self.supported:
             self.make(lambda manifest, error: None)
             return True
         if self.failures.last is None:  # the alarm is raised once
@@ -281,7 +281,7 @@ class CheckpointManager:
         saving = state.busy - self._saved - FIXED_COST_NS
         if saving > 0 and newest is not None:
             saving -= newest.raw_size * (TABLE_BYTE_NS if state.machines.is_typed else OBJECT_BYTE_NS)
-        if saving <= 0 or not self.able or state.applied < self.newest:
+        if saving <= 0 or not self.supported or state.applied < self.newest:
             return 0
         on_disk = all([stores_state(each) for id_, each in state.by_id.items() if id_ < FIRST_RESERVED_ID])
         return 0 if on_disk else saving / self._schedule.lateness()
@@ -359,10 +359,10 @@ class CheckpointManager:
         if self.retention.newest is not None and applied + 1 == self.newest and not self._state.stopped:
             self._answer_callers(self.retention.newest, None)  # nothing was applied since the newest checkpoint
             return
-        if self.able and not self._state.stopped and self._state.unproven():
+        if self.supported and not self._state.stopped and self._state.unproven():
             self._postponed = here
             return
-        if (why := UNABLE if not self.able else self.refusal()) is not None:
+        if (why := UNABLE if not self.supported else self.refusal()) is not None:
             self._alarms.log(logging.ERROR, "no checkpoint could be made: %s", why)
             self._answer_callers(None, StorageError(why))
             return
@@ -562,7 +562,7 @@ class CheckpointManager:
 
     async def _replace_lost(self, instance: int) -> None:
         """Replaces a checkpoint that was missing at startup. Without one, an on-disk state works, but cannot be repaired."""
-        while self.able and self.newest < instance and not self._state.stopped:
+        while self.supported and self.newest < instance and not self._state.stopped:
             if self._state.applied + 1 >= instance and self.may_make():
                 self.make(lambda manifest, error: None)
             await self._tasks.sleep(READ_AGAIN_SECONDS)
@@ -601,7 +601,7 @@ class CheckpointManager:
             # `oldest_log_user` is None if the node has only one group. That group delays no others, so it keeps its log. A hung
             # group is the exception: it still accepts values, so they must be limited to its share of the disk.
             applies = not (state.stopped or state.suspended)
-            fetches = not state.differs and (not applies or (self.able and self.failures.last is not None))
+            fetches = not state.differs and (not applies or (self.supported and self.failures.last is not None))
             if not (fetches and self._fetch_instead(applies)) and used >= budget:
                 # A running group copies only applied values. Unapplied values are still recent, and may take the fast path.
                 self.unapplied.begin(newest, state.applied + 1 if applies else None)

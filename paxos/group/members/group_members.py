@@ -69,14 +69,14 @@ def _keeps_majority(group: MembershipTable, cluster: MembershipTable, gone: int,
     new incarnation. Until then, the group may need the vote of the node that leaves.
     """
     left = [row for row in group.rows if row.node in group.voters and row.node != gone]
-    able = [
+    eligible = [
         row
         for row in left
         if row.node not in down
         and (known := cluster.find(row.node)) is not None
         and known.incarnation == row.incarnation
     ]
-    return 2 * len(able) > len(left)
+    return 2 * len(eligible) > len(left)
 
 
 def next_members(

@@ -23,7 +23,7 @@ class Movable(NamedTuple):
 
     name: str
     hosts: frozenset[int]
-    able: frozenset[int]
+    eligible: frozenset[int]
     """The nodes that can hold the group."""
 
 
@@ -119,10 +119,10 @@ class Placement:
         """Returns ``count`` hosts for each group, with few new copies. Adds the groups to ``load``, which must lack them."""
         places = {}
         self.load.update(node for group in groups for node in group.hosts)
-        for name, hosts, able in groups:
+        for name, hosts, eligible in groups:
             self.load.subtract(hosts)
-            best = self.choose(name, count, able, prefer=hosts)
-            fits = len(hosts) == len(best) and hosts <= able and self._risk(hosts, count) <= self._risk(best, count)
+            best = self.choose(name, count, eligible, prefer=hosts)
+            fits = len(hosts) == len(best) and hosts <= eligible and self._risk(hosts, count) <= self._risk(best, count)
             places[name] = hosts if fits else best
             self.load.update(places[name])
         while self._level(groups, places):
@@ -157,7 +157,7 @@ class Placement:
     def _emptier(self, group: Movable, hosts: frozenset[int], source: int) -> int:
         """Returns a node that has at least two groups fewer than ``source``, and is as safe in its place. 0: there is none."""
         stay, count = hosts - {source}, len(hosts)
-        emptier = {node for node in group.able - hosts if self.load[node] + 2 <= self.load[source]}
+        emptier = {node for node in group.eligible - hosts if self.load[node] + 2 <= self.load[source]}
         after = self.choose(group.name, count, stay | emptier, keep=stay)
         return min(after - stay) if emptier and self._risk(after, count) <= self._risk(hosts, count) else 0
 

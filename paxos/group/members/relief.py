@@ -29,11 +29,11 @@ class Relief:
     def spare(self, node: int, now: int) -> None:
         self.spared[node] = now + SPARED_NS
 
-    def answer(self, engine: GroupEngine, question: LeaderBusy, is_able: bool) -> None:
+    def answer(self, engine: GroupEngine, question: LeaderBusy, is_eligible: bool) -> None:
         """Offers to take over, if this node is able to run the calls of the group, and its thread is free."""
         now = engine.now()
         self.spare(question.leader, now)
         if now - question.asked_at > PROMPT_NS:
             self._declines_until = now + DECLINE_NS
-        elif is_able and now >= self._declines_until:
+        elif is_eligible and now >= self._declines_until:
             engine.offer_relief()

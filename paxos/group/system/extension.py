@@ -93,7 +93,7 @@ class TypedLeader(Protocol):
         """The requests that the engine has handed to this node, in their order."""
 
     @property
-    def is_able(self) -> bool:
+    def is_eligible(self) -> bool:
         """Whether this node could run calls now, if it were the leader."""
 
     @property

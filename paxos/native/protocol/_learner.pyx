@@ -224,7 +224,7 @@ cdef void learner_log_truncated(Replica *r, uint32_t index, const LogTruncated *
     if body.asked != r.chosen or body.first_instance <= r.chosen:
         return
     next = _source(r)
-    if _able(r) & bit(next) and r.first_instances[next] <= r.chosen:
+    if _eligible(r) & bit(next) and r.first_instances[next] <= r.chosen:
         r.learning = False          # learner_ask now asks this member
         return
     e = out_effect(&r.out, EFFECT_BEHIND)
@@ -278,7 +278,7 @@ cdef void learner_learned(Replica *r, const Frame *frame) noexcept nogil:
     r.learning = False
 
 
-cdef inline uint32_t _able(const Replica *r) noexcept nogil:
+cdef inline uint32_t _eligible(const Replica *r) noexcept nogil:
     """Returns the bits of the members that may answer a Learn."""
     return others(r) & ~r.down & ~r.shunned
 
@@ -287,18 +287,18 @@ cdef uint32_t _source(const Replica *r) noexcept nogil:
     """Returns the member to ask for missing values. A node without a vote prefers the members in its option `follow`. If this
     node lacks many instances, it asks the leader only if no other member can send the values."""
     cdef uint32_t i, k, best = NO_ROW
-    cdef uint32_t able = _able(r)
+    cdef uint32_t eligible = _eligible(r)
     for i in range(r.options.follow_count if not votes(r) else 0):
         k = membership_index(&r.members, r.options.follow[i])
-        if able & bit(k) and r.first_instances[k] <= r.chosen:
+        if eligible & bit(k) and r.first_instances[k] <= r.chosen:
             return k
     for i in range(r.members.count):
-        if (i != r.heard_from and able & bit(i) and r.first_instances[i] <= r.chosen
+        if (i != r.heard_from and eligible & bit(i) and r.first_instances[i] <= r.chosen
                 and (best == NO_ROW or r.known[i] > r.known[best])):
             best = i
     if best == NO_ROW:
         return r.heard_from
-    if not able & bit(r.heard_from) or r.first_instances[r.heard_from] > r.chosen:
+    if not eligible & bit(r.heard_from) or r.first_instances[r.heard_from] > r.chosen:
         return best
     if (r.heard_chosen > r.chosen + RING_INSTANCES and r.members.members[r.heard_from].node == r.leader
             and r.known[best] > r.chosen + RING_INSTANCES):

@@ -202,7 +202,9 @@ class Archiver:
         await self._requests.put_typed_kinds()
         # A volume expires as a whole, and a group without snapshots needs all its values for ever.
         groups = self.backlog.groups
-        lasting = {run.group for run in runs if run.group in groups and not groups[run.group].group.checkpoints.able}
+        lasting = {
+            run.group for run in runs if run.group in groups and not groups[run.group].group.checkpoints.supported
+        }
         await self._put_pack([run for run in runs if run.group in lasting], expires=False)
         await self._put_pack([run for run in runs if run.group not in lasting], expires=True)
 
@@ -298,7 +300,7 @@ class Archiver:
         # In a folder, ignore groups that cannot make checkpoints: no lifecycle rule deletes their objects, and a permanent alarm
         # would only hide other alarms.
         if self._requests.is_folder:
-            ids = [id_ for id_ in ids if self.backlog.groups[id_].group.checkpoints.able]
+            ids = [id_ for id_ in ids if self.backlog.groups[id_].group.checkpoints.supported]
         if ids and set(ids) != set(self._unrenewed):
             groups = [self.backlog.groups[id_].group for id_ in ids]
             why = (

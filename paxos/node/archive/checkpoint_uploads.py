@@ -123,9 +123,9 @@ class CheckpointUploads:
         has = self._backlog.of(group.id)
         if has.first > has.checkpoint:
             return has.first
-        if self.is_old(group.id) and group.checkpoints.able:
+        if self.is_old(group.id) and group.checkpoints.supported:
             return max(has.end, has.checkpoint + 1)
-        if has.end == has.checkpoint or not group.checkpoints.able:
+        if has.end == has.checkpoint or not group.checkpoints.supported:
             return 0
         # The newest state should need only the newest code.
         if group.agreed.in_force > max(has.version, 1):

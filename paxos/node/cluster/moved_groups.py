@@ -62,7 +62,7 @@ class MovedGroups:
         confirmed = self._confirmed.pop(group.id, None)
         busy = group.leads() or group.applier.applying or group.checkpoints.running or group.id in self._unmarking
         # The files of a node that differs show which node is right (rule 19).
-        if busy or group.state.differs or not (group.checkpoints.able or group.error) or not self._archived(group):
+        if busy or group.state.differs or not (group.checkpoints.supported or group.error) or not self._archived(group):
             return False
         if confirmed == _position(group):
             return True

@@ -57,11 +57,11 @@ class Placer:
         """Yields the ``nodes`` for a new group, and counts the group there meanwhile. With ``here``, this node is one of them."""
         placement, count = self._table.placement(), self._table.replicas
         placement.load.update(self._reserved)
-        able = set(nodes).intersection(self._table.nodes_with(kind))
+        eligible = set(nodes).intersection(self._table.nodes_with(kind))
         hosts = placement.choose(
             name,
             count,
-            able if len(able) >= count else nodes,  # the table then names the nodes that lack the kind
+            eligible if len(eligible) >= count else nodes,  # the table then names the nodes that lack the kind
             keep=[self._first.node_id] if here else [],
             down=self._down(),
             may_be_down=tolerated_losses(count),  # a zone may be down for a minute, but the group stays for years
@@ -169,12 +169,12 @@ class Placer:
         for row in table.rows.copy().values():
             stays = (row.pinned and row.name not in unpin) or row.restoring or row.id in table.dropping
             (fixed if stays else rows).append(row)
-        able = {kind: voters.intersection(table.nodes_with(kind)) for kind in {row.kind for row in rows}}
-        for kind, nodes in sorted(able.items()):
+        eligible = {kind: voters.intersection(table.nodes_with(kind)) for kind in {row.kind for row in rows}}
+        for kind, nodes in sorted(eligible.items()):
             if len(nodes) < min(count or len(voters), len(voters)):
                 raise ChangeRefused(f"the kind {kind!r} is not in kinds= of {node_names(voters - nodes)}: add it there")
         placement = replace(table.placement(), load=Counter(node for row in fixed for node in row.selected))
-        movable = [Movable(row.name, frozenset(row.selected or row.voters), able[row.kind]) for row in rows]
+        movable = [Movable(row.name, frozenset(row.selected or row.voters), eligible[row.kind]) for row in rows]
         places = await self._tasks.submit(partial(placement.rebalance, movable, count)) if count else {}
         moves = []
         # Moves that an interrupted rebalancing has begun come first, so that they count among the few at a time.

@@ -295,13 +295,13 @@ class Versions:
                 for node, (low, high) in agreed.versions.spans(kind, learners).items()
                 if not low <= agreed.versions.version_of(kind) <= high
             }
-            able = [
+            eligible = [
                 learner[0]
                 for learner in learners
                 if learner[0] not in unable
                 and agreed.versions.has_classes(learner, self.in_use(agreed.versions.classes))
             ]
-            admitted = next((node for node in able if node > self._admitted), min(able, default=NO_NODE_ID))
+            admitted = next((node for node in eligible if node > self._admitted), min(eligible, default=NO_NODE_ID))
         if admitted != self._admitted and self.formed:
             self._admitted = admitted
             self._engine.promote_only(admitted)
@@ -356,8 +356,10 @@ class Versions:
         begun = self._tasks.now()
 
         def missing() -> list[int]:
-            able = {node for node, report in self._reports.items() if report.asked >= begun and report.format >= newest}
-            return [node for node, _ in self.members() if node not in {self._first.node_id, *able}]
+            eligible = {
+                node for node, report in self._reports.items() if report.asked >= begun and report.format >= newest
+            }
+            return [node for node, _ in self.members() if node not in {self._first.node_id, *eligible}]
 
         if not await self._poll(lambda: not missing(), self._step_deadline(deadline), ask=True):
             raise VersionRefused(

@@ -387,8 +387,8 @@ def _fatal_zones(groups: Groups, facts: dict[int, Facts]) -> Iterator[Problem]:
 
     @functools.cache
     def fatal_zone(hosts: tuple[int, ...], kind: str) -> str | None:
-        able = {node for node in voters if kind in table.kinds.get(node, ())}
-        return placement.fatal_zone(hosts, able, len(hosts))
+        eligible = {node for node in voters if kind in table.kinds.get(node, ())}
+        return placement.fatal_zone(hosts, eligible, len(hosts))
 
     exposed: defaultdict[tuple[str, bool], list[str]] = defaultdict(list)
     for row in table.rows.copy().values() if len(spread) > 1 else ():

@@ -11,7 +11,7 @@ from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine.engine_events import GivenRequest
 from paxos.typed.commits._branch import Branch
 from paxos.typed.commits.commit_sender import CommitSender
-from paxos.typed.releases.standing import Standing
+from paxos.typed.releases.eligibility import Eligibility
 
 __test__: dict[str, str]
 
@@ -30,13 +30,13 @@ class CommitLoop:
     _restores: int
 
     def __init__(
-        self, engine: GroupEngine, applier: Applier, sender: CommitSender, standing: Standing, first_id: int
+        self, engine: GroupEngine, applier: Applier, sender: CommitSender, eligibility: Eligibility, first_id: int
     ) -> None: ...
     @property
     def inbox(self) -> deque[GivenRequest]:
         """The requests that the engine has handed to this node, in their order."""
     @property
-    def standing(self) -> Standing: ...
+    def eligibility(self) -> Eligibility: ...
     @property
     def _engine(self) -> GroupEngine: ...
     @property

@@ -25,7 +25,7 @@ cdef Py_ssize_t PENDING_BYTES = 16 << 20
 cdef class CommitLoop:
     """See the stub _commit_loop.pyi."""
 
-    cdef readonly object inbox, standing, _engine, _applier
+    cdef readonly object inbox, eligibility, _engine, _applier
     cdef public object _sender, _since, _restores
     cdef public Branch _branch
     cdef readonly dict _work
@@ -34,8 +34,8 @@ cdef class CommitLoop:
     cdef int64_t _timers_ns             # how long the timers of the last commit have run
     cdef bytes _full_of_timers          # the id of the last commit in which they left no room for a call
 
-    def __init__(self, engine, applier, sender, standing, first_id):
-        self._engine, self._applier, self._sender, self.standing = engine, applier, sender, standing
+    def __init__(self, engine, applier, sender, eligibility, first_id):
+        self._engine, self._applier, self._sender, self.eligibility = engine, applier, sender, eligibility
         self._now, self._ids, self._state = engine.now, itertools.count(first_id), applier.state
         self._since, self._restores = engine.now(), applier.restores
         self.inbox, self._work, self.slice_ns = deque(), {}, SLICE_NS
@@ -58,11 +58,11 @@ cdef class CommitLoop:
                 self._branch = None
             elif not CommitLoop._has_state(self) or self._sender.is_busy or self._is_ahead(inbox[0]):
                 return
-            elif not (self.standing.may_run or self._put_chore_first()):
+            elif not (self.eligibility.may_run or self._put_chore_first()):
                 if self._awaits_relief():
                     return
                 self._give_back()
-            elif not applier.timed_calls(self._commit, self.standing.may_run):
+            elif not applier.timed_calls(self._commit, self.eligibility.may_run):
                 return
             elif inbox and self._now() >= until:
                 self._sort_backlog()
@@ -146,7 +146,7 @@ cdef class CommitLoop:
         if (work := commit.work.get(self._sender.node_id)) is not None:
             self._sender.proposals.note_work(*work)
         if commit.seen is not None:
-            self.standing.update()
+            self.eligibility.update()
             self._engine.poke()     # else the node would not notice, after the fast path
         if not is_valid:
             # Only an own commit counts. After a break, the void commits of the branch before are still to come.

@@ -32,11 +32,11 @@ from paxos.typed.commits._branch import Branch
 from paxos.typed.commits._commit_applier import commits_of
 from paxos.typed.commits._commit_loop import SLICE_NS, CommitLoop
 from paxos.typed.commits.commit_sender import CommitSender
-from paxos.typed.releases.standing import Standing
+from paxos.typed.releases.eligibility import Eligibility
 
 #: A group without commits for this many seconds frees its tentative state.
 IDLE_SECONDS: Final = 10
-#: A leader whose class is not able keeps its requests for so many seconds, so that its engine looks for another (rule 78).
+#: A leader whose class is not eligible keeps its requests for so many seconds, so that its engine looks for another (rule 78).
 KEEP_SECONDS: Final = 2
 #: If it finds none, it refuses requests at once. It looks again this many seconds after it began.
 KEEP_EVERY_SECONDS: Final = 10
@@ -67,7 +67,7 @@ class Committer(CommitLoop):
     def __init__(self, group: GroupRuntime, sender: CommitSender, unique: bytes) -> None:
         applier = group.applier
         first_id = int.from_bytes(blake2b(unique, digest_size=COMMIT_ID_BYTES - 1).digest())
-        super().__init__(group.engine, applier, sender, Standing(group), first_id)
+        super().__init__(group.engine, applier, sender, Eligibility(group), first_id)
         self._background, self._alarms = group.tasks.background, group.alarms
         self._agreed = applier.machines.agreed
         self._ballot = 0, 0
@@ -79,20 +79,20 @@ class Committer(CommitLoop):
         applier.give_requests_to(self.inbox, self.run)
 
     @property
-    def is_able(self) -> bool:
+    def is_eligible(self) -> bool:
         """Whether this node could run calls now, if it were the leader."""
-        return self._has_state() and self.standing.may_run
+        return self._has_state() and self.eligibility.may_run
 
     @property
     def unready(self) -> str:
-        return self.standing.unready
+        return self.eligibility.unready
 
     @property
     def refusal(self) -> str:
-        return self.standing.refusal
+        return self.eligibility.refusal
 
     def hear(self, classes: KindClasses, refusal: SchemaDiffers | None) -> None:
-        self.standing.hear(classes, refusal)
+        self.eligibility.hear(classes, refusal)
 
     def follow_leader(self, leader: int, round_: int) -> None:
         """Forgets all requests if the ballot has changed. The engine has then passed them on to the next leader."""
@@ -105,7 +105,7 @@ class Committer(CommitLoop):
         """The time of a checkpoint counts from now on, because it may be newer than all that this node has applied."""
         self._since, self._restores = self._engine.now(), self._applier.restores
         self.drop_branch()
-        self.standing.update()
+        self.eligibility.update()
 
     # -- the requests that wait
 
@@ -170,10 +170,10 @@ class Committer(CommitLoop):
         except TypeError as error:
             if self._agreed.has_begun:
                 raise
-            self.standing.refuse_first_state(error)
+            self.eligibility.refuse_first_state(error)
             return None
         if not self._agreed.has_begun:
-            branch.end_with(self.standing.seen(as_leader=True), {})
+            branch.end_with(self.eligibility.seen(as_leader=True), {})
         if runs_calls and not self._has_run_calls:
             self._has_run_calls = True
             branch.retry_timers()  # this process may have a corrected body, which no checksum shows

@@ -497,7 +497,7 @@ def test_proposals_inside_an_installed_checkpoint_have_an_unknown_outcome(tmp_pa
         offer = handlers[AskOffer]
         handlers[AskOffer] = lambda node, question: (numbers.append(question.number), offer(node, question))
         for manager in managers:
-            manager.able = False
+            manager.supported = False
         await c.start(lost)
         node = c.nodes[lost]
         passed = [node.propose(VALUE, timeout=DEADLINE) for _ in range(10)]
@@ -510,7 +510,7 @@ def test_proposals_inside_an_installed_checkpoint_have_an_unknown_outcome(tmp_pa
         await until(lambda: 3 in numbers, "the node asks for the third time")
         assert numbers == sorted(numbers), "the leader relies on rising numbers"
         for manager in managers:
-            manager.able = True
+            manager.supported = True
         await until(lambda: node.status().result().installed == 1, "the checkpoint is installed")
         await asyncio.wait(passed, timeout=DEADLINE)
         assert {type(future.exception()) for future in passed if future.done()} <= {paxos.OutcomeUnknown, type(None)}
@@ -573,7 +573,7 @@ def test_a_node_that_lacks_deleted_log_counts_its_requests(tmp_path: Path) -> No
             manager.retention.server.withdraw()
             manager.retention.server._withdrawn = False
             manager.retention.newest = None
-        c.nodes[other]._calls.group.checkpoints.able = False  # type: ignore[attr-defined]
+        c.nodes[other]._calls.group.checkpoints.supported = False  # type: ignore[attr-defined]
         await c.start(lost)
         await until(lambda: c.nodes[lost].status().result().installed == 1, "the leader has made a checkpoint")
 

@@ -350,7 +350,7 @@ def test_a_fetch_for_a_long_log_also_rescues() -> None:
         await move_on(sim, "g", 1, 2)
         total = await sim.at(1, "g").execute(b"1")
         for node in (1, 2):
-            sim.node(node)._runtime.groups.running[1].checkpoints.able = False
+            sim.node(node)._runtime.groups.running[1].checkpoints.supported = False
         await sim.sleep(1)
         fetcher._replace_making(False)  # as the manager does while the log is long
         assert await sim.total(3, "g") == total
@@ -377,7 +377,7 @@ def test_a_fetched_checkpoint_leaves_a_newer_stored_state_alone() -> None:
         await sim.make("", busy=True)
         await sim.cut_log("", await move_on(sim, "", 1, 2) - 1, 1, 2)
         for node in (1, 2):
-            sim.node(node)._runtime.first.checkpoints.able = False
+            sim.node(node)._runtime.first.checkpoints.supported = False
         await sim.sleep(1)
         assert await sim.node(1).propose(b"1") == 102
         last = (await sim.node(1).status()).applied - 1

@@ -25,14 +25,14 @@ class Indigestible(Exception):
 
 
 class Log(paxos.StateMachine):
-    """Keeps all values, but cannot apply those that begin with POISON, unless it is ``able`` to."""
+    """Keeps all values, but cannot apply those that begin with POISON, unless it ``is_immune``."""
 
-    def __init__(self, able: bool) -> None:
-        self.able = able
+    def __init__(self, is_immune: bool) -> None:
+        self.is_immune = is_immune
         self.values: list[bytes] = []
 
     def apply(self, instance: int, value: bytes) -> bytes:
-        if value.startswith(POISON) and not self.able:
+        if value.startswith(POISON) and not self.is_immune:
             self.values.append(b"half applied")
             raise Indigestible(value)
         self.values.append(value)

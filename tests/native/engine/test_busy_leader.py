@@ -41,16 +41,16 @@ class Tally(paxos.Replicated):
         return self.total
 
 
-def test_only_a_free_and_able_node_offers_relief() -> None:
+def test_only_a_free_and_eligible_node_offers_relief() -> None:
     relief = Relief()
 
-    def offers(asked_ms: int, now_ms: int, is_able: bool = True) -> bool:
+    def offers(asked_ms: int, now_ms: int, is_eligible: bool = True) -> bool:
         engine = Mock(now=lambda: now_ms * MS)
-        relief.answer(engine, LeaderBusy(0, 2, asked_ms * MS), is_able)
+        relief.answer(engine, LeaderBusy(0, 2, asked_ms * MS), is_eligible)
         return bool(engine.offer_relief.called)
 
     assert offers(0, 10)
-    assert not offers(100, 110, is_able=False)
+    assert not offers(100, 110, is_eligible=False)
     assert not offers(1000, 3000)
     assert not offers(2990, 3000), "the thread was blocked until a moment ago"
     assert offers(4000, 4000)
@@ -82,7 +82,7 @@ def test_a_blocked_leader_delays_a_write_by_a_second() -> None:
 def test_a_leader_without_the_code_hands_over_to_a_voter_that_has_it(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         leader, _, third = nodes = await roles(cluster)
-        lacking = [node._runtime.first.committer.standing for node in nodes]
+        lacking = [node._runtime.first.committer.eligibility for node in nodes]
         monkeypatch.setattr(type(lacking[0]), "may_run", property(lambda self: self not in lacking, lambda *_: None))
         with pytest.raises(NotAvailable):
             await third.execute(Tally.add(), timeout=5)

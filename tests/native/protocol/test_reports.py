@@ -263,10 +263,10 @@ def test_a_leader_hands_over_to_the_best_of_all_nodes() -> None:
         for peer, (priority, chosen) in enumerate(told, 3):
             known = {} if chosen else {"chosen": 0, "chain": 0}
             reply(core, now, peer, asked, priority=priority, **known)
-        able = [(priority, chosen, -peer) for peer, (priority, chosen) in enumerate(told, 3) if priority]
-        assert core.transfer(now)[0] == bool(able), told
+        eligible = [(priority, chosen, -peer) for peer, (priority, chosen) in enumerate(told, 3) if priority]
+        assert core.transfer(now)[0] == bool(eligible), told
         to = [effect[2] for effect in short(core.pump(now)) if effect[1] == "transfer"]
-        assert to == ([[-max(able)[2]]] if able else []), told
+        assert to == ([[-max(eligible)[2]]] if eligible else []), told
 
 
 def test_a_leader_hands_over_to_a_node_that_hears_more_voters() -> None:

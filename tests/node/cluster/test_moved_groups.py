@@ -104,10 +104,10 @@ def test_the_state_stays_until_a_majority_has_verified_checkpoints(lack: str) ->
         await sim.begin(1, 2, 3)
         await sim.at(2, "shop").admin.checkpoint()
         slow = sim.side(2).checkpoints
-        slow.able = False
+        slow.supported = False
         await sim.move(2, 3)
         if lack == "unread":
-            slow.able = True
+            slow.supported = True
             await sim.crash(1)
             await sim.at(2, "shop").propose(b"1")
             await sim.at(2, "shop").admin.checkpoint()
@@ -115,7 +115,7 @@ def test_the_state_stays_until_a_majority_has_verified_checkpoints(lack: str) ->
         with patch.object(Retention, "proven", property(lambda self: lack == "old" or self is not slow.retention)):
             await sim.sleep(10)
             assert not sim.is_free(1)
-        slow.able = True
+        slow.supported = True
         await sim.freed(1)
 
     play(story, nodes=3)
@@ -124,7 +124,7 @@ def test_the_state_stays_until_a_majority_has_verified_checkpoints(lack: str) ->
 def test_a_group_returns_before_it_was_freed() -> None:
     async def story(sim: Moving) -> None:
         await sim.begin(1, 2)
-        sim.side(2).checkpoints.able = False
+        sim.side(2).checkpoints.supported = False
         await sim.move(2)
         await sim.until(lambda: sim.cluster.replicas[0].groups._moves.asking)
         (asking,) = sim.cluster.replicas[0].groups._moves.asking.values()

@@ -16,7 +16,7 @@ from dropped_names import NAMES, Retired, Retyped, Shop, SmallOrder
 from paxos.testing import SimCluster
 from paxos.typed.releases import data_drops
 from paxos.typed.releases.data_drops import DropTicket
-from paxos.typed.releases.standing import Standing
+from paxos.typed.releases.eligibility import Eligibility
 from paxos.typed.tables import chores, dropping
 from paxos.typed.tables.stored import write_state
 from releases import roll
@@ -157,9 +157,9 @@ def test_a_deployment_after_the_count_refuses_the_drop() -> None:
 
 
 def test_a_late_group_drops_before_the_name_is_used_again() -> None:
-    request = Standing._request_chore
+    request = Eligibility._request_chore
 
-    async def late_in_near(self: Standing, *arguments: Any) -> None:
+    async def late_in_near(self: Eligibility, *arguments: Any) -> None:
         if self._group.name == "near":
             self._look_again(0.5)
         else:
@@ -171,7 +171,7 @@ def test_a_late_group_drops_before_the_name_is_used_again() -> None:
             await sim.sleep(2)
 
     async def story(sim: Shops) -> None:
-        with mock.patch.object(Standing, "_request_chore", late_in_near):
+        with mock.patch.object(Eligibility, "_request_chore", late_in_near):
             await install(sim, Retired)
             admin = sim.node(1).admin
             with pytest.raises(TimeoutError):

@@ -195,7 +195,7 @@ class History(SimCluster):
             expected = [
                 f"group {each.group!r}: {text}" if each.group else text for each in reports for text in each.warnings
             ]
-            logged = [each for each in self.log.records if each.module == "standing" and vars(each)["node_id"] == 3]
+            logged = [each for each in self.log.records if each.module == "eligibility" and vars(each)["node_id"] == 3]
             assert sorted(each.getMessage().removeprefix("node 3: ") for each in logged) == sorted(expected)
             self.hits["warnings"] += len(expected)
         return refusal

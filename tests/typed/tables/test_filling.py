@@ -190,13 +190,13 @@ def check_sorts(view: Any, indexes: dict[str, str]) -> None:
 
 
 def take_step(rng: random.Random, group: Group, seen: collections.Counter[str]) -> None:
-    kind, able = rng.choice([*classes()]), [each for each in classes() if group.state_of(each).is_complete]
+    kind, eligible = rng.choice([*classes()]), [each for each in classes() if group.state_of(each).is_complete]
     (verb,) = rng.choices(["record", "forget", "lead", "restart", "page", "call"], [2, 2, 4, 1, 6, 14])
     if verb in ("record", "forget"):
         getattr(group, verb)(kind)
         return
     if verb == "lead":
-        group.lead(rng.choice([None, *able, *able]))
+        group.lead(rng.choice([None, *eligible, *eligible]))
         assert group.commit() == b"", "a new leader changes nothing"
         if group.kind is not None and rng.random() < 0.4:
             TRANSACTIONS[id(group.tentative.machine)].least_room = -1  # as in a long transaction
@@ -216,7 +216,7 @@ def take_step(rng: random.Random, group: Group, seen: collections.Counter[str]) 
             if not isinstance(error, paxos.VersionRefused) and not any(each in str(error) for each in expected):
                 raise
             seen[type(error).__name__] += 1
-    assert all(group.state_of(each).is_complete for each in able), "a complete index stays complete"
+    assert all(group.state_of(each).is_complete for each in eligible), "a complete index stays complete"
 
 
 @pytest.mark.parametrize("seeds", [range(10), *proofs(range(10, 85))], ids=["2,000 steps", "15,000 steps"])

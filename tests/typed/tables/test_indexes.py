@@ -15,7 +15,7 @@ import pytest
 
 import paxos
 from paxos.testing import SimCluster
-from paxos.typed.releases.standing import RECHECK_SECONDS
+from paxos.typed.releases.eligibility import RECHECK_SECONDS
 from paxos.typed.tables._transaction import TRANSACTIONS, store_of
 from paxos.typed.tables.stored import held_by, read_state, write_state
 from paxos.typed.tables.view import view_of

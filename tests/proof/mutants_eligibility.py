@@ -6,11 +6,11 @@ from typing import Final
 
 from proof.mutant import Mutant
 
-_TEST = "test typed/releases/test_standing.py::test_"
+_TEST = "test typed/releases/test_eligibility.py::test_"
 _VERDICT = "test typed/releases/test_verdicts.py::test_"
-_STANDING = "typed/releases/standing.py"
+_ELIGIBILITY = "typed/releases/eligibility.py"
 
-STANDING: Final = (
+ELIGIBILITY: Final = (
     Mutant(
         "chore-on-any-layout",
         "89: a layout replaces another one than it was computed from",
@@ -78,7 +78,7 @@ STANDING: Final = (
     Mutant(
         "old-class-begins-a-group",
         "89: a new group gets a first state that refuses the release under way",
-        "typed/releases/standing.py:_is_able",
+        "typed/releases/eligibility.py:_is_eligible",
         " and not self._awaits_deployed_class()",
         "",
         hunt=f"{_VERDICT}a_group_that_is_created_during_a_deployment_runs_commands_after_it",
@@ -110,7 +110,7 @@ STANDING: Final = (
     Mutant(
         "old-news-forget-a-class",
         "89: a leader that has not heard of a class forgets it, with its indexes",
-        "typed/releases/standing.py:_knows_members",
+        "typed/releases/eligibility.py:_knows_members",
         " and not self._has_old_classes()",
         "",
         hunt=f"{_TEST}a_leader_with_old_news_forgets_no_class",
@@ -118,7 +118,7 @@ STANDING: Final = (
     Mutant(
         "revision-of-another-epoch",
         "89: a restored group waits for a revision of its old cluster",
-        f"{_STANDING}:_seen_revision",
+        f"{_ELIGIBILITY}:_seen_revision",
         "agreed.classes_seen.epoch == agreed.epoch",
         "True",
         hunt=f"{_TEST}the_revision_of_another_epoch_does_not_keep_a_class_out",
@@ -126,7 +126,7 @@ STANDING: Final = (
     Mutant(
         "rank-stays-unheard",
         "liveness: a sleeping group keeps the leader with the older class",
-        f"{_STANDING}:_set_rank",
+        f"{_ELIGIBILITY}:_set_rank",
         "self._group.reads.wake_leader()",
         "pass",
         hunt=f"{_TEST}a_sleeping_group_learns_that_a_long_check_has_passed",

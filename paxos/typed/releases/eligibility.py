@@ -1,11 +1,11 @@
 """Brings the class of this node into one group, and decides whether it may lead there (rule 89).
 
     in the kind's table -> in the group's layout -> its indexes are complete -> the rows fit it
-                                                    it answers queries          it is able: it may run commands
+                                                    it answers queries          it is eligible: it may run commands
 
-The running class and older ones are able at once. Their rows are checked in the background, and only raise an alarm.
+The running class and older ones are eligible at once. Their rows are checked in the background, and only raise an alarm.
 
-The engine gets the number of an able class as the *rank* of this node, which counts before its priority. At the leader, this
+The engine gets the number of an eligible class as the *rank* of this node, which counts before its priority. At the leader, this
 module also asks for the work that has no caller.
 """
 
@@ -31,19 +31,38 @@ RETRY_SECONDS, LONGEST_RETRY_SECONDS = 0.01, 0.5
 REQUEST_SECONDS: Final = 2.0
 #: A node looks this often whether commands have corrected the rows that refuse its class.
 RECHECK_SECONDS: Final = 1.0
-#: An able node is ready when its class leads, or after so many seconds. Its priority may be 0, for example.
+#: An eligible node is ready when its class leads, or after so many seconds. Its priority may be 0, for example.
 HAND_OVER_SECONDS: Final = 4.0
 #: A new group waits at most so many seconds for a leader with the class that is being deployed.
 FIRST_STATE_SECONDS: Final = 1.5
 
 
-class Standing:
+class Eligibility:
     """The class of this node in one group. Use it on the applying thread only. Any thread may read the attributes."""
 
     __slots__ = (
-        "_able_at", "_applier", "_begin_by", "_caught_up_at", "_classes", "_commits", "_group", "_has_news", "_has_warned",
-        "_kind_refusal", "_last_leader", "_look_at", "_pause", "_planned_by", "_rank", "_row_warning", "_rows", "_task", "_view",
-        "may_run", "refusal", "unready",
+        "_applier",
+        "_begin_by",
+        "_caught_up_at",
+        "_classes",
+        "_commits",
+        "_eligible_at",
+        "_group",
+        "_has_news",
+        "_has_warned",
+        "_kind_refusal",
+        "_last_leader",
+        "_look_at",
+        "_pause",
+        "_planned_by",
+        "_rank",
+        "_row_warning",
+        "_rows",
+        "_task",
+        "_view",
+        "may_run",
+        "refusal",
+        "unready",
     )  # fmt: skip
 
     def __init__(self, group: GroupRuntime) -> None:
@@ -65,7 +84,7 @@ class Standing:
         self._last_leader = ""  # the checksum of the class that has last taken over
         self._row_warning, self._has_warned = "", False
         self._begin_by: int | None = None  # when a new group stops waiting for the deployed class, in ns
-        self._able_at = 0
+        self._eligible_at = 0
         self._rank, self._pause = 1, RETRY_SECONDS
         self._planned_by: Leader | None = None  # the last leadership of this node that has asked its timers
         group.leadership.watch(self.review)
@@ -89,7 +108,7 @@ class Standing:
     def update(self) -> None:
         """Call this right after a chore or a restore, because no command must run on a layout that lacks its class."""
         self._follow_takeover()
-        self.may_run = self._is_able()
+        self.may_run = self._is_eligible()
         self.review()
 
     def seen(self, *, as_leader: bool = False) -> ClassesSeen:
@@ -103,7 +122,7 @@ class Standing:
         agreed = self._group.agreed
         return agreed.classes_seen.revision if agreed.classes_seen.epoch == agreed.epoch else 0
 
-    # -- whether the class is able
+    # -- whether the class is eligible
 
     def _number(self) -> int:
         return 0 if self._kind_refusal else self._classes.number(self._view.checksum)
@@ -137,7 +156,7 @@ class Standing:
             self._begin_by = group.peers.deadline(FIRST_STATE_SECONDS, 4)
         return group.engine.now() < self._begin_by
 
-    def _is_able(self) -> bool:
+    def _is_eligible(self) -> bool:
         if not self._number():
             return False
         if not self._group.agreed.has_begun:
@@ -166,7 +185,7 @@ class Standing:
                 self._retry()
                 return
             self._follow_takeover()
-            self.may_run = self._is_able()
+            self.may_run = self._is_eligible()
             if self._has_caught_up():
                 self._tell_others()
                 if self._number() and not self._due_drops():
@@ -277,15 +296,15 @@ class Standing:
     # -- what the engine, callers and operators learn
 
     def _tell_others(self) -> None:
-        group, is_able = self._group, self._is_able()
-        if is_able and not self._able_at:
-            self._able_at = group.engine.now()
-        self._set_rank(self._number() if is_able else 0)
+        group, is_eligible = self._group, self._is_eligible()
+        if is_eligible and not self._eligible_at:
+            self._eligible_at = group.engine.now()
+        self._set_rank(self._number() if is_eligible else 0)
         verdict = self._verdict()
         self._set_refusal(verdict.refusal)
         self._set_row_warning(verdict.warning)
         self.unready = self._why_unready()
-        group.state.note_waiting(None if is_able else self.refusal or self.unready)
+        group.state.note_waiting(None if is_eligible else self.refusal or self.unready)
         group.engine.poke()  # requests and reads may wait
 
     def _set_rank(self, rank: int) -> None:
@@ -339,15 +358,15 @@ class Standing:
             return "the first group has not recorded the class of this node yet"
         if not self._group.agreed.has_begun:
             return "the group has no first state yet"
-        if not self._is_able() and self._is_dropping():
+        if not self._is_eligible() and self._is_dropping():
             return "the group deletes dropped values"
         if self._view.extended:
             return "the group has not recorded the class of this node yet"
         if self._commits.waits:
             return self._view.unfinished_index()
-        if not self._is_able() and self._has_old_classes():
+        if not self._is_eligible() and self._has_old_classes():
             return "this node is catching up"
-        if not self._is_able():
+        if not self._is_eligible():
             return "this node checks whether the rows fit its class"
         if self.unready and self._must_note_takeover():  # the next deployment needs that note
             return "the group has not recorded the class of its leader yet"
@@ -359,7 +378,7 @@ class Standing:
         leading = classes.number(classes.members.get(group.leadership.leader_id, ""))
         if not self.unready or group.leads() or not 0 < leading < self._number():
             return False
-        left = group.peers.stretch(HAND_OVER_SECONDS) - (group.engine.now() - self._able_at) / 1e9
+        left = group.peers.stretch(HAND_OVER_SECONDS) - (group.engine.now() - self._eligible_at) / 1e9
         if left > 0:
             self._look_again(max(left, RETRY_SECONDS))
         return left > 0

@@ -22,7 +22,7 @@ from paxos.node.cluster.versions import Versions
 from paxos.node.status.figures import take_snapshot
 from paxos.remote.metrics.health import Health, health_in
 from paxos.testing import SimCluster
-from paxos.typed.releases import row_scan, standing
+from paxos.typed.releases import eligibility, row_scan
 from paxos.typed.tentative import Tentative
 from process_cluster import wait_until
 
@@ -187,7 +187,7 @@ def test_the_class_counts_before_the_priority_unless_that_is_0(tmp_path: Path) -
     with start(1, Old, 1000) as first, start(2, Old, 1):
         with start(3, Old, 1) as third:
             third.wait_ready(DEADLINE)
-        with mock.patch.object(standing, "HAND_OVER_SECONDS", 2), start(3, Larger, 0) as third:
+        with mock.patch.object(eligibility, "HAND_OVER_SECONDS", 2), start(3, Larger, 0) as third:
             third.wait_ready(DEADLINE)
             assert leading() == "Old"
         with start(3, Larger, 1):
@@ -233,7 +233,7 @@ def test_a_client_reads_elsewhere_and_no_read_uses_an_unfinished_index(group: st
     Shops().play(story)
 
 
-def test_a_leader_that_is_not_able_hands_over_at_the_first_call() -> None:
+def test_a_leader_that_is_not_eligible_hands_over_at_the_first_call() -> None:
     async def story(sim: Shops) -> None:
         await sim.spoil("")
         await sim.install(3, Narrow)
@@ -246,7 +246,7 @@ def test_a_leader_that_is_not_able_hands_over_at_the_first_call() -> None:
 
 
 @both_groups
-def test_without_an_able_node_calls_fail_with_the_reason_and_the_previous_release_helps(group: str) -> None:
+def test_without_an_eligible_node_calls_fail_with_the_reason_and_the_previous_release_helps(group: str) -> None:
     async def story(sim: Shops) -> None:
         await sim.spoil(group)
         for node in 1, 2, 3:
@@ -453,7 +453,7 @@ def test_a_leader_with_old_news_forgets_no_class() -> None:
     async def story(sim: Shops) -> None:
         committer = sim.runtime(1, "near").committer
         with mock.patch.object(committer, "hear"):
-            state = committer.standing._view.states[0]
+            state = committer.eligibility._view.states[0]
             before = state.layout_changes
             await sim.install(3, Unique)
             while sim.leader_of("near") != 3:
@@ -466,8 +466,8 @@ def test_a_leader_with_old_news_forgets_no_class() -> None:
 def test_the_revision_of_another_epoch_does_not_keep_a_class_out() -> None:
     async def story(sim: Shops) -> None:
         group = sim.runtime(1, "near")
-        group.committer.hear(replace(group.committer.standing._classes, revision=1000), None)
-        group.tasks.start(group.committer.standing._request_chore({}, group.committer.standing.seen()))
+        group.committer.hear(replace(group.committer.eligibility._classes, revision=1000), None)
+        group.tasks.start(group.committer.eligibility._request_chore({}, group.committer.eligibility.seen()))
         await sim.sleep(1)
         assert group.agreed.classes_seen.revision == 1000
         group.tasks.start(group.proposals.commit(NewEpoch(0).encode(), group.peers.deadline(1)))
