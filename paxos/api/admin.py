@@ -39,26 +39,26 @@ class _Admin:
 
     async def _ask(
         self,
-        verb: Callable[Concatenate[Completion, float, P], None],
+        rpc: Callable[Concatenate[Completion, float, P], None],
         timeout: float,
         /,
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> Any:
         done = self._waiter.expect(timeout)
-        verb(done, timeout, *args, **kwargs)
+        rpc(done, timeout, *args, **kwargs)
         return await done
 
     async def _change(self, change: MembershipChange, timeout: float) -> Members:
         members: Members = await self._ask(
-            self._node.verbs.change_members, timeout, kind=change.kind.name, node_id=change.node_id, other=change.other,
+            self._node.rpcs.change_members, timeout, kind=change.kind.name, node_id=change.node_id, other=change.other,
             address=change.address, give_up=sorted(change.given_up),
         )  # fmt: skip
         return members
 
     async def _transfer(self, node_id: int, timeout: float) -> Leader:
         done = self._waiter.expect(timeout, NotAvailable)
-        self._group.verbs.transfer(done, timeout, node_id=node_id)
+        self._group.rpcs.transfer(done, timeout, node_id=node_id)
         leader: Leader = await done
         return leader
 
@@ -86,7 +86,7 @@ class Admin(_Admin):
         :raises NodeClosed: the node was closed.
         """
         done = self._waiter.expect(math.inf)
-        self._group.verbs.checkpoint(done, FIND_GROUP_SECONDS)
+        self._group.rpcs.checkpoint(done, FIND_GROUP_SECONDS)
         instances: int = await done
         return instances
 
@@ -106,7 +106,7 @@ class Admin(_Admin):
         :raises OutcomeUnknown: the value may be skipped later. Call this method again.
         :raises NodeClosed: the node was closed.
         """
-        await self._ask(self._group.verbs.skip, timeout, instance=instance, index=index, checksum=checksum)
+        await self._ask(self._group.rpcs.skip, timeout, instance=instance, index=index, checksum=checksum)
 
     async def transfer(self, node_id: int, timeout: float = 5.0) -> Leader:
         """Hands the leadership over to another node, and returns the new leader after it has taken over.
@@ -146,7 +146,7 @@ class Admin(_Admin):
         :raises OutcomeUnknown: the new length was not chosen in time, another node has become the leader, or the node
             was closed. The new length may still be chosen later. To be sure, call this method again on the leader.
         """
-        await self._ask(self._group.verbs.set_lease, timeout, seconds=seconds)
+        await self._ask(self._group.rpcs.set_lease, timeout, seconds=seconds)
 
     async def set_key_limit(self, keys: int, *, timeout: float = 5.0) -> None:
         """Sets how many keys of :meth:`Group.execute` this group keeps at most, on all nodes. The setting survives restarts.
@@ -154,14 +154,14 @@ class Admin(_Admin):
         The default is 2,500,000. A key takes 76 bytes on each node while it is kept. At the limit, the group refuses new keys; it
         never evicts a key early. The errors are those of :meth:`Group.propose`.
         """
-        await self._ask(self._group.verbs.set_key_limit, timeout, keys=keys)
+        await self._ask(self._group.rpcs.set_key_limit, timeout, keys=keys)
 
     async def set_key_lifetime(self, seconds: float, *, timeout: float = 5.0) -> None:
         """Sets for how long this group keeps new keys of :meth:`Group.execute`, on all nodes. The setting survives restarts.
 
         For the number of keys, see :meth:`set_key_limit`. The errors are those of :meth:`Group.propose`.
         """
-        await self._ask(self._group.verbs.set_key_lifetime, timeout, seconds=seconds)
+        await self._ask(self._group.rpcs.set_key_lifetime, timeout, seconds=seconds)
 
     async def set_event_limit(self, size: int, *, timeout: float = 5.0) -> None:
         """Sets how many bytes of events this group keeps for late subscribers, on all nodes. The setting survives restarts.
@@ -171,14 +171,14 @@ class Admin(_Admin):
 
         :param size: from 1 MiB to 256 MiB, in bytes. The default is 4 MiB.
         """
-        await self._ask(self._group.verbs.set_event_limit, timeout, size=size)
+        await self._ask(self._group.rpcs.set_event_limit, timeout, size=size)
 
     async def set_quota(self, size: int, *, timeout: float = 5.0) -> None:
         """Sets the maximum size of this group's database in bytes, on all nodes. 0 removes the quota.
 
         Other state machines are not limited, but can read :attr:`Context.quota`. The errors are those of :meth:`Group.propose`.
         """
-        await self._ask(self._group.verbs.set_quota, timeout, size=size)
+        await self._ask(self._group.rpcs.set_quota, timeout, size=size)
 
     async def resume(self, *, timeout: float = 5.0) -> None:
         """Resumes a paused group: its timers run, and its outbox and its queues hand out their jobs.
@@ -187,7 +187,7 @@ class Admin(_Admin):
         the pause of a timer that has failed, or has ended a process twice. Otherwise it does nothing.
         The errors are those of :meth:`Group.propose`. You may repeat the call.
         """
-        await self._ask(self._group.verbs.resume, timeout)
+        await self._ask(self._group.rpcs.resume, timeout)
 
     async def reset_time(self, *, timeout: float = 5.0) -> None:
         """Sets the agreed time of this group back to the wall clocks of a majority, after the alarm ``clock-wrong``.
@@ -195,7 +195,7 @@ class Admin(_Admin):
         Only this call makes ``self.paxos.now`` go back. It does not change the steady time, so leases, timers and keys stay as
         they are. The errors are those of :meth:`Group.propose`. You may repeat the call.
         """
-        await self._ask(self._group.verbs.reset_time, timeout)
+        await self._ask(self._group.rpcs.reset_time, timeout)
 
     # -- the members
 
@@ -311,7 +311,7 @@ class Admin(_Admin):
         :raises OutcomeUnknown, NotAvailable: the group does not have these voters yet. The message says what it waits for.
             The change may still happen.
         """
-        info: GroupInfo = await self._ask(self._node.verbs.set_voters, timeout, name=name, voters=voter_ids(voters))
+        info: GroupInfo = await self._ask(self._node.rpcs.set_voters, timeout, name=name, voters=voter_ids(voters))
         return info
 
     async def set_replicas(self, replicas: int | None, *, timeout: float = 10.0) -> None:
@@ -326,7 +326,7 @@ class Admin(_Admin):
         """
         if replicas is not None and (type(replicas) is not int or replicas < 1):
             raise ConfigError(f"replicas={replicas!r:.80} must be a number of voters, such as 3, or None for all")
-        await self._ask(self._node.verbs.set_replicas, timeout, replicas=replicas or 0)
+        await self._ask(self._node.rpcs.set_replicas, timeout, replicas=replicas or 0)
 
     async def rebalance(self, *, unpin: Sequence[str] = (), timeout: float = 600.0) -> list[str]:
         """Spreads the groups evenly over the zones and nodes, with the number of voters from :meth:`set_replicas`.
@@ -345,8 +345,8 @@ class Admin(_Admin):
         """
         if not isinstance(unpin, list | tuple) or not all(isinstance(each, str) for each in unpin):
             raise ConfigError(f"unpin={unpin!r:.80} must be a list of names, as in unpin=['shop']")
-        plan: RebalancePlan = await self._ask(self._node.verbs.plan_moves, timeout, replicas=None, unpin=[*unpin])
-        await plan.carry_out(lambda **step: self._ask(self._node.verbs.move_groups, timeout, **step))
+        plan: RebalancePlan = await self._ask(self._node.rpcs.plan_moves, timeout, replicas=None, unpin=[*unpin])
+        await plan.carry_out(lambda **step: self._ask(self._node.rpcs.move_groups, timeout, **step))
         return [move.name for move in plan.moves if move.before != move.after]
 
     async def transfer_all(self, node_id: int = 0, *, timeout: float = 30.0) -> None:
@@ -359,7 +359,7 @@ class Admin(_Admin):
         :raises ConfigError: the other node has no vote, or is this node.
         """
         done = self._waiter.expect(timeout, NotAvailable)
-        self._node.verbs.transfer_all(done, timeout, node_id=node_id)
+        self._node.rpcs.transfer_all(done, timeout, node_id=node_id)
         await done
 
     async def upgrade(self, *, kind: str | None = None, timeout: float = 10.0) -> int:
@@ -375,7 +375,7 @@ class Admin(_Admin):
             all members know were put in force nevertheless.
         :raises OutcomeUnknown, NotAvailable: the call timed out, or this node has stopped.
         """
-        version: int = await self._ask(self._node.verbs.upgrade, timeout, kind=kind)
+        version: int = await self._ask(self._node.rpcs.upgrade, timeout, kind=kind)
         return version
 
     async def unused_data(self, *, timeout: float = 30.0) -> list[UnusedData]:
@@ -385,7 +385,7 @@ class Admin(_Admin):
         :raises NotAvailable: a group has no leader.
         :raises ConfigError: this node has no typed class.
         """
-        found: list[UnusedData] = await self._ask(self._node.verbs.unused_data, timeout)
+        found: list[UnusedData] = await self._ask(self._node.rpcs.unused_data, timeout)
         return found
 
     async def drop_data(self, data: Sequence[UnusedData], *, timeout: float = 30.0) -> None:
@@ -399,8 +399,8 @@ class Admin(_Admin):
         """
         if not isinstance(data, list | tuple) or not all(isinstance(each, UnusedData) for each in data):
             raise ConfigError(f"data={data!r:.80} must be a list with items of admin.unused_data()")
-        await self._ask(self._node.verbs.drop_data, timeout, tickets=[each.ticket for each in data])
-        while await self._ask(self._node.verbs.tables_left, timeout):
+        await self._ask(self._node.rpcs.drop_data, timeout, tickets=[each.ticket for each in data])
+        while await self._ask(self._node.rpcs.tables_left, timeout):
             pass
 
     async def backup(

@@ -29,8 +29,8 @@ class GroupCalls(Protocol):
     in_process: ClassVar[bool]
 
     @property
-    def verbs(self) -> LocalGroup:
-        """The node methods listed in :mod:`paxos.remote.rpc.verbs`. A client offers only these methods, as remote calls."""
+    def rpcs(self) -> LocalGroup:
+        """The node methods listed in :mod:`paxos.remote.rpc.rpcs`. A client offers only these methods, as remote calls."""
 
     def refuse_own_thread(self) -> None:
         """Raises RuntimeError on the thread that completes the calls, because that thread must not wait for them."""
@@ -75,7 +75,7 @@ class NodeCalls(GroupCalls, Protocol):
     """The calls of the first group, and those that concern the whole node or cluster."""
 
     @property
-    def verbs(self) -> LocalNode: ...
+    def rpcs(self) -> LocalNode: ...
 
     def named(self, name: str) -> GroupCalls:
         """Returns the calls for ``group(name)``."""

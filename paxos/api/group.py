@@ -411,7 +411,7 @@ class Group:
         """
         seconds = math.inf if timeout is None else timeout
         done = self._expect(seconds, NotAvailable)
-        self._calls.verbs.wait_ready(done, seconds)
+        self._calls.rpcs.wait_ready(done, seconds)
         await done
 
     def status(self, *, timeout: float = 5.0) -> Pending[NodeStatus]:
@@ -423,7 +423,7 @@ class Group:
         :raises NotAvailable: only other nodes hold the group, or a client has reached no node within ``timeout``.
         """
         done = self._waiter.expect_fact(timeout)
-        self._calls.verbs.status(done, timeout)
+        self._calls.rpcs.status(done, timeout)
         return pending(done)
 
     def leader(self, *, timeout: float = 5.0) -> Pending[Leader | None]:
@@ -432,7 +432,7 @@ class Group:
         Another node may already have taken over. So use the answer only as an optimization, never for correctness.
         """
         done = self._waiter.expect_fact(timeout)
-        self._calls.verbs.leader(done, timeout)
+        self._calls.rpcs.leader(done, timeout)
         return pending(done)
 
     def leaders(self) -> AsyncIterator[Leader | None]:
@@ -516,13 +516,13 @@ class FirstGroup(Group):
         :raises OutcomeUnknown, NotAvailable: the group may still exist. Call this method again.
         """
         done = self._expect(timeout)
-        self._calls.verbs.drop_group(done, timeout, name=name, force=bool(force))
+        self._calls.rpcs.drop_group(done, timeout, name=name, force=bool(force))
         await done
 
     def groups(self, *, timeout: float = 5.0) -> Pending[list[GroupInfo]]:
         """Returns all groups that this node knows, including those that only other nodes hold; see :meth:`status`."""
         done = self._waiter.expect_fact(timeout)
-        self._calls.verbs.groups(done, timeout)
+        self._calls.rpcs.groups(done, timeout)
         return pending(done)
 
     def members(self, *, timeout: float = 5.0) -> Pending[Members]:
@@ -532,7 +532,7 @@ class FirstGroup(Group):
         new node knows no members until it has joined.
         """
         done = self._waiter.expect_fact(timeout)
-        self._calls.verbs.members(done, timeout)
+        self._calls.rpcs.members(done, timeout)
         return pending(done)
 
 

@@ -18,7 +18,7 @@ from paxos.cli.output import Output
 from paxos.cli.run_settings import RunSettings
 from paxos.cli.run_systemd import notify_started
 from paxos.errors import WAS_REMOVED
-from paxos.remote.server.verb_handlers import problems_of
+from paxos.remote.server.rpc_handlers import problems_of
 
 logger = logging.getLogger("paxos")
 

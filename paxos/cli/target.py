@@ -31,7 +31,7 @@ from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import ClusterIdentity
 from paxos.remote.rpc.login import Login
 from paxos.remote.rpc.missing_rights import obstacle_to_socket
-from paxos.remote.rpc.verbs import VERBS
+from paxos.remote.rpc.rpcs import RPCS
 from paxos.remote.server.acl_file import read_password
 
 _T = TypeVar("_T")
@@ -70,7 +70,7 @@ class NotRunning(RequestFailed):
 
 
 class Operator(Client):
-    """A client that can also make the calls of ``VERBS`` that only the command line needs."""
+    """A client that can also make the calls of ``RPCS`` that only the command line needs."""
 
     async def signature(self) -> str:
         """Returns the signature of the node's cluster, or an empty string. This call needs no permission."""
@@ -78,7 +78,7 @@ class Operator(Client):
 
     async def ask(self, name: str, /, timeout: float = STEP_SECONDS, **arguments: object) -> Any:
         done = self._link.loop.create_future()
-        ask(self._link, done, link.TargetGroup(), name, timeout, VERBS[name].encode(arguments))
+        ask(self._link, done, link.TargetGroup(), name, timeout, RPCS[name].encode(arguments))
         return await done
 
 

@@ -18,7 +18,7 @@ from paxos.offline.replay import GroupSource
 from paxos.offline.stopped_node import silent
 from paxos.remote.client.admin_calls import ask
 from paxos.remote.client.link import TargetGroup
-from paxos.remote.rpc.verbs import VERBS
+from paxos.remote.rpc.rpcs import RPCS
 from paxos.testing import SimCluster
 from paxos.testing.cluster import Violation
 
@@ -28,9 +28,9 @@ if TYPE_CHECKING:
 NAME: Final = "back"
 
 
-async def call(client: Client, verb: str, seconds: float, /, **arguments: object) -> Any:
+async def call(client: Client, rpc: str, seconds: float, /, **arguments: object) -> Any:
     done = client._link.loop.create_future()
-    ask(client._link, done, TargetGroup(), verb, seconds, VERBS[verb].encode(arguments))
+    ask(client._link, done, TargetGroup(), rpc, seconds, RPCS[rpc].encode(arguments))
     return await done
 
 

@@ -20,7 +20,7 @@ from commands import printed, session
 from nodes import DEADLINE, book
 from paxos.cli import main, status
 from paxos.node.status import overview
-from paxos.remote.server import verb_handlers
+from paxos.remote.server import rpc_handlers
 from process_cluster import wait_until
 
 AT = "status", "--at", "unix:socket"
@@ -55,12 +55,12 @@ def test_a_cluster_that_has_not_formed_is_down() -> None:
 def test_callers_share_one_thread_of_the_application(monkeypatch: pytest.MonkeyPatch) -> None:
     all_ask = threading.Event()
     monkeypatch.setattr(
-        verb_handlers, "take_overview", take := Mock(side_effect=lambda *_, **__: all_ask.wait(DEADLINE) and 7)
+        rpc_handlers, "take_overview", take := Mock(side_effect=lambda *_, **__: all_ask.wait(DEADLINE) and 7)
     )
     node = Mock()
 
     def ask() -> asyncio.Future[Any]:
-        verb_handlers._overview(node, done := asyncio.Future(), False, DEADLINE)
+        rpc_handlers._overview(node, done := asyncio.Future(), False, DEADLINE)
         return done
 
     async def story() -> None:

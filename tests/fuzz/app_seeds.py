@@ -39,7 +39,7 @@ from paxos.offline.backups.backup_reader import groups_in_backup
 from paxos.remote.metrics.page import PATHS
 from paxos.remote.rpc.events import Added, Request
 from paxos.remote.rpc.replies import BEGUN, NAME, VERSION
-from paxos.remote.rpc.verbs import VERBS
+from paxos.remote.rpc.rpcs import RPCS
 from paxos.typed.codec.class_codec import stands_for
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables.enum_keys import written_key_type
@@ -210,7 +210,7 @@ def large_backups() -> list[bytes]:
 
 
 def _example(kind: inspect.Type) -> Any:
-    """Returns a value of a type. So each new message and each new verb gets a seed."""
+    """Returns a value of a type. So each new message and each new RPC gets a seed."""
     match kind:
         case inspect.StructType() | inspect.DataclassType():
             return kind.cls(**{each.name: _example(each.type) for each in kind.fields})
@@ -250,8 +250,8 @@ def serve() -> list[bytes]:
         _call(b"EVENTS", msgspec.msgpack.encode(Request(1, True, [Added(1, b"t", None, 0, ("Box",))], [2]))),
         _call(b"BACKUP", b"1", b"BEGIN"), _call(b"BACKUP", b"1", b"LOG", b"", b"0", b"5"),
     ]  # fmt: skip
-    for name, verb in VERBS.items():
-        named = {each: _example(inspect.type_info(kind)) for each, kind in verb.arguments.items()}
+    for name, rpc in RPCS.items():
+        named = {each: _example(inspect.type_info(kind)) for each, kind in rpc.arguments.items()}
         named |= {each: value for each, value in {"name": "other", "voters": None}.items() if each in named}
         calls.append(_call(name.encode(), msgspec.json.encode(named)))
     return [*map(_session, calls)]

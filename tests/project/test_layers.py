@@ -184,7 +184,7 @@ FOR_CLI = {
     "paxos.group.tasks.garbage",  # only the command line owns its process
     "paxos.native.engine._running.end_process_after",
     "paxos.api.node.on_waiting",  # only the command line reports to systemd
-    "paxos.remote.client",  # for the calls of VERBS that the public classes do not offer
+    "paxos.remote.client",  # for the calls of RPCS that the public classes do not offer
     "paxos.remote.rpc",
     "paxos.remote.server",
     "paxos.remote.metrics.health",

@@ -142,7 +142,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "operator-follows-a-move",
         "47: a client sends the call of an operator to a restored cluster that the operator has not seen",
         "remote/client/admin_calls.py:ask",
-        "verb.right not in FOR_PROGRAMS",
+        "rpc.right not in FOR_PROGRAMS",
         "False",
         hunt="test remote/client/test_admin.py::test_the_call_of_an_operator_does_not_follow_a_move",
     ),

@@ -102,7 +102,7 @@ class LocalGroup:
         return self._last.id if self._reference is None else self._reference.id
 
     @property
-    def verbs(self) -> Self:
+    def rpcs(self) -> Self:
         return self
 
     def _found(self) -> GroupRuntime | None:

@@ -76,7 +76,7 @@ class Locator:
         ]
 
     async def locate(self, name: str) -> tuple[list[int], dict[int, str], bool]:
-        """Returns the fields of :class:`paxos.remote.rpc.verbs.Place`."""
+        """Returns the fields of :class:`paxos.remote.rpc.rpcs.Place`."""
         if (row := self._groups.table.find(name)) is None:
             return [], {}, False
         joining = self._groups.table.joining.get(row.id, ())

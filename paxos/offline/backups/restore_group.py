@@ -36,7 +36,7 @@ from paxos.remote.client.link import ClientLink, TargetGroup
 from paxos.remote.client.link_thread import LinkThread
 from paxos.remote.rpc.cluster_identity import ClusterIdentity
 from paxos.remote.rpc.login import Login
-from paxos.remote.rpc.verbs import VERBS
+from paxos.remote.rpc.rpcs import RPCS
 from paxos.typed.releases.fitting import check_fit, is_unrelated
 from paxos.typed.releases.schema import class_of
 from paxos.typed.releases.verdict import Candidate
@@ -91,9 +91,9 @@ def restore_group(
     """
     with closing(LinkThread(_linked(at, Login(**login)))) as thread:
 
-        async def call(verb: str, seconds: float, /, **arguments: object) -> Any:
+        async def call(rpc: str, seconds: float, /, **arguments: object) -> Any:
             done: Future[Any] = Future()
-            thread.post(ask, done, TargetGroup(), verb, seconds, VERBS[verb].encode(arguments))
+            thread.post(ask, done, TargetGroup(), rpc, seconds, RPCS[rpc].encode(arguments))
             return done.result()
 
         # No await suspends, so no event loop is needed. Under a loop, Ctrl-C would wait for the end of the replay.
@@ -109,7 +109,7 @@ async def _linked(address: str, login: Login) -> ClientLink:
 
 
 class GroupRestore:
-    """One restore. ``call(verb, seconds, **arguments)`` makes a call of ``VERBS``, always at the same real or simulated node."""
+    """One restore. ``call(rpc, seconds, **arguments)`` makes a call of ``RPCS``, always at the same real or simulated node."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""The client's side of :mod:`paxos.remote.rpc.verbs`: single calls, and the wait for changes of the leader or the members."""
+"""The client's side of :mod:`paxos.remote.rpc.rpcs`: single calls, and the wait for changes of the leader or the members."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from paxos.group.tasks.subscriptions import ENDED
 from paxos.logger import logger
 from paxos.remote.client.link import Call, ClientLink, TargetGroup
 from paxos.remote.rpc.rights import FOR_PROGRAMS
-from paxos.remote.rpc.verbs import VERBS, VerbEffect
+from paxos.remote.rpc.rpcs import RPCS, RpcEffect
 from paxos.status import Leader
 
 #: ``post(begin, done, *arguments)`` calls ``begin(link, done, *arguments)`` in the event loop of a link.
@@ -28,19 +28,19 @@ _PAUSE_SECONDS: Final = 0.25
 
 
 def ask(link: ClientLink, done: Completion, group: TargetGroup, name: str, timeout: float, arguments: bytes) -> None:
-    """Sends the call ``VERBS[name]``. Raises ConfigError if the client cannot tell which node the caller means."""
-    verb = VERBS[name]
-    if verb.effect is VerbEffect.NODE and len(link.addresses) > 1:
+    """Sends the call ``RPCS[name]``. Raises ConfigError if the client cannot tell which node the caller means."""
+    rpc = RPCS[name]
+    if rpc.effect is RpcEffect.NODE and len(link.addresses) > 1:
         raise ConfigError(
             f"this call concerns one node, but the client may use any of {link.addresses}. Nothing was sent. Connect "
             "another client with only the address of the node that you mean"
         )
     # If the client moves to another cluster, an operator's call must not follow, even if it was not sent yet (rule 47).
-    moves = link.cluster_identity.moves if verb.right not in FOR_PROGRAMS else None
-    changes = verb.effect is not VerbEffect.NONE
+    moves = link.cluster_identity.moves if rpc.right not in FOR_PROGRAMS else None
+    changes = rpc.effect is not RpcEffect.NONE
     describes_node = name == "STATUS" and not group.wire_name and len(link.addresses) == 1
-    done, stays = Then(done, verb.decode), verb.effect is VerbEffect.NODE or describes_node
-    link.begin(Call(done, group, name, timeout, (arguments,), changes, moves=moves, hold=verb.hold, stays=stays))
+    done, stays = Then(done, rpc.decode), rpc.effect is RpcEffect.NODE or describes_node
+    link.begin(Call(done, group, name, timeout, (arguments,), changes, moves=moves, hold=rpc.hold, stays=stays))
 
 
 class Watch:
@@ -80,12 +80,12 @@ class Watch:
 
         With ``may_refuse``, raises the refusal of the last node, for example of one that does not hold the group.
         """
-        verb, heard, failed = VERBS[self._name], known, False
+        rpc, heard, failed = RPCS[self._name], known, False
         while True:
             reply: Future[Any] = Future()
-            done, args = Then(reply, verb.decode), (verb.encode({"known": heard}),)
+            done, args = Then(reply, rpc.decode), (rpc.encode({"known": heard}),)
             link.begin(
-                call := Call(done, self._group, self._name, _REACH_SECONDS, args, False, hold=verb.hold, watches=True)
+                call := Call(done, self._group, self._name, _REACH_SECONDS, args, False, hold=rpc.hold, watches=True)
             )
             try:
                 value, failed = await reply, False

@@ -48,8 +48,8 @@ from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity, node_tag
 from paxos.remote.rpc.login import Login
 from paxos.remote.rpc.replies import VERSION, Limits, Raised, decode_error
+from paxos.remote.rpc.rpcs import RPCS, Place
 from paxos.remote.rpc.tls_contexts import NEEDS_TLS, reason_of
-from paxos.remote.rpc.verbs import VERBS, Place
 
 #: A call waits this many seconds beyond its timeout for the node's answer, because the node knows the outcome best.
 GRACE_SECONDS: Final = 0.5
@@ -364,14 +364,14 @@ class ClientLink:
 
     async def locate(self, wire: Wire, name: str) -> Place:
         """Asks the node of ``wire``, and no other one, where a group is. A group that the user may not see has no nodes."""
-        verb, reply, until = VERBS["LOCATE"], self.loop.create_future(), self.loop.time() + _DIAL_SECONDS
-        args = (verb.encode({"name": name}),)
+        rpc, reply, until = RPCS["LOCATE"], self.loop.create_future(), self.loop.time() + _DIAL_SECONDS
+        args = (rpc.encode({"name": name}),)
         call = Call(reply, TargetGroup(), "LOCATE", _DIAL_SECONDS, args, False, until=until, tried=sys.maxsize)
         wire.send(call, _DIAL_SECONDS)
         if not self._checking:
             self._check_soon()
         try:
-            place: Place = verb.decode(await reply)
+            place: Place = rpc.decode(await reply)
         except AccessDenied:
             return Place()
         return place

@@ -25,12 +25,12 @@ from paxos.remote.client.backups import FetchedBackup
 from paxos.remote.client.events import subscribe
 from paxos.remote.client.link import Call, TargetGroup
 from paxos.remote.rpc.replies import MAX_VALUE_BYTES
-from paxos.remote.rpc.verbs import VERBS
+from paxos.remote.rpc.rpcs import RPCS
 from paxos.status import Leader
 
 _CALLS: Final = Command, Query
 _MOST_VALUES: Final = 90_000  # values in one call
-_VERB_OF_METHOD: Final = {verb.method: name for name, verb in VERBS.items()}
+_RPC_OF_METHOD: Final = {rpc.method: name for name, rpc in RPCS.items()}
 
 _Value = bytes | Command[Any]
 
@@ -105,20 +105,20 @@ def _sized(values: Sequence[bytes]) -> Sequence[bytes]:
     return values
 
 
-class _Verbs:
-    """Has a method for each entry of ``VERBS``. Each sends its call to the node, which runs the method of the same name."""
+class _Rpcs:
+    """Has a method for each entry of ``RPCS``. Each sends its call to the node, which runs the method of the same name."""
 
     def __init__(self, connection: ClientConnection, target: TargetGroup) -> None:
         self._connection, self._target = connection, target
 
     def __getattr__(self, method: str) -> Callable[..., None]:
-        if method not in _VERB_OF_METHOD:
-            raise AttributeError(f"a client cannot call {method}(), because it has no entry in VERBS")
-        return partial(self._send, _VERB_OF_METHOD[method])
+        if method not in _RPC_OF_METHOD:
+            raise AttributeError(f"a client cannot call {method}(), because it has no entry in RPCS")
+        return partial(self._send, _RPC_OF_METHOD[method])
 
     def _send(self, name: str, done: Completion, timeout: float, /, **arguments: object) -> None:
         nanoseconds(timeout)
-        self._connection.post(ask, done, self._target, name, timeout, VERBS[name].encode(arguments))
+        self._connection.post(ask, done, self._target, name, timeout, RPCS[name].encode(arguments))
 
 
 class RemoteGroup:
@@ -229,8 +229,8 @@ class RemoteGroup:
     # -- the calls without values
 
     @property
-    def verbs(self) -> Any:
-        return _Verbs(self._connection, self._target)
+    def rpcs(self) -> Any:
+        return _Rpcs(self._connection, self._target)
 
     def on_leader_change(self, call: Callable[[Leader | None], object]) -> Callable[[], None]:
         return Watch(self._target, "NEXTLEADER").on_change(self._post, call)
@@ -260,7 +260,7 @@ class RemoteNode(RemoteGroup):
             target.bind(id_)
             return RemoteGroup(self._connection, target)
 
-        self.verbs.create_group(Then(done, made), timeout, name=name, kind=kind, voters=voter_ids(voters))
+        self.rpcs.create_group(Then(done, made), timeout, name=name, kind=kind, voters=voter_ids(voters))
 
     # -- the calls of `admin`
 

@@ -15,7 +15,7 @@ from typing import Final
 from paxos.errors import AccessDenied, NodeClosed, NotAvailable, PaxosError
 from paxos.remote.client.link import Call, ClientLink, TargetGroup, Wire
 from paxos.remote.rpc.addresses import objection_to
-from paxos.remote.rpc.verbs import Place
+from paxos.remote.rpc.rpcs import Place
 
 #: A client looks for the leader of a group again when both have passed. So a quiet group causes no questions.
 _RENEW_REQUESTS, _RENEW_SECONDS = 64, 5.0

@@ -17,13 +17,13 @@ from paxos.node.mounts import check_mount
 from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.replies import encode
 from paxos.remote.rpc.rights import BACKUP, CHANGE, CREATE, FOR_PROGRAMS, READ, STATUS, WRITE
-from paxos.remote.rpc.verbs import VERBS
+from paxos.remote.rpc.rpcs import RPCS
 from paxos.remote.server.access import Gate
 from paxos.remote.server.users import DEFAULT, Port, Right, User
 
 #: While a node turns clients away, it waits this long for the next client, and for each step of a client.
 _ACCEPT_SECONDS, _CLIENT_SECONDS = 0.01, 1.0
-_FOR_ADMINS: Final = sorted({BACKUP, CHANGE, *(verb.right for verb in VERBS.values())} - FOR_PROGRAMS)
+_FOR_ADMINS: Final = sorted({BACKUP, CHANGE, *(rpc.right for rpc in RPCS.values())} - FOR_PROGRAMS)
 _PORT: Final = Port(
     rights={
         READ: Right("read"),

@@ -17,7 +17,7 @@ from paxos.errors import (
     group_title,
 )
 from paxos.remote.rpc.rights import READ
-from paxos.remote.rpc.verbs import VERBS, Scope
+from paxos.remote.rpc.rpcs import RPCS, Scope
 from paxos.remote.server.users import User
 from paxos.status import NodeStatus
 
@@ -37,13 +37,13 @@ def lacking_group(user: User, call: str, group: str, arguments: dict[str, Any]) 
             return None
         if call in _BY_ARGUMENT and arguments.get("name"):
             group = arguments["name"]
-        elif call == "BACKUP" or (call in VERBS and VERBS[call].scope is Scope.NODE):
+        elif call == "BACKUP" or (call in RPCS and RPCS[call].scope is Scope.NODE):
             return "the right ~*"
     return None if user.reaches(group) else f"a pattern (~) for {group_title(group[:300])}"
 
 
 def shown_to(user: User, method: str, group: str, result: Any) -> Any:
-    """Returns the part of the result of a verb that a user may see."""
+    """Returns the part of the result of an RPC that a user may see."""
     if method == "groups":
         return [info for info in result if user.reaches(info.name)]
     if method == "status" and not (READ in user.commands and user.reaches(group)):

@@ -17,7 +17,7 @@ restarted, so its result has a larger budget. These budgets keep one client from
 The first call is HELLO, and its result names the cluster. If the node has no cluster yet, it names the cluster later, in a reply
 with the number 0. That reply comes before all results from the cluster.
 
-:mod:`paxos.remote.rpc.verbs` describes the calls that carry no values, :mod:`paxos.remote.server.backups` the call BACKUP, and
+:mod:`paxos.remote.rpc.rpcs` describes the calls that carry no values, :mod:`paxos.remote.server.backups` the call BACKUP, and
 :mod:`paxos.remote.rpc.events` the call EVENTS. :mod:`paxos.remote.server.life_signs` describes the replies that are only a
 number.
 
@@ -63,7 +63,7 @@ from paxos.remote.rpc.addresses import give_up
 from paxos.remote.rpc.cluster_identity import Identity, node_tag
 from paxos.remote.rpc.replies import BEGUN, MAX_VALUE_BYTES, VERSION, Outcomes, Raised, encode, final, size_of, unsent
 from paxos.remote.rpc.rights import ANY_USER, BACKUP, CHANGE, CREATE, EVERYBODY, FOR_PROGRAMS, READ, WRITE
-from paxos.remote.rpc.verbs import VERBS, Scope, Verb
+from paxos.remote.rpc.rpcs import RPCS, Rpc, Scope
 from paxos.remote.server import repeated_writes
 from paxos.remote.server._outbox import CALL_OVERHEAD_BYTES, FEW_BYTES, ReplyOutbox, size_of_call
 from paxos.remote.server._resp_parser import ProtocolError
@@ -76,8 +76,8 @@ from paxos.remote.server.life_signs import LifeSigns
 from paxos.remote.server.new_groups import NewGroups
 from paxos.remote.server.permits import error_without_data, hidden, lacking_group
 from paxos.remote.server.port import PortClients, PortConnection
+from paxos.remote.server.rpc_handlers import serve_rpc
 from paxos.remote.server.users import DEFAULT, NOBODY, digest_of
-from paxos.remote.server.verb_handlers import serve_verb
 from paxos.remote.server.waves import FEW_GROUPS, WAVE_GROUPS, pause_after
 
 _RECEIVE_BYTES: Final = 1 << 18  # bytes that a connection receives at once
@@ -253,18 +253,18 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         if right == EVERYBODY:
             return
         name, group = args[3].decode(), args[2].partition(b"\0")[0]
-        arguments = VERBS[name].parse(args[5]) if name in VERBS and args[5:] else {}
+        arguments = RPCS[name].parse(args[5]) if name in RPCS and args[5:] else {}
         if not self.user.keys and (what := lacking_group(self.user, name, group.decode(), arguments)):
             raise AccessDenied(self._lacks(what))
         if arguments.get("voters") is not None:  # a group on one node keeps the operator from removing that node
-            right = VERBS["SETVOTERS"].right
+            right = RPCS["SETVOTERS"].right
             if (why := self._denial(right)) is not None:
                 raise AccessDenied(f"{why}. Only an operator chooses voters: leave out voters=")
         if "data" in arguments:  # do not log this call: it contains the state of a group
             return
         if right not in FOR_PROGRAMS and (name, args[6:]) != ("BACKUP", [b"NEXT"]):
             # Re-encode the arguments, because the log line is truncated and padding could hide one.
-            told = [msgspec.json.encode(arguments)] if name in VERBS else args[5:]
+            told = [msgspec.json.encode(arguments)] if name in RPCS else args[5:]
             self._log(args[3], *([b"GROUP", group] if group else []), *told)
 
     def authorize_built_in(self, right: bytes, group: GroupRuntime, classes: bytes) -> None:
@@ -439,7 +439,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         runtime, call, timeout = self.server.runtime, _CALLS[args[3]].run, float(args[4])
         name, _, number = args[2].decode().partition("\0")
         id_, row = int(number or 0), runtime.groups.table.find(name)
-        if row and row.placement and runtime.groups.is_arriving(row) and args[3].decode() not in VERBS:
+        if row and row.placement and runtime.groups.is_arriving(row) and args[3].decode() not in RPCS:
             raise NotHere(f"group {name!r} is still moving to this node: call the nodes {list(row.voters)}")
         if args[3] in _LOCAL or (args[3] == b"READ" and args[7:9] == [b"stale", b""]):
             local = runtime.groups.get(name, id_)
@@ -771,19 +771,19 @@ def _events(client: _Connection, group: GroupRuntime, reply: Completion, timeout
     client.channels.call(group, reply, request)
 
 
-def _verb(verb: Verb) -> _Call:
-    """Returns the call for an entry of :mod:`paxos.remote.rpc.verbs`."""
+def _rpc(rpc: Rpc) -> _Call:
+    """Returns the call for an entry of :mod:`paxos.remote.rpc.rpcs`."""
 
     def run(client: _Connection, group: GroupRuntime, reply: Completion, timeout: float, arguments: bytes) -> None:
-        if verb.right == CREATE and not group.id and not client.user.operator:
+        if rpc.right == CREATE and not group.id and not client.user.operator:
             share = client.account.share
-            client.server.spawn(client.server.new_groups.create(reply, share, timeout, **verb.parse(arguments)))
+            client.server.spawn(client.server.new_groups.create(reply, share, timeout, **rpc.parse(arguments)))
             return
-        if verb.method == "locate" and isinstance(client.gate, ShareGate):
+        if rpc.method == "locate" and isinstance(client.gate, ShareGate):
             raise AccessDenied("a shared socket does not lead to other sockets, which would give more rights")
-        serve_verb(verb, client.user, client.server.calls.of(group), reply, timeout, arguments)
+        serve_rpc(rpc, client.user, client.server.calls.of(group), reply, timeout, arguments)
 
-    return _Call(verb.right, run)
+    return _Call(rpc.right, run)
 
 
 def _backup(
@@ -829,9 +829,7 @@ class _Call(NamedTuple):
 
 
 #: The calls whose group is looked up locally, without asking another node.
-_LOCAL: Final = frozenset(
-    {b"BACKUP", *(name.encode() for name, verb in VERBS.items() if verb.scope is not Scope.GROUP)}
-)
+_LOCAL: Final = frozenset({b"BACKUP", *(name.encode() for name, rpc in RPCS.items() if rpc.scope is not Scope.GROUP)})
 _CALLS: Final[dict[bytes, _Call]] = {
     b"PING": _Call(EVERYBODY, _ping),
     b"AUTH": _Call(EVERYBODY, _auth),
@@ -845,5 +843,5 @@ _CALLS: Final[dict[bytes, _Call]] = {
     b"READ": _Call(READ, _read),
     b"EVENTS": _Call(READ, _events),
     b"BACKUP": _Call(BACKUP, _backup),
-    **{name.encode(): _verb(verb) for name, verb in VERBS.items()},
+    **{name.encode(): _rpc(rpc) for name, rpc in RPCS.items()},
 }

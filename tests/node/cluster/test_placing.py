@@ -232,7 +232,7 @@ async def test_pinned_groups_stay_until_they_are_unpinned(sim: Zoned) -> None:
 async def test_a_plan_does_not_call_a_group_pinned_that_is_being_dropped(sim: Zoned) -> None:
     await sim.make(1)
     await sim.node(1).create_group("mine", kind="account", voters=[1, 2, 3])
-    planning = sim.admin._ask(sim.admin._node.verbs.plan_moves, 5, replicas=3, unpin=[])
+    planning = sim.admin._ask(sim.admin._node.rpcs.plan_moves, 5, replicas=3, unpin=[])
     _, plan = await asyncio.gather(sim.node(1).drop_group("t0"), planning)
     assert (plan.moves, plan.pinned) == ([], ["mine"])
 
@@ -244,10 +244,10 @@ async def test_a_rebalancing_without_moves_still_unpins_and_sets_the_replicas(si
     await sim.admin.set_replicas(3)
     assert await sim.admin.rebalance(unpin=["mine"]) == []
     assert {(row.pinned, row.everywhere) for row in sim.table.rows.values()} == {(False, False)}
-    plan = await sim.admin._ask(sim.admin._node.verbs.plan_moves, 5, replicas=0, unpin=[])
+    plan = await sim.admin._ask(sim.admin._node.rpcs.plan_moves, 5, replicas=0, unpin=[])
     assert [move.after for move in plan.moves] == [(1, 2, 3)] * 2
     with pytest.raises(paxos.ConfigError, match="the cluster has 3 voters"):
-        await sim.admin._ask(sim.admin._node.verbs.plan_moves, 5, replicas=4, unpin=[])
+        await sim.admin._ask(sim.admin._node.rpcs.plan_moves, 5, replicas=4, unpin=[])
 
 
 @zoned("abcd")

@@ -66,14 +66,14 @@ class World(SimCluster):
     async def restore(
         self, source: GroupSource, code: Any = Bank, kind: str | None = None, **before: Callable[[], Awaitable[object]]
     ) -> RestoredGroup:
-        """Makes the group "new" at node 1. ``before`` has what happens before the first call of a verb."""
+        """Makes the group "new" at node 1. ``before`` has what happens before the first call of an RPC."""
         client = await self.connect(1)
 
-        async def disturbed(verb: str, seconds: float, /, **arguments: object) -> Any:
-            self.arguments[verb] = arguments
-            if verb in before:
-                await before.pop(verb)()
-            return await call(client, verb, seconds, **arguments)
+        async def disturbed(rpc: str, seconds: float, /, **arguments: object) -> Any:
+            self.arguments[rpc] = arguments
+            if rpc in before:
+                await before.pop(rpc)()
+            return await call(client, rpc, seconds, **arguments)
 
         return await GroupRestore(disturbed, source, "new", kind).run(code, timeout=30)
 

@@ -22,7 +22,7 @@ from fake_node import Answer, Fake, hang_up
 from nodes import DEADLINE, book, story, until
 from paxos.recipes import Counter
 from paxos.remote.client import admin_calls
-from paxos.remote.rpc import verbs
+from paxos.remote.rpc import rpcs
 from paxos.remote.rpc.cluster_identity import Identity
 from paxos.remote.rpc.replies import encode
 from paxos.remote.rpc.rights import ANY_USER
@@ -186,7 +186,7 @@ def test_watches_follow_the_client_and_never_go_back(tmp_path: Path, monkeypatch
 async def test_a_watch_leaves_a_node_that_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(admin_calls, "_REACH_SECONDS", 0.05)
     monkeypatch.setattr("paxos.remote.client.link.GRACE_SECONDS", 0.0)
-    monkeypatch.setitem(verbs.VERBS, "NEXTLEADER", replace(verbs.VERBS["NEXTLEADER"], hold=0.0))
+    monkeypatch.setitem(rpcs.RPCS, "NEXTLEADER", replace(rpcs.RPCS["NEXTLEADER"], hold=0.0))
     async with (
         Fake(tmp_path / "1", lambda words: None) as one,
         Fake(tmp_path / "2", says(paxos.Leader(2, 2))) as two,
@@ -235,7 +235,7 @@ def test_a_watch_outlasts_its_node_and_its_errors_but_not_its_client(
 def test_a_node_answers_a_watch_without_news_and_refuses_forged_arguments(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("paxos.remote.server.verb_handlers.HOLD_SECONDS", 0.01)
+    monkeypatch.setattr("paxos.remote.server.rpc_handlers.HOLD_SECONDS", 0.01)
     with opened(tmp_path) as node, socket.socket(socket.AF_UNIX) as sock:
         node.create_group("a", kind="counter", timeout=DEADLINE)
         sock.settimeout(DEADLINE)
@@ -251,7 +251,7 @@ def test_a_node_answers_a_watch_without_news_and_refuses_forged_arguments(
 
         leader = msgspec.json.encode(node.leader())
         assert call("", "NEXTLEADER", b'{"known":[%b]}' % leader) == leader
-        for name in verbs.VERBS:
+        for name in rpcs.RPCS:
             for forged in (b"", b"[]", b'{"timeout":1}', b'{"known":' + b"[" * 100_000):
                 assert str(call("", name, forged)).startswith("ConfigError"), name
         assert "must name none" in str(call("a", "DROPGROUP", b'{"name":"a","force":true}'))
@@ -290,10 +290,10 @@ async def test_a_backup_ends_with_its_connection_its_task_and_its_client(tmp_pat
             await until(lambda: len(one.transports) <= 1, "its connection has ended")
 
 
-def test_the_page_on_the_protocol_has_each_verb() -> None:
+def test_the_page_on_the_protocol_has_each_rpc() -> None:
     page = (TOP / "docs/internals/client-protocol.md").read_text().replace("`", "")
     rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in page.splitlines() if line.startswith("|")][2:]
-    where = {verbs.VerbEffect.NONE: "again", verbs.VerbEffect.CLUSTER: "any", verbs.VerbEffect.NODE: "one"}
+    where = {rpcs.RpcEffect.NONE: "again", rpcs.RpcEffect.CLUSTER: "any", rpcs.RpcEffect.NODE: "one"}
     assert [(name, fields, right.upper().encode() or ANY_USER, node) for name, fields, _, right, node in rows] == [
-        (name, ", ".join(verb.arguments), verb.right, where[verb.effect]) for name, verb in verbs.VERBS.items()
+        (name, ", ".join(rpc.arguments), rpc.right, where[rpc.effect]) for name, rpc in rpcs.RPCS.items()
     ]

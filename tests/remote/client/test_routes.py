@@ -18,7 +18,7 @@ from nodes import DEADLINE, Cluster, story
 from paxos.recipes import Effect, Lock, Outbox, run_outbox
 from paxos.remote.client.routes import Routes
 from paxos.remote.rpc.addresses import objection_to
-from paxos.remote.rpc.verbs import Place
+from paxos.remote.rpc.rpcs import Place
 from paxos.testing import SimCluster
 from ports import free_port
 

@@ -374,7 +374,7 @@ def test_many_values_count_with_their_lengths() -> None:
 def test_bad_options_are_refused_before_anything_is_sent(net: Net) -> None:
     node = RemoteNode(net.connect())
     for call in (
-        lambda: node.verbs.status(Future(), math.nan),
+        lambda: node.rpcs.status(Future(), math.nan),
         lambda: node.open_backup(False, math.nan),
         lambda: node.read(Future(), [b""], True, "fresh", None, 1, None, False),
     ):

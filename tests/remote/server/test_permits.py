@@ -23,7 +23,7 @@ from paxos.kv.server import KvServer
 from paxos.recipes import Dict
 from paxos.remote.rpc.events import Added, Request
 from paxos.remote.rpc.replies import Outcomes
-from paxos.remote.rpc.verbs import VERBS
+from paxos.remote.rpc.rpcs import RPCS
 from paxos.remote.server import server
 from paxos.remote.server.endpoint import ServeGate
 from paxos.remote.server.permits import error_without_data
@@ -77,9 +77,9 @@ class Wire:
         return self.reply()
 
     def call(self, group: str, call: str, *words: Any, **given: Any) -> str:
-        if call in VERBS:
+        if call in RPCS:
             known = ARGUMENTS | ({"kind": "ADD"} if call == "CHANGEMEMBERS" else {}) | given
-            words = (json.dumps({name: known[name] for name in VERBS[call].arguments}),)
+            words = (json.dumps({name: known[name] for name in RPCS[call].arguments}),)
         return str(self.ask("CALL", 1, group, call, DEADLINE, *words)[1])
 
 
@@ -139,7 +139,7 @@ def test_no_call_reaches_a_foreign_group(site: Site) -> None:
     for call in calls:
         for name in ("acme", ""):
             assert boss.call(f"{name}\0{ids['rival']}", call).startswith(("UnknownGroup", "AccessDenied")), call
-        if call == "BACKUP" or (call in VERBS and VERBS[call].scope.name == "NODE"):
+        if call == "BACKUP" or (call in RPCS and RPCS[call].scope.name == "NODE"):
             assert "must name none" in boss.call("acme", call, 1, "BEGIN"), call
             assert first.call("", call).startswith("AccessDenied") == (call not in shared), call
     assert site.wire("none").call("acme", "STATUS").startswith("AccessDenied")
@@ -173,7 +173,7 @@ def test_only_readers_see_data_in_statuses_and_errors(site: Site) -> None:
         assert "private" in admin.call(group, "STATUS")
         assert ("private" in acme.call(group, "STATUS")) == bool(group)
     assert "private" in admin.call("", "OVERVIEW")
-    for call in VERBS:
+    for call in RPCS:
         for group in ("acme-2", ""):
             assert "private" not in blind.call(group, call), call
     for key in (None, "key"):

@@ -323,7 +323,7 @@ def test_padding_hides_no_argument_from_the_log(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     caplog.set_level("INFO", "paxos")
-    monkeypatch.setattr("paxos.remote.rpc.verbs.Verb.encode", lambda *_: b'{"keys":5' + b" " * 2000 + b',"keys":1}')
+    monkeypatch.setattr("paxos.remote.rpc.rpcs.Rpc.encode", lambda *_: b'{"keys":5' + b" " * 2000 + b',"keys":1}')
     at = f"unix:{tmp_path}/s"
     with (
         paxos.SyncNode.open(tmp_path / "1", node_id=1, cluster=book(1), state_machine=KvStateMachine, serve=at) as node,

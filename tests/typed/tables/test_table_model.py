@@ -133,8 +133,8 @@ class Model:
             raise
 
 
-VERBS = ["put", "take", "mark", "delete"] * 2 + ["touch", "move", "count", "total", "emit", "range", "shift", "raise"]
-VERBS = [*VERBS * 3, "clear"]
+RPCS = ["put", "take", "mark", "delete"] * 2 + ["touch", "move", "count", "total", "emit", "range", "shift", "raise"]
+RPCS = [*RPCS * 3, "clear"]
 
 
 def program(rng: random.Random, depth: int = 0) -> list[Any]:
@@ -142,9 +142,7 @@ def program(rng: random.Random, depth: int = 0) -> list[Any]:
         return rng.randrange(-1, 3), rng.randrange(-1, 3)
 
     steps = []
-    for verb in rng.choices(
-        VERBS + ["call", "try", "try", "try"] * 3 * (depth < 2), k=rng.randrange(3 if depth else 9)
-    ):
+    for verb in rng.choices(RPCS + ["call", "try", "try", "try"] * 3 * (depth < 2), k=rng.randrange(3 if depth else 9)):
         more: Any = rng.choice([0, 1, 2, 3, 700, 3000])  # long texts make many blocks
         if verb in ("range", "shift"):
             more = {name: key()[: rng.randrange(1, 3)] for name in ("start", "stop", "prefix") if rng.random() < 0.4}

@@ -1,4 +1,4 @@
-"""Runs the calls of :mod:`paxos.remote.rpc.verbs` at a node. Most of them are methods of the node's backend."""
+"""Runs the calls of :mod:`paxos.remote.rpc.rpcs` at a node. Most of them are methods of the node's backend."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from paxos.group.tasks.subscriptions import ENDED
 from paxos.node.calls.local_group import LocalGroup, LocalNode
 from paxos.node.node_runtime import RUNTIMES
 from paxos.node.status.overview import Problem, take_overview
-from paxos.remote.rpc.verbs import HOLD_SECONDS, Place, Scope, Verb
+from paxos.remote.rpc.rpcs import HOLD_SECONDS, Place, Rpc, Scope
 from paxos.remote.server.permits import shown_to
 from paxos.remote.server.users import User
 
@@ -26,18 +26,18 @@ from paxos.remote.server.users import User
 _overviews: Final[WeakKeyDictionary[LocalNode, dict[bool, asyncio.Future[Any]]]] = WeakKeyDictionary()
 
 
-def serve_verb(verb: Verb, user: User, calls: LocalGroup, reply: Completion, timeout: float, data: bytes) -> None:
-    """Begins a call. ``data`` is the output of ``verb.encode``. Raises errors that it can detect immediately."""
-    if verb.scope is Scope.NODE and not isinstance(calls, LocalNode):
+def serve_rpc(rpc: Rpc, user: User, calls: LocalGroup, reply: Completion, timeout: float, data: bytes) -> None:
+    """Begins a call. ``data`` is the output of ``rpc.encode``. Raises errors that it can detect immediately."""
+    if rpc.scope is Scope.NODE and not isinstance(calls, LocalNode):
         raise ConfigError("this call concerns all groups, so it must name none")
     group = calls.group.name
 
     def encode(result: object) -> bytes:
-        # If the verb declares no result type, send None: the backend may return anything, and the public method ignores it.
-        return msgspec.json.encode(None if verb.result is None else shown_to(user, verb.method, group, result))
+        # If the RPC declares no result type, send None: the backend may return anything, and the public method ignores it.
+        return msgspec.json.encode(None if rpc.result is None else shown_to(user, rpc.method, group, result))
 
-    run = _HANDLERS.get(verb.method) or getattr(type(calls), verb.method)
-    run(calls, _Encoding(reply, encode), **verb.parse(data), timeout=timeout)
+    run = _HANDLERS.get(rpc.method) or getattr(type(calls), rpc.method)
+    run(calls, _Encoding(reply, encode), **rpc.parse(data), timeout=timeout)
 
 
 class _Encoding(Then):

@@ -1,4 +1,4 @@
-"""The calls of a client that carry no values: facts, groups, and those of ``admin``. Both sides read the table ``VERBS``.
+"""The calls of a client that carry no values: facts, groups, and those of ``admin``. Both sides read the table ``RPCS``.
 
 Such a call has one argument, which is a JSON object. Its result is JSON, too. The server passes the call to the code that
 serves the node's own process, so both get the same checks, results and errors.
@@ -35,7 +35,7 @@ class Scope(enum.Enum):
     """A group as the node knows it. The node looks the group up without asking other nodes."""
 
 
-class VerbEffect(enum.Enum):
+class RpcEffect(enum.Enum):
     """The effect of a call. It decides where a client may send the call."""
 
     NONE = enum.auto()
@@ -47,13 +47,13 @@ class VerbEffect(enum.Enum):
 
 
 @dataclass(frozen=True)
-class Verb:
+class Rpc:
     """A call. The server runs ``method(done, **arguments, timeout=...)``. ``arguments`` and ``result`` give the types."""
 
     method: str
     right: bytes
     scope: Scope
-    effect: VerbEffect = VerbEffect.NONE
+    effect: RpcEffect = RpcEffect.NONE
     arguments: dict[str, Any] = field(default_factory=dict)
     result: Any = None
     hold: float = 0.0
@@ -90,14 +90,14 @@ class Place(msgspec.Struct, frozen=True):
     everywhere: bool = False
 
 
-def _watch(method: str, scope: Scope, value: Any) -> Verb:
+def _watch(method: str, scope: Scope, value: Any) -> Rpc:
     """Returns a call that answers as soon as a value is not in the list ``known``, or after ``HOLD_SECONDS``."""
-    return Verb(method, ANY_USER, scope, VerbEffect.NONE, {"known": list[value]}, value, HOLD_SECONDS)
+    return Rpc(method, ANY_USER, scope, RpcEffect.NONE, {"known": list[value]}, value, HOLD_SECONDS)
 
 
-def _restore_step(step: str, result: Any, hold: float = 0.0, /, **arguments: Any) -> Verb:
+def _restore_step(step: str, result: Any, hold: float = 0.0, /, **arguments: Any) -> Rpc:
     """Returns the call for a method of :class:`paxos.node.cluster.group_restorer.GroupRestorer`."""
-    return Verb(f"restore_{step}", b"PAXOS.RESTORE", Scope.NODE, VerbEffect.NODE, arguments, result, hold)
+    return Rpc(f"restore_{step}", b"PAXOS.RESTORE", Scope.NODE, RpcEffect.NODE, arguments, result, hold)
 
 
 _NODE, _GROUP, _KNOWN = Scope.NODE, Scope.GROUP, Scope.KNOWN_GROUP
@@ -112,50 +112,50 @@ _VOTERS: Final = list[int] | None
 _PLAN: Final = {"replicas": int | None, "unpin": list[str]}
 _MOVES: Final = {"replicas": int, "moves": list[GroupMove]}
 
-VERBS: Final[dict[str, Verb]] = {
-    "READY": Verb("wait_ready", ANY_USER, _GROUP),
-    "STATUS": Verb("status", ANY_USER, _KNOWN, result=NodeStatus),
-    "LEADER": Verb("leader", ANY_USER, _KNOWN, result=Leader | None),
-    "MEMBERS": Verb("members", ANY_USER, _NODE, result=Members),
-    "GROUPS": Verb("groups", ANY_USER, _NODE, result=list[GroupInfo]),
-    "LOCATE": Verb("locate", ANY_USER, _NODE, VerbEffect.NONE, {"name": str}, Place),
+RPCS: Final[dict[str, Rpc]] = {
+    "READY": Rpc("wait_ready", ANY_USER, _GROUP),
+    "STATUS": Rpc("status", ANY_USER, _KNOWN, result=NodeStatus),
+    "LEADER": Rpc("leader", ANY_USER, _KNOWN, result=Leader | None),
+    "MEMBERS": Rpc("members", ANY_USER, _NODE, result=Members),
+    "GROUPS": Rpc("groups", ANY_USER, _NODE, result=list[GroupInfo]),
+    "LOCATE": Rpc("locate", ANY_USER, _NODE, RpcEffect.NONE, {"name": str}, Place),
     "NEXTLEADER": _watch("leaders", _GROUP, Leader | None),
     "NEXTMEMBERS": _watch("memberships", _NODE, Members),
     "NEXTGROUPS": _watch("group_changes", _NODE, int),
-    "CREATEGROUP": Verb(
-        "create_group", CREATE, _NODE, VerbEffect.CLUSTER, {"name": str, "kind": str, "voters": _VOTERS}, int
+    "CREATEGROUP": Rpc(
+        "create_group", CREATE, _NODE, RpcEffect.CLUSTER, {"name": str, "kind": str, "voters": _VOTERS}, int
     ),
-    "DROPGROUP": Verb("drop_group", b"PAXOS.DROP", _NODE, VerbEffect.CLUSTER, {"name": str, "force": bool}),
-    "CHANGEMEMBERS": Verb("change_members", b"PAXOS.MEMBER", _NODE, VerbEffect.CLUSTER, _CHANGE, Members),
-    "SETVOTERS": Verb(
-        "set_voters", b"PAXOS.MEMBER", _NODE, VerbEffect.CLUSTER, {"name": str, "voters": _VOTERS}, GroupInfo
+    "DROPGROUP": Rpc("drop_group", b"PAXOS.DROP", _NODE, RpcEffect.CLUSTER, {"name": str, "force": bool}),
+    "CHANGEMEMBERS": Rpc("change_members", b"PAXOS.MEMBER", _NODE, RpcEffect.CLUSTER, _CHANGE, Members),
+    "SETVOTERS": Rpc(
+        "set_voters", b"PAXOS.MEMBER", _NODE, RpcEffect.CLUSTER, {"name": str, "voters": _VOTERS}, GroupInfo
     ),
-    "SETREPLICAS": Verb("set_replicas", b"PAXOS.MEMBER", _NODE, VerbEffect.CLUSTER, {"replicas": int}),
-    "PLANMOVES": Verb("plan_moves", b"PAXOS.MEMBER", _NODE, VerbEffect.NONE, _PLAN, RebalancePlan, math.inf),
-    "MOVEGROUPS": Verb("move_groups", b"PAXOS.MEMBER", _NODE, VerbEffect.CLUSTER, _MOVES, list[int]),
-    "UPGRADE": Verb("upgrade", b"PAXOS.UPGRADE", _NODE, VerbEffect.CLUSTER, {"kind": str | None}, int, math.inf),
-    "UNUSEDDATA": Verb("unused_data", b"PAXOS.DROPDATA", _NODE, VerbEffect.NONE, {}, list[UnusedData], math.inf),
-    "DROPDATA": Verb("drop_data", b"PAXOS.DROPDATA", _NODE, VerbEffect.CLUSTER, {"tickets": list[bytes]}),
-    "TABLESLEFT": Verb("tables_left", b"PAXOS.DROPDATA", _NODE, VerbEffect.NONE, {}, dict[str, int], math.inf),
-    "SETEVENTLIMIT": Verb("set_event_limit", b"PAXOS.EVENTLIMIT", _GROUP, VerbEffect.CLUSTER, {"size": int}),
-    "SETQUOTA": Verb("set_quota", b"PAXOS.QUOTA", _GROUP, VerbEffect.CLUSTER, {"size": int}),
-    "SETKEYLIMIT": Verb("set_key_limit", b"PAXOS.KEYS", _GROUP, VerbEffect.CLUSTER, {"keys": int}),
-    "SETKEYLIFETIME": Verb("set_key_lifetime", b"PAXOS.KEYS", _GROUP, VerbEffect.CLUSTER, {"seconds": float}),
-    "RESUME": Verb("resume", b"PAXOS.RESUME", _GROUP, VerbEffect.CLUSTER),
-    "RESETTIME": Verb("reset_time", b"PAXOS.RESETTIME", _GROUP, VerbEffect.CLUSTER),
-    "CHECKPOINT": Verb("checkpoint", b"PAXOS.CHECKPOINT", _GROUP, VerbEffect.NODE, {}, int, math.inf),
-    "SKIP": Verb("skip", b"PAXOS.SKIP", _KNOWN, VerbEffect.NODE, {"instance": int, "index": int, "checksum": str}),
-    "TRANSFER": Verb("transfer", b"PAXOS.TRANSFER", _GROUP, VerbEffect.NODE, {"node_id": int}, Leader),
-    "TRANSFERALL": Verb("transfer_all", b"PAXOS.TRANSFER", _NODE, VerbEffect.NODE, {"node_id": int}),
-    "SETLEASE": Verb("set_lease", b"PAXOS.LEASE", _GROUP, VerbEffect.NODE, {"seconds": float}),
+    "SETREPLICAS": Rpc("set_replicas", b"PAXOS.MEMBER", _NODE, RpcEffect.CLUSTER, {"replicas": int}),
+    "PLANMOVES": Rpc("plan_moves", b"PAXOS.MEMBER", _NODE, RpcEffect.NONE, _PLAN, RebalancePlan, math.inf),
+    "MOVEGROUPS": Rpc("move_groups", b"PAXOS.MEMBER", _NODE, RpcEffect.CLUSTER, _MOVES, list[int]),
+    "UPGRADE": Rpc("upgrade", b"PAXOS.UPGRADE", _NODE, RpcEffect.CLUSTER, {"kind": str | None}, int, math.inf),
+    "UNUSEDDATA": Rpc("unused_data", b"PAXOS.DROPDATA", _NODE, RpcEffect.NONE, {}, list[UnusedData], math.inf),
+    "DROPDATA": Rpc("drop_data", b"PAXOS.DROPDATA", _NODE, RpcEffect.CLUSTER, {"tickets": list[bytes]}),
+    "TABLESLEFT": Rpc("tables_left", b"PAXOS.DROPDATA", _NODE, RpcEffect.NONE, {}, dict[str, int], math.inf),
+    "SETEVENTLIMIT": Rpc("set_event_limit", b"PAXOS.EVENTLIMIT", _GROUP, RpcEffect.CLUSTER, {"size": int}),
+    "SETQUOTA": Rpc("set_quota", b"PAXOS.QUOTA", _GROUP, RpcEffect.CLUSTER, {"size": int}),
+    "SETKEYLIMIT": Rpc("set_key_limit", b"PAXOS.KEYS", _GROUP, RpcEffect.CLUSTER, {"keys": int}),
+    "SETKEYLIFETIME": Rpc("set_key_lifetime", b"PAXOS.KEYS", _GROUP, RpcEffect.CLUSTER, {"seconds": float}),
+    "RESUME": Rpc("resume", b"PAXOS.RESUME", _GROUP, RpcEffect.CLUSTER),
+    "RESETTIME": Rpc("reset_time", b"PAXOS.RESETTIME", _GROUP, RpcEffect.CLUSTER),
+    "CHECKPOINT": Rpc("checkpoint", b"PAXOS.CHECKPOINT", _GROUP, RpcEffect.NODE, {}, int, math.inf),
+    "SKIP": Rpc("skip", b"PAXOS.SKIP", _KNOWN, RpcEffect.NODE, {"instance": int, "index": int, "checksum": str}),
+    "TRANSFER": Rpc("transfer", b"PAXOS.TRANSFER", _GROUP, RpcEffect.NODE, {"node_id": int}, Leader),
+    "TRANSFERALL": Rpc("transfer_all", b"PAXOS.TRANSFER", _NODE, RpcEffect.NODE, {"node_id": int}),
+    "SETLEASE": Rpc("set_lease", b"PAXOS.LEASE", _GROUP, RpcEffect.NODE, {"seconds": float}),
     # for the command line
-    "OVERVIEW": Verb("overview", STATUS, _NODE, VerbEffect.NONE, {"every_group": bool}, dict[str, Any]),
-    "NEXTFAILURE": Verb(
-        "next_failure", b"PAXOS.SKIP", _NODE, VerbEffect.NODE, {"name": str, "before": int}, FailedValue | None
+    "OVERVIEW": Rpc("overview", STATUS, _NODE, RpcEffect.NONE, {"every_group": bool}, dict[str, Any]),
+    "NEXTFAILURE": Rpc(
+        "next_failure", b"PAXOS.SKIP", _NODE, RpcEffect.NODE, {"name": str, "before": int}, FailedValue | None
     ),
-    "ARCHIVED": Verb("archived", STATUS, _NODE, result=list[tuple[int, int]]),
-    "WAITING": Verb("waiting", ANY_USER, _NODE, result=list[str]),
-    "CATCHUP": Verb("catch_up", ANY_USER, _NODE),
+    "ARCHIVED": Rpc("archived", STATUS, _NODE, result=list[tuple[int, int]]),
+    "WAITING": Rpc("waiting", ANY_USER, _NODE, result=list[str]),
+    "CATCHUP": Rpc("catch_up", ANY_USER, _NODE),
     "PLANRESTORE": _restore_step("plan", msgspec.Raw, name=str, kind=str, voters=_VOTERS),
     "BEGINRESTORE": _restore_step(
         "begin", tuple[int, int, int], ticket=str, name=str, kind=str, voters=_VOTERS, start=int, epoch=int
