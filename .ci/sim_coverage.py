@@ -2,7 +2,7 @@
 
 Builds the variant "coverage" (see setup.py) in build/coverage. Plays campaigns of whole clusters and simulated lives of
 logs on it. Then maps the counts of gcov from the C files back to the lines of the .pyx files, by the comments that
-Cython writes into the C. Unit tests and the explorer do not run: an uncovered line is one that no campaign has reached.
+Cython writes into the C. Unit tests and the model checker do not run: an uncovered line is one that no campaign has reached.
 
 Exits with 1 if a campaign finds a violation, or if less than the wanted share is covered.
 

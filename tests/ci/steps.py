@@ -84,7 +84,7 @@ INTERNALS: Final = (
     "paxos/group/tasks/_pending.pyx", "paxos/native/engine/_wakeups.pyx",
     "paxos/sql/connection.py",
 )  # fmt: skip
-EXPLORED_CORE: Final = "tests/proof/test_explorer.py"
+EXPLORED_CORE: Final = "tests/proof/test_model_checker.py"
 EXPLORED_NODES: Final = "tests/proof/test_explore_groups.py"
 EXPLORED_COMMITS: Final = "tests/proof/test_explore_commits.py"
 SEARCHED_CORE: Final = "tests/proof/test_explore_changes.py", "tests/proof/test_search.py"

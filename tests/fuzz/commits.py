@@ -18,7 +18,7 @@ def _first_checkpoint() -> bytes:
 
 
 def seeds() -> list[bytes]:
-    """Returns the logs of the explorer's stories."""
+    """Returns the logs of the model checker's stories."""
     made = []
     for story in variants(*STORIES):
         runs = [values for instance in log_of(story) for id_, values in instance.runs if id_ == COMMITS_ID]

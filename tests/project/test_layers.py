@@ -144,7 +144,7 @@ def test_an_import_from_below_is_found(file: str, text: str) -> None:
 
 
 def test_pure_modules_use_no_file_socket_or_clock() -> None:
-    """The protocol and the layout and recovery of the log must be pure. The explorer and the simulator run them
+    """The protocol and the layout and recovery of the log must be pure. The model checker and the simulator run them
     unchanged."""
     wrong = [
         f"{path.relative_to(TOP)}:{line}: {module}"

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""The explorer saves its states as numbers. This module numbers all values, ballots, records, messages and so on."""
+"""The model checker saves its states as numbers. This module numbers all values, ballots, records, messages and so on."""
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from paxos.native.protocol._types cimport Ballot, Membership, Value
 from proof._tables cimport Strings

@@ -1,5 +1,5 @@
 # cython: language_level=3, overflowcheck=False
-"""Numbers everything that occurs in the states of the explorer. A number never changes."""
+"""Numbers everything that occurs in the states of the model checker. A number never changes."""
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset

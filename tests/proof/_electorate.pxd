@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Derives the voters of each instance from the chosen values, and uses them to check a state of the explorer."""
+"""Derives the voters of each instance from the chosen values, and uses them to check a state of the model checker."""
 from libc.stdint cimport uint32_t, uint64_t
 from proof._book cimport Book
 from proof._local cimport About, Host, Scope

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""One node of the explorer: a core, the state of its host, and its disk. It can be saved as a short string."""
+"""One node of the model checker: a core, the state of its host, and its disk. It can be saved as a short string."""
 from libc.stdint cimport uint16_t, uint32_t, uint64_t
 from paxos.native.protocol._replica cimport Replica
 from proof._book cimport Book
@@ -23,7 +23,7 @@ cdef enum Event:
     EVENT_LOSE = 0x10600            # the node loses its disk, and restarts as another incarnation
     EVENT_READ = 0x10700            # + k: a read arrives, after some node has delivered k instances
 
-cdef enum Wrong:                    # violations; WRONGS in _explorer.pyx describes them
+cdef enum Wrong:                    # violations; WRONGS in _model_checker.pyx describes them
     RIGHT = 0
     WRONG_ORDER = 1
     WRONG_CHAIN = 2

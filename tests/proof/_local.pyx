@@ -1,7 +1,7 @@
 # cython: language_level=3, overflowcheck=False
-"""One node of the explorer: a core, the state of its host, and its disk.
+"""One node of the model checker: a core, the state of its host, and its disk.
 
-The explorer saves a node as a string, and later loads the node from this string. So it needs only three cores for all
+The model checker saves a node as a string, and later loads the node from this string. So it needs only three cores for all
 states. This module also finds the violations that concern only one node.
 """
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
@@ -305,7 +305,7 @@ cdef void _send(Host *h, uint32_t peers, uint64_t after, const uint8_t *head, ui
 cdef void _learned(Host *h, uint32_t instance, const Value *value, uint32_t chain) noexcept nogil:
     """Sends a chosen value to all other nodes.
 
-    A real node sends the value only when another node asks for it. This can happen at any time, so the explorer sends
+    A real node sends the value only when another node asks for it. This can happen at any time, so the model checker sends
     the value at once.
     """
     cdef uint8_t text[256]

@@ -3,7 +3,7 @@
 
 The row does not include times, the random generator, counters, and the questions of the learner. get_core sets these
 fields to fixed values, so cores with equal rows behave alike. The row also leaves out an Accept that came too early
-(Replica.late). A real leader would send this Accept again, and the explorer can deliver it again at any time.
+(Replica.late). A real leader would send this Accept again, and the model checker can deliver it again at any time.
 
 In a row, the numbers of records count from the last durable record.
 """

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Two tables for the explorer. Strings stores each byte string once and numbers it. Map maps numbers to numbers."""
+"""Two tables for the model checker. Strings stores each byte string once and numbers it. Map maps numbers to numbers."""
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
 cdef enum:

@@ -1,5 +1,5 @@
 # cython: language_level=3, overflowcheck=False
-"""Tables of the explorer. Strings are compared byte by byte, so two states with equal hashes stay different."""
+"""Tables of the model checker. Strings are compared byte by byte, so two states with equal hashes stay different."""
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcmp, memcpy, memset

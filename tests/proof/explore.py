@@ -3,7 +3,7 @@
     python -m proof.explore --list
     python -m proof.explore rivals resume
 
-**The model.** There are three nodes. The explorer calls the C functions of ``_core.pxd`` for each node, as the engine
+**The model.** There are three nodes. The model checker calls the C functions of ``_core.pxd`` for each node, as the engine
 does for a real node. All three nodes are voters, unless a scope changes the membership. Time does not pass. These
 events happen in every order:
 
@@ -51,7 +51,7 @@ Only voters confirm a round, ``_electorate`` counts their answers again, and a w
 of two starts of a node could cause rounds without end. So a leader gets no questions after one round more than the scope needs.
 
 **Why it is fast.** The effect of an event depends only on the node where it happens. So the core runs only once for
-each pair of a saved node and an event, and the explorer looks up the result of all other transitions. A state consists
+each pair of a saved node and an event, and the model checker looks up the result of all other transitions. A state consists
 of only three numbers. Saved nodes are compared byte by byte, not by hashes.
 
 **What is left out**, and why the search still finds all errors:
@@ -100,7 +100,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from proof import explore_commits, explore_groups, explore_votes
-from proof._explorer import Explorer
+from proof._model_checker import ModelChecker
 
 PREVOTE = 16
 BATCH, CHANGE, LEADER = 1, 2, 3
@@ -452,7 +452,7 @@ def _voters(word: str) -> int:
 def explore(scope: Scope, max_states: int = 0, *, progress: bool = False) -> Result:
     """Searches a scope until its end, the first violation, or about ``max_states`` states (0: no limit)."""
     begun = time.monotonic()
-    explorer = Explorer(
+    explorer = ModelChecker(
         window=scope.window,
         instances=scope.instances,
         carried=sum(1 << (kind - PREVOTE) for kind, name in KINDS.items() if kind > PREVOTE and name in scope.carried),

@@ -113,7 +113,7 @@ STORIES: Final = {story.name: story for story in _stories()}
 class Checked:
     states: int
     why_not_passed: str | None
-    """None if the explorer has tried each order of events, and some of them complete both changes."""
+    """None if the model checker has tried each order of events, and some of them complete both changes."""
     violation: str | None
     schedule: str
 
@@ -121,7 +121,7 @@ class Checked:
 def check(story: Story, most_states: int = MOST_STATES, runs: int = SEARCH_RUNS, *, progress: bool = False) -> Checked:
     """Explores a scope. Unless it passes, the guided search plays so many ``runs`` with its voters."""
     states, why = 0, "too large"
-    with suppress(OverflowError):  # it has more votes or instances than the explorer can number
+    with suppress(OverflowError):  # it has more votes or instances than the model checker can number
         result = explore(story.scope(), most_states, progress=progress)
         if result.violation is not None:
             return Checked(result.states, "a violation", result.violation, "\n".join(result.schedule))

@@ -1,4 +1,4 @@
-"""Checks that the explorer knows every field of a core.
+"""Checks that the model checker knows every field of a core.
 
 The functions of ``_saved.pyx`` save a core, and load it again to try the next event. Suppose that they ignored a new
 field of ``Replica``. After loading a state, this field would still have its value from the previous state. The results
@@ -142,7 +142,7 @@ def check_fields(top: Path = TOP) -> None:
     wrong = []
     if missing:
         wrong.append(
-            f"the explorer does not know {', '.join(missing)}: write and read it in put_core and get_core of {SAVED} "
+            f"the model checker does not know {', '.join(missing)}: write and read it in put_core and get_core of {SAVED} "
             "if the behaviour of the core depends on it, or set it in _clear_core if its value is the same in all "
             "states, or say in LEFT_OUT of tests/proof/saved_fields.py why it does not matter"
         )

@@ -1,4 +1,4 @@
-"""A guided search over schedules of the real core, for clusters that are too large for the explorer.
+"""A guided search over schedules of the real core, for clusters that are too large for the model checker.
 
     python -m proof.search --seconds 600
     python -m proof.search --replay FILE

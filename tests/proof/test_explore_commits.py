@@ -1,4 +1,4 @@
-"""The explorer of commits. ``mutants_explored_commits`` has the bugs that it must find."""
+"""The model checker of commits. ``mutants_explored_commits`` has the bugs that it must find."""
 
 from __future__ import annotations
 

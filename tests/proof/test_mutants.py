@@ -1,4 +1,4 @@
-"""The simulator, the explorer or a test must find every bug put in on purpose. ``make mutants`` runs all hunts."""
+"""The simulator, the model checker or a test must find every bug put in on purpose. ``make mutants`` runs all hunts."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from proof.mutants import FIRST_OF_EACH_RULE, MUTANTS, Mutant
 from proof.mutating import LIKELY_SEEDS, build, extent, find, hunt, record_seed, without_comments
 from sources import TOP
 
-# The explorer must find these mutants as well: the scope, the maximum number of states until then, and a part of the
+# The model checker must find these mutants as well: the scope, the maximum number of states until then, and a part of the
 # violation.
 EXPLORED = {
     "own-vote-before-durable": ("leader", 1_000, "without a durable majority under one ballot"),

@@ -1,4 +1,4 @@
-"""The explorer reports every new field of a core that it does not save, in each struct of the core."""
+"""The model checker reports every new field of a core that it does not save, in each struct of the core."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The explorer finds no violation in small scopes of the real core, and it finds bugs put in on purpose.
+"""The model checker finds no violation in small scopes of the real core, and it finds bugs put in on purpose.
 
 explore.py describes the model.
 """

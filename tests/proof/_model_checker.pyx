@@ -1,7 +1,7 @@
 # cython: language_level=3, overflowcheck=False
 """Breadth-first search over all states of three real cores in a small scope. explore.py describes the model.
 
-The explorer saves each node together with all messages that it has ever sent, and gives this record a number. A state
+The model checker saves each node together with all messages that it has ever sent, and gives this record a number. A state
 consists of three such numbers. With its predecessor, a state takes 20 bytes.
 
 The effect of an event depends only on the node where it happens. So the core runs only once for each pair of a saved
@@ -446,7 +446,7 @@ WRONGS = {
 }
 
 
-cdef class Explorer:
+cdef class ModelChecker:
     """One search. Each call of run() continues it. See explore.py."""
     cdef Search *search
 
@@ -517,7 +517,7 @@ cdef class Explorer:
         with nogil:
             done = _run(self.search, states)
         if self.search.book.full:
-            raise OverflowError("the scope is too wide for the explorer's tables")
+            raise OverflowError("the scope is too wide for the model checker's tables")
         return done
 
     def counts(self):
@@ -532,7 +532,7 @@ cdef class Explorer:
     def wrong(self):
         """The violation that was found, or None.
 
-        A broken invariant does not end the search, and counts last. So the mutants test the explorer's own checks.
+        A broken invariant does not end the search, and counts last. So the mutants test the model checker's own checks.
         """
         cdef Host *h
         for i in range(NODES if self.search.wrong == RIGHT else 0):

@@ -8,7 +8,7 @@ _Step: TypeAlias = tuple[int, str, int, bytes | None, list[tuple[int, bytes]], d
 WRONGS: dict[int, str | None]
 
 @final
-class Explorer:
+class ModelChecker:
     """One search. Each call of :meth:`run` continues it."""
 
     def __new__(
