@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Protocol, Self
 from paxos.config import Options
 from paxos.errors import IF_NO_MEMBER
 from paxos.group.system.shared_folders import shared_folders
-from paxos.kernel import show_in_top
 from paxos.native.network._engine import Engine
 from paxos.node.calls.local_group import ELSEWHERE, LocalNode
 from paxos.node.node_runtime import RUNTIMES, NodeRuntime
 from paxos.node.stopping import STOPS, Stop
+from paxos.syscalls import show_in_top
 
 if TYPE_CHECKING:
     from paxos.remote.metrics.server import MetricsServer

@@ -17,7 +17,6 @@ from paxos.config import NodeOptions, Options
 from paxos.group.tasks.completion import FOREVER_NS
 from paxos.group.tasks.greenlets import refuse_greenlets
 from paxos.group.tasks.loop_thread import LoopThread
-from paxos.kernel import show_in_top
 from paxos.logger import logs_as
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.network._engine import Engine
@@ -27,6 +26,7 @@ from paxos.node.cluster.kinds import Kinds
 from paxos.node.node_runtime import NodeRuntime
 from paxos.node.open_node import may_open, open_node
 from paxos.node.stopping import POLL_SECONDS
+from paxos.syscalls import show_in_top
 
 #: At process exit, wait at most this many seconds for a running state machine method to return.
 _EXIT_WAIT_SECONDS: Final = 5.0

@@ -23,9 +23,9 @@ from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
 from paxos.group.tasks._pending import FutureMaker
 from paxos.group.tasks.completion import complete, nanoseconds
 from paxos.group.tasks.subscriptions import ENDED, NextChange
-from paxos.kernel import monotonic
 from paxos.machine._calls import is_in_call
 from paxos.status import BackupInfo
+from paxos.syscalls import monotonic
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -60,7 +60,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print("paxos: interrupted", file=sys.stderr)
         return 130
     except ModuleNotFoundError as error:
-        if error.name == "psutil":  # no extra installs it, and the error from kernel.py says what to do
+        if error.name == "psutil":  # no extra installs it, and the error from syscalls.py says what to do
             print(f"paxos: {error}", file=sys.stderr)
             return 1
         if (error.name or "").partition(".")[0] not in ("click", "cryptography", "prometheus_client", "rich"):

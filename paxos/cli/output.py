@@ -17,7 +17,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from paxos.cli.run_systemd import with_level
-from paxos.kernel import show_in_top
+from paxos.syscalls import show_in_top
 
 #: Maximum number of queued messages. Further messages are dropped.
 _MOST_MESSAGES: Final = 10_000

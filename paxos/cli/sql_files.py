@@ -22,13 +22,13 @@ from paxos.cli.params import before_option
 from paxos.cli.run_settings import SQL
 from paxos.cli.sql_shell import connected, interruptible, reads_option, timeout_option
 from paxos.cli.target import RequestFailed, Target, at_option
-from paxos.kernel import sync_data
 from paxos.offline import new_file
 from paxos.offline.moments import Moment, position_text
 from paxos.offline.rehearsal import Rehearsal, replayed
 from paxos.sql.database import Database, pages_of
 from paxos.sql.file import last_writer
 from paxos.sql.protocol import PAGE_BYTES
+from paxos.syscalls import sync_data
 
 _Progress: TypeAlias = Callable[[str, int, int], None]
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Final, cast
 
-from paxos.kernel import available_memory
 from paxos.kv.values import OP_MEMORY, encode_bare, encode_maxmemory
+from paxos.syscalls import available_memory
 
 if TYPE_CHECKING:
     from paxos import Group

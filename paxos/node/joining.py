@@ -23,11 +23,11 @@ from paxos.config import Options, address_text, parse_address, reachable_from
 from paxos.errors import ChangeRefused, ConfigError, StorageError, WrongDirectory
 from paxos.group.members.member_table import MembershipTable, member_address
 from paxos.group.tasks.messages import JoinAnswer, decode
-from paxos.kernel import sync_all
 from paxos.logger import logger
 from paxos.native.engine.known_members import copy_in, newest, owner_of, signature_of
 from paxos.native.log._data_dir import DataDir, sync_directory
 from paxos.native.network.credentials import Credentials, Sources
+from paxos.syscalls import sync_all
 
 #: The connect timeout and the response timeout, in seconds. A member closes the connection after 5 s.
 CONNECT_SECONDS: Final = 2.0

@@ -8,8 +8,8 @@ import re
 from typing import Final, NamedTuple
 
 from paxos.errors import ConfigError, StorageError
-from paxos.kernel import mounted
 from paxos.logger import logger
+from paxos.syscalls import mounted
 
 #: File systems that lose their files, each with a text that says when.
 _FLEETING: Final = {

@@ -35,7 +35,6 @@ from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.group.system.shared_folders import prepare_shared, shared_folders
 from paxos.group.tasks.background import Background, Threads
 from paxos.group.tasks.children import open_standard_streams
-from paxos.kernel import wall_clock
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.network._engine import Engine
@@ -47,6 +46,7 @@ from paxos.node.joining import Sockets, has_joined, joined_addresses, refuse_hal
 from paxos.node.mounts import check_mount, has_log, misplaced, warn_of_volume
 from paxos.node.node_runtime import NodeRuntime
 from paxos.node.platform import Platform
+from paxos.syscalls import wall_clock
 
 if TYPE_CHECKING:
     from paxos.node.archive.archive_format import Archive

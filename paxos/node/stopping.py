@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from paxos.kernel import monotonic
 from paxos.node.node_runtime import RUNTIMES, NodeRuntime
+from paxos.syscalls import monotonic
 
 #: The timeout in seconds for draining the calls in flight after ``stop_delay``.
 GRACE_SECONDS: Final = 2.0

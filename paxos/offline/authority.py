@@ -18,7 +18,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from paxos.config import AUTHORITIES, CERTIFICATE, KEY, SECRET_BYTES, address_text, parse_address
 from paxos.errors import ConfigError
-from paxos.kernel import sync_all, sync_path
+from paxos.syscalls import sync_all, sync_path
 
 AUTHORITY_KEY: Final = "ca.key"
 AUTHORITY_DAYS: Final = 7300

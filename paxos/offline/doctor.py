@@ -27,7 +27,6 @@ from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.group.system.folders import SET_ASIDE
 from paxos.group.system.shared_folders import shared_folders
 from paxos.group.tasks.retry import Retry
-from paxos.kernel import clock_is_synchronized, name_thread
 from paxos.machine.statemachine import StateMachine
 from paxos.native.log._segments import LogStore
 from paxos.native.network._join_request import ask
@@ -39,6 +38,7 @@ from paxos.node.mounts import check_mount, file_system, has_log
 from paxos.node.open_node import archive_beside
 from paxos.node.status.room_to_grow import largest_states
 from paxos.offline.recovery.survivors import QUARANTINE
+from paxos.syscalls import clock_is_synchronized, name_thread
 
 #: The time limit of each measurement, in seconds. It is short, so a node on the same disk hardly notices it.
 MEASURE_SECONDS = 1.0

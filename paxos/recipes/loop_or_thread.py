@@ -18,7 +18,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar, cast
 
 from paxos import Group, SyncGroup
-from paxos.kernel import monotonic, show_in_top
+from paxos.syscalls import monotonic, show_in_top
 
 P = ParamSpec("P")
 S = TypeVar("S")

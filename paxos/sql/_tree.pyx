@@ -6,7 +6,7 @@ The pages are the leaves, at level 0. A change copies the path to the root, so n
 import os
 from time import thread_time
 
-from paxos.native._kernel import find_lock
+from paxos.native._syscalls import find_lock
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.errno cimport EINTR, ENOMEM, errno
@@ -16,7 +16,7 @@ from libc.string cimport memchr, memcpy, memset
 from posix.fcntl cimport F_RDLCK, F_UNLCK
 from posix.unistd cimport pread, pwrite
 
-from paxos.native._kernel cimport lock_range
+from paxos.native._syscalls cimport lock_range
 from paxos.native.protocol._codec cimport crc32c
 
 cdef extern from *:

@@ -28,7 +28,7 @@ from posix.strings cimport strcasecmp
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 from posix.unistd cimport pread, usleep
 
-from paxos.native._kernel cimport boottime
+from paxos.native._syscalls cimport boottime
 from paxos.native.protocol._codec cimport crc32c
 from paxos.sql._sqlite cimport (
     BUSY, CANTOPEN, CORRUPT, FCNTL_COMMIT_PHASETWO, FCNTL_MMAP_SIZE, FCNTL_PDB, FCNTL_PRAGMA, FCNTL_SYNC, FULL,

@@ -15,7 +15,6 @@ import msgspec
 
 import paxos
 from paxos.errors import DamagedState, InvalidValue, NotAvailable, StorageError
-from paxos.kernel import byte_is_locked
 from paxos.sql.open_stores import Seat
 from paxos.sql.page_store import PAGES_AT_ONCE, Opener, PageStore, create
 from paxos.sql.presence import BOOT, GRACE_SECONDS, LINGER_SECONDS, WatchedOwner, Watcher, local_owners
@@ -40,6 +39,7 @@ from paxos.sql.protocol import (
     unpack,
 )
 from paxos.sql.store_file import StoreFile
+from paxos.syscalls import byte_is_locked
 
 _FORMAT: Final = 1  # of the store and of snapshots
 _LENGTH: Final = struct.Struct("<I")

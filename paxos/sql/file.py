@@ -19,7 +19,6 @@ from pathlib import Path
 from typing import Any, ClassVar, Final, NamedTuple
 
 from paxos.errors import AccessDenied, NotAvailable, PaxosError, UnknownGroup
-from paxos.kernel import clock_name, show_in_top
 from paxos.remote.rpc.missing_rights import obstacle_to_socket
 from paxos.sql._tree import Trees
 from paxos.sql._vfs import ConnectionGate, Pages, describe
@@ -28,6 +27,7 @@ from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable, reason
 from paxos.sql.request_block import note_commit, reached
 from paxos.sql.session import Location, SqlSession
 from paxos.sql.store_file import StoreFile
+from paxos.syscalls import clock_name, show_in_top
 
 #: The options of a session.
 OPTIONS: Final = ("lock_timeout", "user", "password", "tls_ca", "tls_cert", "tls_key")

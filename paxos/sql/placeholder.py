@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from paxos.errors import ConfigError
-from paxos.kernel import sync_data
+from paxos.syscalls import sync_data
 
 #: This text is stored as a table name. So SQLite quotes it in its error, whatever the driver or language.
 _NOTE: Final = (

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from time import monotonic, thread_time
 from typing import Final, NamedTuple
 
-from paxos.kernel import boot_name, byte_is_locked, share_byte
+from paxos.syscalls import boot_name, byte_is_locked, share_byte
 
 # All times are seconds. None of them matters for safety.
 GRACE_SECONDS: Final = 0.002  # a holder loses the write lock after being absent this long

@@ -21,7 +21,6 @@ from typing import Any, Final, NamedTuple, TypeVar
 import paxos
 from paxos.api.client import stay_at_node
 from paxos.errors import WHY_LITTLE_ROOM, ConfigError, NotAvailable, PaxosError, Refused, UnknownGroup, ValueTooLarge
-from paxos.kernel import has_greenlets
 from paxos.remote.rpc.missing_rights import SHARE, missing_right
 from paxos.sql.commit_chain import CommitChain
 from paxos.sql.errors import MayBeCommitted, NotCommitted, reason
@@ -47,6 +46,7 @@ from paxos.sql.protocol import (
     read_written,
 )
 from paxos.sql.write_lock import UNASKED_PAGES, WriteLocks
+from paxos.syscalls import has_greenlets
 
 T = TypeVar("T")
 _REFUSALS: Final = {

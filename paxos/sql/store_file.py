@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from paxos.errors import DamagedState
-from paxos.kernel import show_in_top, sync_data, sync_path
+from paxos.syscalls import show_in_top, sync_data, sync_path
 
 _PAUSE_SECONDS: Final = 0.001  # seconds between two steps, in which the applying thread can lock the store
 

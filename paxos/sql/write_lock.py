@@ -19,7 +19,6 @@ from typing import Final, Protocol
 
 import paxos
 from paxos.errors import NotAvailable, PaxosError
-from paxos.kernel import show_in_top
 from paxos.sql.commit_chain import CommitChain
 from paxos.sql.errors import MayBeCommitted, NotCommitted
 from paxos.sql.presence import GRACE_SECONDS, LINGER_SECONDS, LONG_SECONDS, Presence
@@ -34,6 +33,7 @@ from paxos.sql.protocol import (
     read_lock,
     topic,
 )
+from paxos.syscalls import show_in_top
 
 # While others wait, a busy process keeps the write lock for this many times the duration of a hand-over.
 _SLICE_FACTOR: Final = 10

@@ -11,9 +11,9 @@ from contextvars import Context, copy_context
 from dataclasses import dataclass, field
 from typing import Any
 
-from paxos.kernel import name_thread
 from paxos.sql.errors import NotCommitted
 from paxos.sql.file import DatabaseFile, last_writer
+from paxos.syscalls import name_thread
 
 Definitions = dict[object, Callable[[sqlite3.Connection], object]]
 

@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from campaign.runner import Outcome, Plan, run
 from paxos.errors import ConfigError
-from paxos.kernel import PORTABLE
+from paxos.syscalls import PORTABLE
 
 __all__ = ["Lot", "cores", "local", "lots", "on_ray"]
 

@@ -16,7 +16,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport fprintf, printf, stderr
 from libc.stdlib cimport exit, free
 from libc.string cimport memset
-from paxos.native._kernel cimport wake_clear
+from paxos.native._syscalls cimport wake_clear
 from paxos.native.engine._admission cimport admission_done, admission_refuses
 from paxos.native.engine._pending_proposals cimport pend, settle
 from paxos.native.engine._queues cimport (

@@ -27,7 +27,7 @@ POOL = [
 
 def compiled(modules: list[str], folder: Path) -> list[Path]:
     """The compiled modules, each beside its C file."""
-    sources = [tsan.TOP / module for module in (*modules, "paxos/native/_kernel.pyx")]
+    sources = [tsan.TOP / module for module in (*modules, "paxos/native/_syscalls.pyx")]
     return [tsan.compile_c(source) for source in tsan.translate(sources, folder)]
 
 

@@ -23,8 +23,8 @@ from commands import DEADLINE, complaint, one_line, printed
 from marks import proofs
 from paxos.cli import main, sql_files, sql_shell
 from paxos.cli.sql import command
-from paxos.kernel import sync_data
 from paxos.sql import session
+from paxos.syscalls import sync_data
 from ports import free_port
 from process_cluster import wait_until
 from sql_nodes import SqlNodes, environment

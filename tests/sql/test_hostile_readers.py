@@ -14,10 +14,10 @@ import pytest
 
 import paxos
 from bare_database import Bare, page
-from paxos.kernel import share_byte
 from paxos.sql import Unavailable, _tree
 from paxos.sql.page_store import PageReader
 from paxos.sql.protocol import PAGE_BYTES, pack
+from paxos.syscalls import share_byte
 from sql_site import Site
 
 RESERVE = 8192  # slots

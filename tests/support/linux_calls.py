@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from paxos.kernel import PORTABLE
+from paxos.syscalls import PORTABLE
 
 
 def missing() -> str | None:

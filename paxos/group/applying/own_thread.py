@@ -35,10 +35,10 @@ from paxos.group.life_cycle.group_state import GroupState
 from paxos.group.system.answers import Runs
 from paxos.group.system.machines import Machines
 from paxos.group.tasks.background import Background, Guard, Workers
-from paxos.kernel import show_in_top
 from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine.engine_events import Chosen, ChunkFailed, EngineEvent, Intake, Settled
+from paxos.syscalls import show_in_top
 
 T = TypeVar("T")
 

@@ -15,9 +15,9 @@ from typing import BinaryIO
 from paxos.errors import ConfigError, PaxosError
 from paxos.group.backups.backup_format import BackupReader
 from paxos.group.checkpoints.files import SYNC_BYTES
-from paxos.kernel import sync_all, sync_data
 from paxos.native.log._data_dir import sync_directory
 from paxos.status import BackupInfo
+from paxos.syscalls import sync_all, sync_data
 
 
 def save_backup(

@@ -53,13 +53,13 @@ from paxos.group.system.results import OtherResults, Results
 from paxos.group.system.skip_list import SkipList
 from paxos.group.tasks.children import search_path
 from paxos.group.tasks.garbage import freeze_if_slow
-from paxos.kernel import offer_to_oom_killer, process_work
 from paxos.logger import logger
 from paxos.machine.statemachine import StateMachineFactory, make_machines
-from paxos.native._kernel import end_with_parent
+from paxos.native._syscalls import end_with_parent
 from paxos.native.log._data_dir import DataDir
 from paxos.native.log._python_files import Files
 from paxos.native.log._reserve import with_reserve
+from paxos.syscalls import offer_to_oom_killer, process_work
 
 NICE_LEVEL: Final = 10
 #: Time limit for the child to import the state machines, in seconds.

@@ -15,7 +15,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from paxos.kernel import process_start
+from paxos.syscalls import process_start
 
 
 def _process_start() -> int:

@@ -20,8 +20,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from paxos.kernel import clock_name, sync_path
 from paxos.native.log.freeing import remove_tree
+from paxos.syscalls import clock_name, sync_path
 
 STATE: Final = "state"
 SET_ASIDE: Final = "set-aside"

@@ -33,11 +33,11 @@ from paxos.group.system.records import SYSTEM_ID
 from paxos.group.system.results import Results
 from paxos.group.system.shared_folders import SharedFolder
 from paxos.group.system.skip_list import SkipList
-from paxos.kernel import show_in_top
 from paxos.machine._checksums import Tally
 from paxos.machine.statemachine import StateMachine, has_marks, share_hook, stores_state
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.protocol._codec import checksum
+from paxos.syscalls import show_in_top
 
 T = TypeVar("T")
 

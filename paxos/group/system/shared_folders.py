@@ -21,8 +21,8 @@ from typing import Final
 
 from paxos.errors import ConfigError
 from paxos.group.system.folders import is_full_disk
-from paxos.kernel import SOCKET_PATH_BYTES
 from paxos.logger import logger
+from paxos.syscalls import SOCKET_PATH_BYTES
 
 _LINKS: Final = "[0-9]*.lease", f"[0-9]*/{'[0-9a-f]' * 16}.db"
 

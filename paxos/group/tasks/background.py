@@ -15,8 +15,8 @@ from functools import partial
 from typing import Final, Protocol, TypeVar
 
 from paxos.alarm import Alarms, ends_process
-from paxos.kernel import monotonic, name_thread, show_in_top
 from paxos.logger import logger
+from paxos.syscalls import monotonic, name_thread, show_in_top
 
 T = TypeVar("T")
 

@@ -7,7 +7,7 @@ import sys
 import time
 from typing import Final
 
-from paxos.kernel import available_memory, peak_memory, trim_heap
+from paxos.syscalls import available_memory, peak_memory, trim_heap
 
 #: If a full collection takes at least this many CPU seconds, the surviving objects are frozen with ``gc.freeze``.
 SLOW_GC_SECONDS: Final = 0.01

@@ -13,7 +13,7 @@ from asyncio import _enter_task, _get_running_loop, _leave_task, _set_running_lo
 from typing import Any
 
 from paxos.errors import ConfigError
-from paxos.kernel import has_greenlets
+from paxos.syscalls import has_greenlets
 
 
 def refuse_greenlets() -> None:

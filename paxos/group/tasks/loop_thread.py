@@ -9,7 +9,7 @@ from collections.abc import Coroutine
 from typing import Any, TypeVar
 
 from paxos.group.tasks.greenlets import greenlet_loop
-from paxos.kernel import has_greenlets, monotonic, show_in_top
+from paxos.syscalls import has_greenlets, monotonic, show_in_top
 
 T = TypeVar("T")
 

@@ -10,7 +10,7 @@ The comments in the struct Queues say which threads may use the fields below the
 A thread that holds the mutex must not wait for the GIL, and must not run Python code.
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
-from paxos.native._kernel cimport Wake
+from paxos.native._syscalls cimport Wake
 from paxos.native.engine._admission cimport Admission
 from paxos.native.engine._ids cimport Ids, ids_get
 from paxos.native.engine._stalls cimport Stalls

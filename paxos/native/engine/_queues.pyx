@@ -23,8 +23,8 @@ from libc.string cimport memcpy, memset, strlen
 from posix.fcntl cimport F_WRLCK
 from posix.mman cimport MAP_FAILED, MAP_SHARED, PROT_READ, PROT_WRITE, mmap, munmap
 from posix.unistd cimport close
-from paxos.native._kernel cimport Wake, boottime, hide_from_forks, lock_range, wake_clear, wake_close, wake_open, wake_signal
-from paxos.native._kernel_maps cimport open_again, store_in_map
+from paxos.native._syscalls cimport Wake, boottime, hide_from_forks, lock_range, wake_clear, wake_close, wake_open, wake_signal
+from paxos.native._syscalls_maps cimport open_again, store_in_map
 from paxos.native.engine._histogram cimport shared_set
 from paxos.native.engine._ids cimport ids_free, ids_put, ids_remove
 from paxos.native.engine._stalls cimport stalls_note_turn

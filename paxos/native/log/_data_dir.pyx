@@ -22,7 +22,7 @@ from paxos.native.log._segment_pool cimport ZEROS_BYTES
 from paxos.native.protocol._types cimport BLOCK_BYTES, SEGMENT_VERSION
 
 from paxos.errors import DamagedLog, DirectoryInUse, StorageError
-from paxos.kernel import name_thread, sync_all, sync_data
+from paxos.syscalls import name_thread, sync_all, sync_data
 from paxos.native.log.disk_formats import refuse_unknown_formats
 
 cdef enum:

@@ -5,7 +5,7 @@ from libc.stdint cimport int64_t, uint8_t, uint64_t
 from posix.stat cimport fstat, struct_stat
 from posix.types cimport mode_t, off_t
 
-from paxos.native._kernel cimport allocate, direct_flags, link_count, monotonic, sync_all, sync_data, uncache
+from paxos.native._syscalls cimport allocate, direct_flags, link_count, monotonic, sync_all, sync_data, uncache
 from paxos.native.log._reserve cimport reserve_lend, reserve_refill, reserve_returned
 from paxos.native.protocol._types cimport BLOCK_BYTES
 

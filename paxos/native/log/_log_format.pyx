@@ -7,7 +7,7 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset
 
-from paxos.native._kernel cimport prefer_huge_pages
+from paxos.native._syscalls cimport prefer_huge_pages
 from paxos.native.protocol._codec cimport crc32c, crc_joined
 from paxos.native.protocol._types cimport (
     BLOCK_BYTES, RECORD_VERSION, Record, RECORD_WRITE, RecordWrite, SEGMENT_MAGIC, SEGMENT_VERSION, xrealloc,

@@ -26,7 +26,7 @@ from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.string cimport memset
 
-from paxos.native._kernel cimport cond_init, cond_wait_until, monotonic
+from paxos.native._syscalls cimport cond_init, cond_wait_until, monotonic
 from paxos.native.log._disk cimport DISK_CREATE, DISK_NEW, DISK_WRITE, Disk
 from paxos.native.log._log_format cimport log_blocks
 from paxos.native.protocol._types cimport BLOCK_BYTES

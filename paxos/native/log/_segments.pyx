@@ -39,7 +39,7 @@ from paxos.native.protocol._types cimport BLOCK_BYTES, Record, RECORD_IDENTITY, 
 from paxos.native.log._data_dir import damage
 from paxos.native.log._recovery import recover
 from paxos.errors import DamagedLog, StorageError, WrongDirectory
-from paxos.kernel import DATA_SYNC, PORTABLE, show_in_top
+from paxos.syscalls import DATA_SYNC, PORTABLE, show_in_top
 
 
 cdef uint64_t _end(const RecordTable *found, uint64_t durable) noexcept nogil:

@@ -13,8 +13,8 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from paxos.kernel import is_open_only_here
 from paxos.logger import logger
+from paxos.syscalls import is_open_only_here
 
 STEP_BYTES: Final = 4 << 20
 

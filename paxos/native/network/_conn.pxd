@@ -4,7 +4,7 @@
 Only the engine's thread uses these functions.
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
-from paxos.native._kernel cimport Poller
+from paxos.native._syscalls cimport Poller
 from paxos.native.engine._queues cimport Queues
 from paxos.native.network._obstacle cimport Obstacle
 from paxos.native.network._outqueue cimport OutQueue

@@ -6,7 +6,7 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.stdlib cimport free
 from libc.string cimport strerror
-from paxos.native._kernel cimport TcpLimits, poller_remove, tcp_limit
+from paxos.native._syscalls cimport TcpLimits, poller_remove, tcp_limit
 from paxos.native.engine._histogram cimport shared_set
 from paxos.native.engine._queues cimport queues_log
 from paxos.native.log._reserve cimport reserve_returned

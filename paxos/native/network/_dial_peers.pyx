@@ -11,7 +11,7 @@ from libc.errno cimport EINPROGRESS, errno
 from libc.stdint cimport INT64_MAX, int64_t, uint32_t
 from libc.stdio cimport snprintf
 from libc.string cimport memcpy, memset, strcmp, strerror, strlen
-from paxos.native._kernel cimport READABLE, WRITABLE, poller_add, poller_change, tcp_open
+from paxos.native._syscalls cimport READABLE, WRITABLE, poller_add, poller_change, tcp_open
 from paxos.native.network._conn cimport (
     BACKOFF_LOW_MS, CONN_CONNECTING, CONN_DIALLED, CONN_HANDSHAKE, CONN_OPEN, HELLO_SECONDS, PEER_ENDPOINTS, ENDPOINT_CLUSTER,
     ENDPOINT_HELLO, ENDPOINT_MEMBERS, Conn, Net, Peer, PeerEndpoint, back_off, conn_new, drop, note_obstacle, options,

@@ -27,7 +27,7 @@ from paxos.native.protocol._types cimport Membership, xzalloc
 
 from paxos.config import address_text, doubts, parse_address, reachable_from
 from paxos.errors import ConfigError, NodeClosed
-from paxos.kernel import show_in_top
+from paxos.syscalls import show_in_top
 from paxos.native.protocol.signatures import new_signature
 
 logger = logging.getLogger("paxos")

@@ -15,7 +15,7 @@ from libc.errno cimport errno
 from libc.stdint cimport int64_t, uint32_t
 from libc.string cimport memcmp
 from posix.time cimport CLOCK_THREAD_CPUTIME_ID, clock_gettime, timespec
-from paxos.native._kernel cimport READABLE, poller_change
+from paxos.native._syscalls cimport READABLE, poller_change
 from paxos.native.network._conn cimport PEER_ENDPOINTS, Conn, Net, Peer, complain
 from paxos.native.network._sockets cimport Address, address_words
 

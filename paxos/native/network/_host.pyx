@@ -7,7 +7,7 @@ from libc.signal cimport SIGALRM, SIG_DFL, signal
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport fflush, fprintf, snprintf, stderr
 from libc.string cimport memcpy, memset, strdup, strerror, strlen, strncmp
-from paxos.native._kernel cimport TcpState, tcp_waits
+from paxos.native._syscalls cimport TcpState, tcp_waits
 from paxos.native.protocol._codec cimport crc32c
 from paxos.native.network._conn cimport (
     BACKOFF_LOW_MS, CONN_HANDSHAKE, CONN_OPEN, NO_PEER_INDEX, REASON_NOT_MEMBER, REASON_DIRECTION, REASON_GROUP, REASON_LENGTH,

@@ -17,7 +17,7 @@ from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memmove, memset, strcmp, strerror
-from paxos.native._kernel cimport (
+from paxos.native._syscalls cimport (
     BROKEN, READABLE, MOST_DESCRIPTORS, WRITABLE, Ready, boottime, poller_add, poller_change, poller_close, poller_open,
     poller_wait, tcp_accept,
 )

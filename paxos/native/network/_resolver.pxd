@@ -4,7 +4,7 @@
 The engine's thread starts a lookup, and checks later whether there is an answer.
 """
 from libc.stdint cimport uint32_t
-from paxos.native._kernel cimport Wake
+from paxos.native._syscalls cimport Wake
 from paxos.native.network._sockets cimport Address
 
 cdef enum:

@@ -3,7 +3,7 @@
 from libc.stdio cimport snprintf
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset, strerror
-from paxos.native._kernel cimport Wake, wake_close, wake_copy, wake_signal
+from paxos.native._syscalls cimport Wake, wake_close, wake_copy, wake_signal
 from paxos.native.network._sockets cimport SOCK_STREAM, address_pointer, address_room, sockaddr, socklen_t
 from paxos.native.protocol._types cimport xzalloc
 

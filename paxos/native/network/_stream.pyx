@@ -3,7 +3,7 @@
 from libc.errno cimport EAGAIN, EINTR, errno
 from libc.stdint cimport SIZE_MAX, int64_t, uint8_t, uint32_t
 from libc.string cimport memset
-from paxos.native._kernel cimport READABLE, WRITABLE, poller_change
+from paxos.native._syscalls cimport READABLE, WRITABLE, poller_change
 from paxos.native.network._conn cimport (
     CONN_DIALLED, CONN_HANDSHAKE, NO_PEER_INDEX, REASON_MAGIC, REASON_NO_HELLO, REASON_TLS, Conn, Net, Peer, complain, drop, note,
     note_as, note_obstacle,

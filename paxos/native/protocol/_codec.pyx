@@ -28,7 +28,7 @@ from paxos.native.protocol._types cimport (
     value_unref, xrealloc,
 )
 
-from paxos.kernel import PORTABLE
+from paxos.syscalls import PORTABLE
 
 cdef extern from "<dlfcn.h>":
     int RTLD_LAZY

@@ -18,10 +18,10 @@ from paxos.config import ArchiveUrl
 from paxos.errors import ConfigError, StorageError
 from paxos.group.backups.backup_file import new_file
 from paxos.group.tasks.background import Background
-from paxos.kernel import show_in_top
 from paxos.logger import logger
 from paxos.native.log._data_dir import sync_directory
 from paxos.node.archive.login import read_login, store_options
+from paxos.syscalls import show_in_top
 
 T = TypeVar("T")
 R = TypeVar("R")

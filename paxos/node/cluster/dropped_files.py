@@ -15,10 +15,10 @@ from paxos.group.system.group_table import GroupTable, files_of_group, group_of_
 from paxos.group.system.marked_machines import MarkedMachines
 from paxos.group.tasks.garbage import CLEAN_UP_SECONDS, collect
 from paxos.group.tasks.runner import Task, Tasks
-from paxos.kernel import sync_path
 from paxos.logger import logger
 from paxos.native.engine._node_engine import NodeEngine
 from paxos.native.log.freeing import remove_tree
+from paxos.syscalls import sync_path
 
 #: Seconds until the files of a dropped group are deleted, and until the next attempt after a failure.
 DELETE_AFTER_SECONDS: Final = 1.0

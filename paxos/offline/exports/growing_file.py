@@ -7,7 +7,7 @@ import sqlite3
 from typing import IO
 
 from paxos.group.checkpoints.files import SYNC_BYTES
-from paxos.kernel import sync_data
+from paxos.syscalls import sync_data
 
 
 class GrowingFile:

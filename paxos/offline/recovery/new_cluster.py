@@ -47,7 +47,6 @@ from paxos.group.system.records import (
     decode,
 )
 from paxos.group.system.skip_list import SkipList, record_in, value_of
-from paxos.kernel import sync_all
 from paxos.machine.context import epoch_at
 from paxos.native.log._data_dir import sync_directory
 from paxos.native.log._python_files import Files
@@ -72,6 +71,7 @@ from paxos.offline.recovery.recoverable_values import Judgement
 from paxos.offline.recovery.survivors import Checkpoint
 from paxos.offline.stopped_node import Progress, StoppedNode, silent
 from paxos.offline.verify import verify
+from paxos.syscalls import sync_all
 
 #: Name of the file that marks a directory as made by this module. A process that writes to the directory holds a lock
 #: on this file.

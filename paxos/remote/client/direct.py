@@ -23,7 +23,6 @@ from msgspec.structs import replace
 
 from paxos.errors import PaxosError
 from paxos.group.tasks.completion import NOBODY, Completion
-from paxos.kernel import keep_alive, show_in_top
 from paxos.logger import logger
 from paxos.machine.calls import WITHHELD_MARK
 from paxos.remote.client._lone_calls import LoneRead
@@ -32,6 +31,7 @@ from paxos.remote.client.writes import LoneWrite
 from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import Identity
 from paxos.remote.rpc.replies import VERSION, decode_error
+from paxos.syscalls import keep_alive, show_in_top
 
 #: A client opens its direct connection after this many calls. Most short programs thus need no second connection.
 WARM_UP_CALLS: Final = 16

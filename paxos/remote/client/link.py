@@ -39,7 +39,6 @@ from paxos.group.calls._caller import Numbers
 from paxos.group.calls.deadlines import Deadlines, not_run_in_time
 from paxos.group.tasks.completion import Completion, complete, complete_raised, complete_with
 from paxos.group.tasks.runner import Future
-from paxos.kernel import keep_alive
 from paxos.logger import logger
 from paxos.machine.calls import WITHHELD_MARK
 from paxos.remote.client._collector import RequestCollector
@@ -50,6 +49,7 @@ from paxos.remote.rpc.login import Login
 from paxos.remote.rpc.replies import VERSION, Limits, Raised, decode_error
 from paxos.remote.rpc.rpcs import RPCS, Place
 from paxos.remote.rpc.tls_contexts import NEEDS_TLS, reason_of
+from paxos.syscalls import keep_alive
 
 #: A call waits this many seconds beyond its timeout for the node's answer, because the node knows the outcome best.
 GRACE_SECONDS: Final = 0.5

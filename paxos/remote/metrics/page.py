@@ -11,11 +11,11 @@ from typing import Final
 
 import msgspec
 
-from paxos.kernel import show_in_top
 from paxos.logger import logger
 from paxos.node.node_runtime import NodeRuntime
 from paxos.node.status.overview import take_overview
 from paxos.remote.metrics.trends import POINT_EVERY_SECONDS, Point, Trends
+from paxos.syscalls import show_in_top
 
 #: An answer is cached for this multiple of the processor time that it took. So making answers takes at most 2 % of the GIL,
 #: however often clients ask.

@@ -18,7 +18,6 @@ from prometheus_client import CollectorRegistry, ProcessCollector, generate_late
 
 from paxos.config import parse_address
 from paxos.group.tasks.loop_thread import LoopThread
-from paxos.kernel import defer_accept
 from paxos.logger import logger
 from paxos.node.node_runtime import RUNTIMES
 from paxos.remote.metrics.collector import Collector
@@ -27,6 +26,7 @@ from paxos.remote.metrics.page import PATHS, POLICY, REUSE_FACTOR, MetricsPage
 from paxos.remote.rpc.addresses import give_up
 from paxos.remote.server.listener import Listener, listen
 from paxos.remote.server.strangers import MOST_SECONDS, Stranger, takes_too_many_files
+from paxos.syscalls import defer_accept
 
 #: The maximum number of answers buffered for slow clients. One more aborts the connection with the oldest answer.
 MAX_UNSENT_ANSWERS: Final = 16

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from paxos.config import parse_address, reachable_from
 from paxos.errors import ConfigError
-from paxos.kernel import SOCKET_PATH_BYTES
+from paxos.syscalls import SOCKET_PATH_BYTES
 
 _UNIX: Final = "unix:"
 

@@ -24,8 +24,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from paxos.errors import ConfigError, PaxosError
-from paxos.kernel import name_thread
 from paxos.node.backups.backup_stream import BackupStream
+from paxos.syscalls import name_thread
 
 #: Bytes in one reply. Other clients wait while the event loop copies them.
 PART_BYTES: Final = 1 << 18

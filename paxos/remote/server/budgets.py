@@ -21,11 +21,11 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from paxos.errors import Overloaded
-from paxos.kernel import available_memory
 from paxos.node.node_runtime import RUNTIMES
 from paxos.remote.server.strangers import Stranger
 from paxos.remote.server.tls_transport import Tunnel
 from paxos.remote.server.users import NOBODY, User
+from paxos.syscalls import available_memory
 
 #: The totals of a node. A low limit of open files lowers the number of connections.
 MOST_CONNECTIONS: Final = 16_000

@@ -15,8 +15,8 @@ from typing import Final
 
 from paxos.config import address_text
 from paxos.errors import ConfigError
-from paxos.kernel import keep_alive
 from paxos.logger import logger
+from paxos.syscalls import keep_alive
 
 #: Number of clients that may wait until they are accepted. The system may lower this number (net.core.somaxconn).
 _BACKLOG_CLIENTS: Final = 4096

@@ -18,12 +18,12 @@ from pathlib import Path
 from typing import Final
 
 from paxos.errors import ConfigError
-from paxos.kernel import name_thread
 from paxos.logger import logger
 from paxos.native.network.credentials import CLIENTS_ID, Credentials, read_for_clients
 from paxos.node import certificate_expiry_and_renewal as renewal
 from paxos.node.node_runtime import RUNTIMES, NodeRuntime
 from paxos.remote.rpc.tls_contexts import NEEDS_TLS, load_authority, load_identity, reason_of
+from paxos.syscalls import name_thread
 
 #: The most bytes in a TLS record. The buffers of ``ssl`` never shrink, so they get only this many bytes at a time.
 _RECORD_BYTES: Final = 16384

@@ -36,10 +36,10 @@ from paxos.group.system.group_table import GroupTable
 from paxos.group.system.machines import Machines
 from paxos.group.system.records import SYSTEM_ID
 from paxos.group.system.skip_list import SkipList
-from paxos.kernel import PORTABLE
 from paxos.machine.statemachine import make_machines
 from paxos.native.log._data_dir import DataDir, segment_number
 from paxos.native.log._log_tail import LogReader
+from paxos.syscalls import PORTABLE
 from ports import free_port
 
 DEADLINE = 60.0

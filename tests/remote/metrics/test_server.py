@@ -22,8 +22,8 @@ import paxos
 import shim
 from nodes import DEADLINE, Journal, book, until
 from paxos.config import parse_address
-from paxos.kernel import PORTABLE
 from paxos.remote.metrics.server import MAX_REQUEST_BYTES, MetricsServer
+from paxos.syscalls import PORTABLE
 from process_cluster import wait_until
 from scraping import figure, get
 

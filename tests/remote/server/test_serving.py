@@ -18,7 +18,7 @@ import pytest
 import paxos
 from nodes import DEADLINE, Journal, book
 from paxos.cli import main
-from paxos.kernel import SOCKET_PATH_BYTES
+from paxos.syscalls import SOCKET_PATH_BYTES
 from ports import free_port
 
 

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Linux-only system calls for memory-mapped files. They are separate from _kernel.pxd because few modules need them."""
+"""Linux-only system calls for memory-mapped files. They are separate from _syscalls.pxd because few modules need them."""
 
 cdef extern from * nogil:
     """

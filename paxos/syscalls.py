@@ -1,4 +1,4 @@
-"""The system calls of Python code that differ between Linux and macOS. ``_kernel.pyx`` has those of native code.
+"""The system calls of Python code that differ between Linux and macOS. ``_syscalls.pyx`` has those of native code.
 
 No other module makes a Linux-only call. Each such call has a *portable* fallback, which macOS always uses.
 With ``PAXOS_PORTABLE=1`` in the environment, Linux uses the fallbacks too, so that they can be tested on Linux.

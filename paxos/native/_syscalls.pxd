@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""The system calls of native code that differ between Linux and macOS. kernel.py is the Python counterpart.
+"""The system calls of native code that differ between Linux and macOS. syscalls.py is the Python counterpart.
 
 A function with the result `int` returns -1 and sets errno if it fails, unless a comment says otherwise.
 """

@@ -14,7 +14,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from paxos import kernel
+from paxos import syscalls
 from paxos.cli.run_process import raise_file_limit
 from ports import free_port
 from proof.mutating import without_comments
@@ -31,14 +31,14 @@ def test_no_other_module_has_a_call_of_linux_or_a_plain_sync() -> None:
     found = [
         f"{path.relative_to(TOP)}: {call[0]}"
         for path in sorted((TOP / "paxos").rglob("*.p*"))
-        if path.suffix in (".py", ".pyx", ".pxd") and path.stem not in ("kernel", "_kernel", "_kernel_maps")
+        if path.suffix in (".py", ".pyx", ".pxd") and path.stem not in ("syscalls", "_syscalls", "_syscalls_maps")
         if LINUX_ONLY.search(text := path.read_text())
         for call in LINUX_ONLY.finditer(without_comments(text))
     ]
     assert not found, found
 
 
-@pytest.mark.parametrize("sync", [kernel.sync_all, kernel.sync_data])
+@pytest.mark.parametrize("sync", [syscalls.sync_all, syscalls.sync_data])
 def test_macos_syncs_fully_or_fails(monkeypatch: pytest.MonkeyPatch, sync: Any) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(sys, "platform", "darwin")
@@ -124,10 +124,12 @@ def test_a_compiled_google_crc32c_is_used() -> None:
 def test_both_kinds_of_calls_agree(monkeypatch: pytest.MonkeyPatch) -> None:
     found = []
     for portable in (False, True):
-        monkeypatch.setattr(kernel, "PORTABLE", portable)
-        found.append((dict(kernel.mounted())["/proc"], kernel.process_start(), kernel.process_work(os.getpid())[1]))
+        monkeypatch.setattr(syscalls, "PORTABLE", portable)
+        found.append(
+            (dict(syscalls.mounted())["/proc"], syscalls.process_start(), syscalls.process_work(os.getpid())[1])
+        )
         with pytest.raises((FileNotFoundError, ProcessLookupError)):
-            kernel.process_work(2**22 + 1)  # no process has such a number
+            syscalls.process_work(2**22 + 1)  # no process has such a number
     (kind, begun, cpu), (portable_kind, portable_begun, later_cpu) = found
     assert kind == portable_kind
     assert abs(begun - portable_begun) < 10**10
@@ -227,7 +229,7 @@ def test_the_kernel_knows_the_names_of_the_threads_of_a_node(tmp_path: Path) -> 
 
 GREENLET = """
 import pathlib, threading
-from paxos.kernel import show_in_top
+from paxos.syscalls import show_in_top
 from gevent import monkey; monkey.patch_all(ssl=False)
 
 comm = pathlib.Path("/proc/thread-self/comm")

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""The system calls of native code that differ between Linux and macOS. See _kernel.pxd, and kernel.py for PORTABLE.
+"""The system calls of native code that differ between Linux and macOS. See _syscalls.pxd, and syscalls.py for PORTABLE.
 
 The C below gives one name to calls that both systems have in some form. The functions after it choose between a call that
 only Linux has and its portable replacement.
@@ -16,7 +16,7 @@ from posix.stat cimport fstat, struct_stat
 from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 from posix.unistd cimport _exit, close, getppid, pipe, read, usleep, write
 
-from paxos.kernel import PORTABLE
+from paxos.syscalls import PORTABLE
 
 cdef extern from * nogil:
     """
@@ -31,7 +31,7 @@ cdef extern from * nogil:
     #include <time.h>
     #include <unistd.h>
 
-    _Static_assert(POLLIN == 1 && POLLOUT == 4 && (POLLERR | POLLHUP) == 24, "the events in _kernel.pxd");
+    _Static_assert(POLLIN == 1 && POLLOUT == 4 && (POLLERR | POLLHUP) == 24, "the events in _syscalls.pxd");
 
     #if defined(__linux__)
     #include <sys/epoll.h>
