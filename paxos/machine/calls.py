@@ -214,14 +214,14 @@ def _validated(machine: StateMachine, values: Sequence[bytes]) -> list[bytes]:
                 why = f"its result has the type {type(other).__name__}. Return None to keep the value, or bytes to replace it"
                 raise _invalid(machine, "not accepted", i, len(values), value, why)
             other = bytes(memoryview(other))
-            if (wrong := _misfit(machine, value, other)) is not None:
+            if (wrong := _violation(machine, value, other)) is not None:
                 raise _invalid(machine, "replaced", i, len(values), value, wrong)
             value = other
         found.append(value)
     return found
 
 
-def _misfit(machine: StateMachine, value: bytes, other: bytes) -> str | None:
+def _violation(machine: StateMachine, value: bytes, other: bytes) -> str | None:
     """Returns why ``other`` cannot take the place of a command, or None."""
     if machine.commands_of is None:
         return None

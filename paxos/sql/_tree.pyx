@@ -58,7 +58,7 @@ cdef enum:
     HEAD_SLOTS = 3          # the number of slots at the start of the file that hold heads
     CACHED_BLOCKS = 61      # the number of inner blocks in the cache
     FEW_SLOTS = 32          # fewer dropped slots than this are not worth a search for pins
-    MISFIT = 3
+    INVALID = 3
     # Limits on the pins that readers in other processes may hold (rule 59).
     MOST_PINS = 1000
     RESERVE_SLOTS = 8192    # slots that pins may hold in addition to one copy of the store
@@ -514,7 +514,7 @@ cdef class Slots(Trees):
                     return code
                 xor_page(page, before)
             if checksum(batch.entries[at].number, page) != batch.entries[at].checksum:
-                return MISFIT
+                return INVALID
             page += PAGE_BYTES
         return 0
 
@@ -534,7 +534,7 @@ cdef class Slots(Trees):
         with nogil:
             code = self.add_old_pages(old, &batch, <char *>batch.pages) or self.build(old, &batch, &new)
         self.check(code)
-        return None if code == MISFIT else fields_of(new)
+        return None if code == INVALID else fields_of(new)
 
     def publish(self, bint serving, int64_t position, bytes base not None, root, list dropped not None, durable):
         cdef Head head

@@ -386,7 +386,7 @@ class Database(paxos.StateMachine):
         self._spent += MOST_PAGES
         store, last = self._opened(), None if upload is None else upload.last
         if (changes := unpack(packed)) is None or not store.patch(*changes, last, size):
-            return WriteOutcome.MISFIT
+            return WriteOutcome.INVALID
         name = following(onto, packed, size)
         if size is None:
             last = int.from_bytes(changes[0][-8:-4], "little") if changes[0] else last

@@ -55,7 +55,7 @@ class WriteOutcome(enum.IntEnum):
     AGAIN = 1
     OUTDATED = 2
     NO_WRITE_LOCK = 3
-    MISFIT = 4
+    INVALID = 4
     OVER_QUOTA = 5
 
 

@@ -55,7 +55,7 @@ _REFUSALS: Final = {
         "A transaction loses it if its node is down, or if it keeps others waiting for its lock_timeout"
     ),
     WriteOutcome.NO_WRITE_LOCK: "another process has the write lock. This one has exceeded lock_timeout, or its node was silent",
-    WriteOutcome.MISFIT: "its changes do not fit the stored pages",
+    WriteOutcome.INVALID: "its changes do not fit the stored pages",
 }
 _OVER_QUOTA: Final = "the database would exceed its quota. Delete rows, or ask an operator for `paxos sql quota`"
 #: Seconds for which a statement waits for its node. The error must come before gunicorn kills the worker, after 30 s.

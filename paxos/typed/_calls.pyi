@@ -54,7 +54,7 @@ class CallPlan:
 
 @disjoint_base
 class Decoder:
-    """Decodes calls. Any thread may use it. A subclass defines ``new_plan(head)`` and ``refusal(plan, misfit)``."""
+    """Decodes calls. Any thread may use it. A subclass defines ``new_plan(head)`` and ``refusal(plan, violation)``."""
 
     def decode(self, call: bytes, logged: bool = False) -> tuple[CallPlan, list[Any]]:
         """Returns the plan and the arguments. Raises Malformed if the call does not fit. Only new calls have limits."""

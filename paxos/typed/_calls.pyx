@@ -6,7 +6,7 @@ from cpython.object cimport PyObject
 from cpython.sequence cimport PySequence_Fast_ITEMS
 from libc.stdint cimport INT64_MAX, int64_t
 from libc.string cimport memchr, memcmp
-from paxos.typed.codec._shapes cimport first_misfit
+from paxos.typed.codec._shapes cimport first_violation
 from paxos.typed._call_context cimport leave_context
 from paxos.typed._call_limit cimport CallLimit
 from paxos.machine._calls cimport EncodedCall, Query
@@ -65,7 +65,7 @@ def usual_maker(method, type makes not None, encode, form, Py_ssize_t count, gen
             data = encode(head, values, defaults)
         except Unstorable:
             data = None
-        if data is None or first_misfit(shapes, values, len(<bytes>data)) is not None:
+        if data is None or first_violation(shapes, values, len(<bytes>data)) is not None:
             return general(*values)
         cdef EncodedCall call = <EncodedCall?>makes.__new__(makes)
         call.method, call.data = method, data
@@ -135,9 +135,9 @@ cdef class Decoder:
             values = plan.decode_call(call, len(plan.head), plan.wanted, plan.names, plan.shapes)
         else:
             values = plan.decode_arguments(call, len(plan.head), plan.wanted)
-        misfit = first_misfit(plan.shapes, values, len(call) if is_new else -1)
-        if misfit is not None:
-            raise self.refusal(plan, misfit)
+        violation = first_violation(plan.shapes, values, len(call) if is_new else -1)
+        if violation is not None:
+            raise self.refusal(plan, violation)
         return values
 
     def decode(self, bytes call not None, bint logged=False):

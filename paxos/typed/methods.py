@@ -22,7 +22,7 @@ from paxos.machine.inspection import signature_of
 from paxos.typed import outcomes
 from paxos.typed._call_context import IN_CALL
 from paxos.typed._calls import CallPlan, Decoder, usual_maker, usual_reader
-from paxos.typed.codec._shapes import Misfit, Shape, first_misfit
+from paxos.typed.codec._shapes import SchemaViolation, Shape, first_violation
 from paxos.typed.codec.annotations import Annotations, AnnotationSite
 from paxos.typed.codec.call_codec import CallCodec
 from paxos.typed.codec.class_codec import ClassCodec
@@ -206,8 +206,8 @@ class Method:
                 data = encode(form.head, values, form.defaults)
             except Unstorable as error:
                 raise self._invalid(self._where(form, values, error)) from None
-            if (misfit := first_misfit(form.shapes, values, len(data))) is not None:
-                raise self._invalid(_misfit_text(form.names, misfit))
+            if (violation := first_violation(form.shapes, values, len(data))) is not None:
+                raise self._invalid(_violation_text(form.names, violation))
             return makes(self, data)
 
         make = usual_maker(self, makes, encode, self._form(tuple(parameters)), count, general)
@@ -271,9 +271,9 @@ def _shown(value: object) -> str:
         return brief(value)
 
 
-def _misfit_text(names: Sequence[str], misfit: Misfit) -> str:
-    index, *steps = misfit.path
-    return f"the argument {names[index]}{path_text(steps)} must be {misfit.expected}, but is {with_class(misfit.value)}"
+def _violation_text(names: Sequence[str], violation: SchemaViolation) -> str:
+    index, *steps = violation.path
+    return f"the argument {names[index]}{path_text(steps)} must be {violation.expected}, but is {with_class(violation.value)}"
 
 
 class NoCall(Malformed):
@@ -302,8 +302,8 @@ class CallDecoder(Decoder):
         self.codec = codec.logged
 
     @staticmethod
-    def refusal(plan: CallPlan, misfit: Misfit) -> Malformed:
-        return Malformed(_misfit_text(plan.names, misfit))
+    def refusal(plan: CallPlan, violation: SchemaViolation) -> Malformed:
+        return Malformed(_violation_text(plan.names, violation))
 
     def new_plan(self, head: bytes) -> CallPlan:
         name, given = parsed_head(head)

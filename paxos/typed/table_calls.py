@@ -16,7 +16,7 @@ from paxos.errors import InvalidValue, PaxosError, RowChanged, VersionRefused
 from paxos.machine._calls import Query
 from paxos.machine.calls import BUILT_IN_MARK, Command
 from paxos.machine.inspection import annotated_names
-from paxos.typed.codec._shapes import row_misfit
+from paxos.typed.codec._shapes import row_violation
 from paxos.typed.codec.annotations import Annotations
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.call_codec import MOST_ROW_LEVELS, CallCodec
@@ -132,9 +132,9 @@ class _Attribute:
         return getattr(self._machine, self._name)
 
     def put(self, key: object, value: object) -> None:
-        if (misfit := row_misfit(rules_of(self._owner).attributes[self._name], value)) is not None:
-            where = self.location(key) + path_text(misfit.path)
-            raise TypeError(f"{where} is {with_class(misfit.value)}, but must be {misfit.expected or 'a field'}")
+        if (violation := row_violation(rules_of(self._owner).attributes[self._name], value)) is not None:
+            where = self.location(key) + path_text(violation.path)
+            raise TypeError(f"{where} is {with_class(violation.value)}, but must be {violation.expected or 'a field'}")
         setattr(self._machine, self._name, value)
 
     def assign(self, value: object) -> None:

@@ -136,9 +136,9 @@ def test_an_old_moment_is_restored_under_any_class_that_fits(
     till = project.load("till:Till")
     if not fits:
         project.edit("total: int = 0", "total: str = ''")
-        misfit = project.load("till:Till")
+        violation = project.load("till:Till")
         tool("inspect rehearse -c node.toml --path data", 1)
-        with pytest.raises(paxos.SchemaDiffers, match="cannot become `str`"), opened(misfit, "other") as node:
+        with pytest.raises(paxos.SchemaDiffers, match="cannot become `str`"), opened(violation, "other") as node:
             node.wait_ready(DEADLINE)
         project.edit("total: str = ''", "total: int = 0")
         till = project.load("till:Till")

@@ -237,10 +237,10 @@ def test_a_typed_class_gets_the_verdict_of_a_node_at_each_location(rehearse: Reh
     def judge(place: list[str]) -> None:
         assert found(0, "OldBank", place, "is_new_class") == [False, False]
         assert found(0, "Bank", place, "is_new_class") == [True, True]
-        for app, words in misfits.items():
+        for app, words in violations.items():
             assert all(words in each for each in found(1, app, place, "problem"))
 
-    misfits = {
+    violations = {
         "DropsTheTotal": "lacks the stored names", "HasAnotherType": "cannot become `str`",
         "FailsOnRealState": "would not fit", "HasDuplicates": "by_teller cannot be built",
     }  # fmt: skip
@@ -265,7 +265,7 @@ def test_a_typed_class_gets_the_verdict_of_a_node_at_each_location(rehearse: Reh
     with opened(OldBank) as node:
         node.wait_ready(DEADLINE)
     for app in "HasAnotherType", "FailsOnRealState", "HasDuplicates":
-        (problem, _), words = found(1, app, path, "problem"), misfits[app]
+        (problem, _), words = found(1, app, path, "problem"), violations[app]
         with pytest.raises(paxos.SchemaDiffers, match=words), opened(globals()[app]) as node:
             node.wait_ready(DEADLINE)
         assert words in problem

@@ -57,7 +57,7 @@ WITHOUT_UNIT = {
     "remote/client/link.py": "KEEPALIVE",
     "sql/_sqlite.pxd": r"\w+",  # the names are SQLite's
     "sql/_tree.pxd": "DAMAGED|FAILED",
-    "sql/_tree.pyx": "MISFIT",
+    "sql/_tree.pyx": "INVALID",
     "sql/page_store.py": "EMPTY",
 }
 ADVICE = "name the meaning and the unit, as in RETRY_SECONDS, PIECE_BYTES or MOST_GROUPS"

@@ -265,7 +265,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         hunt="test typed/test_fingerprints.py::test_a_retry_with_an_equal_request_gets_the_first_result",
     ),
     Mutant(
-        "misfit-uses-its-key",
+        "violation-uses-its-key",
         "84: a command of a batch that does not fit uses up its key",
         "typed/commits/_branch.pyx:_run_keyed",
         "any(map(is_refusal, results))",

@@ -37,7 +37,7 @@ DISK: Final[tuple[Mutant, ...]] = (
     _files(
         "state-of-another-group-is-used",
         "56: a node takes the stored state of one of its other groups",
-        "group/system/marked_machines.py:_misfit",
+        "group/system/marked_machines.py:_violation",
         "(mark.group, mark.machine, mark.instance) != (self._engine.id, id_, instance)",
         "False",
         more=(("group/system/marked_machines.py:check_chain", "mark.chain != chain", "False"),),

@@ -20,7 +20,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "state-of-another-log-is-used",
         "56: a stored state outlives the log that it came from",
-        "group/system/marked_machines.py:_misfit",
+        "group/system/marked_machines.py:_violation",
         "mark.incarnation != self._incarnation",
         "False",
         hunt="test group/system/test_marks.py::test_a_state_with_a_wrong_mark_is_set_aside",

@@ -137,7 +137,7 @@ PAGES: Final[tuple[Mutant, ...]] = (
         "sql-new-page-is-trusted",
         "55: a difference to another page is applied",
         "sql/_tree.pyx:add_old_pages",
-        "return MISFIT",
+        "return INVALID",
         "pass",
         hunt=f"{_MACHINE}test_a_write_that_does_not_fit_is_refused_and_changes_nothing",
     ),

@@ -131,7 +131,7 @@ SCHEMA = (
         hunt=_READERS,
     ),
     Mutant(
-        "misfit-below-any",
+        "violation-below-any",
         "85: the shape alone judges a row with Any in it",
         "typed/tables/narrowing.py:_class_shapes",
         "self._shapes.shape(kind)",

@@ -95,7 +95,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
         "offline/backups/restore_group.py:_check_class",
         "check_fit(states, own, known, seen)",
         "[]",
-        hunt="test offline/backups/test_restore_group_simulated.py::test_a_misfit_is_said_before_anything_changes",
+        hunt="test offline/backups/test_restore_group_simulated.py::test_a_violation_is_said_before_anything_changes",
     ),
     Mutant(
         "seed-is-not-checked",

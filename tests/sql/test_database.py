@@ -92,7 +92,7 @@ class Model(RuleBasedStateMachine):
             if outcome == WriteOutcome.AGAIN:
                 self.open[owner] = base, onto, parts, new
             elif outcome != WriteOutcome.DONE:
-                assert outcome != WriteOutcome.MISFIT
+                assert outcome != WriteOutcome.INVALID
                 assert (onto, before.holder) != (self.base, owner)
             elif size is None:
                 self.open[owner] = base, following(onto, parts[0], None), parts[1:], new
@@ -239,7 +239,7 @@ def test_a_write_that_does_not_fit_is_refused_and_changes_nothing(bare: Bare) ->
         assert tracemalloc.get_traced_memory()[1] < 4 << 20
     finally:
         tracemalloc.stop()
-    assert outcomes == {WriteOutcome.MISFIT}
+    assert outcomes == {WriteOutcome.INVALID}
     assert (bare.write_lock.base, bare.pages()) == before
     assert bare.run("write", 1, before[0], good, 3, False)[0] == WriteOutcome.DONE
 
@@ -481,7 +481,7 @@ def test_writers_without_a_turn_lose_no_update_under_faults(seed: int) -> None:
         await group.execute(Write(1, write_lock.base, first, None, True).encode())
         onto = following(write_lock.base, first, None)
         outcome, _ = read_written(await group.execute(Write(1, onto, pack(changes[2:]), 3, True).encode()))
-        assert outcome != WriteOutcome.MISFIT
+        assert outcome != WriteOutcome.INVALID
         if outcome == WriteOutcome.DONE:
             acknowledged.append(write_lock.position + 1)
 

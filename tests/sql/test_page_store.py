@@ -103,7 +103,7 @@ def test_parts_need_a_holder_and_go_on_in_ascending_order(bare: Bare) -> None:
     for packed in (pack([(n, page(n), ZEROS) for n in (0, 1)]), pack([])):
         assert bare.run("write", 1, onto, packed, None, False)[1].busy
         onto = following(onto, packed, None)
-        assert bare.run("write", 1, onto, pack([(1, page(1), ZEROS)]), None, False)[0] == WriteOutcome.MISFIT
+        assert bare.run("write", 1, onto, pack([(1, page(1), ZEROS)]), None, False)[0] == WriteOutcome.INVALID
     assert not bare.run("write", 1, onto, pack([]), 2, True)[1].busy
     assert bare.run("write", 1, onto, pack([]), 2, False)[1].holder == 1  # only a commit hands the lock on
     assert bare.pages() == [ZEROS, ZEROS]

@@ -309,11 +309,11 @@ class MarkedMachines(Machines):
                 mark = marks[instance] = _decode(data[4:])
             except msgspec.DecodeError as error:
                 raise DamagedState(f"the mark of instance {instance} cannot be read: {error}") from None
-            if (why := self._misfit(mark, id_, instance)) is not None:
+            if (why := self._violation(mark, id_, instance)) is not None:
                 raise DamagedState(f"the mark of instance {instance} {why}")
         return marks
 
-    def _misfit(self, mark: Mark, id_: int, instance: int) -> str | None:
+    def _violation(self, mark: Mark, id_: int, instance: int) -> str | None:
         if mark.format != FORMAT:
             return f"has the format {mark.format}, but this release knows {FORMAT}"
         if mark.signature and self._signature and mark.signature != self._signature:

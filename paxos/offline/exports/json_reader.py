@@ -20,7 +20,7 @@ from paxos.offline.exports.header import MachineHeader
 from paxos.offline.exports.json_writer import toggled_fields
 from paxos.offline.exports.leaf_texts import STORED, has_text, parse_leaf, stored_leaf
 from paxos.offline.exports.stored_types import FIELDS_GIVEN, MAXLEN, NO_HINT, TYPE, VALUE, Hint, StoredTypes
-from paxos.typed.codec._shapes import row_misfit
+from paxos.typed.codec._shapes import row_violation
 from paxos.typed.codec._values import set_attribute
 from paxos.typed.codec.call_codec import MOST_ROW_LEVELS, CallCodec
 from paxos.typed.codec.class_codec import setter_of
@@ -78,12 +78,12 @@ class JsonReader:
         """Returns an attribute, or a row of a table."""
         with self._naming("value"):
             value = self._object(data, self.types.fields[ROOT][name])
-            if (misfit := row_misfit(self._shapes[name], value)) is None:
+            if (violation := row_violation(self._shapes[name], value)) is None:
                 return value
-            self._path = misfit.path
-            if misfit.expected is None:
-                raise ValueError(f"{type(misfit.value).__name__} has no such field")
-            raise ValueError(f"it is {with_class(misfit.value)}, but must be {misfit.expected}")
+            self._path = violation.path
+            if violation.expected is None:
+                raise ValueError(f"{type(violation.value).__name__} has no such field")
+            raise ValueError(f"it is {with_class(violation.value)}, but must be {violation.expected}")
 
     @contextmanager
     def _naming(self, root: str) -> Iterator[None]:

@@ -1,4 +1,4 @@
 # cython: language_level=3
 
-cpdef first_misfit(tuple shapes, values, Py_ssize_t size)
-cdef misfit_in_row(shape, row)
+cpdef first_violation(tuple shapes, values, Py_ssize_t size)
+cdef violation_in_row(shape, row)

@@ -1,11 +1,11 @@
 from collections.abc import Callable, Iterable
 from typing import Any, Final, final
 
-#: The value of a misfit that is a missing field or key.
+#: The value of a schema violation that is a missing field or key.
 ABSENT: Final[object]
 
 @final
-class Misfit:
+class SchemaViolation:
     """The part of a value that does not fit its annotation."""
 
     def __init__(self, value: object, expected: str | None) -> None: ...
@@ -43,18 +43,18 @@ class Shape:
         """A TypedDict, or the attributes of an object. Other names must begin with one of the texts in ``further``."""
 
     def limited(self, inner: Shape, allows: Callable[[Any], bool]) -> Shape: ...
-    def misfit(self, value: object) -> Misfit | None: ...
+    def violation(self, value: object) -> SchemaViolation | None: ...
     def guide(self, kind: type) -> tuple[Shape | None, Shape | None, dict[str | int, Shape]] | None:
         """Returns None if no value of this class fits. Otherwise returns the shapes of its parts, as far as they are certain.
 
         These are the shape of the keys (or else the items), that of the items, and the shapes by name or position.
         """
 
-def first_misfit(shapes: tuple[Shape, ...], values: Iterable[object], size: int) -> Misfit | None:
-    """Checks each value against its shape. The path of a misfit begins with the index of the value.
+def first_violation(shapes: tuple[Shape, ...], values: Iterable[object], size: int) -> SchemaViolation | None:
+    """Checks each value against its shape. The path of a schema violation begins with the index of the value.
 
     ``size`` is the bytes of a new call, which limit the time of the check. It is -1 at the leader.
     """
 
-def row_misfit(shape: Shape, row: object) -> Misfit | None:
-    """Like :meth:`Shape.misfit`, but the value may contain itself."""
+def row_violation(shape: Shape, row: object) -> SchemaViolation | None:
+    """Like :meth:`Shape.violation`, but the value may contain itself."""

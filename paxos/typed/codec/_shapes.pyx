@@ -39,7 +39,7 @@ ABSENT = object()
 
 
 @cython.final
-cdef class Misfit:
+cdef class SchemaViolation:
     """See the stub _shapes.pyi."""
 
     cdef readonly object value, expected
@@ -48,7 +48,7 @@ cdef class Misfit:
     def __init__(self, value, expected):
         self.value, self.expected, self.path = value, expected, []
 
-    cdef Misfit within(self, object step):
+    cdef SchemaViolation within(self, object step):
         self.path.insert(0, step)
         return self
 
@@ -101,7 +101,7 @@ cdef class Shape:
     def limited(self, Shape inner not None, allows):
         return self.become(LIMITED, None, inner, allows)
 
-    def misfit(self, value):
+    def violation(self, value):
         cdef Walk walk = Walk(MOST_STEPS, NULL)
         return self.check(value, 0, &walk)
 
@@ -134,7 +134,7 @@ cdef class Shape:
         kind = type(value)
         return kind is self.first_class and (kind is str or kind is int or kind is float or kind is bool or value is None)
 
-    cdef inline Misfit check(self, object value, int depth, Walk *walk):
+    cdef inline SchemaViolation check(self, object value, int depth, Walk *walk):
         if self.is_plainly(value):
             walk.left -= 1
             return None
@@ -147,19 +147,19 @@ cdef class Shape:
         if pair in <dict>walk.seen:
             return None
         (<dict>walk.seen)[pair] = value     # so that no other object gets its address
-        cdef Misfit found = self.check_anew(value, depth, walk)
+        cdef SchemaViolation found = self.check_anew(value, depth, walk)
         if found is not None:
             del (<dict>walk.seen)[pair]
         return found
 
-    cdef Misfit check_anew(self, object value, int depth, Walk *walk):
-        cdef Misfit found
+    cdef SchemaViolation check_anew(self, object value, int depth, Walk *walk):
+        cdef SchemaViolation found
         walk.left -= 1
         if walk.left < 0:
-            return Misfit(value, "a value that takes less time to check")
+            return SchemaViolation(value, "a value that takes less time to check")
         depth += 1
         if depth > MOST_LEVELS:
-            return Misfit(value, self.text if isinstance(value, str) else "nested less deeply")
+            return SchemaViolation(value, self.text if isinstance(value, str) else "nested less deeply")
         if self.sort == ANY:
             return None
         if self.sort == UNION:
@@ -168,12 +168,12 @@ cdef class Shape:
             for each in <tuple>self.parts:
                 if type(each) is type(value) and each == value:
                     return None
-            return Misfit(value, self.text)
+            return SchemaViolation(value, self.text)
         if self.sort == LIMITED:
             found = (<Shape>self.parts).check(value, depth, walk)
-            return found if found is not None or self.more(value) else Misfit(value, self.text)
+            return found if found is not None or self.more(value) else SchemaViolation(value, self.text)
         if type(value) is not (<tuple>self.classes)[0] and not isinstance(value, self.classes):
-            return Misfit(value, self.text)
+            return SchemaViolation(value, self.text)
         if self.sort == INSTANCE:
             fields = (<dict>self.more).get(type(value))
             return None if fields is None else (<Shape?>fields).check_fields(value, depth, walk)
@@ -181,8 +181,8 @@ cdef class Shape:
             return self.check_items(value, depth, walk)
         return self.check_entries(value, depth, walk)
 
-    cdef Misfit check_choices(self, object value, int depth, Walk *walk):
-        cdef Misfit found, deepest = None
+    cdef SchemaViolation check_choices(self, object value, int depth, Walk *walk):
+        cdef SchemaViolation found, deepest = None
         for choice in <tuple>self.parts:
             if (<Shape?>choice).is_plainly(value):
                 return None
@@ -192,17 +192,17 @@ cdef class Shape:
                 return None
             if found.path and (deepest is None or len(found.path) > len(deepest.path)):
                 deepest = found
-        return deepest if deepest is not None else Misfit(value, self.text)
+        return deepest if deepest is not None else SchemaViolation(value, self.text)
 
-    cdef Misfit check_items(self, object value, int depth, Walk *walk):
-        cdef Misfit found
+    cdef SchemaViolation check_items(self, object value, int depth, Walk *walk):
+        cdef SchemaViolation found
         cdef Py_ssize_t index = 0
         if self.sort == POSITIONS and tuple.__len__(value) != len(<tuple>self.parts):
-            return Misfit(value, self.text)
+            return SchemaViolation(value, self.text)
         if type(value) is range and value[MOST_RANGE_ITEMS:]:
-            return Misfit(value, f"{self.text} with at most {MOST_RANGE_ITEMS} items")
+            return SchemaViolation(value, f"{self.text} with at most {MOST_RANGE_ITEMS} items")
         if type(value) is range and value[walk.left:]:
-            return Misfit(value, "a list, or a shorter range")
+            return SchemaViolation(value, "a list, or a shorter range")
         if isinstance(value, str):
             depth = max(depth, MOST_LEVELS - MOST_LEVELS_IN_STRING)
         for item in tuple.__iter__(value) if self.sort == POSITIONS else value:
@@ -212,25 +212,25 @@ cdef class Shape:
             index += 1
         return None
 
-    cdef Misfit check_entries(self, object value, int depth, Walk *walk):
-        cdef Misfit found
+    cdef SchemaViolation check_entries(self, object value, int depth, Walk *walk):
+        cdef SchemaViolation found
         for key, item in type(value).items(value):      # the object may have an attribute `items`
             if self.sort == MAPPING:
                 if (<Shape>self.parts).check(key, depth, walk) is not None:
-                    return Misfit(key, (<Shape>self.parts).text).within("keys()")
+                    return SchemaViolation(key, (<Shape>self.parts).text).within("keys()")
                 found = (<Shape>self.more).check(item, depth, walk)
             elif key in <dict>self.parts:
                 found = (<Shape?>(<dict>self.parts)[key]).check(item, depth, walk)
             elif isinstance(key, str) and key.startswith(self.further):
                 continue
             else:
-                return Misfit(key, f"one of the keys of {self.text}").within("keys()")
+                return SchemaViolation(key, f"one of the keys of {self.text}").within("keys()")
             if found is not None:
                 return found.within([key])
         if self.sort == KEYS:
             for key in <tuple>self.more:
                 if key not in value:
-                    return Misfit(ABSENT, self.parts[key].text).within([key])
+                    return SchemaViolation(ABSENT, self.parts[key].text).within([key])
         return None
 
     cdef inline PyObject *shape_of(self, PyObject *name, Py_ssize_t position) except? NULL:
@@ -239,10 +239,10 @@ cdef class Shape:
             return PyTuple_GET_ITEM(self.shapes, position)
         return PyDict_GetItemWithError(self.parts, <object>name)
 
-    cdef Misfit check_fields(self, object value, int depth, Walk *walk):
+    cdef SchemaViolation check_fields(self, object value, int depth, Walk *walk):
         cdef ContentAccess access = access_of(value)
         cdef Py_ssize_t known = 0, position = 0
-        cdef Misfit found
+        cdef SchemaViolation found
         cdef PyObject *shape
         cdef PyObject *key
         cdef PyObject *item
@@ -263,17 +263,17 @@ cdef class Shape:
                 if (found := (<Shape>shape).check(each, depth, walk)) is not None:
                     return found.within(name)
             elif name not in access.skipped and not str(name).startswith(self.further):
-                return Misfit(value, None).within(name)
+                return SchemaViolation(value, None).within(name)
         if self.more and known < len(<dict>self.parts):
             names = access.gather(value, [])
             for name in <tuple>self.more:
                 if name not in names:
-                    return Misfit(ABSENT, self.parts[name].text).within(name)
+                    return SchemaViolation(ABSENT, self.parts[name].text).within(name)
         return None
 
 
-cdef misfit_in_row(shape, row):
-    """Like Shape.misfit, but the value may contain itself."""
+cdef violation_in_row(shape, row):
+    """Like Shape.violation, but the value may contain itself."""
     cdef Walk walk = Walk(QUICK_STEPS, NULL)
     if (<Shape?>shape).check(row, 0, &walk) is None:
         return None
@@ -282,15 +282,15 @@ cdef misfit_in_row(shape, row):
     return (<Shape>shape).check(row, 0, &walk)
 
 
-def row_misfit(shape, row):
-    return misfit_in_row(shape, row)
+def row_violation(shape, row):
+    return violation_in_row(shape, row)
 
 
 @cython.boundscheck(True)
-cpdef first_misfit(tuple shapes, values, Py_ssize_t size):
+cpdef first_violation(tuple shapes, values, Py_ssize_t size):
     cdef Py_ssize_t index = 0
     cdef Walk walk = Walk(MOST_STEPS if size < 0 else min(MOST_STEPS, FREE_STEPS + STEPS_PER_BYTE * size), NULL)
-    cdef Misfit found
+    cdef SchemaViolation found
     cdef Shape shape
     for value in values:
         shape = <Shape?>shapes[index]
@@ -302,7 +302,7 @@ cpdef first_misfit(tuple shapes, values, Py_ssize_t size):
         except (MemoryError, RecursionError):
             raise                       # a limit of this host, and no fault of the value
         except Exception as error:      # a check runs methods such as __iter__, which may fail on an incomplete object
-            found = Misfit(value, f"{shape.text} whose check raises no {type(error).__name__}")
+            found = SchemaViolation(value, f"{shape.text} whose check raises no {type(error).__name__}")
         if found is not None:
             return found.within(index - 1)
     return None

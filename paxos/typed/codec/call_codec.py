@@ -15,7 +15,7 @@ from itertools import groupby
 from operator import eq
 from typing import Any, Final
 
-from paxos.typed.codec._shapes import first_misfit
+from paxos.typed.codec._shapes import first_violation
 from paxos.typed.codec._values import Layout, crowd_together
 from paxos.typed.codec.class_codec import FACTORIES, ClassCodec, read_layout
 from paxos.typed.codec.classes import Description
@@ -89,7 +89,7 @@ class CallCodec(ClassCodec):
 
     def _fits(self, kind: type, name: str, value: object) -> bool:
         size = len(self.encode_arguments(b"", (value,), None))
-        return first_misfit((self._fields[kind][name],), (value,), size) is None
+        return first_violation((self._fields[kind][name],), (value,), size) is None
 
     @staticmethod
     def factory(factory: object) -> object:

@@ -283,7 +283,7 @@ class ClassCodec(Codec):
             self.encode_arguments(b"", (value,), None)  # only a tree of a limited depth is safe to check
         except Unstorable as error:
             raise Malformed(f"the field {kind.__name__}.{name} {error}") from None
-        return self._fields[kind][name].misfit(value) is None
+        return self._fields[kind][name].violation(value) is None
 
 
 class TolerantCodec(ClassCodec):

@@ -47,7 +47,7 @@ def brief(value: Any) -> str:
 
 
 def with_class(value: object) -> str:
-    """Returns a text such as ``the int 3``, for the value of a misfit."""
+    """Returns a text such as ``the int 3``, for the value of a schema violation."""
     if value is ABSENT:
         return "missing"
     kind, shown = type(value).__name__, brief(value)

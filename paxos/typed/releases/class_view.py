@@ -16,14 +16,14 @@ from paxos.typed.tables.loading import extended_layout
 class ClassView:
     """The typed ``machines`` of one group. ``checksum`` names their class, and is empty in a tool that has no class."""
 
-    __slots__ = ("_compared", "_misfit", "checksum", "extended", "machines", "states")
+    __slots__ = ("_compared", "_violation", "checksum", "extended", "machines", "states")
 
     def __init__(self, machines: Mapping[int, StateMachine], checksum: str) -> None:
         self.machines, self.checksum = machines, checksum
         self.states = {id_: applied_state(machine) for id_, machine in machines.items()}
         #: The layouts that would record the class, for each state machine that lacks it.
         self.extended: dict[int, bytes] = {}
-        self._misfit = ""
+        self._violation = ""
         self._compared: list[int] = []
 
     def show(self) -> bool:
@@ -31,7 +31,7 @@ class ClassView:
         if not self.checksum or not all([state.has_layout for state in self.states.values()]):
             return False
         self._compare()
-        if self._misfit or self.extended or self.unfinished_index():
+        if self._violation or self.extended or self.unfinished_index():
             return False
         for id_, state in self.states.items():
             if not state.is_shown:
@@ -43,18 +43,18 @@ class ClassView:
         layouts = [state.layout_changes for state in self.states.values()]
         if layouts == self._compared:
             return
-        self._compared, self.extended, self._misfit = layouts, {}, ""
+        self._compared, self.extended, self._violation = layouts, {}, ""
         try:
             for id_, state in self.states.items():
                 if (layout := extended_layout(state.present(), type(self.machines[id_]), self.checksum)) is not None:
                     self.extended[id_] = layout
         except TypeError as error:
-            self.extended, self._misfit = {}, str(error)
+            self.extended, self._violation = {}, str(error)
 
     def refusal(self) -> str:
         """Returns why the stored types or an index refuse the class, or ""."""
-        if self._misfit or self.extended:
-            return self._misfit
+        if self._violation or self.extended:
+            return self._violation
         indexes = [state.index_state(self.checksum) for state in self.states.values()]
         return next((each.text for each in indexes if each.is_refused), "")
 

@@ -19,7 +19,7 @@ from cpython.list cimport PyList_SetSlice
 from cpython.object cimport PyObject
 from libc.stdint cimport uint64_t
 from paxos.typed.codec._objects cimport ContentAccess, access_of, int_bytes
-from paxos.typed.codec._shapes cimport misfit_in_row
+from paxos.typed.codec._shapes cimport violation_in_row
 from paxos.typed.codec._values cimport Codec, is_scalar
 from paxos.machine._checksums cimport checksum_of_bytes, joined_checksum
 from paxos.machine._command_timer cimport CommandTimer, command_timer_used
@@ -100,7 +100,7 @@ cdef class HeldRow:
             data = self.with_hidden(data)
         if self.is_mutable and self.store.transaction.lacked is not None and (first := self.first()):
             refuse_reset(self.store.codec, self.store.transaction.lacked, self.store.location(self.key), first, data)
-        if data is not None and data != self.before and (why := self.store.misfit(self.key, self.row)):
+        if data is not None and data != self.before and (why := self.store.violation(self.key, self.row)):
             if self.store.original is None or data != self.store.original.get(self.key):
                 raise TypeError(why)
         return data
@@ -116,7 +116,7 @@ cdef class HeldRow:
             return data
         cdef bytes first = self.first()
         if store.check is not None and first and first != data and _has_mark(first, store.check.marks_of_unknown):
-            if why := store.check.misfit(first):
+            if why := store.check.violation(first):
                 raise VersionRefused(f"{store.location(self.key)}{why}. Delete the row first, or use the release that wrote it")
         try:
             return store.codec.replacing(first, data)
@@ -202,9 +202,9 @@ cdef object _surely_fitting(Codec codec, check, bytes data):
         return MISSING
     for each in objects:
         shape = shapes.get(type(each), MISSING)
-        if shape is MISSING or (shape is not None and misfit_in_row(shape, each) is not None):
+        if shape is MISSING or (shape is not None and violation_in_row(shape, each) is not None):
             return MISSING
-    return row if misfit_in_row(check.shape, row) is None else MISSING
+    return row if violation_in_row(check.shape, row) is None else MISSING
 
 
 cdef bint _is_in_reach(HeldRow held) except -1:
@@ -321,8 +321,8 @@ cdef class RowStore:
     def load(self, Rows rows not None, source, list keepers not None):
         self.rows, self.source, self.keepers, self.indexes, self.fields = rows, source, keepers, [], ()
 
-    cdef str misfit(self, bytes key, row):
-        if (found := misfit_in_row(self.shape, row)) is None:
+    cdef str violation(self, bytes key, row):
+        if (found := violation_in_row(self.shape, row)) is None:
             return ""
         where = self.location(key) + path_text(found.path)
         if found.expected is None:
@@ -347,7 +347,7 @@ cdef class RowStore:
         if _has_mark(data, self.check.marks):
             if (row := _surely_fitting(self.codec, self.check, data)) is not MISSING:
                 return row
-            if why := self.check.misfit(data):
+            if why := self.check.violation(data):
                 raise self.transaction.refuse(self.location(key) + why)
         return self.codec.read_row(data)
 
@@ -358,7 +358,7 @@ cdef class RowStore:
 
     def why_unreadable(self, key):
         data = None if self.check is None else self.rows.get((<object>self).encoded(key))
-        return self.check.misfit(data) if data else ""
+        return self.check.violation(data) if data else ""
 
     def scan(self, bytes low, bytes high, bint reverse, bint keys, bint rows, RangeEnd stop):
         cdef Py_ssize_t additions = self.additions

@@ -35,13 +35,13 @@ def defaults_of(owner: type, codec: RowCodec) -> dict[str, bytes]:
     return defaults
 
 
-def attribute_misfit(owner: type, view: View, stored: str, data: bytes | None) -> str:
+def attribute_violation(owner: type, view: View, stored: str, data: bytes | None) -> str:
     """Says why a class cannot hold an attribute, or returns an empty text. None: the attribute has no value."""
     name = attribute_names(owner)[stored]
     if data is None:
         if view.names[ROOT].parts[stored].may_lack:
             return f"this group has no value for {owner.__name__}.{name}, which has no default"
-    elif name in view.checks and (why := view.checks[name].misfit(data)):
+    elif name in view.checks and (why := view.checks[name].violation(data)):
         return f"{owner.__name__}.{name}{why}"
     return ""
 
@@ -93,7 +93,7 @@ class Attributes:
         transaction.kept, transaction.fallbacks = kept, fallbacks
 
     def _set(self, stored: str, name: str, data: bytes | None) -> None:
-        if self._view.has_changed and (why := attribute_misfit(self._owner, self._view, stored, data)):
+        if self._view.has_changed and (why := attribute_violation(self._owner, self._view, stored, data)):
             self._withhold(name, why)
             return
         if data is None:

@@ -139,7 +139,7 @@ class IndexView(SortedMapping[Any, V]):
     def _span(self, key: Any) -> tuple[bytes, bytes | None]:
         spec = self._spec
         if not spec.has_bare_keys and not (isinstance(key, tuple) and len(key) == len(spec.fields) + (not spec.unique)):
-            raise self._misfit(
+            raise self._violation(
                 f"{key!r:.100} is no whole key. Only prefix=, start= and stop= take a tuple of its first parts"
             )
         if spec.unique:
@@ -150,13 +150,13 @@ class IndexView(SortedMapping[Any, V]):
         spec = self._spec
         if spec.has_bare_keys:
             if is_prefix and (isinstance(key, enum.Enum) or not isinstance(key, str | bytes)):
-                raise self._misfit(
+                raise self._violation(
                     "only a str or bytes has a prefix here. Look up the key itself, or use start= and stop="
                 )
             return self._head((key,))[: -2 if is_prefix else None]  # two bytes end a text within a tuple
         if not spec.unique and isinstance(key, tuple) and len(key) == len(spec.fields) + 1:
             if is_prefix:
-                raise self._misfit("a prefix has only fields. Use start= and stop=")
+                raise self._violation("a prefix has only fields. Use start= and stop=")
             return self._head(key[:-1]) + self._store.encoded(key[-1], True)
         return self._head(key)
 
@@ -168,17 +168,17 @@ class IndexView(SortedMapping[Any, V]):
         try:
             head = encode_bound(self._spec.key_type, values, False)
         except (TypeError, ValueError) as error:
-            raise self._misfit(str(error), type(error)) from None
+            raise self._violation(str(error), type(error)) from None
         for at, value in enumerate(values):
             if isinstance(value, datetime):
                 without, with_zone = self._store.entries(self._spec).rows.zones[2 * at : 2 * at + 2]
                 if with_zone if value.tzinfo is None else without:
-                    raise self._misfit(
+                    raise self._violation(
                         f"only one of {brief(value)} and the rows has a time zone. Give it as the rows do"
                     )
         return head
 
-    def _misfit(self, why: str, kind: type[Exception] = TypeError) -> Exception:
+    def _violation(self, why: str, kind: type[Exception] = TypeError) -> Exception:
         spec = self._spec
         parts = ", ".join(spec.fields if spec.unique else (*spec.fields, f"the key in {spec.table}"))
         return kind(f"the keys of {spec.title} are `{parts if spec.has_bare_keys else f'({parts})'}`, but {why}")

@@ -174,7 +174,7 @@ def _fields(owner: type, kind: type) -> Iterator[StoredPart]:
             yield StoredPart(name, FIELD, default=_default(kind, name), is_annotated=False)
             continue
         allows, default = shapes.fields[kind][name].text, _default(kind, name)
-        if default and shapes.shape(description.fields[name]).misfit(description.defaults[name]()) is not None:
+        if default and shapes.shape(description.fields[name]).violation(description.defaults[name]()) is not None:
             allows += f" | Literal[{default}]"
         yield StoredPart(name, FIELD, rules_of(owner).stored.fields[kind][name].text, allows, default)
     for name in getattr(kind, "__private_attributes__", ()):

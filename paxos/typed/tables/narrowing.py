@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from paxos.typed.codec._shapes import ABSENT, Shape, row_misfit
+from paxos.typed.codec._shapes import ABSENT, Shape, row_violation
 from paxos.typed.codec._values import NO_VALUE
 from paxos.typed.codec.class_codec import stands_for
 from paxos.typed.codec.classes import EXTRA, describe, type_name
@@ -26,12 +26,12 @@ class RowCheck:
         #: A write must not replace a row with one of these marks unchecked, because it could not keep the unknown fields.
         self.marks_of_unknown = narrowing.marks_of_unknown
 
-    def may_misfit(self, data: bytes) -> bool:
+    def may_violate(self, data: bytes) -> bool:
         return any(map(data.__contains__, self.marks))
 
-    def misfit(self, data: bytes) -> str:
+    def violation(self, data: bytes) -> str:
         """Returns the path to a part that does not fit, and the reason. Returns an empty text if the value fits."""
-        if not self.may_misfit(data):
+        if not self.may_violate(data):
             return ""
         codec, objects = self._narrowing.codec, list[object]()
         try:
@@ -42,10 +42,10 @@ class RowCheck:
         except Unstorable as error:
             name = stands_for(error.value)
             return path_to(error.value, row) + (f" needs {name}, which this code lacks" if name else f" {error}")
-        if (found := row_misfit(self.shape, row)) is not None:
+        if (found := row_violation(self.shape, row)) is not None:
             return _reason(found)
         for each in objects:  # the shape does not look into Any
-            if why := self._narrowing.object_misfit(each):
+            if why := self._narrowing.object_violation(each):
                 return path_to(each, row) + why
         return ""
 
@@ -123,15 +123,15 @@ class Narrowing:
         shape = self._shapes.shape(hint)
         return self._shapes.or_none(shape) if getattr(self._owner, name, ABSENT) is None else shape
 
-    def object_misfit(self, value: Any) -> str:
-        """Like :meth:`RowCheck.misfit`, for an object in any place."""
+    def object_violation(self, value: Any) -> str:
+        """Like :meth:`RowCheck.violation`, for an object in any place."""
         kind: type = type(value)
         if type_name(kind) not in self._narrowed:
             return ""
-        if (found := self._shapes.object_misfit(value)) is not None:
+        if (found := self._shapes.object_violation(value)) is not None:
             return _reason(found)
         for name in self._validated[type_name(kind)]:
-            if (found := row_misfit(self._shapes.annotated(kind, name), getattr(value, name, ABSENT))) is not None:
+            if (found := row_violation(self._shapes.annotated(kind, name), getattr(value, name, ABSENT))) is not None:
                 return f".{name}{_reason(found)}"
         if hasattr(kind, EXTRA) and (both := describe(kind).fields.keys() & (getattr(value, EXTRA, None) or ())):
             return f" has the extra {min(both)}, which a field of that name would hide"

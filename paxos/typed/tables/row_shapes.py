@@ -11,7 +11,7 @@ import functools
 import inspect
 from typing import Annotated, Any, Final, Literal, get_args, get_origin
 
-from paxos.typed.codec._shapes import Misfit, Shape, row_misfit
+from paxos.typed.codec._shapes import SchemaViolation, Shape, row_violation
 from paxos.typed.codec.annotations import ANY_NAME, Annotations, AnnotationSite
 from paxos.typed.codec.classes import Description, describe, is_foreign, type_name
 from paxos.typed.codec.urls import with_url_class
@@ -44,11 +44,11 @@ class RowShapes(Annotations):
         for kind in stored.classes:
             self.declare(kind, _SITE)
 
-    def object_misfit(self, value: object) -> Misfit | None:
+    def object_violation(self, value: object) -> SchemaViolation | None:
         """Checks an object against its own class. Its place is not known, so the settings of any class may hold."""
         if (kind := type(value)) not in self._of_objects:
             self._of_objects[kind] = [each.shape(kind) for each in [*self._family.values()]]
-        found = [row_misfit(each, value) for each in self._of_objects[kind]]
+        found = [row_violation(each, value) for each in self._of_objects[kind]]
         return found[0] if all(found) else None
 
     def _within(self, kind: type) -> RowShapes:
@@ -82,7 +82,7 @@ class RowShapes(Annotations):
     def _as_annotated(self, kind: type, name: str) -> Shape:
         description = describe(kind)
         shape = self._within(kind).shape(description.fields[name])
-        if name in description.defaults and shape.misfit(default := description.defaults[name]()) is not None:
+        if name in description.defaults and shape.violation(default := description.defaults[name]()) is not None:
             return Shape(shape.text).union((shape, Shape("").literal((default,))))  # `price: Decimal = 0`
         return shape
 

@@ -12,7 +12,7 @@ from paxos.typed.declarations import rules_of
 from paxos.typed.tables._keys import decode_key
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables.applied_state import AppliedState
-from paxos.typed.tables.attributes import attribute_misfit, attribute_names, defaults_of
+from paxos.typed.tables.attributes import attribute_names, attribute_violation, defaults_of
 from paxos.typed.tables.binding import row_shapes
 from paxos.typed.tables.changes import Changes
 from paxos.typed.tables.declared import key_hint, key_type
@@ -56,7 +56,7 @@ class StateCheck:
         owner, state = self._owner, self._state
         values = defaults_of(owner, self._view.codec) | state.defaults | state.assigned
         for stored in attribute_names(owner):
-            if why := attribute_misfit(owner, self._view, stored, values.get(stored)):
+            if why := attribute_violation(owner, self._view, stored, values.get(stored)):
                 raise self._refusal(why)
         for name in row_shapes(owner):
             stored = stored_name(owner, name)
@@ -77,7 +77,7 @@ class StateCheck:
             size += _ROW_OVERHEAD_BYTES + len(data or b"")
             if data is None:
                 continue
-            why = "" if check is None else check.misfit(data)
+            why = "" if check is None else check.violation(data)
             if lacks_members and not _is_key(own_keys, key):
                 why = " has a key with a member that this code lacks"
             if why:
@@ -98,7 +98,7 @@ class StateCheck:
 def _has_marks(check: RowCheck, rows: Rows) -> Generator[None, None, bool]:
     """Whether any row may need the check. A search of whole blocks is much faster than a loop over their rows."""
     for blocks in rows.shares():
-        if check.may_misfit(b"".join(blocks)):
+        if check.may_violate(b"".join(blocks)):
             return True
         yield
     return False

@@ -325,7 +325,7 @@ class Notes(paxos.Replicated):
 class Moved(Notes): ...
 
 
-def test_a_misfit_is_said_before_anything_changes(world: World) -> None:
+def test_a_violation_is_said_before_anything_changes(world: World) -> None:
     async def main() -> None:
         source = await world.source()
         await roll_in(world, Narrow)

@@ -302,7 +302,7 @@ def assert_equal(machines: list[Any], old: Code, new: Code) -> None:
     assert len({machine.digest() for machine in machines}) == 1
     others, states = {*old.plan.fields, *old.plan.attributes} ^ {*new.plan.fields, *new.plan.attributes}, []
     for machine in machines:
-        if misfit(machine, type(machine)):
+        if violation(machine, type(machine)):
             with pytest.raises(paxos.VersionRefused):
                 plain(machine)
         else:
@@ -310,7 +310,7 @@ def assert_equal(machines: list[Any], old: Code, new: Code) -> None:
     assert all(each == states[0] for each in states)
 
 
-def misfit(machine: Any, kind: type) -> str:
+def violation(machine: Any, kind: type) -> str:
     try:
         list(check_rows(applied_state(machine), kind))
     except TypeError as error:
@@ -338,7 +338,7 @@ def test_nodes_of_two_releases_stay_equal(examples: int) -> None:
     def test(old_plan: Plan, new_plan: Plan, name: str, dice: Random) -> None:
         old, new = one_version(old_plan), one_version(new_plan)
         (nodes := Nodes(old, dice)).work(old, old)
-        if why := refusal(old, new) or misfit(nodes.machines[0], new.shop):
+        if why := refusal(old, new) or violation(nodes.machines[0], new.shop):
             assert name in why
             new = by_the_rules(old_plan, new_plan)
         for index, code in ((0, new), (0, old), (1, new), (2, new), (0, new), (1, old)):

@@ -101,7 +101,7 @@ def shop_with(room: int, count: int = 0) -> Shop:
     return shop
 
 
-def plant_misfit(shop: Shop, key: int) -> None:
+def plant_violation(shop: Shop, key: int) -> None:
     """A conversion begins with such rows."""
     store = store_of(shop.rows)
     store.rows.swap(store.encoded(key), store.codec.encode_row(Row("wrong", ["x" * 100])))
@@ -170,7 +170,7 @@ def test_no_outcome_depends_on_when_rows_are_released(seeds: range) -> None:
         stories = []
         for room in NEVER, SOON, AT_ONCE:
             rng, shop, seen = random.Random(seed), shop_with(room, 3), []
-            plant_misfit(shop, 3)
+            plant_violation(shop, 3)
             for _ in range(10):
                 steps = program(rng, ["put", "keep", "use", *rng.sample([*STEPS], 4)][rng.choice([0, 0, 3]) :])
                 interpret(shop, [("do", 0, steps)], [], seen)
@@ -186,7 +186,7 @@ def test_a_row_that_is_changed_back_has_not_changed(room: int) -> None:
             shop.rows[1].size = size
             assert shop.rows[0]
 
-    plant_misfit(shop := shop_with(room, 1), 1)
+    plant_violation(shop := shop_with(room, 1), 1)
     call(shop.do, lambda: call(shop.look, there_and_back))
 
 
@@ -303,13 +303,13 @@ def test_memory_follows_what_a_command_holds(kind: Any) -> None:
     assert share_of_table(shop, shop.rows.clear) < 0.2
 
 
-def test_new_rows_and_unchanged_misfits_are_released() -> None:
+def test_new_rows_and_unchanged_violations_are_released() -> None:
     shop = shop_with(SOON)
     assert share_of_table(shop, lambda: shop.rows.update((key, Row()) for key in range(COUNT))) < 0.8
     assert share_of_table(shop, lambda: shop.texts.update((key, "") for key in range(COUNT))) < 0.3
     assert share_of_table(shop, lambda: shop.texts.update((key + COUNT, "") for key in shop.texts)) < 0.5
     for key in range(COUNT):
-        plant_misfit(shop, key)
+        plant_violation(shop, key)
     assert share_of_table(shop, lambda: all(shop.rows.values())) < 0.2
 
 
