@@ -348,8 +348,8 @@ class SqlWriters:
         base, state = await self._read(handle, history)
         size, changes = self._changes(state.pages)
         pages = dict(enumerate(state.pages[:size])) | {number: new for number, _, new in changes}
-        invalid_writes = restless and dice.random() < 0.05
-        if invalid_writes:
+        is_invalid = restless and dice.random() < 0.05
+        if is_invalid:
             changes[-1] = changes[-1][0], b"!" * PAGE_BYTES, changes[-1][2]
         step = MOST_PAGES // 2 if len(changes) > 20 else dice.choice([1, 2, 20, 20])
         onto = base
@@ -365,7 +365,7 @@ class SqlWriters:
             if (
                 outcome := await self._write(partial(handle.execute, command, timeout=2), history, onto)
             ) != WriteOutcome.DONE:
-                if outcome == WriteOutcome.INVALID and not invalid_writes:
+                if outcome == WriteOutcome.INVALID and not is_invalid:
                     raise Violation(f"the changes of a writer that has read position {state.position} do not fit")
                 self.hits[f"writes that are {outcome.name}"] += 1
                 return False

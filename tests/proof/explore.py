@@ -452,7 +452,7 @@ def _voters(word: str) -> int:
 def explore(scope: Scope, max_states: int = 0, *, progress: bool = False) -> Result:
     """Searches a scope until its end, the first violation, or about ``max_states`` states (0: no limit)."""
     begun = time.monotonic()
-    explorer = ModelChecker(
+    checker = ModelChecker(
         window=scope.window,
         instances=scope.instances,
         carried=sum(1 << (kind - PREVOTE) for kind, name in KINDS.items() if kind > PREVOTE and name in scope.carried),
@@ -472,10 +472,10 @@ def explore(scope: Scope, max_states: int = 0, *, progress: bool = False) -> Res
         plain=scope.plain,
     )
     done = False
-    while not done and (max_states == 0 or explorer.counts()["states"] < max_states):
-        done = explorer.run(min(PORTION, max_states or PORTION))
+    while not done and (max_states == 0 or checker.counts()["states"] < max_states):
+        done = checker.run(min(PORTION, max_states or PORTION))
         if progress:
-            counts = explorer.counts()
+            counts = checker.counts()
             print(
                 f"\r{scope.name}: {counts['states']:,} states, {counts['waiting']:,} of them waiting, "
                 f"depth {counts['depth']}",
@@ -485,16 +485,16 @@ def explore(scope: Scope, max_states: int = 0, *, progress: bool = False) -> Res
             )
     if progress:
         print("\r", end="\x1b[K", file=sys.stderr, flush=True)
-    counts = explorer.counts()
+    counts = checker.counts()
     del counts["waiting"]
-    violation = explorer.wrong()
+    violation = checker.wrong()
     return Result(
         scope,
         **counts,
         complete=done and violation is None,
         seconds=time.monotonic() - begun,
         violation=violation,
-        schedule=tuple(_step(*step) for step in explorer.schedule()),
+        schedule=tuple(_step(*step) for step in checker.schedule()),
     )
 
 

@@ -1,6 +1,6 @@
 """Decides when the groups compare their values, results and states with those of other nodes (rule 19).
 
-These checks are limited by the maintenance budget, so they may be delayed for minutes with many groups. So each node also sends the
+The maintenance budget limits these checks, so they may be delayed for minutes with many groups. So each node also sends the
 checksums of all its changed groups to each peer, in one message a second. A mismatch in that message is not conclusive. It only
 makes the checks of that group urgent.
 """
@@ -60,7 +60,7 @@ class Comparisons:
         return group.id in self._differing or group.id in self._awaited or self._check(group)
 
     def _check_fast_group(self, group: GroupRuntime) -> None:
-        """Checks a group whose checksums are out of date when they arrive. A separate method gets a separate maintenance queue."""
+        """Checks a group whose checksums are out of date when they arrive. Each method gets its own maintenance queue."""
         self._check_unless_urgent(group)
 
     def _tell(self, now: int) -> None:

@@ -28,7 +28,16 @@ from paxos.native.network.obstacles import explain
 from paxos.native.protocol.signatures import age_of, id_of
 from paxos.node.cluster.groups import Groups
 from paxos.node.node_runtime import NodeRuntime
-from paxos.node.status.survey import FAILED, HANGS, MAX_LAG_INSTANCES, NO_VOTE, NOT_READY, POISON_TIMER, printable
+from paxos.node.status.survey import (
+    FAILED,
+    HANGS,
+    MAX_LAG_INSTANCES,
+    NO_VOTE,
+    NOT_READY,
+    POISON_TIMER,
+    SHOWN_TROUBLES,
+    printable,
+)
 from paxos.status import GroupInfo
 
 #: Seconds to wait for the members that have a connection.
@@ -442,7 +451,7 @@ def _groups(infos: list[GroupInfo], facts: dict[int, Facts], reached: Collection
     troubles: defaultdict[int, defaultdict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
     for node, told in facts.items():
         for id_, trouble in told.troubles.items():
-            troubles[id_][printable(trouble)].append(node)
+            troubles[id_][printable(SHOWN_TROUBLES.get(trouble, trouble))].append(node)
     views = [
         GroupView(
             printable(info.name), printable(info.kind), info.id, info.instance is not None,

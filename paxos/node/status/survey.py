@@ -39,7 +39,9 @@ EVENT_LASTS_NS, ALARM_SHOWN_NS = 10 * MINUTE_NS, 60 * MINUTE_NS
 
 FAILED, HANGS, NO_VOTE = "has failed", "hangs", "has no leader and no vote"
 NOT_READY: Final = "is not ready"
-POISON_TIMER: Final = "has paused a deadly timer"  # nodes send and compare this text, so it keeps its spelling
+POISON_TIMER: Final = "has paused a deadly timer"
+#: Nodes send and compare the texts of troubles, so these keep their spelling. People see the values of this mapping.
+SHOWN_TROUBLES: Final = {POISON_TIMER: "has paused a poison timer"}
 #: These alarms are active until ``Alarms.end`` is called, or the node restarts. Only the overview can end ``clock-wrong``.
 _UNTIL_ENDED: Final = {
     "certificate", "clock-wrong", "insecure", "log-too-long", "newer-members", "old-copy", "state-warning", "class-refused",

@@ -46,9 +46,8 @@ class Timers:
     ) -> None:
         self._state, self._context, self._failed = state, context, failed
         self._id, self._running = id_, running
-        self._phase = (
-            NEXT_WAKE  # TIMER after a wake() in this commit, because its changes may turn wake_at() into a poison call
-        )
+        # TIMER after a wake() in this commit, because its changes may turn wake_at() into a poison call.
+        self._phase = NEXT_WAKE
         self.pauses = dict(pauses)
 
     def retry(self) -> None:
