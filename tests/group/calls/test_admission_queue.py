@@ -7,11 +7,13 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 import paxos
 from nodes import DEADLINE
+from paxos.group.calls.admission_queue import AdmissionQueue, Priority
 from paxos.recipes import Lock, Queue
 from paxos.testing import SimCluster
 from ports import free_port
@@ -217,7 +219,12 @@ def test_load_refuses_no_lease_no_record_and_no_rest(how: str) -> None:
             await scene.caller.admin.set_key_limit(1000, timeout=0.3)
             await asyncio.sleep(2)
         numbers = list(range(-1, -11, -1))
-        assert await scene.caller.execute_many([Workshop.work(each, 0.04) for each in numbers], timeout=12) == numbers
+        calls = [Workshop.work(each, 0.04) for each in numbers]
+        with mock.patch.object(AdmissionQueue, "add", autospec=True, side_effect=AdmissionQueue.add) as add:
+            assert await scene.caller.execute_many(calls, timeout=12) == numbers
+        chunks = [each.args[1] for each in add.call_args_list]
+        rests = [chunk for chunk in chunks if chunk.calls[0] in [call.data for call in calls[1:]]]
+        assert {chunk.priority for chunk in rests} == {Priority.BEGUN}
         await flood
 
     play(story, how)
