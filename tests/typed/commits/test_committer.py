@@ -72,6 +72,7 @@ def test_the_leader_waits_for_its_state_leaves_the_thread_in_time_and_joins_requ
         assert len(leader._branch.pending) == 2
         await asyncio.gather(*calls)
         assert await node.read(Tally.total()) == 4
+        assert (leader._branch.pending, leader._branch.pending_bytes) == ([], 0)
 
     with SimCluster(Tally) as cluster:
         cluster.run(story())
