@@ -54,4 +54,4 @@ def command(page: str | None) -> None:
         return
     with console.capture() as formatted:
         console.print(_Page(pages.markdown(page), hyperlinks=False))
-    click.echo_via_pager(formatted.get(), color=True)
+    click.echo_via_pager(formatted.get())  # click keeps the colors only if the pager can show them

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -51,12 +52,18 @@ def markdown(name: str) -> str:
     return _CODE_OR_LINK.sub(unlinked, _COMMENT.sub("", pages[name].read_text("utf-8")))
 
 
+def _print(text: str) -> None:
+    """Writes UTF-8 in every locale, as click does. Leaves nothing in a buffer, so a reader may end at any time."""
+    with suppress(BrokenPipeError), open(sys.stdout.fileno(), "wb", closefd=False) as out:
+        out.write(text.encode())
+
+
 def print_plain(arguments: Sequence[str]) -> int:
     """Runs ``paxos help`` without the extra ``cli``. Returns the exit status."""
     if not arguments or arguments[0] in ("-h", "--help"):
-        print(listing())
+        _print(f"{listing()}\n")
     elif len(arguments) == 1 and arguments[0] in paths():
-        print(markdown(arguments[0]), end="")
+        _print(markdown(arguments[0]))
     else:
         print(
             f"paxos help: there is no page {' '.join(arguments)!r}. These are the pages:\n{listing()}", file=sys.stderr

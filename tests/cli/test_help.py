@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 import sys
@@ -17,7 +18,8 @@ WITHOUT_EXTRAS = "import sys; sys.modules.update(click=None, rich=None); from pa
 
 def without_extras(*arguments: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-c", WITHOUT_EXTRAS, *arguments]
-    return subprocess.run(command, capture_output=True, text=True, check=False)
+    ascii_only = {**os.environ, "LC_ALL": "C", "PYTHONUTF8": "0"}
+    return subprocess.run(command, capture_output=True, encoding="utf-8", env=ascii_only, check=False)
 
 
 def test_each_page_that_the_package_names_exists() -> None:
@@ -39,6 +41,7 @@ def test_a_pipe_gets_the_plain_page_with_and_without_extras(capsys: pytest.Captu
     assert page.startswith("# Repair")
     assert "(`paxos help backup`)" in page
     assert without_extras("help", "repair").stdout == page
+    assert "×" in without_extras("help", "deploy").stdout  # noqa: RUF001
 
 
 def test_an_unknown_page_names_the_others(capsys: pytest.CaptureFixture[str]) -> None:
