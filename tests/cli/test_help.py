@@ -69,3 +69,11 @@ def test_a_terminal_gets_each_word_of_a_table(
     shown = capsys.readouterr().out
     assert "# Repair" not in shown
     assert shown.count("…") == pages.markdown("repair").count("…")
+
+
+def test_only_a_link_to_another_shipped_page_names_a_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    targets = "#top", "run.md#top", "../reference/testing.md", "testing.md#seeds", "../reference/redis-commands.md"
+    (tmp_path / "run.md").write_text(" ".join(f"[{number}]({target})" for number, target in enumerate(targets)))
+    paths = pages.paths() | {"run": tmp_path / "run.md"}
+    monkeypatch.setattr(pages, "paths", lambda: paths)
+    assert pages.markdown("run") == "0 1 2 3 (`paxos help testing`) 4 (`paxos help redis-commands`)"

@@ -160,6 +160,29 @@ async def test_a_far_expiry_is_refused_after_a_near_one(world: SimCluster, expir
     assert await client.read(Till.share(1)) == 1
 
 
+@pytest.mark.parametrize(
+    "args",
+    [("BATCH", b"short", b"f()"), ("BATCH", bytes(NAME.size)), ("KEYED",), ("KEYED", b"key", b"f()", b"f()")],
+)
+@simulate(Till, **QUIET)
+async def test_a_malformed_batch_is_refused(world: SimCluster, args: tuple[Any, ...]) -> None:
+    client, reply = await warm_client(world), asyncio.get_running_loop().create_future()
+    client._link.begin(link.Call(reply, link.TargetGroup(), args[0], 5, (soon(world), "", "", *args[1:]), True))
+    with pytest.raises(paxos.PaxosError, match="a batch needs"):
+        await reply
+
+
+@simulate(Till, **QUIET)
+async def test_a_reply_advises_as_many_calls_as_fit_into_a_slice(world: SimCluster) -> None:
+    client = await warm_client(world)
+    group = client._calls._target
+    assert group.heard.limits.advised_values == group.heard.limits.values
+    for _ in range(3):
+        world.node(1)._runtime.first.proposals.note_work(10, 10**8)
+    await client.execute(Till.add(0))
+    assert 1 < group.heard.limits.advised_values < 10
+
+
 @given(
     st.lists(st.sampled_from([*(bytes([each]) for each in b"azAZ09_,() @[`{/:\x00\x7f\x80\xff"), b"f("])).map(b"".join)
 )
