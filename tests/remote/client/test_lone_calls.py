@@ -177,8 +177,10 @@ async def test_a_reply_advises_as_many_calls_as_fit_into_a_slice(world: SimClust
     client = await warm_client(world)
     group = client._calls._target
     assert group.heard.limits.advised_values == group.heard.limits.values
+    proposals = world.node(1)._runtime.first.proposals
+    proposals.max_wait = 10**9
     for _ in range(3):
-        world.node(1)._runtime.first.proposals.note_work(10, 10**8)
+        proposals.note_work(10, 10**8)
     await client.execute(Till.add(0))
     assert 1 < group.heard.limits.advised_values < 10
 
