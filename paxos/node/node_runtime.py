@@ -312,9 +312,8 @@ class NodeRuntime:
                 group.guard(group.publisher.check)
             changed = self._active | self._written
             self.cluster.versions.timestamps.check_clocks(changed)
-            self._maintenance.add(
-                self._limits.check, [0], urgent=True
-            )  # other programs can fill the volume of an idle node
+            # Other programs can fill the volume of an idle node.
+            self._maintenance.add(self._limits.check, [0], urgent=True)
             self._maintenance.add(self._limits.check, filter(None, changed))
             self.reports.check(changed)
             self._comparisons.continue_with(changed)

@@ -87,9 +87,8 @@ class CheckpointScheduler:
             )
         if self._running[0].checkpoints.timed:  # all groups have the same policy
             unsaved = [id_ for id_, group in self._running.items() if group.checkpoints.newest <= group.applied]
-            self._maintenance.add(
-                _start_if_due, unsaved, urgent=True
-            )  # the maintenance budget must not delay timed checkpoints
+            # The maintenance budget must not delay timed checkpoints.
+            self._maintenance.add(_start_if_due, unsaved, urgent=True)
         self._maintenance.add(self._note_saving, changed)
         if sum(self._savings.values()) >= REPLAY_NS:  # a starting node replays all groups, even those that are idle now
             self._maintenance.add(_shorten_replay, self._savings, urgent=True)

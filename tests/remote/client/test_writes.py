@@ -381,9 +381,8 @@ def test_bad_options_are_refused_before_anything_is_sent(net: Net) -> None:
         with pytest.raises(paxos.ConfigError):
             call()
     for timeout in (None, 3.0):
-        paxos.Group(node, ThreadWaiter(Mock(), in_process=False)).wait_ready(timeout).send(
-            None
-        )  # runs until the call waits
+        group = paxos.Group(node, ThreadWaiter(Mock(), in_process=False))
+        group.wait_ready(timeout).send(None)  # runs until the call waits
     assert [sent.timeout for sent in net.requests()] == [math.inf, 3]
 
 
