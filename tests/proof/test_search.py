@@ -288,7 +288,7 @@ REASONS = {
     "it costs only progress or memory": (
         "a-group-falls-idle-before-its-change-is-in-force", "leaver-gone-before-its-change-is-in-force",
         "list-of-requests-loses-its-tail", "nameless-voter", "reads-not-asked-again", "requests-without-a-limit",
-        "table-without-a-watermark", "wait-for-priority-restarts-under-load",
+        "table-without-a-watermark", "wait-for-priority-restarts-under-load", "lease-waits-in-the-engine",
     ),
     "it needs input that no bare core gives: a forged frame, a damaged log, the engine, or a recovered cluster": (
         "bypassing-request-given-twice", "change-without-a-row-is-not-told", "forward-brings-a-commit",
