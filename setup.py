@@ -89,7 +89,7 @@ HOT = {
     "paxos/typed": ("_calls",),
     "paxos/machine": ("_calls", "_checksums"),
     "paxos/typed/codec": ("_cache", "_canonical", "_objects", "_shapes", "_values"),
-    "paxos/typed/commits": ("_branch", "_commit_applier", "_commit_loop"),
+    "paxos/typed/write_sets": ("_branch", "_write_set_applier", "_write_set_loop"),
     "paxos/typed/tables": ("_entries", "_journal", "_keys", "_rows", "_transaction"),
     "paxos/native/engine": ("_alive", "_effects", "_old_copies", "_queues", "_receiver", "_round", "_running", "_wakeups"),
     "paxos/native/log": ("_log_writer", "_segment_pool", "_values"),

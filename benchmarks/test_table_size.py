@@ -1,6 +1,6 @@
 """Each operation on a table of 50,000 rows and on one of five million. Goal: the large table takes at most twice as long.
 
-One thread plays a leader without a log: it runs each commit on the tentative state, and applies it. The rows are dataclasses
+One thread plays a leader without a log: it runs each write set on the tentative state, and applies it. The rows are dataclasses
 with an index, under scattered keys. All times are processor times in µs.
 """
 
@@ -19,11 +19,11 @@ import paxos
 from harness.orders import CUSTOMERS, NOTE, ROWS_PER_COMMAND, Order, Orders, key_of
 from harness.report import Report
 from lone_leader import LoneLeader
-from paxos.typed.commits._branch import DIVERGED_BYTES
+from paxos.typed.write_sets._branch import DIVERGED_BYTES
 
 pytestmark = pytest.mark.long
 
-CALLS_PER_COMMIT = 100
+CALLS_PER_WRITE_SET = 100
 
 
 class Shop(Orders):
@@ -62,8 +62,8 @@ class Table:
 
     def measure(self) -> dict[str, float]:
         leader, view = self.leader, self.leader.view
-        old = self.dice.sample(range(self.rows), CALLS_PER_COMMIT)
-        new = self.dice.sample(range(self.rows, 2**31), CALLS_PER_COMMIT)
+        old = self.dice.sample(range(self.rows), CALLS_PER_WRITE_SET)
+        new = self.dice.sample(range(self.rows, 2**31), CALLS_PER_WRITE_SET)
         return {
             "insert": self._each([*map(self._put, new)]),
             "replace": self._each([*map(self._put, old)]),
@@ -80,7 +80,7 @@ class Table:
     def share_again(self) -> float:
         """Changes rows until the leader shares its blocks anew, or has changed all. Returns the time of that step."""
         while self.leader.tentative.journal.diverged < min(DIVERGED_BYTES, self.leader.applied.size() // 2):
-            self.leader.run(*[self._put(self.dice.randrange(self.rows)) for _ in range(CALLS_PER_COMMIT)])
+            self.leader.run(*[self._put(self.dice.randrange(self.rows)) for _ in range(CALLS_PER_WRITE_SET)])
         return microseconds(lambda: self.leader.lead(Shop))
 
 

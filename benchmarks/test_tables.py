@@ -113,7 +113,7 @@ def test_longest_pause(report: Report, tmp_path: Path, tiny: bool) -> None:
     def measure() -> dict[str, float]:
         with Nodes(tmp_path / "nodes", shops.Shop, checkout=code.parent) as nodes:
             nodes.call_at(nodes.members, shops.watch_loop)
-            # Each node makes every third call, because a node that has fallen behind applies many commits at once.
+            # Each node makes every third call, because a node that has fallen behind applies many write sets at once.
             for first, node in zip(range(0, rows, shops.ROWS_PER_COMMAND), itertools.cycle(nodes.members.values())):
                 node.call(shops.add, first=first, rows=rows)
                 if (first + shops.ROWS_PER_COMMAND) % between_checkpoints == 0:

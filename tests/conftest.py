@@ -135,7 +135,7 @@ def whole_batches() -> None:
     """
     from paxos.group.calls.proposals import Proposals
     from paxos.native.network._engine import Engine
-    from paxos.typed.commits.committer import Committer
+    from paxos.typed.write_sets.write_set_maker import WriteSetMaker
 
     def set_at_real_nodes(kind: Any, name: str, value: int) -> None:
         init = kind.__init__
@@ -147,7 +147,7 @@ def whole_batches() -> None:
 
         kind.__init__ = init_and_set
 
-    set_at_real_nodes(Committer, "slice_ns", 3600 * 10**9)
+    set_at_real_nodes(WriteSetMaker, "slice_ns", 3600 * 10**9)
     set_at_real_nodes(Proposals, "max_wait", 0)
 
 

@@ -4,7 +4,7 @@
 set -euo pipefail
 python=$(command -v "$1")
 case $python in /*) ;; *) python=$(pwd)/$python ;; esac
-tests=(tests/cli/test_help.py tests/node/calls tests/remote/client tests/typed/commits tests/typed/tables)
+tests=(tests/cli/test_help.py tests/node/calls tests/remote/client tests/typed/write_sets tests/typed/tables)
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 # A copy without the folder paxos, so that neither a test nor its child processes can import the sources.

@@ -191,6 +191,6 @@ async def end_writes(node: paxos.Node, classes: int) -> list[float]:
     async with asyncio.timeout(300):
         while await node.read(Shop.classes()) != classes:
             await asyncio.sleep(0.05)
-    await asyncio.sleep(0.2)  # the other nodes apply the last commit, too
+    await asyncio.sleep(0.2)  # the other nodes apply the last write set, too
     await _writers.pop()
     return _waits

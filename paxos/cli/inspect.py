@@ -37,12 +37,12 @@ from paxos.kv import KvStateMachine
 from paxos.kv.values import MalformedValue, described
 from paxos.offline import Finding, Report, verify, verify_backup
 from paxos.offline.backups.archive_catalog import is_archive
-from paxos.offline.commit_history import RowChange, committed_calls
 from paxos.offline.history import HistoryEntry, history
 from paxos.offline.json_data import MOST_LEVELS, part_of, state_of, to_json
 from paxos.offline.moments import Moment, position_text, time_text
 from paxos.offline.rehearsal import OtherResults, Rehearsal, replayed
 from paxos.offline.replay import GroupSource, machines_of
+from paxos.offline.write_set_history import RowChange, logged_calls
 
 #: Without ``--json``, a line has at most this many characters of a command.
 CHARS_SHOWN: Final = 300
@@ -220,10 +220,10 @@ def _lines_of_values(source: GroupSource, since: Moment, before: Moment, app: An
         yield _Line(*place, each.command, _call(each), fields, f"{len(each.value):,} bytes", each.notes)
 
 
-def _lines_of_commits(source: GroupSource, since: Moment, before: Moment, *, whole: bool) -> Iterator[_Line]:
-    """Without ``whole``, it formats only enough to fill each line, because a commit may have many megabytes."""
+def _lines_of_write_sets(source: GroupSource, since: Moment, before: Moment, *, whole: bool) -> Iterator[_Line]:
+    """Without ``whole``, it formats only enough to fill each line, because a write set may have many megabytes."""
     shown = partial(to_json, length=None if whole else 4 * CHARS_SHOWN)  # a character has up to 4 bytes
-    for instance, index, time, call in committed_calls(source, since, before, _gap):
+    for instance, index, time, call in logged_calls(source, since, before, _gap):
         result, size = shown(call.result), f"changes: {len(call.changes):,}"
         first = call.changes if whole else call.changes[:CHARS_SHOWN]
         changes = [each._replace(key=shown(each.key), row=shown(each.row)) for each in first]
@@ -321,7 +321,7 @@ def history_(
         group_before(locations, group, end, progress, since=first) as source,
     ):
         if source.is_typed:
-            lines = _lines_of_commits(source, first, end or BEYOND_ALL_INSTANCES, whole=as_json or bool(text))
+            lines = _lines_of_write_sets(source, first, end or BEYOND_ALL_INSTANCES, whole=as_json or bool(text))
         else:
             app = app or app_of(source.kind, required=False)
             lines = _lines_of_values(source, first, end or BEYOND_ALL_INSTANCES, app)

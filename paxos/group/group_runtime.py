@@ -103,7 +103,7 @@ class GroupRuntime:
     publisher: Publisher
     relief: Relief
     #: None unless the group is typed.
-    committer: TypedLeader | None = field(default=None, init=False)
+    write_set_maker: TypedLeader | None = field(default=None, init=False)
     #: The events that the engine has delivered, but that are not handled yet.
     _events: deque[EngineEvent] = field(default_factory=deque, init=False)
     #: Notified when a leader has taken over, or the group has failed.
@@ -154,9 +154,9 @@ class GroupRuntime:
 
     # -- startup
 
-    def lead_with(self, committer: TypedLeader) -> None:
-        """Completes a typed group. The committer needs the other parts, so it is made last."""
-        self.committer = committer
+    def lead_with(self, write_set_maker: TypedLeader) -> None:
+        """Completes a typed group. The maker of write sets needs the other parts, so it is made last."""
+        self.write_set_maker = write_set_maker
 
     def start(self, recovered: Notify) -> None:
         """Restores a checkpoint if the log lacks needed instances. Then calls ``recovered``, and starts the engine.
@@ -251,8 +251,8 @@ class GroupRuntime:
                 self._await_method(notify)
             else:
                 self._finish(notify, only_values)
-                if self.committer is not None:
-                    self.guard(self.committer.run, until)
+                if self.write_set_maker is not None:
+                    self.guard(self.write_set_maker.run, until)
         except MemoryError as error:
             self.out_of_memory(error)
         except BaseException:
@@ -262,7 +262,7 @@ class GroupRuntime:
 
     def is_up_to(self, read_index: int) -> bool:
         """Whether the group has reached a read index, and no other work is due. A request may wait without an event."""
-        has_requests = self.committer is not None and bool(self.committer.inbox)
+        has_requests = self.write_set_maker is not None and bool(self.write_set_maker.inbox)
         return self.applier.fast_path and read_index <= self.applier.applied + 1 and not has_requests
 
     def answer_reads(self, event: ReadAnswer) -> None:
@@ -393,15 +393,17 @@ class GroupRuntime:
         elif type(event) is PeerMessage:
             self.guard(self.peers.receive, event.node, event.data)
         elif type(event) is GivenRequest:
-            if self.committer is not None:
-                self.committer.inbox.append(event)
+            if self.write_set_maker is not None:
+                self.write_set_maker.inbox.append(event)
             else:  # this node has other state machines than its group, or could not make them
                 give_back(self.engine, [event.receipt], has_run=False)
         elif type(event) is LeaderBusy:
-            self.relief.answer(self.engine, event, self.committer is not None and self.committer.is_eligible)
+            self.relief.answer(
+                self.engine, event, self.write_set_maker is not None and self.write_set_maker.is_eligible
+            )
         elif type(event) is LeaderChanged:
-            if self.committer is not None:
-                self.committer.follow_leader(event.leader, event.round)
+            if self.write_set_maker is not None:
+                self.write_set_maker.follow_leader(event.leader, event.round)
             self._on_leader(event.leader, event.established)
         elif type(event) is LeadershipChosen:
             self.leadership.chosen(Leader(event.leader, event.version), event.lease_ns)
@@ -575,8 +577,8 @@ class GroupRuntime:
         self.stop()
         self._events.clear()
         self.proposals.close()
-        if self.committer is not None:
-            self.committer.follow_leader(0, 0)
+        if self.write_set_maker is not None:
+            self.write_set_maker.follow_leader(0, 0)
         self.reads.end()
         self.publisher.end()
         if gone is not node_closed:  # the node keeps running, so nothing else wakes callers that await a leader

@@ -63,7 +63,7 @@ def propose_timestamp(group: GroupRuntime) -> None:
     if group.leads() and not group.applier.suspended:  # else the timestamp would not be applied
         with contextlib.suppress(PaxosError):  # the next timer tries again
             if group.agreed.is_typed:
-                group.proposals.request_commit(NOBODY, group.peers.stretch(1))
+                group.proposals.request_write_set(NOBODY, group.peers.stretch(1))
             else:
                 group.proposals.submit_cluster_record(NOBODY, EMPTY, group.peers.stretch(1))
 

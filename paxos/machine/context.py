@@ -27,7 +27,7 @@ _LATEST_MS: Final = (1 << (63 - COUNTER_BITS)) - (1 << 36)
 class Context:
     """The times and other facts that all nodes of a group agree on.
 
-    A command sees those of its commit. A state machine of bytes sees those of its instance, also in a replay.
+    A command sees those of its write set. A state machine of bytes sees those of its instance, also in a replay.
     A query sees the facts of the last applied instance. Read them only in the methods of the state machine. Only the node
     changes them. In a unit test without a node, set them yourself: ``seats.paxos.steady = 100.0``.
     """
@@ -72,7 +72,7 @@ class Context:
     def random(self) -> AgreedRandom:
         """Random numbers that are the same on all nodes, on all Pythons and in each replay. They are **not for secrets**.
 
-        A command needs them only if simulations shall repeat. Each instance or commit gets new numbers. In a query they may
+        A command needs them only if simulations shall repeat. Each instance or write set gets new numbers. In a query they may
         repeat, and in ``validate`` a draw raises TypeError. Without a node, they are derived from ``instance`` and ``epoch``.
         """
         if self._random is None:
@@ -136,7 +136,7 @@ for _name in _FACTS:
 
 
 class _OfCommands(Context):
-    """A context without an instance, because a commit does not know its instance yet."""
+    """A context without an instance, because a write set does not know its instance yet."""
 
     __slots__ = ()
 
@@ -154,22 +154,22 @@ class _OfCommands(Context):
         return b"%d" % self.epoch
 
 
-class CommitContext(_OfCommands):
+class WriteSetContext(_OfCommands):
     """The context of the commands that a leader runs."""
 
-    __slots__ = ("commit_id",)
+    __slots__ = ("write_set_id",)
 
     def __init__(self, applied: Context) -> None:
         super().__init__(epoch=applied.epoch)
         self.paused, self.quota = applied.paused, applied.quota
         self.begin(b"", applied.now, applied.steady)
 
-    def begin(self, commit_id: bytes, now: float, steady: float) -> None:
-        """Call this for each commit."""
-        self.commit_id, self.now, self.steady = commit_id, now, steady
+    def begin(self, write_set_id: bytes, now: float, steady: float) -> None:
+        """Call this for each write set."""
+        self.write_set_id, self.now, self.steady = write_set_id, now, steady
 
     def _seed(self) -> bytes:
-        return self.commit_id
+        return self.write_set_id
 
 
 class _WithoutNode(Context):

@@ -259,7 +259,7 @@ class StateMachine:
         """Returns the value of ``self.paxos.steady`` at which :meth:`wake` should be called next, or None. This is optional.
 
         The node calls this method before and after each instance, so it must be quick. The answer must depend only on the state.
-        In a :class:`Replicated`, only the leader calls it, before and after the calls of each commit.
+        In a :class:`Replicated`, only the leader calls it, before and after the calls of each write set.
         """
         return None
 

@@ -80,7 +80,8 @@ class Hangs:
         """Returns the group of the state machine whose method runs in ``frame``, or in one of its callers."""
         groups = self._groups.snapshot().values()
         for each in groups:
-            if each.committer is not None and each.applier.running.phase:  # a leader runs a copy of the state machine
+            # A leader runs a copy of the state machine.
+            if each.write_set_maker is not None and each.applier.running.phase:
                 return each
         owners = {id(machine): group for group in groups for machine in group.applier.by_id.values()}
         for caller, _ in traceback.walk_stack(frame):

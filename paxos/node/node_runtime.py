@@ -391,7 +391,7 @@ class NodeRuntime:
         """Makes all groups refuse new calls, and hands over the typed ones. May be called on any thread."""
         for group in self.groups.snapshot().values():
             group.state.close()
-            if group.committer is not None:  # the calls of other nodes must not wait until `stop` has ended
+            if group.write_set_maker is not None:  # the calls of other nodes must not wait until `stop` has ended
                 with contextlib.suppress(NodeClosed):  # the engine has ended, or the group was dropped
                     group.engine.allow_leading(False)
 

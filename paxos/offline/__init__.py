@@ -4,7 +4,7 @@ and show the state and the history of a group."""
 
 # stopped_node, log_records, verify     read and check a data directory
 # replay, history, moments, rehearsal   rebuild the state of a group, list its commands, and try new code
-# commit_history                        list the calls of a typed group, with their rows
+# write_set_history                     list the calls of a typed group, with their rows
 # values                                read chosen values in a program
 # backups/, recovery/                   restore from a backup or an archive, or from the surviving nodes
 # exports/                              write tables to files, and load files into a running cluster

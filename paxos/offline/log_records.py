@@ -30,11 +30,11 @@ TYPES: Final = {
 #: Types of records that belong to one instance.
 WITH_INSTANCE: Final = ("accept", "learn", "base")
 KINDS: Final = {0: "no-op", 1: "batch", 2: "change", 3: "leader"}
-_BESIDE_COMMITS: Final = {
+_BESIDE_WRITE_SETS: Final = {
     records.RECEIPT: "the receipt of a request",
     records.GiveBack.PREFIX: "gives requests back",
-    records.ValuePart.PREFIX: "a part of a large commit",
-    records.JoinParts.PREFIX: "completes a large commit",
+    records.ValuePart.PREFIX: "a part of a large write set",
+    records.JoinParts.PREFIX: "completes a large write set",
 }
 
 _BALLOT: Final = struct.Struct("<QQQII")
@@ -57,13 +57,13 @@ def value_checksum(value: bytes) -> str:
 
 
 def purpose_of(machine: int, data: bytes) -> str:
-    """Says what a value is for. Only a replay could tell whether a commit is void."""
-    if machine != records.COMMITS_ID:
+    """Says what a value is for. Only a replay could tell whether a write set is void."""
+    if machine != records.WRITE_SETS_ID:
         return f"state machine {machine}"
-    if data.startswith(records.Commit.PREFIX) and isinstance(commit := records.decode(data), records.Commit):
-        calls = sum(len(each.outcomes) - each.outcomes.count(AnswerCode.NOT_RUN) for each in commit.requests)
-        return f"commit {commit.id.hex()} on base {commit.base.hex()}, calls={calls}"
-    return _BESIDE_COMMITS.get(data[:4], "a commit that cannot be read")
+    if data.startswith(records.WriteSet.PREFIX) and isinstance(write_set := records.decode(data), records.WriteSet):
+        calls = sum(len(each.outcomes) - each.outcomes.count(AnswerCode.NOT_RUN) for each in write_set.requests)
+        return f"write set {write_set.id.hex()} on base {write_set.base.hex()}, calls={calls}"
+    return _BESIDE_WRITE_SETS.get(data[:4], "a write set that cannot be read")
 
 
 def incarnation_text(high: int, low: int) -> str:

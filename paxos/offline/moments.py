@@ -91,7 +91,7 @@ def require_values(source: GroupSource, since: Moment) -> None:
     """Raises TooEarly unless a source certainly has all instances from a moment on."""
     if (earliest := source.earliest()) is None:
         raise _gone(source)
-    first = earliest[0] if source.is_typed else source.first  # a commit cannot be read without its state
+    first = earliest[0] if source.is_typed else source.first  # a write set cannot be read without its state
     if has_reached(since, first - 1, earliest[1]):
         raise _gone(source)
 

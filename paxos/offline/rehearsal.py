@@ -1,6 +1,6 @@
 """Tests new code against the checkpoints and the log of a group, before that code is deployed. Changes no directory.
 
-The log of a typed group has no calls. So its rehearsal applies the commits, and then judges the class as a starting node does.
+The log of a typed group has no calls. So its rehearsal applies the write sets, and then judges the class as a starting node does.
 
 ``paxos inspect state`` uses the same replay, because other code would show a state that no node has had.
 """
@@ -17,7 +17,7 @@ from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.checkpoints.snapshot import has_checkpoints
 from paxos.group.system.answers import Runs
 from paxos.group.system.kind_classes import NO_CLASSES, KindClasses, drop_count_text, other_machines
-from paxos.group.system.records import BATCHES, CALLS_ID, COMMITS_ID, SYSTEM_ID, Check, JoinParts, decode
+from paxos.group.system.records import BATCHES, CALLS_ID, SYSTEM_ID, WRITE_SETS_ID, Check, JoinParts, decode
 from paxos.group.system.results import OtherResults
 from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachineFactory
 from paxos.offline.replay import GroupSource, OfflineReplica, machines_of, replica, scratch_files
@@ -66,7 +66,7 @@ class Rehearsal:
 
     group: str
     is_typed: bool = False
-    """Whether the log has commits. Their replay runs no code, so it says nothing about the new code."""
+    """Whether the log has write sets. Their replay runs no code, so it says nothing about the new code."""
     kind: str = ""
     replayed: int = 0
     """The number of instances with values for the state machines."""
@@ -116,7 +116,7 @@ class _Replay:
                         self._compare(record)
                 copy.apply(instance, runs)
                 wrapped = any(isinstance(record, (*BATCHES, JoinParts)) for record in records)
-                if wrapped or any(id_ < FIRST_RESERVED_ID or id_ in (CALLS_ID, COMMITS_ID) for id_, _ in runs):
+                if wrapped or any(id_ < FIRST_RESERVED_ID or id_ in (CALLS_ID, WRITE_SETS_ID) for id_, _ in runs):
                     self._replayed += 1
                     self._open.append(instance)
                 self._compare_tail(tail)

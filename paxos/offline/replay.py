@@ -108,7 +108,7 @@ class OfflineReplica:
         self.next = instance + 1
 
     def stored_states(self) -> dict[int, StoredState]:
-        """Returns the states of a typed group by id. It is empty before the group's first commit."""
+        """Returns the states of a typed group by id. It is empty before the group's first write set."""
         states = {id_: applied_state(each) for id_, each in self.machines.items()}
         return {id_: each.pinned() for id_, each in states.items() if each.has_layout}
 
@@ -265,11 +265,11 @@ class GroupSource(ABC):
 
     @property
     def is_typed(self) -> bool:
-        """Whether the log has commits."""
+        """Whether the log has write sets."""
         return self.kind in self.classes
 
     def without_code(self) -> StateMachineFactory:
-        """Returns state machines that can apply the commits of a typed group."""
+        """Returns state machines that can apply the write sets of a typed group."""
         return dict.fromkeys(self.classes[self.kind].machines, AppliedState)
 
     def check_machines(self, machines: Mapping[int, StateMachine]) -> None:

@@ -30,7 +30,7 @@ from paxos.group.group_runtime import GroupRuntime
 from paxos.group.members.leadership import Leader
 from paxos.group.members.member_table import MembershipTable
 from paxos.group.system.group_table import GroupRow
-from paxos.group.system.records import Commit
+from paxos.group.system.records import WriteSet
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import Completion
 from paxos.machine.context import copy_decimal_context
@@ -59,8 +59,8 @@ from paxos.testing.simbackground import SimBackground, SimMaker, SimWorkers
 from paxos.testing.simfolders import SimFolder, TemporaryFolder, image_of
 from paxos.testing.simlinks import Link, Links, each_direction
 from paxos.typed._call_limit import CallClock
-from paxos.typed.commits._commit_applier import commits_of
 from paxos.typed.replicated import Replicated, applied_state
+from paxos.typed.write_sets._write_set_applier import write_sets_of
 
 __all__ = ["MS", "SECOND", "Cluster", "Disk", "Diverged", "SimReplica", "Violation", "quiet"]
 
@@ -233,7 +233,7 @@ def _class_with(bases: tuple[type[Watched], ...]) -> type[Watched]:
 def watched(replica: SimReplica, key: tuple[int, int], machine: StateMachine) -> StateMachine:
     """Returns a :class:`Watched` with the same optional methods as ``machine``."""
     if isinstance(machine, Replicated):
-        return machine  # it applies no values; see `Cluster.compare_commit`
+        return machine  # it applies no values; see `Cluster.compare_write_set`
     has_snapshot(machine)  # raises if only one of `snapshot` and `restore` is defined
     own = [name for name in _OPTIONAL if getattr(type(machine), name) is not getattr(StateMachine, name)]
     return _class_with(tuple(_OPTIONAL[name] for name in own))(replica, key, machine)
@@ -241,7 +241,7 @@ def watched(replica: SimReplica, key: tuple[int, int], machine: StateMachine) ->
 
 class _Manager(CheckpointManager):
     """A checkpoint manager for watched state machines. If a checkpoint fails with a Violation, the manager raises this
-    error, so that the run fails. It also judges rule 80, and shows the commits of its group to the cluster."""
+    error, so that the run fails. It also judges rule 80, and shows the write sets of its group to the cluster."""
 
     def __init__(self, replica: SimReplica, engine: GroupEngine, *others: Any) -> None:
         self._replica = replica
@@ -249,12 +249,12 @@ class _Manager(CheckpointManager):
         self._returned_at: int | None = None  # the watermark of a freed group, until it has a checkpoint again
         super().__init__(engine, *others)
         if self._state.machines.is_typed and not replica.copy:
-            commits_of(self._state.machines.system).watchers.append(self._on_commit)
+            write_sets_of(self._state.machines.system).watchers.append(self._on_write_set)
 
-    def _on_commit(self, instance: int, commit: Commit, is_valid: bool) -> None:
+    def _on_write_set(self, instance: int, write_set: WriteSet, is_valid: bool) -> None:
         machines = {id_: each for id_, each in self._state.by_id.items() if isinstance(each, Replicated)}
         checksums = {id_: applied_state(each).checksum() for id_, each in machines.items()} if is_valid else None
-        self._replica.cluster.compare_commit(self._replica.id, self._engine.id, instance, commit, checksums)
+        self._replica.cluster.compare_write_set(self._replica.id, self._engine.id, instance, write_set, checksums)
 
     def _note_verified(self) -> None:
         node = self._engine.node.node_id
@@ -563,11 +563,11 @@ class Cluster:
         self.world.on_ended = self._on_ended
         self.on_ended: Callable[[SimReplica], None] | None = None
         #: for each group and state machine: (values, results) of each applied instance. The results come from the replica
-        #: that was the first to apply the instance. A typed class has the changes and the outcomes of the valid commits.
+        #: that was the first to apply the instance. A typed class has the changes and the outcomes of the valid write sets.
         self.histories: dict[tuple[int, int], list[tuple[Sequence[bytes], Sequence[object]]]] = {}
-        #: by group, instance and id of a commit: the checksum of each state after it, or None if the commit is void
-        self.commits: dict[tuple[int, int, bytes], Mapping[int, int] | None] = {}
-        self._used_bases: set[tuple[int, bytes]] = set()  # (group, base) of each valid commit
+        #: by group, instance and id of a write set: the checksum of each state after it, or None if the write set is void
+        self.write_sets: dict[tuple[int, int, bytes], Mapping[int, int] | None] = {}
+        self._used_bases: set[tuple[int, bytes]] = set()  # (group, base) of each valid write set
         #: for each group and version of its leadership: the id of the leader
         self.leaders: dict[tuple[int, int], int] = {}
         #: for each group and node: the instance of the newest checkpoint that the node has ever verified
@@ -672,27 +672,27 @@ class Cluster:
         if results != first_results:
             raise Diverged(name, instance, f"results {results!r} on node {machine.node}, {first_results!r} before")
 
-    def compare_commit(
-        self, node: int, group: int, instance: int, commit: Commit, checksums: Mapping[int, int] | None
+    def compare_write_set(
+        self, node: int, group: int, instance: int, write_set: WriteSet, checksums: Mapping[int, int] | None
     ) -> None:
-        """Checks that all replicas apply one chain of commits, and get equal states. A void commit has no ``checksums``."""
-        key = group, instance, commit.id
-        if key not in self.commits and checksums is not None:
-            if (group, commit.base) in self._used_bases:
-                raise Violation(f"node {node} applied a second commit on one base, at instance {instance} (rule 86)")
-            self._used_bases.add((group, commit.base))
+        """Checks that all replicas apply one chain of write sets, and get equal states. A void write set has no ``checksums``."""
+        key = group, instance, write_set.id
+        if key not in self.write_sets and checksums is not None:
+            if (group, write_set.base) in self._used_bases:
+                raise Violation(f"node {node} applied a second write set on one base, at instance {instance} (rule 86)")
+            self._used_bases.add((group, write_set.base))
             for machine in checksums:
-                self._record(group, machine, instance, commit)
-        first = self.commits.setdefault(key, checksums)
+                self._record(group, machine, instance, write_set)
+        first = self.write_sets.setdefault(key, checksums)
         if checksums != first:
-            here, before = (f"the checksums {each}" if each else "a void commit" for each in (checksums, first))
+            here, before = (f"the checksums {each}" if each else "a void write set" for each in (checksums, first))
             raise Diverged(f"group {group}", instance, f"{here} on node {node}, {before} before")
 
-    def _record(self, group: int, machine: int, instance: int, commit: Commit) -> None:
+    def _record(self, group: int, machine: int, instance: int, write_set: WriteSet) -> None:
         history = self.histories.setdefault((group, machine), [])
         history += [((), ())] * (instance + 1 - len(history))
-        changes = [commit.changes[machine]] if machine in commit.changes else []
-        outcomes = [each for request in commit.requests if request.machine == machine for each in request.outcomes]
+        changes = [write_set.changes[machine]] if machine in write_set.changes else []
+        outcomes = [each for request in write_set.requests if request.machine == machine for each in request.outcomes]
         values, results = history[instance]
         history[instance] = [*values, *changes], [*results, *(each for each in outcomes if isinstance(each, bytes))]
 

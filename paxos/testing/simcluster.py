@@ -51,7 +51,7 @@ from paxos.testing.simthread import SimThread
 from paxos.typed.replicated import Replicated, applied_state
 
 if TYPE_CHECKING:
-    from paxos.group.system.records import Commit
+    from paxos.group.system.records import WriteSet
     from paxos.testing._sim import SimEngine
     from paxos.testing.cluster import Watched
 
@@ -214,10 +214,10 @@ class _Cluster(Cluster):
         super().compare(machine, instance, values, results)
         self.owner._check(machine.node)
 
-    def compare_commit(
-        self, node: int, group: int, instance: int, commit: Commit, checksums: Mapping[int, int] | None
+    def compare_write_set(
+        self, node: int, group: int, instance: int, write_set: WriteSet, checksums: Mapping[int, int] | None
     ) -> None:
-        super().compare_commit(node, group, instance, commit, checksums)
+        super().compare_write_set(node, group, instance, write_set, checksums)
         machines = _by_id(self.replicas[node - 1].machines[group]).values()
         has_code = all(isinstance(each, Replicated) and applied_state(each).is_shown for each in machines)
         if checksums is not None and has_code:
@@ -236,7 +236,7 @@ class SimCluster:
     :param seed: decides the faults, the delays and the order of events.
     :param faults: "all", "none", or names of groups and kinds of faults, such as "crash,loss"; see
         ``paxos help testing``. Faults occur during the first ``seconds`` simulated seconds.
-    :param invariant: a function that is called after each commit or each instance of bytes that a node has applied, and
+    :param invariant: a function that is called after each write set or each instance of bytes that a node has applied, and
         for all nodes after :meth:`settle`.
     :param limit: the maximum number of simulated seconds for one :meth:`run`.
     :param schedule: faults that replace the faults of the seed.
@@ -515,7 +515,7 @@ class SimCluster:
         """The values of each instance so far, for :func:`check_determinism`.
 
         If there are several state machines, these are the values of the first one. The values of a typed class are the
-        encoded changes of its commits.
+        encoded changes of its write sets.
         """
         return [list(values) for values, _ in self.cluster.history]
 

@@ -4,7 +4,7 @@
     codec/         Python values to bytes and back, exactly
     tables/        tables, and the transaction that undoes a failed command
     table_calls    the built-in calls that read and change any row
-    commits/       the leader runs calls, and each node applies their changes
+    write_sets/    the leader runs calls, and each node applies their changes
     releases/      the classes of a kind across releases
     extension      the parts that the kernel asks for. The kernel imports nothing from this folder
 

@@ -285,7 +285,7 @@ def _not_in_command(machine: Replicated, event: object) -> TypeError:
 
 
 def join_node(root: StateMachine) -> None:
-    """Gives a typed state machine an empty applied state. From now on, only commits and restores change what it shows."""
+    """Gives a typed state machine an empty applied state. From now on, only write sets and restores change what it shows."""
     if isinstance(root, Replicated) and (running := _running_of(root)).applied is None:
         running.applied, running.transaction.has_node = AppliedState(), True
 

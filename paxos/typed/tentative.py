@@ -19,9 +19,9 @@ from paxos.typed.tables.dropping import with_swept_attributes
 from paxos.typed.tables.loading import load
 from paxos.typed.tables.stored import StoredState, held_by
 
-#: The limits for the changes, events and outcomes of one call, and of all calls of a commit.
+#: The limits for the changes, events and outcomes of one call, and of all calls of a write set.
 MOST_CALL_BYTES: Final = 64 << 20
-MOST_COMMIT_BYTES: Final = 100 << 20
+MOST_WRITE_SET_BYTES: Final = 100 << 20
 
 
 class Tentative:
@@ -31,7 +31,7 @@ class Tentative:
     Without a ``kind`` it runs no code, and serves only for layouts and chores.
     Raises TypeError if the layout lacks the class. ``failed(what, error)`` gets each undeclared exception of a command.
 
-    See :class:`CommandRunner` for ``run``, ``wake`` and ``ask``. ``journal`` has the changes of the open commit.
+    See :class:`CommandRunner` for ``run``, ``wake`` and ``ask``. ``journal`` has the changes of the open write set.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class Tentative:
             self.journal.start_from(applied.laid_out(layout).sections(), None if layout == applied.layout() else layout)
         except OverflowError:
             raise TypeError(
-                f"the first rows of {kind.__name__} are larger than {MOST_COMMIT_BYTES:,} bytes. Begin with an empty table, "
+                f"the first rows of {kind.__name__} are larger than {MOST_WRITE_SET_BYTES:,} bytes. Begin with an empty table, "
                 "and fill it in pages with a command"
             ) from None
         runner = CommandRunner(self.machine, rules_of(kind), transaction, partial(unknown_command, root), failed)
@@ -67,13 +67,13 @@ class Tentative:
 
     def _begin(self, state: StoredState, stored_names: dict[str, bytes], others: int) -> None:
         self._state = state
-        self.journal = Journal(state.sections(), stored_names, MOST_CALL_BYTES, MOST_COMMIT_BYTES)
+        self.journal = Journal(state.sections(), stored_names, MOST_CALL_BYTES, MOST_WRITE_SET_BYTES)
         self.leave_room(others)
 
     def leave_room(self, others: int) -> None:
-        """Notes how many bytes of the open commit the other state machines of the group have taken."""
+        """Notes how many bytes of the open write set the other state machines of the group have taken."""
         self._others = others
-        self.journal.set_limit(max(MOST_COMMIT_BYTES - others, 0))
+        self.journal.set_limit(max(MOST_WRITE_SET_BYTES - others, 0))
 
     def lay_out(self, layout: bytes) -> None:
         """Gives the state another layout. No code may run afterwards. Raises ValueError, and has then changed nothing."""
@@ -88,7 +88,7 @@ class Tentative:
         return self._state.chores.count > 0
 
     def do_chores(self) -> None:
-        """Does one page, if any. Call this before the calls of a commit. After an exception, drop this object."""
+        """Does one page, if any. Call this before the calls of a write set. After an exception, drop this object."""
         self.leave_room(self._others)
         for section in do_page(self._state):
             section.write_to(self.journal, False)

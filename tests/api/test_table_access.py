@@ -218,7 +218,7 @@ async def test_plain_bytes_are_no_built_in_call(group: Any, tables: Any) -> None
 
 
 @at_node_and_client
-async def test_only_one_of_two_changes_in_a_commit_wins(group: Any, tables: Any) -> None:
+async def test_only_one_of_two_changes_in_a_write_set_wins(group: Any, tables: Any) -> None:
     row, last_id = await tables.get("users", 1), await tables.get("last_id")
     for rivals in [row.to_update(town="Oslo"), row.to_delete()], [last_id.to_put(8), last_id.to_put(9)]:
         outcomes = await asyncio.gather(*map(tables.change, rivals), return_exceptions=True)

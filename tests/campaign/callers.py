@@ -81,8 +81,8 @@ class CallersCluster(SimCluster):
 
     def _reopen_if_asked(self, alarm: Alarm) -> None:
         """Opens a node again if its alarm asks for it, as ``paxos run`` does."""
-        has_no_commit = alarm.kind == "command-failed" and alarm.instance is None
-        if alarm.kind == "bug" or has_no_commit:
+        has_no_write_set = alarm.kind == "command-failed" and alarm.instance is None
+        if alarm.kind == "bug" or has_no_write_set:
             raise Violation(f"node {alarm.node_id} has an alarm: {alarm.text}") from alarm.error
         if alarm.cause == "place-taken":
             self.faults.reopen(self.cluster.replicas[alarm.node_id - 1])

@@ -37,9 +37,9 @@ from paxos.errors import (
     VersionRefused,
 )
 from paxos.group.system.answers import MAX_RESULT_BYTES, AnswerCode
-from paxos.group.system.records import Commit
+from paxos.group.system.records import WriteSet
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
-from paxos.offline.commit_history import CallReader, CommittedCall, RowChange
+from paxos.offline.write_set_history import CallReader, LoggedCall, RowChange
 from paxos.testing.cluster import Violation
 from paxos.testing.faults import Fault
 from paxos.testing.loop import take_time
@@ -259,7 +259,7 @@ def judge(notes: Notes, entries: Sequence[int]) -> None:
     _judge_keys(notes, places)
 
 
-def judge_history(notes: Notes, entries: Sequence[int], calls: Iterable[CommittedCall]) -> None:
+def judge_history(notes: Notes, entries: Sequence[int], calls: Iterable[LoggedCall]) -> None:
     """Checks that the history of a typed group has each entry with its own result, and each answer. Raises Violation."""
     values = {request.number: request.value for request in notes.requests}
     errors, place = set(), 0
@@ -268,7 +268,7 @@ def judge_history(notes: Notes, entries: Sequence[int], calls: Iterable[Committe
             errors.add(call.error)
         elif call.command == "enter" and place < len(entries):  # a late call may follow the last read
             change = RowChange("put", "entries", place, entries[place])
-            if call != CommittedCall(0, "enter", _result(values[entries[place]], place), None, [change]):
+            if call != LoggedCall(0, "enter", _result(values[entries[place]], place), None, [change]):
                 raise Violation(f"the history shows request {entries[place]} as {call!r:.400}")
             place += 1
     if place < len(entries):
@@ -349,23 +349,25 @@ class ClientCalls:
         self._keyless: dict[bytes, bool] = {}  # for each value of a client's batch: whether it has reached a node
         sim.connections.watch_requests(self._count_repetitions)
         self._histories: defaultdict[int, CallReader] = defaultdict(CallReader)  # by the id of the group
-        self._watch_commits()
+        self._watch_write_sets()
 
-    def _watch_commits(self) -> None:
+    def _watch_write_sets(self) -> None:
         """Collects the valid write sets during the run, because the logs drop them at each checkpoint."""
         cluster = self._sim.cluster
-        compare = cluster.compare_commit
-        assert not cluster.commits
+        compare = cluster.compare_write_set
+        assert not cluster.write_sets
 
-        def collect(node: int, group: int, instance: int, commit: Commit, checksums: Mapping[int, int] | None) -> None:
-            if checksums is not None and (group, instance, commit.id) not in cluster.commits:
-                self._histories[group].add(commit)
-                for request in commit.requests:
+        def collect(
+            node: int, group: int, instance: int, write_set: WriteSet, checksums: Mapping[int, int] | None
+        ) -> None:
+            if checksums is not None and (group, instance, write_set.id) not in cluster.write_sets:
+                self._histories[group].add(write_set)
+                for request in write_set.requests:
                     if not_run := request.outcomes.count(AnswerCode.NOT_RUN):
                         self.hits["batches split" if not_run < len(request.outcomes) else "batches not begun"] += 1
-            compare(node, group, instance, commit, checksums)
+            compare(node, group, instance, write_set, checksums)
 
-        cluster.compare_commit = collect  # type: ignore[method-assign]
+        cluster.compare_write_set = collect  # type: ignore[method-assign]
 
     async def run(self) -> None:
         """Runs the workload until the faults end, and judges all groups. Raises Violation."""
@@ -438,7 +440,7 @@ class ClientCalls:
                 await asyncio.sleep(dice.choice([0, 0.01, 0.1]))
 
     def _burst(self, caller: Caller, group: str) -> None:
-        """Begins slow calls at once, so that they share a batch. Most batches take longer than one commit may."""
+        """Begins slow calls at once, so that they share a batch. Most batches take longer than one write set may."""
         dice = self._dice
         how = dice.choice(["execute", "execute with a key", "execute_many", "propose", "propose_many"])
         self.hits[f"bursts of {how} at {'clients' if caller.is_client else 'nodes'}"] += 1

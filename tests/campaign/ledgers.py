@@ -97,7 +97,7 @@ class AnyLedger(Replicated):
     emits = Entry
     listed: Table[int, Entry]
     due: tuple[float, ...] = ()
-    payload: bytes = b""  # of the last entry. A large one makes its commit travel in parts
+    payload: bytes = b""  # of the last entry. A large one makes its write set travel in parts
     ticket: Ticket | None = None
     strained: str = ""  # the last request that has met its host. The timers meet it, too
 
@@ -132,7 +132,7 @@ class AnyLedger(Replicated):
 
     @command
     def poison(self) -> None:
-        """No node can apply its commit. ``judge`` finds the entry if a node keeps a part of it."""
+        """No node can apply its write set. ``judge`` finds the entry if a node keeps a part of it."""
         self.emit(TOPIC, self.note(POISON, b""))
 
     @command

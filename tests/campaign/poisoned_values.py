@@ -20,17 +20,17 @@ from paxos.errors import ConfigError, PaxosError, UnknownGroup
 from paxos.testing.simcluster import SimCluster
 from paxos.typed.tables.applied_state import AppliedState
 
-__all__ = ["POISON", "Poisoned", "SkippingOperator", "poisoning_commits"]
+__all__ = ["POISON", "Poisoned", "SkippingOperator", "poisoning_write_sets"]
 
 #: The request of the value that no node can apply.
 POISON: Final = "poisoned request"
 
 
 class Poisoned(Exception):
-    """A bug that makes every node fail at a value or a commit."""
+    """A bug that makes every node fail at a value or a write set."""
 
 
-def poisoning_commits() -> AbstractContextManager[object]:
+def poisoning_write_sets() -> AbstractContextManager[object]:
     """Makes each node fail after the changes of a poisoned request. No command can cause this, only a bug of the library."""
     apply_changes = AppliedState.apply_changes
 

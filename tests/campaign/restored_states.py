@@ -19,13 +19,13 @@ from campaign.sql_writers import SimDatabase
 from campaign.workload import Registers
 from paxos.errors import PaxosError, StateMachineFailed
 from paxos.group.system.machines import Machines, ValueHeld
-from paxos.group.system.records import Commit
+from paxos.group.system.records import WriteSet
 from paxos.machine.statemachine import StateMachine
 from paxos.offline.backups.archive_reader import ArchiveSource
 from paxos.offline.replay import replica
 from paxos.testing.cluster import Cluster, Violation
-from paxos.typed.commits._commit_applier import commits_of
 from paxos.typed.replicated import applied_state
+from paxos.typed.write_sets._write_set_applier import write_sets_of
 
 __all__ = ["RestoredRegisters", "entries_in", "judge_state", "length_of"]
 
@@ -41,7 +41,7 @@ class RestoredRegisters(Registers):
 def length_of(cluster: Cluster, group: int) -> int:
     """Returns the number of instances of a group that some node has applied."""
     recorded = min((len(history) for (id_, _), history in cluster.histories.items() if id_ == group), default=0)
-    # The history of a typed group ends with its last commit.
+    # The history of a typed group ends with its last write set.
     sides = [side for each in cluster.replicas if (side := each.side(group)) and side.applier.machines.is_typed]
     return max([recorded, *(side.applied + 1 for side in sides)])
 
@@ -68,12 +68,12 @@ def judge_state(cluster: Cluster, source: ArchiveSource, code: Any, settled: boo
                 raise Violation(f"instance {instance} gives {results!r}, but the nodes had {old!r}")
         return results
 
-    def compare_commit(instance: int, commit: Commit, is_valid: bool) -> None:
-        states = commits_of(copy.state.system).states
+    def compare_write_set(instance: int, write_set: WriteSet, is_valid: bool) -> None:
+        states = write_sets_of(copy.state.system).states
         checksums = {id_: state.checksum() for id_, state in states.items()} if is_valid else None
-        hits["commits compared"] += 1
-        if (old := cluster.commits.get((source.id, instance, commit.id), checksums)) != checksums:
-            raise Violation(f"a commit of instance {instance} gives {checksums}, but the nodes had {old}")
+        hits["write sets compared"] += 1
+        if (old := cluster.write_sets.get((source.id, instance, write_set.id), checksums)) != checksums:
+            raise Violation(f"a write set of instance {instance} gives {checksums}, but the nodes had {old}")
 
     # With a revision, the replay also compares the checksums of results and states that the nodes have put into the log.
     with replica(code, source, revision=0) as copy:
@@ -82,7 +82,7 @@ def judge_state(cluster: Cluster, source: ArchiveSource, code: Any, settled: boo
             copy.restore(source.store, manifest)
         version = max(copy.state.agreed.in_force, 1)
         if copy.state.is_typed:
-            commits_of(copy.state.system).watchers.append(compare_commit)
+            write_sets_of(copy.state.system).watchers.append(compare_write_set)
         else:
             copy.state._apply_one = apply_one  # type: ignore[method-assign]
         try:

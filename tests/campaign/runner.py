@@ -45,7 +45,7 @@ from campaign.leases import Leases, lease_of
 from campaign.long_logs import TRIMMED_WITHIN_SECONDS, logs_over_budget
 from campaign.many_groups import KIND, ManyGroups, groups_of, least_window
 from campaign.member_changes import Moves, Operator
-from campaign.poisoned_values import poisoning_commits
+from campaign.poisoned_values import poisoning_write_sets
 from campaign.restarts import small_pages
 from campaign.restored_states import RestoredRegisters
 from campaign.restores import restore_archive, run_with_restore
@@ -171,7 +171,7 @@ class Outcome:
         self.world = Counter(cluster.world.counts())
         self.seconds = (cluster.now - start) / SECOND
         self.world["lives with links"] = int(bool(cluster.links))
-        self.world["void commits"] = sum(checksums is None for checksums in cluster.commits.values())
+        self.world["void write sets"] = sum(checksums is None for checksums in cluster.write_sets.values())
         self.events = self.world["events"]
         self.chosen = cluster.world.chosen
         self.elections = cluster.world.ballots
@@ -374,7 +374,7 @@ def run(
     try:
         with (
             quiet(),
-            poisoning_commits(),
+            poisoning_write_sets(),
             archiving(seed) if archived else nullcontext() as archives,
         ):
             runs = {

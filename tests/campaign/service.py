@@ -604,7 +604,7 @@ class Service:
         self.hits["calls that have run again"] += strain.runs > 1
 
     async def _peek(self) -> None:
-        """Makes stale reads at all nodes. ``judge`` finds it if one shows an entry of a commit that turns out void."""
+        """Makes stale reads at all nodes. ``judge`` finds it if one shows an entry of a write set that turns out void."""
         sim, dice = self._sim, random.Random(f"peek {self._sim.seed}")
         while sim.now < sim.seconds:
             await asyncio.sleep(dice.expovariate(5))

@@ -1,6 +1,6 @@
 """A part of the workload ``service``: a tenant whose class gets other arguments on some nodes, and after restarts (rule 38).
 
-The first commit has the fee of its leader. All answers must show this fee, whichever node leads later.
+The first write set has the fee of its leader. All answers must show this fee, whichever node leads later.
 """
 
 from __future__ import annotations

@@ -186,7 +186,7 @@ class Subscribers(Scene):
         return [Item(topic, self._requests, self.dice.random() < refused) for topic in topics]
 
     def _is_narrow(self) -> bool:
-        """Whether a commit of large events would travel for a minute: in instances of 1 KiB, over links with a long delay."""
+        """Whether a write set of large events would travel for a minute: in instances of 1 KiB, over links with a long delay."""
         return bool(self.sim.cluster.links) and self.sim.cluster.node_options.tuning.batch_bytes <= 1 << 10
 
     async def operate(self, caller: Caller) -> None:

@@ -9,7 +9,7 @@ from typing import Final
 
 from campaign.watched_branches import running_requests_with
 from paxos.testing.cluster import Cluster
-from paxos.typed.commits._branch import Branch
+from paxos.typed.write_sets._branch import Branch
 
 __all__ = ["FATES", "STRAINED", "STRAINS", "HostError", "Strain", "meet_host", "straining_hosts"]
 

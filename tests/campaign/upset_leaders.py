@@ -1,4 +1,4 @@
-"""A part of the workloads with typed classes: records that make the commits of a leader void, and blocked leaders."""
+"""A part of the workloads with typed classes: records that make the write sets of a leader void, and blocked leaders."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from paxos.group.tasks.completion import NOBODY
 from paxos.testing.cluster import SECOND
 from paxos.testing.faults import Fault
 from paxos.testing.simcluster import SimCluster
-from paxos.typed.commits.commit_sender import CommitSender
+from paxos.typed.write_sets.write_set_sender import WriteSetSender
 
 __all__ = ["upset_leaders"]
 
@@ -26,7 +26,7 @@ BLOCKED_SECONDS: Final = 0.05, 0.9, 1.2, 3.0
 
 async def upset_leaders(sim: SimCluster, groups: Sequence[str], hits: Counter[str]) -> None:
     """Works until the faults end. The caller keeps the names in ``groups`` up to date."""
-    await asyncio.gather(_change_bases(sim, groups, hits), _overtake_commits(sim), _block_leaders(sim, hits))
+    await asyncio.gather(_change_bases(sim, groups, hits), _overtake_write_sets(sim), _block_leaders(sim, hits))
 
 
 async def _change_bases(sim: SimCluster, groups: Sequence[str], hits: Counter[str]) -> None:
@@ -48,18 +48,18 @@ async def _change_bases(sim: SimCluster, groups: Sequence[str], hits: Counter[st
             hits["bases changed"] += 1
 
 
-async def _overtake_commits(sim: SimCluster) -> None:
-    """In half of the runs, puts such a record just before some commits. A random time would rarely hit that moment."""
+async def _overtake_write_sets(sim: SimCluster) -> None:
+    """In half of the runs, puts such a record just before some write sets. A random time would rarely hit that moment."""
     dice = random.Random(f"overtaken {sim.seed}")
-    share, send = dice.choice([0, 0, 0.05, 0.3]), CommitSender.send
+    share, send = dice.choice([0, 0, 0.05, 0.3]), WriteSetSender.send
 
-    def send_late(sender: CommitSender, *arguments: Any) -> None:
+    def send_late(sender: WriteSetSender, *arguments: Any) -> None:
         if dice.random() < share:
             with suppress(Refused):
                 sender.proposals.submit_record(NOBODY, Quota(0).encode(), 1)
         send(sender, *arguments)
 
-    with patch.object(CommitSender, "send", send_late):
+    with patch.object(WriteSetSender, "send", send_late):
         await asyncio.sleep(sim.seconds - sim.now)
 
 

@@ -6,12 +6,12 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from unittest.mock import patch
 
-from paxos.typed.commits import committer
-from paxos.typed.commits._branch import Branch
+from paxos.typed.write_sets import write_set_maker
+from paxos.typed.write_sets._branch import Branch
 
 
 def running_requests_with(
     run: Callable[[Branch, int, list[bytes], int | None], None],
 ) -> AbstractContextManager[object]:
     """New branches call ``run`` in place of ``Branch.run``. That class is compiled, so it cannot be patched."""
-    return patch.object(committer, "Branch", type("WatchedBranch", (Branch,), {"run": run}))
+    return patch.object(write_set_maker, "Branch", type("WatchedBranch", (Branch,), {"run": run}))

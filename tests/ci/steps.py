@@ -86,9 +86,9 @@ INTERNALS: Final = (
 )  # fmt: skip
 EXPLORED_CORE: Final = "tests/proof/test_model_checker.py"
 EXPLORED_NODES: Final = "tests/proof/test_explore_groups.py"
-EXPLORED_COMMITS: Final = "tests/proof/test_explore_commits.py"
+EXPLORED_WRITE_SETS: Final = "tests/proof/test_explore_write_sets.py"
 SEARCHED_CORE: Final = "tests/proof/test_explore_changes.py", "tests/proof/test_search.py"
-EXPLORED: Final = EXPLORED_CORE, *SEARCHED_CORE, EXPLORED_NODES, EXPLORED_COMMITS
+EXPLORED: Final = EXPLORED_CORE, *SEARCHED_CORE, EXPLORED_NODES, EXPLORED_WRITE_SETS
 DOCS: Final = (
     "tests/project/test_bytes_page.py",
     "tests/project/test_docs.py",
@@ -117,10 +117,10 @@ LONG: Final = [
          (*CORE, *JUDGES, *compiled("paxos/native/engine", "paxos/native/log"), "paxos/group/checks/*.py",
           "paxos/group/members/*.py", "paxos/group/system/**/*.py", "paxos/group/tasks/*.py",
           "tests/proof/bare_nodes.py", "tests/proof/explore_*.py", EXPLORED_NODES)),
-    Step("explore-commits", 200, f'{PROOFS} PART="not nightly" TESTS={EXPLORED_COMMITS}',
-         ("paxos/typed/commits/*.py", "paxos/typed/releases/*.py", "paxos/group/system/*.py", "paxos/typed/tentative.py",
-          *compiled("paxos/group", "paxos/typed/commits", "paxos/typed/tables"), "tests/proof/commit_*.py",
-          "tests/proof/explore_commits.py", EXPLORED_COMMITS)),
+    Step("explore-write-sets", 200, f'{PROOFS} PART="not nightly" TESTS={EXPLORED_WRITE_SETS}',
+         ("paxos/typed/write_sets/*.py", "paxos/typed/releases/*.py", "paxos/group/system/*.py", "paxos/typed/tentative.py",
+          *compiled("paxos/group", "paxos/typed/write_sets", "paxos/typed/tables"), "tests/proof/write_set_*.py",
+          "tests/proof/explore_write_sets.py", EXPLORED_WRITE_SETS)),
     Step("known-inputs", 90, f'{FUZZ} ARGS="--runs 0"', (*CYTHON, "tests/fuzz/*.*", "tests/fuzz/corpus/*")),
     Step("cython-mutants", 150, f'{MUTANTS} PART="compiled and not nightly"', mutated(".pyx")),
     Step("python-mutants", 150, f'{MUTANTS} PART="not compiled and not nightly"', mutated(".py")),

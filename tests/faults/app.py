@@ -30,7 +30,7 @@ def finish(kind: str) -> Ticket:
     """Ends a command that has changed its rows. After an exception, the transaction must take the changes back."""
     if kind == "undo":
         raise Undone
-    if kind.startswith("slow"):  # a few of them take longer than one commit may
+    if kind.startswith("slow"):  # a few of them take longer than one write set may
         time.sleep(0.02)
     if kind == "long":  # the interruption comes up to 0.7 s after the limit
         for _ in range(random.randint(3, 60)):

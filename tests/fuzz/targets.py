@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from fuzz import app_seeds, commits, seeds
+from fuzz import app_seeds, seeds, write_sets
 
 
 @dataclass(frozen=True)
@@ -110,8 +110,8 @@ TARGETS = {
         "typed", (*ROWS, "typed/tables/_journal", "typed/tables/applied_state", *CHORES), app_seeds.changes, 8192,
         ("typed/tables/_journal.pyx:_read_sized", " or size > end - at[0]", ""),
     ),
-    "commits": Target(
-        "commits", (*SYSTEM, "group/system/[ckp]*", "group/system/records"), commits.seeds, 8192,
+    "write_sets": Target(
+        "write_sets", (*SYSTEM, "group/system/[ckp]*", "group/system/records"), write_sets.seeds, 8192,
         ("group/system/key_table.py:_repeat", "is None:", "is False:"),
     ),
     "tables": Target(

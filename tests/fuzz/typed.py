@@ -26,7 +26,7 @@ Box().snapshot(_empty := io.BytesIO())
 FORMAT = _empty.getvalue()[:4]
 HOLDER = held_by(Holder()).layout()
 NO_CHORES = 0, ()
-FIRST_COMMIT = LoneLeader(Sorted()).changes
+FIRST_WRITE_SET = LoneLeader(Sorted()).changes
 
 
 def _has_known_cost(data: bytes) -> bool:
@@ -125,9 +125,9 @@ def _use(table: paxos.Table[Any, Any]) -> None:
 
 
 def changes(data: bytes) -> None:
-    """The input has the changes of a commit. If a node applies them, it can save and restore its state, and list them."""
+    """The input has the changes of a write set. If a node applies them, it can save and restore its state, and list them."""
     state, restored = AppliedState(), AppliedState()
-    state.apply_changes(FIRST_COMMIT, max)
+    state.apply_changes(FIRST_WRITE_SET, max)
     try:
         state.apply_changes(data, max)
     except ValueError:

@@ -221,7 +221,7 @@ def play(run: Run, counted: Counted, end: Callable[[], object] = lambda: None) -
     with ExitStack() as stack:
         # The simulator's wrapper has a method `validate`. With it, proposals would not take the path of a real node.
         stack.enter_context(patch("paxos.testing.cluster.watched", lambda replica, key, machine: machine))
-        stack.enter_context(patch("paxos.testing.cluster.commits_of"))  # the simulator compares each commit
+        stack.enter_context(patch("paxos.testing.cluster.write_sets_of"))  # the simulator compares each write set
         # The simulator's clock traces each line of a command. That of a real node has a timer.
         stack.enter_context(patch("paxos.testing.cluster.CallClock", partial(CallClock, lambda seconds, tick: None)))
         stack.enter_context(patch("paxos.testing.connections.IN_PIECES_SHARE", 0))

@@ -129,7 +129,7 @@ async def replacement(sites: Sites) -> None:
 
 async def new_node(sites: Sites) -> None:
     size = 6 << 20
-    await sites.node(1).execute(Shop.fill(size), timeout=2 * size / sites.link.rate)  # its commit has all bytes
+    await sites.node(1).execute(Shop.fill(size), timeout=2 * size / sites.link.rate)  # its write set has all bytes
     while not all(node.status().result().first_instance for node in sites.nodes):
         await sites.node(1).execute_many([Shop.weigh(bytes(60_000))] * 9)
         await asyncio.gather(*[node.admin.checkpoint() for node in sites.nodes])

@@ -85,7 +85,7 @@ def test_an_alarm_names_the_group_that_blocks_the_applying_thread(
 
 def test_a_second_group_that_blocks_right_after_the_first_is_named_too() -> None:
     """The regular work does not run between the two."""
-    groups = {id_: Mock(closed=False, committer=None) for id_ in range(3)}
+    groups = {id_: Mock(closed=False, write_set_maker=None) for id_ in range(3)}
     for group in groups.values():
         group.applier.by_id = {}
     due: list[Callable[[], None]] = []

@@ -1,4 +1,4 @@
-"""The tools read, check and recover a log of commits without the user's class (rule 86)."""
+"""The tools read, check and recover a log of write sets without the user's class (rule 86)."""
 
 from __future__ import annotations
 
@@ -135,7 +135,7 @@ def test_the_history_has_names_outcomes_and_rows(tmp_path: Path, tool: Tool) -> 
     assert tool("history", "--backup", tmp_path / "archive").startswith(tool("history", "--path", data))
     assert not any(b"password" in each.read_bytes() for each in data.glob("log/*.seg"))
     instance = tool("history", "--path", data, "--command", "cancel").partition(".")[0]
-    assert re.search(r"commit \w+ on base \w+, calls=2.*\n.*the receipt", tool("log", data, "--instance", instance))
+    assert re.search(r"write set \w+ on base \w+, calls=2.*\n.*the receipt", tool("log", data, "--instance", instance))
     with pytest.raises(paxos.ConfigError, match="changed rows and no calls"):
         chosen_values(data, 0)
 
@@ -164,9 +164,9 @@ def test_a_trial_needs_no_code_and_compares_the_rows(
 @pytest.mark.parametrize(
     ("lost", "kept"),
     [(b"nothing is lost", "abcd"), (b"second", "a"), (ValuePart.PREFIX + b"\x01\0\0\0", "ab")],
-    ids=["nothing", "a commit", "a part"],
+    ids=["nothing", "a write set", "a part"],
 )
-def test_a_recovery_applies_no_commit_without_its_base(tmp_path: Path, tool: Tool, lost: bytes, kept: str) -> None:
+def test_a_recovery_applies_no_write_set_without_its_base(tmp_path: Path, tool: Tool, lost: bytes, kept: str) -> None:
     """In one instance, the survivor has only the no-op of an earlier ballot."""
     with opened(tmp_path / "data") as node:
         for name, text in zip("abcd", ["x", "second", random.Random(1).randbytes(600_000).hex(), "x"], strict=True):
@@ -181,9 +181,9 @@ def test_a_recovery_applies_no_commit_without_its_base(tmp_path: Path, tool: Too
     old.close()
     with Recovery(old.dirs(3)) as recovery:
         new = Path(make_cluster(recovery, tmp_path / "new", [1]).directories[1])
-    assert len(calls(tool, "--path", new, "--command", "note")) == len(kept), "the history has no void commit"
+    assert len(calls(tool, "--path", new, "--command", "note")) == len(kept), "the history has no void write set"
     with opened(new) as node:
         assert node.read(Shop.names(), timeout=DEADLINE) == [*kept, "first"]
-        # The key of a void commit is still free.
+        # The key of a void write set is still free.
         assert node.execute(Shop.note("d", "x"), key="d", timeout=DEADLINE) == len({*kept, "d", "first"})
     tool("verify", "--trial", new)

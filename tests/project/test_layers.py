@@ -281,7 +281,7 @@ def test_folders_on_top_use_only_public_names_and_their_interface(folder: str) -
         ("recipes/lock.py", "self._paxos_refuse(value)"),
         ("cli/run.py", "from paxos.group.tasks.runner import run_call"),
         ("cli/run.py", "from paxos import machine"),
-        ("typed/commits/committer.py", "from paxos.group.applying.fetcher import Fetcher"),
+        ("typed/write_sets/write_set_maker.py", "from paxos.group.applying.fetcher import Fetcher"),
     ],
 )
 def test_a_use_beyond_the_interface_is_found(file: str, text: str) -> None:

@@ -47,7 +47,7 @@ class Node:
     """When its newest grant of a lease ends, in ns of its own clock."""
     reading: bool
     requests: int
-    """The number of requests that it could answer with the move ``commit``."""
+    """The number of requests that it could answer with the move ``propose_write_set``."""
     unsynced_records: int
     forwarded_to: tuple[int, int] | None
     """The ballot to which it has forwarded its oldest open chunk."""
@@ -143,9 +143,9 @@ class BareCluster:
 
     def write(self, node: int, *, timeout_ms: int = ...) -> None: ...
     def request(self, node: int, *, timeout_ms: int = ...) -> None:
-        """A call of a typed class, which needs the move ``commit`` at a leader."""
+        """A call of a typed class, which needs the move ``propose_write_set`` at a leader."""
 
-    def commit(self, node: int, *, skip: int = 0) -> None:
+    def propose_write_set(self, node: int, *, skip: int = 0) -> None:
         """The node answers the requests that it has got, except the oldest ``skip``."""
 
     def read(self, node: int) -> None: ...

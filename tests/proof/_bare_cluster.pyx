@@ -27,14 +27,14 @@ from paxos.native.protocol._replica cimport (
 )
 from paxos.native.protocol._sleep cimport sleep_end
 from paxos.native.protocol._types cimport (
-    ALPHA, Ballot, COMMITS_ID, ChunkHead, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_LEADERSHIP, EFFECT_LOG, EFFECT_READ,
-    EFFECT_READ_INDEX, EFFECT_REQUEST, EFFECT_SEND, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORWARD,
-    FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_LEARN, FRAME_LEARNED, FRAME_PREPARE,
-    FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY, FRAME_REJECT,
-    FRAME_TRANSFER, Form, Frame, Learned, MEMBER_LEARNER, MEMBER_OBSERVER, MEMBER_VOTER, Member, Membership, NO_ROW,
-    PrevoteReply, RECEIPT_KIND, RECORD_ACCEPT, RECORD_BASE, RECORD_FORMATION, RECORD_IDENTITY, RECORD_LEARN, REQUEST_ID,
-    Receipt, Record, RecordIdentity, SETTLE_UNKNOWN, VALUE_BATCH, VALUE_CHANGE, Value, ValueHead, ballot_compare, bit,
-    incarnation_tag_of, is_quorum, value_new, voters_at,
+    ALPHA, Ballot, ChunkHead, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_LEADERSHIP, EFFECT_LOG,
+    EFFECT_READ, EFFECT_READ_INDEX, EFFECT_REQUEST, EFFECT_SEND, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_ACCEPTED,
+    FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_LEARN, FRAME_LEARNED,
+    FRAME_PREPARE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY,
+    FRAME_REJECT, FRAME_TRANSFER, Form, Frame, Learned, MEMBER_LEARNER, MEMBER_OBSERVER, MEMBER_VOTER, Member,
+    Membership, NO_ROW, PrevoteReply, RECEIPT_KIND, RECORD_ACCEPT, RECORD_BASE, RECORD_FORMATION, RECORD_IDENTITY,
+    RECORD_LEARN, REQUEST_ID, Receipt, Record, RecordIdentity, SETTLE_UNKNOWN, VALUE_BATCH, VALUE_CHANGE, Value,
+    ValueHead, WRITE_SETS_ID, ballot_compare, bit, incarnation_tag_of, is_quorum, value_new, voters_at,
 )
 from paxos.testing cimport _world
 from paxos.testing._judge cimport (
@@ -646,12 +646,12 @@ cdef class BareCluster:
     def request(self, uint32_t node, *, uint32_t timeout_ms=1_000_000):
         self._submit(self._node(node), REQUEST_ID, 2, b"\14" + bytes(19), b"", <int64_t>timeout_ms * MS)
 
-    def commit(self, uint32_t node, *, uint32_t skip=0):
+    def propose_write_set(self, uint32_t node, *, uint32_t skip=0):
         cdef Node n = self._node(node)
         cdef bytes receipts = b"".join(n.receipts[skip:])
         del n.receipts[skip:]
         if receipts:
-            self._submit(n, COMMITS_ID, 1, bytes(4), receipts, <int64_t>1_000_000 * MS)
+            self._submit(n, WRITE_SETS_ID, 1, bytes(4), receipts, <int64_t>1_000_000 * MS)
 
     def read(self, uint32_t node):
         cdef Node n = self._node(node)
@@ -790,7 +790,7 @@ cdef Written _prune(list disk):
 cdef bytes _receipt(const Value *request, uint64_t round):
     cdef Receipt receipt
     memcpy(&receipt.head, request.data, sizeof(ChunkHead))
-    receipt.head.size, receipt.head.count, receipt.head.machine = sizeof(Receipt) - sizeof(ChunkHead), 1, COMMITS_ID
+    receipt.head.size, receipt.head.count, receipt.head.machine = sizeof(Receipt) - sizeof(ChunkHead), 1, WRITE_SETS_ID
     receipt.length, receipt.kind, receipt.values, receipt.round = receipt.head.size - 4, RECEIPT_KIND, 1, round
     return (<char *>&receipt)[:sizeof(Receipt)]
 

@@ -166,7 +166,7 @@ class Adversary:
                 self._move("connect", node.id, str(leader.id))
         for _ in range(2):
             self._talk_calmly(leader, set(leader.members))
-            self._move("commit", leader.id)
+            self._move("propose_write_set", leader.id)
 
     def _outvote(self, holder: Node) -> None:
         """The voters whose grants end first elect a rival of a lease holder, as early as they can."""
@@ -459,7 +459,7 @@ class Adversary:
         if node is None or self._chance(0.6):
             self._propose("request")
             return
-        self._move("commit", node.id, skip=int(self._chance(0.2)))
+        self._move("propose_write_set", node.id, skip=int(self._chance(0.2)))
         self._talk(node, self._hearers(node))
 
     def _read(self) -> None:

@@ -99,7 +99,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import partial
 
-from proof import explore_commits, explore_groups, explore_votes
+from proof import explore_groups, explore_votes, explore_write_sets
 from proof._model_checker import ModelChecker
 
 PREVOTE = 16
@@ -610,7 +610,7 @@ def _frame(frame: bytes) -> str:
 
 # ---- the command line ----
 
-OF_NODES = explore_groups.SCOPES | explore_votes.SCOPES | explore_commits.SCOPES
+OF_NODES = explore_groups.SCOPES | explore_votes.SCOPES | explore_write_sets.SCOPES
 
 
 def explore_named(name: str, most: int = 0, *, progress: bool = False) -> Result | explore_groups.Result:
@@ -655,15 +655,15 @@ def main(arguments: list[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     if options.list:
         print("Scopes that the tests run:\n" + _listing(CI) + "\nLarger scopes:\n" + _listing(LARGE))
-        print("Scopes with two groups on one log, with the votes in Python, and with commits:")
+        print("Scopes with two groups on one log, with the votes in Python, and with write sets:")
         for scope in OF_NODES.values():
-            print(f"  {scope.name:<15} {scope.about}")
+            print(f"  {scope.name:<18} {scope.about}")
         return 0
     if unknown := [name for name in options.scopes if name not in SCOPES and name not in OF_NODES]:
         parser.error(f"no such scope: {', '.join(unknown)} (see --list)")
     failed = False
     for name in options.scopes or [
-        scope.name for scope in (*CI, *explore_groups.CI, *explore_votes.CI, *explore_commits.CI)
+        scope.name for scope in (*CI, *explore_groups.CI, *explore_votes.CI, *explore_write_sets.CI)
     ]:
         result = explore_named(name, options.max_states, progress=sys.stderr.isatty())
         print(result, flush=True)

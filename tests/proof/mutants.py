@@ -21,7 +21,7 @@ from proof.mutants_drops import DROPS
 from proof.mutants_eligibility import ELIGIBILITY
 from proof.mutants_events import EVENTS
 from proof.mutants_expiry import EXPIRY
-from proof.mutants_explored_commits import EXPLORED_COMMITS
+from proof.mutants_explored_write_sets import EXPLORED_WRITE_SETS
 from proof.mutants_flow import FLOW
 from proof.mutants_groups import GROUPS
 from proof.mutants_invariants import INVARIANTS
@@ -598,7 +598,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "group/group_runtime.py:is_up_to",
         " and not has_requests",
         "",
-        hunt="test typed/commits/test_committer.py",
+        hunt="test typed/write_sets/test_write_set_maker.py",
     ),
     Mutant(
         "chain-forgets-the-instance",
@@ -739,7 +739,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *CLIENTS,
     *DEPLOYMENTS,
     *TABLES,
-    *EXPLORED_COMMITS,
+    *EXPLORED_WRITE_SETS,
     *ELIGIBILITY,
     *DROPS,
     *SCHEMA,

@@ -267,7 +267,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "violation-uses-its-key",
         "84: a command of a batch that does not fit uses up its key",
-        "typed/commits/_branch.pyx:_run_keyed",
+        "typed/write_sets/_branch.pyx:_run_keyed",
         "any(map(is_refusal, results))",
         "False",
         hunt="test node/calls/test_keyed_batches.py::test_a_command_that_does_not_fit_leaves_its_key_unused",

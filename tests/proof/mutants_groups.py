@@ -213,7 +213,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "paused-timers-run",
         "43: a paused group runs the timers of the user",
-        "typed/commits/timers.py:run",
+        "typed/write_sets/timers.py:run",
         "not self._context.paused and ",
         "",
         hunt="test offline/backups/test_copies.py::test_a_copy_waits_for_its_operator",

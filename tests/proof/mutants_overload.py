@@ -13,7 +13,7 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
     Mutant(
         "batch-without-a-slice",
         "88: a batch holds the leader until its end",
-        "typed/commits/_commit_loop.pyx:_fill",
+        "typed/write_sets/_write_set_loop.pyx:_fill",
         "min(deadline, slice_end)",
         "deadline",
         hunt=_SPLIT + "test_a_batch_holds_the_leader_for_one_slice_and_its_first_results_come_at_once",
@@ -21,7 +21,7 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
     Mutant(
         "call-begins-after-its-deadline",
         "88: the leader runs the calls of callers that have gone",
-        "typed/commits/_commit_loop.pyx:_fill",
+        "typed/write_sets/_write_set_loop.pyx:_fill",
         "now < deadline",
         "now < deadline + 10**10",
         hunt=_SPLIT + "test_no_call_begins_after_its_deadline",
@@ -51,10 +51,10 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
         hunt=_SPLIT + "test_a_rest_with_keys_keeps_its_expiry_and_its_doubt",
     ),
     Mutant(
-        "timer-takes-the-whole-commit",
+        "timer-takes-the-whole-write-set",
         "88: each page of a timer lets only one request pass",
-        "typed/commits/_commit_loop.pyx:_fill",
-        "self._timers_ns >= COMMIT_NS",
+        "typed/write_sets/_write_set_loop.pyx:_fill",
+        "self._timers_ns >= WRITE_SET_NS",
         "False",
         hunt=_SPLIT + "test_a_timer_with_a_backlog_gets_half_of_the_time",
     ),
@@ -109,7 +109,7 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lease-waits-at-the-leader",
         "91: the renewal of a lock waits behind a burst",
-        "typed/commits/committer.py:_sort_backlog",
+        "typed/write_sets/write_set_maker.py:_sort_backlog",
         " or _may_overtake(request, urgent)",
         "",
         hunt=_QUEUE + "test_a_lease_overtakes_what_has_reached_the_leader_before_its_cost_was_known",
@@ -133,7 +133,7 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
     Mutant(
         "burst-stays-at-the-leader",
         "91: the calls of all nodes wait behind the burst of one",
-        "typed/commits/committer.py:_sort_backlog",
+        "typed/write_sets/write_set_maker.py:_sort_backlog",
         "> proposals.max_wait / 2",
         "< 0",
         hunt=_QUEUE + "test_the_leader_returns_a_burst_that_came_before_its_cost_was_known",

@@ -9,8 +9,8 @@ from proof.mutant import Mutant
 REQUESTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "receipt-of-an-old-ballot",
-        "87: a commit is proposed although the leader has refused its request",
-        "native/protocol/_requests.pyx:requests_admit_commit",
+        "87: a write set is proposed although the leader has refused its request",
+        "native/protocol/_requests.pyx:requests_admit_write_set",
         "receipt.round != r.ballot.round",
         "receipt.round > r.ballot.round",
         hunt="test native/engine/test_requests.py::test_a_receipt_counts_only_under_its_ballot",
@@ -19,7 +19,7 @@ REQUESTS: Final[tuple[Mutant, ...]] = (
         "answered-request-refused",
         "87: a leader refuses a request whose receipt it has proposed",
         "native/protocol/_proposer.pyx:_propose_batch",
-        "head.machine == COMMITS_ID",
+        "head.machine == WRITE_SETS_ID",
         "head.machine == REQUEST_ID",
         hunt="test native/engine/test_requests.py::test_a_request_is_not_refused_after_its_receipt_was_proposed",
     ),
@@ -40,12 +40,12 @@ REQUESTS: Final[tuple[Mutant, ...]] = (
         hunt="test native/engine/test_requests.py::test_only_a_request_that_python_has_got_expires_as_unknown",
     ),
     Mutant(
-        "forward-brings-a-commit",
-        "87: the leader proposes a commit of another node",
+        "forward-brings-a-write-set",
+        "87: the leader proposes a write set of another node",
         "native/protocol/_proposer.pyx:_may_be_forwarded",
-        "return head.machine != COMMITS_ID",
+        "return head.machine != WRITE_SETS_ID",
         "return True",
-        hunt="test native/protocol/test_proposer.py::test_a_forward_brings_no_commit_and_no_malformed_request",
+        hunt="test native/protocol/test_proposer.py::test_a_forward_brings_no_write_set_and_no_malformed_request",
     ),
     Mutant(
         "list-of-requests-loses-its-tail",
@@ -61,7 +61,7 @@ REQUESTS: Final[tuple[Mutant, ...]] = (
         "native/protocol/_proposer.pyx:proposer_forwarded",
         "r.queue_bytes + r.requests.bytes",
         "r.queue_bytes",
-        hunt="test native/engine/test_requests.py::test_limits_refuse_requests_but_no_commits",
+        hunt="test native/engine/test_requests.py::test_limits_refuse_requests_but_no_write_sets",
     ),
     Mutant(
         "bypassing-request-given-twice",
@@ -106,7 +106,7 @@ REQUESTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "commands-look-like-other-work",
         "78: the engine does not learn that the group's own command runs",
-        "typed/commits/_commit_loop.pyx:_commit",
+        "typed/write_sets/_write_set_loop.pyx:_make_write_set",
         "set_working(True)",
         "set_working(False)",
         hunt="test native/engine/test_busy_leader.py::test_a_slow_command_keeps_its_leader_even_beyond_stuck_limit",

@@ -74,7 +74,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "rows-wait-for-a-digest",
         "19: among many groups, a wrong row is found only after minutes",
-        "typed/commits/_commit_applier.pyx:_apply_commit",
+        "typed/write_sets/_write_set_applier.pyx:_apply_write_set",
         "(<Sections?>state).checksum() >> 1",
         "0",
         hunt="test group/checks/test_checks.py::test_one_different_row_stops_its_node",
@@ -97,7 +97,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "digest-lacks-the-state",
-        "19: a state that differs after its last commit goes unnoticed",
+        "19: a state that differs after its last write set goes unnoticed",
         "typed/tables/applied_state.py:digest",
         "self.checksum()",
         "0",

@@ -192,7 +192,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "timer-acquitted-without-a-run",
-        "64: a commit in which the timer is not due clears its count",
+        "64: a write set in which the timer is not due clears its count",
         "group/applying/deaths.py:run_alone",
         "is_logged or self.is_met",
         "True",
@@ -209,7 +209,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "poison-timer-tries-again",
         "64: a poison timer pauses only as long as one that has raised",
-        "typed/commits/timers.py:_pause",
+        "typed/write_sets/timers.py:_pause",
         "isinstance(error, ValueHeld)",
         "False",
         hunt=POISON + "test_a_poison_timer_pauses_until_it_is_resumed",

@@ -218,7 +218,7 @@ TABLES = (
         "typed/tables/_journal.pyx:put",
         "(rows, key)",
         "(None, key)",
-        hunt=_JOURNAL + "a_commit_has_only_the_last_large_row_that_counts",
+        hunt=_JOURNAL + "a_write_set_has_only_the_last_large_row_that_counts",
     ),
     Mutant(
         "zones-are-not-logged",

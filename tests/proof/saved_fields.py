@@ -89,7 +89,7 @@ LEFT_OUT: Final[dict[str, str]] = {
     "Replica.quiet_at": "the first group never sleeps",
     "Replica.requests": "no scope has requests",
     "Replica.given": "no scope has requests",
-    "Replica.last_commit": "no scope has requests",
+    "Replica.last_write_set": "no scope has requests",
     "Replica.python_paused": "no scope has requests",
     "Replica.python_works": "no scope has requests",
     "Replica.host_is_busy": "no scope has requests",

@@ -157,11 +157,11 @@ def test_a_node_that_leaves_and_returns_gets_its_call_taken_once(
         talk 31 frames=1
         repeat 3 refusal
         talk 13
-        commit 1
+        propose_write_set 1
         talk 123
         stand 2 above=5
         talk 123
-        commit 2
+        propose_write_set 2
         talk 123
     """))  # fmt: skip
     assert cluster.violation is None
@@ -291,7 +291,7 @@ REASONS = {
         "table-without-a-watermark", "wait-for-priority-restarts-under-load", "lease-waits-in-the-engine",
     ),
     "it needs input that no bare core gives: a forged frame, a damaged log, the engine, or a recovered cluster": (
-        "bypassing-request-given-twice", "change-without-a-row-is-not-told", "forward-brings-a-commit",
+        "bypassing-request-given-twice", "change-without-a-row-is-not-told", "forward-brings-a-write-set",
         "log-begins-above-the-watermark", "read-confirmed-under-another-ballot", "recovered-versions-begin-anew",
         "second-value-under-one-ballot", "vote-restored-below-the-watermark",
     ),

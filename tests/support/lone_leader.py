@@ -1,4 +1,4 @@
-"""The leader of a typed state machine, without a node. Each commit is applied at once."""
+"""The leader of a typed state machine, without a node. Each write set is applied at once."""
 
 from __future__ import annotations
 
@@ -40,9 +40,9 @@ class LoneLeader:
         self.kind = kind
         self.view = self.root if kind is type(self.root) else object_beside(self.root, kind, self.context)
         self.applied.show_in(None)
-        return changes + self.commit()
+        return changes + self.apply_write_set()
 
-    def commit(self) -> bytes:
+    def apply_write_set(self) -> bytes:
         self.changes = self.tentative.journal.take()
         self.applied.apply_changes(self.changes, lambda _, data: self.events.append(event_value(self.kind, data)))
         if not self.applied.is_shown:
@@ -51,9 +51,9 @@ class LoneLeader:
         return self.changes
 
     def run(self, *calls: Any) -> list[bytes]:
-        """Makes one commit of commands or their bytes, and returns the outcomes."""
+        """Makes one write set of commands or their bytes, and returns the outcomes."""
         outcomes = self.tentative.run([getattr(call, "data", call) for call in calls])
-        self.commit()
+        self.apply_write_set()
         return outcomes
 
     def execute(self, call: Any) -> Any:

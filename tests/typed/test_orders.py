@@ -67,7 +67,7 @@ class Replica:
 
     def wake(self) -> None:
         self.leader.tentative.wake("", self.leader.tentative.machine.wake)
-        self.leader.commit()
+        self.leader.apply_write_set()
         self.steps += "w"
 
     def upgrade(self) -> None:

@@ -68,13 +68,13 @@ class Applier(Receiver):
         proposals: Proposals,
         alarms: Alarms,
     ) -> None:
-        commits = machines.system.commits
+        write_sets = machines.system.write_sets
         agreed = machines.agreed
         marked = machines if isinstance(machines, MarkedMachines) else None
         after_values = (
-            self._commit if marked is not None else agreed.plan_wake if agreed.has_timers and not commits else None
+            self._commit if marked is not None else agreed.plan_wake if agreed.has_timers and not write_sets else None
         )
-        super().__init__(proposals, agreed.times, machines.results.tally, commits, after_values, machines.running)
+        super().__init__(proposals, agreed.times, machines.results.tally, write_sets, after_values, machines.running)
         self._engine = engine
         self.state = state
         self.machines = machines
@@ -94,8 +94,8 @@ class Applier(Receiver):
         self.thread: threading.Thread | None = None
         #: The same object as ``machines`` if a state machine has marks, else None.
         self.marked = marked
-        if commits is not None:
-            self.apply_batch = commits.apply_batch
+        if write_sets is not None:
+            self.apply_batch = write_sets.apply_batch
         elif len(proposals.machines) == 1:
             machine = proposals.machines[self.machine]
             self.apply_batch = machine.apply_batch if marked is None else MethodType(apply_watched, machine)
@@ -177,8 +177,8 @@ class Applier(Receiver):
 
     def readable(self) -> int:
         """Returns the number of instances that are visible to a read. -1: the read must wait."""
-        commits = self.machines.system.commits
-        waits = commits is not None and commits.waits
+        write_sets = self.machines.system.write_sets
+        waits = write_sets is not None and write_sets.waits
         return -1 if waits or (self.marked is not None and self._lacks_goal()) else self.applied + 1
 
     def _lacks_goal(self) -> bool:
@@ -214,7 +214,7 @@ class Applier(Receiver):
             self.since = max(self.machines.last.values())
             self.intake = Intake.FAST if self.machines.skips.last <= self.applied else Intake.GENERAL
             if self.machines.is_typed:
-                return  # a commit has its own callers, keys and time
+                return  # a write set has its own callers, keys and time
             system = self.machines.system
             self.calls = None if system.parts else system.callers  # only the general path expires old parts
             agreed = system.agreed
@@ -370,8 +370,8 @@ class Applier(Receiver):
 
     def holds_stale_reads(self) -> bool:
         """Returns whether even a stale read must wait. Any thread may call it."""
-        commits = self.machines.system.commits
-        return (commits is not None and commits.waits) or self.unproven()
+        write_sets = self.machines.system.write_sets
+        return (write_sets is not None and write_sets.waits) or self.unproven()
 
     def own_check(self) -> Check | None:
         """Returns the checksums of the present state, for a mirror. None: this node computes none."""

@@ -112,12 +112,12 @@ class _Inquiry(msgspec.Struct):
     suspect: _Suspect
     running: RunningCall
     is_met: bool = False
-    """Whether the present work has come to the suspect. A leader makes many commits in which no timer is due."""
+    """Whether the present work has come to the suspect. A leader makes many write sets in which no timer is due."""
 
     def run_alone(self, work: Callable[..., object], *arguments: object) -> object:
         """Suspects take turns, so that a second death does not count against a call that has only run beside the culprit."""
         is_logged, self.is_met = self.suspect.call[0] != UNLOGGED_INSTANCE, False
-        has_turn = is_logged and self.deaths.turn.acquire(timeout=self.deaths.patience)  # no commit must wait
+        has_turn = is_logged and self.deaths.turn.acquire(timeout=self.deaths.patience)  # no write set must wait
         try:
             result = work(*arguments)
         finally:

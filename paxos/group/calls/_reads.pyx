@@ -197,7 +197,7 @@ cdef class WaitingReads:
         self.spent, self.must_yield = 0, False
         if self._now and (paused := self.paused()) is not None:
             if self._resume(paused):
-                # Writes may wait for this read. So it gets as much time as others have just taken, up to the slice of a commit.
+                # Writes may wait for this read. So it gets as much time as others have just taken, up to a write set's slice.
                 self.spent = -min(self._engine.now() - (<Read>paused).progress.yielded_at, EXTRA_SLICE_FACTOR * self.slice_ns)
                 self.take(self._now, None)
             self.must_yield = True      # the instances that have waited for this read come before the next one

@@ -38,7 +38,7 @@ def not_run_in_time() -> PaxosError:
 
 
 def batch_length(advised: int, waiting: int) -> int:
-    """Returns the number of calls for a batch, if so many are ``waiting``. ``advised`` calls fit into the slice of a commit."""
+    """Returns the number of calls for a batch, if so many are ``waiting``. ``advised`` calls fit into a write set's slice."""
     return max(advised, waiting // BURST_BATCHES)
 
 

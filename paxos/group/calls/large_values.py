@@ -62,9 +62,9 @@ class LargeValueBudget:
         """The number of parts that a group proposes at the same time, unless parts are slow or the deadline is near."""
         return PARTS_BESIDE_OTHERS if len(self._groups) > 1 else PARTS_AT_ONCE
 
-    def for_commits(self) -> LargeValueBudget:
-        """Returns a budget for a leader, which sends one large commit at a time."""
-        return _CommitBudget(0, self._groups, (self.above, self.part_size))
+    def for_write_sets(self) -> LargeValueBudget:
+        """Returns a budget for a leader, which sends one large write set at a time."""
+        return _WriteSetBudget(0, self._groups, (self.above, self.part_size))
 
     def take(self, size: int) -> None:
         """Reserves ``size`` bytes, or raises Overloaded. A value is always accepted if no other large value is waiting."""
@@ -78,10 +78,10 @@ class LargeValueBudget:
             self._bytes -= size
 
 
-class _CommitBudget(LargeValueBudget):
+class _WriteSetBudget(LargeValueBudget):
     @property
     def at_once(self) -> int:
-        """All writes of a group wait for its commit. So as many bytes travel together as in a commit without parts."""
+        """All writes of a group wait for its write set. So as many bytes travel together as in a write set without parts."""
         return max(self.above // self.part_size, PARTS_AT_ONCE)
 
 

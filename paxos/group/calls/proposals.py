@@ -60,8 +60,8 @@ from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine._receiver import Callers, raw_size
 from paxos.native.engine.engine_events import UNKNOWN_CODE
 
-#: A commit waits as long as its node leads. If one gave up, all later ones would be void.
-COMMIT_DEADLINE_NS: Final = 10 * FOREVER_NS
+#: A write set waits as long as its node leads. If one gave up, all later ones would be void.
+WRITE_SET_DEADLINE_NS: Final = 10 * FOREVER_NS
 #: The code for a proposal with a skipped value. The engine itself never reports this code.
 SKIPPED_CODE: Final = -1
 #: The errors of proposals that have ended without results, by the code in their event.
@@ -454,8 +454,8 @@ class Proposals(Callers):
             seq = self._engine.submit(into, (record,), deadline, is_admitted=True)
             self.add_waiting(seq, completion, deadline)
 
-    def request_commit(self, completion: Completion, timeout: float, record: bytes = ASK_TIME) -> None:
-        """Asks the leader of a typed group for a commit. It brings the time and due work."""
+    def request_write_set(self, completion: Completion, timeout: float, record: bytes = ASK_TIME) -> None:
+        """Asks the leader of a typed group for a write set. It brings the time and due work."""
         if (refusal := self._refusal(None)) is not None:
             raise refusal
         deadline = self._engine.now() + nanoseconds(timeout)
@@ -516,7 +516,7 @@ class Proposals(Callers):
         self.slow.ran(SlowCommand(self._state.name, name, calls, time / 1e9, row), ended, apart=self._own_thread())
 
     def note_run(self, begun: int, ended: int) -> None:
-        """Notes when this node has made the commit whose callers it answers next."""
+        """Notes when this node has made the write set whose callers it answers next."""
         self.slow.note_run(self._state.name, begun, ended)
 
     def slow_write(
@@ -551,7 +551,7 @@ def _is_call(caller: object) -> bool:
 
 
 def give_back(engine: GroupEngine, receipts: list[bytes], *, has_run: bool) -> None:
-    """Ends requests without a commit."""
+    """Ends requests without a write set."""
     if receipts:
         with contextlib.suppress(NodeClosed):  # the next leader ends them
-            engine.submit_commit(GiveBack(0 if has_run else len(receipts)).encode(), receipts, COMMIT_DEADLINE_NS)
+            engine.submit_write_set(GiveBack(0 if has_run else len(receipts)).encode(), receipts, WRITE_SET_DEADLINE_NS)

@@ -167,7 +167,7 @@ class SlowCalls:
             self._commands.append((ended, command))
 
     def note_run(self, group: str, begun: int, ended: int) -> None:
-        """Notes when this node has made the commit that it applies now."""
+        """Notes when this node has made the write set that it applies now."""
         self._last_run = group, begun, ended
 
     def run_since(self, group: str, called: int) -> tuple[int, int] | None:

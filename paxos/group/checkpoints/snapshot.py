@@ -204,8 +204,8 @@ def restore_machines(
                     machine.table.restore(stream)
     if isinstance(system := machines.get(SYSTEM_ID), SystemMachine):
         system.agreed.end()
-        if system.commits is not None:
-            system.commits.show()
+        if system.write_sets is not None:
+            system.write_sets.show()
 
 
 def table_in(store: CheckpointStore, manifest: Manifest) -> GroupTable:

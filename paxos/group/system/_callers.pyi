@@ -70,7 +70,7 @@ class CallerStore:
         ``data`` begins with the record of the batch. ``pending`` batches need room, too.
         """
     def take_outcomes(self, data: bytes, time: int, outcomes: Sequence[object]) -> Answer:
-        """Keeps the outcomes of a batch in a commit, and returns the answer."""
+        """Keeps the outcomes of a batch in a write set, and returns the answer."""
     def keep(self, batch: CallerBatch, results: list[object]) -> None:
         """Keeps copies of the results of a batch."""
     def add_caller(self, name: bytes, until: int, due: int, watermark: int) -> Caller: ...

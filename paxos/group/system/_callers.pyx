@@ -197,7 +197,7 @@ cdef class CallerStore:
             # The table may have forgotten a repeated batch, which has then expired.
             return earlier or (answers.FULL if outcomes[0] == answers.AnswerCode.FULL else answers.EXPIRED)
         if earlier is not None:
-            raise ValueError(f"a commit runs batch {record.number} of a caller for the second time")
+            raise ValueError(f"a write set runs batch {record.number} of a caller for the second time")
         cdef CallerBatch batch = self.add(name, record.number, record.watermark, record.expiry)
         if type(outcomes[len(outcomes) - 1]) is not int:
             self.keep(batch, outcomes)

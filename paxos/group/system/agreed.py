@@ -20,7 +20,6 @@ from paxos.group.system.records import (
     SYSTEM_ID,
     AddClass,
     ClassesSeen,
-    Commit,
     DropNames,
     Incarnation,
     KeyedCalls,
@@ -34,6 +33,7 @@ from paxos.group.system.records import (
     Resume,
     Stamp,
     TimerPauses,
+    WriteSet,
     sized,
     take_sized,
 )
@@ -107,7 +107,7 @@ class Agreed:
         classes = {id_: type(machine) for id_, machine in bare.items()}
         #: The versions that the code of this process knows.
         self.known = known_versions(classes)
-        #: None: the state machines take bytes, or a tool applies commits without them.
+        #: None: the state machines take bytes, or a tool applies write sets without them.
         self.own_class = class_of(bare)
         self._context = GroupContext()
         self.machines = bare
@@ -137,7 +137,7 @@ class Agreed:
         self._refusal: SchemaDiffers | None = None  # why the state machines of the first group must apply nothing more
         self._is_first = first
         self.running = RunningCall()
-        #: Whether the log has commits. It also holds in a tool that applies them without the user's code.
+        #: Whether the log has write sets. It also holds in a tool that applies them without the user's code.
         self.is_typed = extension_of(bare) is not None
         self.times = Timeline(self._context, self.is_typed)
         self._context.share(bare, self.times.last_stamp)
@@ -216,7 +216,7 @@ class Agreed:
             return
         version = self.times.take(instance, stamp)
         if self.is_typed:
-            return  # only a commit lets its time pass
+            return  # only a write set lets its time pass
         if version:
             self.goal = max(self.goal, version)
             self._put_in_force()
@@ -239,15 +239,15 @@ class Agreed:
             return min(times, default=NEVER_SECONDS)
         return checked_wake_at(machine, machine.wake_at())
 
-    def take_commit(self, commit: Commit) -> None:
-        """Applies the times and the timers of a valid commit."""
-        self.times.set(commit.steady, commit.time)
-        self.keys.forget(commit.steady)
-        self.pauses = commit.pauses
-        if commit.due != self.due:
-            self.due, self.news = commit.due, True
-        if commit.seen is not None:
-            self.classes_seen = commit.seen
+    def take_write_set(self, write_set: WriteSet) -> None:
+        """Applies the times and the timers of a valid write set."""
+        self.times.set(write_set.steady, write_set.time)
+        self.keys.forget(write_set.steady)
+        self.pauses = write_set.pauses
+        if write_set.due != self.due:
+            self.due, self.news = write_set.due, True
+        if write_set.seen is not None:
+            self.classes_seen = write_set.seen
 
     def _put_in_force(self) -> None:
         """Raises the version of state machines of bytes to ``goal``."""

@@ -52,10 +52,10 @@ class AnswerCode(enum.IntEnum):
     OTHER_VALUE = 12
     """The key was already used for a different value. Nothing was applied."""
     REPEATED = 14
-    """Only in a commit: the leader has not run the call, because its batch or its key has an outcome already."""
+    """Only in a write set: the leader has not run the call, because its batch or its key has an outcome already."""
     NOT_RUN = 15
-    """The commit had ended before the call, or its deadline had passed. Without a key, it never runs under this batch's number.
-    With a key, another attempt may still run it."""
+    """The write set had ended before the call, or its deadline had passed. Without a key, it never runs under this batch's
+    number. With a key, another attempt may still run it."""
     ABANDONED = 20
     """The key was abandoned. No value with this key was applied, and none will be."""
 

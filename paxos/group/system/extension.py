@@ -66,9 +66,9 @@ class TypedDrops(Protocol):
 
 
 class TypedState(Protocol):
-    """The typed state of one group, on a node or in a tool. Only commits change it."""
+    """The typed state of one group, on a node or in a tool. Only write sets change it."""
 
-    #: The number of calls in the valid commits of the last instance.
+    #: The number of calls in the valid write sets of the last instance.
     calls: int
     #: The ids of the state machines that have tables, and so may grow to gigabytes.
     large: set[int]
@@ -82,11 +82,11 @@ class TypedState(Protocol):
         """Lets the state machines answer queries again, if they can. Call this after a restore."""
 
     def apply_batch(self, instance: int, values: Iterable[bytes]) -> list[object]:
-        """Applies the values for ``COMMITS_ID``, as a state machine would."""
+        """Applies the values for ``WRITE_SETS_ID``, as a state machine would."""
 
 
 class TypedLeader(Protocol):
-    """Makes the commits of one group while this node leads it."""
+    """Makes the write sets of one group while this node leads it."""
 
     @property
     def inbox(self) -> deque[GivenRequest]:

@@ -204,7 +204,7 @@ class KeyTable:
             outcomes[at] = asked[_key_at(digests, at)] if outcome is AnswerCode.NOT_KEPT else outcome
         return answer_of([outcomes[at] for at in range(len(outcomes))])
 
-    # -- in a typed group, the leader decides: see paxos.typed.commits._admission
+    # -- in a typed group, the leader decides: see paxos.typed.write_sets._admission
 
     @property
     def kept_until(self) -> Callable[[bytes], int]:
@@ -216,11 +216,11 @@ class KeyTable:
         return self._store.room(self.limit, user)
 
     def take_outcomes(self, record: KeyedCalls, time: int, outcomes: Sequence[bytes | int | Refusal]) -> Answer:
-        """Keeps the outcomes of a batch in a commit, and returns the answer."""
+        """Keeps the outcomes of a batch in a write set, and returns the answer."""
         store, digests, until = self._store, record.rest, self.until_after_call(record, time)
         results: list[object] = list(outcomes)
         if len(digests) != _CALL_BYTES * len(results):
-            raise ValueError(f"a commit has {len(results)} outcomes for keys of {len(digests)} bytes")
+            raise ValueError(f"a write set has {len(results)} outcomes for keys of {len(digests)} bytes")
         kinds = set(map(type, results))
         if kinds == {bytes} and store.add_new(digests, 0, until, _UNLIMITED_KEYS, record.user) == len(results):
             store.keep_bytes(digests, _BYTES, results)
@@ -253,7 +253,7 @@ class KeyTable:
     def _repeat(self, key: bytes, until: int) -> tuple[bytes, object]:
         """Keeps a key at least ``until``. Returns its fingerprint, and its result or code."""
         if (entry := self._store.get(key)) is None:
-            raise ValueError("a commit repeats the outcome of a key that this node does not have")
+            raise ValueError("a write set repeats the outcome of a key that this node does not have")
         self._store.extend(key, until)
         return entry[0], _kept(*entry[2:])
 

@@ -16,10 +16,10 @@ from paxos.group.system.extension import TypedState
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.records import (
     CALLS_ID,
-    COMMITS_ID,
     RECEIPT,
     SKIPS_ID,
     SYSTEM_ID,
+    WRITE_SETS_ID,
     Check,
     Checksums,
     GiveBack,
@@ -116,10 +116,10 @@ class Machines(Storage):
         self._machines = machines
         self._last = last
         self.system = SystemMachine(machines, last, table, results)
-        #: Whether the log of the group has commits in place of values.
+        #: Whether the log of the group has write sets in place of values.
         self.is_typed = self.system.agreed.is_typed
         self._takers: Mapping[int, StateMachine | TypedState] = (
-            machines if self.system.commits is None else {COMMITS_ID: self.system.commits}
+            machines if self.system.write_sets is None else {WRITE_SETS_ID: self.system.write_sets}
         )
         #: The id of all values, if there is only one.
         self._only = next(iter(self._takers)) if len(self._takers) == 1 else None
@@ -161,7 +161,7 @@ class Machines(Storage):
 
     def large(self) -> set[int]:
         """Returns the ids of the state machines that are made for gigabytes: those on disk, and those with tables."""
-        return self.stored() if self.system.commits is None else self.system.commits.large
+        return self.stored() if self.system.write_sets is None else self.system.write_sets.large
 
     def apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
         """Applies all values of an instance. Returns the results for each entry of ``runs``.
@@ -308,7 +308,7 @@ class Machines(Storage):
         """
         if self.is_typed:
             return id_ in self._machines
-        return id_ == COMMITS_ID and all(each.startswith((GiveBack.PREFIX, RECEIPT)) for each in values)
+        return id_ == WRITE_SETS_ID and all(each.startswith((GiveBack.PREFIX, RECEIPT)) for each in values)
 
     def _apply_unskipped(self, step: Step, id_: int, instance: int, values: list[bytes]) -> Sequence[object]:
         """Like ``_apply_one``, but follows ``skips``, and names a poison value. The result of a skipped value is FENCED."""

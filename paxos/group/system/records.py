@@ -6,7 +6,7 @@ The records are values for the reserved id ``SYSTEM_ID``; :mod:`paxos.group.syst
 Each record begins with four bytes: 1, its kind, and two zeros. The rest has one of three encodings:
 
 - A frequent record has a fixed layout of little-endian numbers. The bytes of a value follow the numbers.
-- A commit or a chore is a MessagePack array.
+- A write set or a chore is a MessagePack array.
 - A rare record is a JSON object. The field ``type`` names its class.
 
 A new record or a new field needs a new format of the cluster; see :mod:`paxos.native.engine.formats`.
@@ -31,9 +31,9 @@ SKIPS_ID: Final = 0xFFFF_FFFE
 #: The id for a batch with several values: a :class:`Calls` or :class:`KeyedCalls` record, and then the values as they are.
 #: native/engine/_receiver.pyx repeats this number.
 CALLS_ID: Final = 0xFFFF_FFFB
-#: The id for all that the leader of a typed group proposes for calls: a :class:`Commit`, its parts, or :class:`GiveBack`.
+#: The id for all that the leader of a typed group proposes for calls: a :class:`WriteSet`, its parts, or :class:`GiveBack`.
 #: The receipts of the requests follow their record. native/protocol/_types.pxd repeats this number.
-COMMITS_ID: Final = 0xFFFF_FFF1
+WRITE_SETS_ID: Final = 0xFFFF_FFF1
 
 #: The lowest and the highest limit for the bytes of events in a group. The lowest limit fits three of the largest events.
 #: A subscription with an old cursor searches all kept events at once, and the highest limit bounds the resulting pause.
@@ -178,7 +178,7 @@ class AbandonKey(_Fixed):
     """Always empty."""
 
 
-#: Like ``EMPTY``, for a caller that needs the present time. The leader of a typed group answers it with a commit.
+#: Like ``EMPTY``, for a caller that needs the present time. The leader of a typed group answers it with a write set.
 ASK_TIME: Final = Stamp(learned=1).encode()
 #: In a typed group, the records that begin like this are requests.
 REQUESTS: Final = Calls.PREFIX, KeyedCalls.PREFIX, AbandonKey.PREFIX, ASK_TIME
@@ -210,9 +210,9 @@ class JoinParts(_Fixed):
     """The bytes of the value that come before the first part."""
 
 
-# -- commits
+# -- write sets
 
-COMMIT_ID_BYTES: Final = 16
+WRITE_SET_ID_BYTES: Final = 16
 #: The beginning of a receipt. Only the engine reads the rest, and the head of its chunk (rule 87).
 RECEIPT: Final = _prefix(27)
 #: The end and the length of each pause in seconds of steady time, by the name of the timer.
@@ -220,7 +220,7 @@ TimerPauses = dict[str, tuple[float, float]]
 #: By the node that has sent them: the number of calls that have run, and their ns.
 Work = dict[int, tuple[_Unsigned32, Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]]]
 
-_CommitId = Annotated[bytes, msgspec.Meta(min_length=COMMIT_ID_BYTES, max_length=COMMIT_ID_BYTES)]
+_WriteSetId = Annotated[bytes, msgspec.Meta(min_length=WRITE_SET_ID_BYTES, max_length=WRITE_SET_ID_BYTES)]
 _Time = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 
 
@@ -258,7 +258,7 @@ class Refusal(msgspec.Struct, array_like=True, gc=False):
 
 
 class Answered(msgspec.Struct, array_like=True, gc=False):
-    """One request in a commit."""
+    """One request in a write set."""
 
     machine: int
     record: bytes
@@ -267,13 +267,13 @@ class Answered(msgspec.Struct, array_like=True, gc=False):
     """For each call: its outcome, or the ``AnswerCode`` that says why it has not run."""
 
 
-class Commit(msgspec.Struct, array_like=True, gc=False):
-    """The changes and outcomes on the state ``base``; see :mod:`paxos.typed.commits._commit_applier`. Times are in ns."""
+class WriteSet(msgspec.Struct, array_like=True, gc=False):
+    """The changes and outcomes on the state ``base``; see :mod:`paxos.typed.write_sets._write_set_applier`. Times are in ns."""
 
     PREFIX: ClassVar[bytes] = _prefix(25)
 
-    base: _CommitId
-    id: _CommitId
+    base: _WriteSetId
+    id: _WriteSetId
     steady: _Time
     time: _Time
     due: _Time | None
@@ -283,7 +283,7 @@ class Commit(msgspec.Struct, array_like=True, gc=False):
     """By the id of the state machine."""
     pauses: dict[int, TimerPauses] = {}
     seen: ClassesSeen | None = None
-    """Set in the first commit of a group, and in each commit with a chore."""
+    """Set in the first write set of a group, and in each write set with a chore."""
     work: Work = {}
     """Only admission control reads this."""
 
@@ -293,7 +293,7 @@ class Commit(msgspec.Struct, array_like=True, gc=False):
 
 
 class GiveBack(_Fixed):
-    """Ends requests without a commit. The leader has not run the first ``not_run`` of them."""
+    """Ends requests without a write set. The leader has not run the first ``not_run`` of them."""
 
     PREFIX = _prefix(26)
     LAYOUT = struct.Struct("<4sI")
@@ -589,7 +589,7 @@ _Rare = (
     | KeyLimit | EventLimit | Quota | NodeRemoved | Resume | CheckAgain
     | SetReplicas | AddClass | DropNames
 )  # fmt: skip
-Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | Commit | Chore | GiveBack | _Rare
+Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | WriteSet | Chore | GiveBack | _Rare
 
 _decode_json: Final = msgspec.json.Decoder(_Rare).decode
 #: By prefix: the class, the function that reads the fields after the prefix, and the size of the layout.
@@ -598,7 +598,7 @@ _FIXED: Final[dict[bytes, tuple[Callable[..., Record], Callable[[bytes], tuple[A
     for kind in (Stamp, KeyedCalls, Calls, ValuePart, JoinParts, AbandonKey, GiveBack)
 }
 _PACKED: Final[dict[bytes, Callable[[memoryview], Record]]] = {
-    Commit.PREFIX: msgspec.msgpack.Decoder(Commit).decode,
+    WriteSet.PREFIX: msgspec.msgpack.Decoder(WriteSet).decode,
     Chore.PREFIX: msgspec.msgpack.Decoder(Chore).decode,
 }
 

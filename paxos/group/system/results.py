@@ -1,7 +1,7 @@
 """Checks each repeated execution of the log against the checksums that the log records (rule 19).
 
 The chain checksum finds values that differ. This check finds equal values whose effects differ. The cause is a state machine that
-is not deterministic, changed code, or another setting of the process. A typed group applies its commits without the
+is not deterministic, changed code, or another setting of the process. A typed group applies its write sets without the
 user's code. There the cause is damaged memory, or a fault of this library.
 
 :class:`paxos.group.system.records.Check` records divide the log into ranges. Each range has two checksums: one of all its

@@ -36,7 +36,7 @@ VERSION: Final = 16
 _VERSION: Final = struct.Struct("<I")
 _COUNT: Final = struct.Struct("<I")
 _SKIPPED: Final = struct.Struct("<QIIQ")  # instance, index, checksum, instance of the record
-#: These records change what the leader of a typed group reads when it makes a commit, so its pending ones are void (rule 86).
+#: These records change what the leader of a typed group reads when it makes a write set, so its pending ones are void (rule 86).
 _READ_BY_LEADERS: Final = r.NewEpoch, r.Lifetime, r.KeyLimit, r.Quota, r.Resume, r.ResetTime
 
 
@@ -76,10 +76,10 @@ class SystemMachine(StateMachine):
         self.events = EventLog(self.agreed.context, self.results.tally)
         self.callers = CallerTable()
         self.parts = PartTable()
-        #: Names the present state of a typed group. Only a commit with this base is valid.
-        self.commit_base = bytes(r.COMMIT_ID_BYTES)
+        #: Names the present state of a typed group. Only a write set with this base is valid.
+        self.write_set_base = bytes(r.WRITE_SET_ID_BYTES)
         extension = extension_of(machines)
-        self.commits = None if extension is None else extension.new_state(self.agreed.machines, self)
+        self.write_sets = None if extension is None else extension.new_state(self.agreed.machines, self)
         self.table = table
         #: The values that this state lacks because they were skipped, each with the instance of its first record (rule 34).
         self.skipped: dict[ValueId, int] = {}
@@ -175,7 +175,9 @@ class SystemMachine(StateMachine):
         if type(record) is r.Stamp:
             return DONE  # Agreed.begin has applied the timestamp, because it holds for the whole instance
         if isinstance(record, _READ_BY_LEADERS):
-            self.commit_base = blake2b(self.commit_base + record.encode(), digest_size=r.COMMIT_ID_BYTES).digest()
+            self.write_set_base = blake2b(
+                self.write_set_base + record.encode(), digest_size=r.WRITE_SET_ID_BYTES
+            ).digest()
         match record:
             case r.AbandonKey():
                 return self.agreed.keys.abandon(record, self.agreed.times.steady, step)
@@ -226,14 +228,14 @@ class SystemMachine(StateMachine):
         self.callers.snapshot(writer.write)
         self.parts.snapshot(writer.write)
         self.results.snapshot(writer.write)
-        writer.write(self.commit_base)
+        writer.write(self.write_set_base)
         self.events.snapshot(writer.write)
 
     def restore(self, reader: SnapshotReader) -> None:
         """Restores what :meth:`snapshot` has written. Raises ValueError if the data is not valid."""
         take = _opened(reader)
-        if self.commits is not None:
-            self.commits.hide()
+        if self.write_sets is not None:
+            self.write_sets.hide()
         self.agreed.restore(take)
         self.skipped = {}
         for _ in range(_COUNT.unpack(take(_COUNT.size))[0]):
@@ -242,6 +244,6 @@ class SystemMachine(StateMachine):
         self.callers = CallerTable.restored(take)
         self.parts = PartTable.restored(take)
         self.results.restore(take)
-        self.commit_base = take(r.COMMIT_ID_BYTES)
+        self.write_set_base = take(r.WRITE_SET_ID_BYTES)
         self.events.restore(take)
         self.torn = self.is_ahead = False

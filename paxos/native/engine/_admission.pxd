@@ -92,7 +92,7 @@ cdef inline void admission_measure(Rate *r, int64_t time) noexcept nogil:
 
 cdef inline void admission_done(Admission *a, int64_t now, uint64_t values, uint64_t bytes) noexcept nogil:
     if values == 0:
-        return                      # a commit; it may be for the proposals of other nodes
+        return                      # a write set; it may be for the proposals of other nodes
     a.values.done += values
     a.bytes.done += bytes
     if now - a.since >= ADMISSION_WINDOW_NS + 2 * shared_get(&a.distance):

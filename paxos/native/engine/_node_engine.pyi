@@ -211,14 +211,14 @@ class GroupEngine:
 
         In ``Chosen.settled``, the chunk has one value: its receipt.
         """
-    def submit_commit(self, record: bytes, receipts: Sequence[bytes], deadline_ns: int) -> int:
-        """Proposes ``record``, followed by the receipts, as values for COMMITS_ID in one instance. Returns the record's number.
+    def submit_write_set(self, record: bytes, receipts: Sequence[bytes], deadline_ns: int) -> int:
+        """Proposes ``record``, followed by the receipts, as values for WRITE_SETS_ID in one instance.
 
-        The outcome is "not available" unless this node leads, under the ballot of each receipt. No option limits commits. Raises
-        ValueError above 64 MiB, and Overloaded only if 65,535 chunks have followed one that still waits.
+        Returns the record's number. The outcome is "not available" unless this node leads, under the ballot of each receipt.
+        No option limits write sets. Raises ValueError above 64 MiB, and Overloaded only if 65,535 chunks have followed one that still waits.
         """
     def set_working(self, works: bool) -> None:
-        """Says that the applying thread begins or ends making a commit of this group. That causes no hand-over (rule 78)."""
+        """Says that the applying thread begins or ends making a write set of this group. That causes no hand-over (rule 78)."""
     def offer_relief(self) -> None:
         """Answers a LeaderBusy event: this node could run the calls now. The engine of a busy host makes no offer."""
     def distance(self) -> int:

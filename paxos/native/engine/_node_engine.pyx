@@ -31,7 +31,8 @@ from paxos.native.engine._state cimport LinkFigures, Host, HostedGroup
 from paxos.native.log._log_writer cimport index_chain
 from paxos.native.protocol._starts cimport starts_own
 from paxos.native.engine._pending_proposals cimport (
-    proposals_admit, proposals_drain, proposals_queue, proposals_submit, proposals_submit_commit, proposals_submit_one,
+    proposals_admit, proposals_drain, proposals_queue, proposals_submit, proposals_submit_one,
+    proposals_submit_write_set,
 )
 from paxos.native.protocol._types cimport (
     ALPHA, WINDOW_CHUNKS, ChunkHead, GROUP_ID_MAX, MAX_MEMBERS, Membership, MembershipHead, NO_ROW, ROUND_MAX, Value,
@@ -622,19 +623,19 @@ cdef class GroupEngine:
     def submit_request(self, uint32_t into, values not None, int64_t deadline_ns, bint is_admitted=False):
         self.ensure_open()
         cdef const GroupQueue *q = proposals_queue(&self.host.queues, self.id)
-        if q.next_seq - q.oldest >= WINDOW_CHUNKS // 2:     # the other numbers are left to the commits
+        if q.next_seq - q.oldest >= WINDOW_CHUNKS // 2:     # the other numbers are left to the write sets
             raise Overloaded(f"{q.pending_chunks} writes are waiting already: try again later, or write less at once")
         if not values:
             raise ValueError("a request holds at least one value")
         cdef RequestHead head = RequestHead(into, max(deadline_ns, clock_now(&self.host.queues.clock) + SHORTEST_REQUEST_NS))
         return self.submit(REQUEST_ID, [(<const char *>&head)[:sizeof(RequestHead)], *values], deadline_ns, is_admitted)
 
-    def submit_commit(self, bytes record not None, receipts not None, int64_t deadline_ns):
+    def submit_write_set(self, bytes record not None, receipts not None, int64_t deadline_ns):
         cdef bytes joined = b"".join(receipts)
         self.ensure_open()
         if len(record) + len(joined) > VALUE_MAX_BYTES:
-            raise ValueError(f"a commit of {len(record) + len(joined)} bytes does not fit into a frame: submit it in parts")
-        return proposals_submit_commit(&self.host.queues, self.id, record, joined, deadline_ns)
+            raise ValueError(f"a write set of {len(record) + len(joined)} bytes does not fit into a frame: submit it in parts")
+        return proposals_submit_write_set(&self.host.queues, self.id, record, joined, deadline_ns)
 
     def set_working(self, bint works):
         if not works:

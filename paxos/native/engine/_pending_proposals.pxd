@@ -11,7 +11,7 @@ cdef int proposals_admit(Queues *d, uint32_t group, int64_t now) except -1
 cdef object proposals_submit(Queues *d, uint32_t group, uint32_t machine, object values, int64_t deadline, bint is_admitted)
 # The caller has checked that the value is not longer than `max_value`.
 cdef object proposals_submit_one(Queues *d, uint32_t group, uint32_t machine, bytes value, int64_t now, int64_t deadline)
-cdef object proposals_submit_commit(Queues *d, uint32_t group, bytes record, bytes receipts, int64_t deadline)
+cdef object proposals_submit_write_set(Queues *d, uint32_t group, bytes record, bytes receipts, int64_t deadline)
 cdef list proposals_drain(Queues *d, Py_ssize_t max_values)
 # Converts an event into an object of events.py. Returns None if Python already knows the outcome that the event reports.
 cdef object to_python(Queues *d, const Event *e)

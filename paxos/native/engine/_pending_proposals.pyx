@@ -23,8 +23,8 @@ from paxos.native.engine._queues cimport (
 )
 from paxos.native.engine._step_log cimport step_text
 from paxos.native.protocol._types cimport (
-    COMMITS_ID, RECEIPT_KIND, REQUEST_ID, WINDOW_CHUNKS, ChunkHead, Receipt, RequestHead, VALUE_BATCH, Value, incarnation_tag_of,
-    value_new, value_unref, xzalloc,
+    ChunkHead, RECEIPT_KIND, REQUEST_ID, Receipt, RequestHead, VALUE_BATCH, Value, WINDOW_CHUNKS, WRITE_SETS_ID,
+    incarnation_tag_of, value_new, value_unref, xzalloc,
 )
 from paxos.native.log._values cimport chunk_head, chunk_values
 
@@ -217,7 +217,7 @@ cdef uint64_t _hand_in_request(Queues *d, uint32_t group, int64_t deadline, Valu
     return seq
 
 
-cdef object proposals_submit_commit(Queues *d, uint32_t group, bytes record, bytes receipts, int64_t deadline):
+cdef object proposals_submit_write_set(Queues *d, uint32_t group, bytes record, bytes receipts, int64_t deadline):
     cdef GroupQueue *q = proposals_queue(d, group)
     cdef size_t size = 4 + <size_t>len(record), count = <size_t>len(receipts) // sizeof(Receipt), i
     cdef Receipt receipt
@@ -230,7 +230,7 @@ cdef object proposals_submit_commit(Queues *d, uint32_t group, bytes record, byt
     if _lacks_numbers(q):
         raise Overloaded(f"{q.next_seq - q.oldest} writes have followed one that is still waiting: try again later")
     cdef Value *unit = value_new(VALUE_BATCH, <uint32_t>count + 1, <uint32_t>(sizeof(ChunkHead) + size + count * sizeof(Receipt)))
-    _write_head(d, unit, COMMITS_ID, pend(d, q, clock_now(&d.clock), 0, 0), 1, size)
+    _write_head(d, unit, WRITE_SETS_ID, pend(d, q, clock_now(&d.clock), 0, 0), 1, size)
     memcpy(_fill(unit.data + sizeof(ChunkHead), record), <const char *>receipts, count * sizeof(Receipt))
     return _hand_in(d, group, deadline, unit)
 
@@ -294,7 +294,7 @@ cdef object decode_request(Queues *d, const Event *e):
     chunk_values(&head, p, e.instance, values)
     cdef const RequestHead *request = <const RequestHead *>(p + 4)
     del values[0]
-    head.size, head.count, head.machine = <uint32_t>(sizeof(Receipt) - sizeof(ChunkHead)), 1, COMMITS_ID
+    head.size, head.count, head.machine = <uint32_t>(sizeof(Receipt) - sizeof(ChunkHead)), 1, WRITE_SETS_ID
     receipt.head = head
     receipt.length = head.size - 4
     receipt.kind = RECEIPT_KIND

@@ -115,7 +115,7 @@ cdef struct Order:
 cdef struct PendingProposal:        # a submitted chunk whose outcome Python does not know yet
     uint64_t seq                    # the number that submit() returned; 0: Python knows the outcome
     uint64_t bytes
-    uint64_t values                 # 0: a commit, which counts for no limit
+    uint64_t values                 # 0: a write set, which counts for no limit
     int64_t at                      # time when submit() was called
 
 cdef struct GroupStatus:            # the state of one group on this node

@@ -437,7 +437,7 @@ cdef bint queues_put_given(Queues *d, uint32_t group, int64_t deadline, Value *c
     e.type, e.group, e.instance = EVENT_OWN_REQUEST, group, status.chosen
     e.a, e.b, e.value = q.given_round, q.given_wall, value_ref(chunk)
     push(d, &e)
-    add_submission(d, group, deadline, chunk, q.given_round)    # the commit will wake the engine
+    add_submission(d, group, deadline, chunk, q.given_round)    # the write set will wake the engine
     unlock(d)
     queues_poke(d)
     return True

@@ -54,7 +54,7 @@ cdef class Receiver:
     cdef public object after_values
     cdef Timeline timeline
     cdef Tally tally
-    cdef object commits             # of a typed group, or None
+    cdef object write_sets          # of a typed group, or None
     cdef object inbox, run_requests
     cdef int64_t begun, ended       # start and end time of applying the newest instance on the general path
     cdef Py_ssize_t values          # the number of its values

@@ -85,10 +85,10 @@ class Receiver:
     """
 
     def __init__(
-        self, callers: Callers, timeline: Timeline, tally: Tally, commits: object | None, after_values: _AfterValues | None,
+        self, callers: Callers, timeline: Timeline, tally: Tally, write_sets: object | None, after_values: _AfterValues | None,
         running: RunningCall,
     ) -> None:  # fmt: skip
-        """``tally`` gets all results. ``commits`` is the ``CommitApplier`` of a typed group."""
+        """``tally`` gets all results. ``write_sets`` is the ``WriteSetApplier`` of a typed group."""
     intake: Intake
     @property
     def fast_path(self) -> bool: ...

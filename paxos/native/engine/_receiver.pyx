@@ -30,7 +30,7 @@ from paxos.native.log._values cimport chunk_head, chunk_values
 from paxos.machine._checksums cimport Tally
 from paxos.machine._command_timer cimport CommandTimer, command_timer_use
 from paxos.native.protocol._batch_timestamps cimport STAMP_KIND, stamp_at, stamp_read
-from paxos.native.protocol._types cimport COMMITS_ID, VALUE_BATCH, ChunkHead, Stamp, value_unref
+from paxos.native.protocol._types cimport ChunkHead, Stamp, VALUE_BATCH, WRITE_SETS_ID, value_unref
 
 from paxos.errors import PaxosError
 from paxos.machine import statemachine
@@ -50,7 +50,7 @@ cdef double WINDOW_DIVISOR = 4      # a node has this part of `max_wait` in flig
 # This part of a short timeout takes the place of `max_wait`. Bytes get less, because one instance may have the windows of all
 # nodes, and no node can refuse a call while it applies that instance.
 cdef double TYPED_TIMEOUT_SHARE = 0.2, BYTES_TIMEOUT_SHARE = 0.1
-cdef double BATCH_NS = 40e6         # a batch has about this much work, so that it fits into the slice of a commit
+cdef double BATCH_NS = 40e6         # a batch has about this much work, so that it fits into the slice of a write set
 cdef int64_t SAMPLE_NS = 100_000_000
 cdef int64_t CONVINCING_CALLS = 8   # a slow instance with so many calls replaces all earlier samples
 cdef int64_t DEAREST_CALL_NS = 250_000_000      # a longer call counts as this long, so that the estimate recovers from it soon
@@ -70,7 +70,7 @@ def json_records(runs):
     cdef uint32_t machine
     cdef list found = []
     for machine, values in runs:
-        for data in values if machine >= FIRST_RESERVED_ID and machine not in (CALLS, COMMITS_ID) else ():
+        for data in values if machine >= FIRST_RESERVED_ID and machine not in (CALLS, WRITE_SETS_ID) else ():
             if machine != SYSTEM or (len(<bytes?>data) >= 4 and memcmp(<const char *>data, &JSON_KIND, 4) == 0):
                 found.append((machine, data))
     return found
@@ -117,7 +117,7 @@ cdef bint _only_for(const Event *e, uint32_t machine, bint batches) noexcept nog
 
 
 cdef bint _has_records(const Event *e) noexcept nogil:
-    """Returns whether an event is an instance with records of the library. Ignores the timestamp, batches and commits."""
+    """Returns whether an event is an instance with records of the library. Ignores the timestamp, batches and write sets."""
     cdef CallHead record
     cdef ChunkHead head
     cdef size_t at = 0
@@ -125,7 +125,7 @@ cdef bint _has_records(const Event *e) noexcept nogil:
         return False
     while at + sizeof(ChunkHead) <= e.value.size:
         memcpy(&head, e.value.data + at, sizeof(ChunkHead))
-        if head.machine >= FIRST_RESERVED_ID and head.machine != COMMITS_ID and not (
+        if head.machine >= FIRST_RESERVED_ID and head.machine != WRITE_SETS_ID and not (
                 head.size <= e.value.size - at - sizeof(ChunkHead) and _is_batch(&head, e.value.data + at + sizeof(ChunkHead), &record)):
             return not stamp_at(e.value, at)
         at += sizeof(ChunkHead) + <size_t>head.size
@@ -218,7 +218,7 @@ cdef class Callers:
         cdef Meter meter = self.meter
         meter.now, meter.moment = clock_now(&meter.clock), 0
         meter.begun, meter.ended = (meter.now, meter.now) if receiver is None else (receiver.begun, receiver.ended)
-        if receiver is not None and receiver.commits is None and self.in_flight:
+        if receiver is not None and receiver.write_sets is None and self.in_flight:
             Callers.note_work(self, receiver.values, receiver.ended - receiver.begun)
         for seq, run, start, count in settled:
             wakeups = self.answer_any(wakeups, seq, results[run], start, count)
@@ -269,17 +269,17 @@ cdef class Callers:
 cdef class Receiver:
     """See the stub _receiver.pyi."""
 
-    def __init__(self, Callers callers not None, Timeline timeline not None, Tally tally not None, commits, after_values,
+    def __init__(self, Callers callers not None, Timeline timeline not None, Tally tally not None, write_sets, after_values,
                  RunningCall running not None):
         self.intake = GENERAL
         self.running = running
         self.after_values = after_values
         self.tally = tally
-        self.commits = commits
+        self.write_sets = write_sets
         self.timeline = timeline
         self.callers = callers
-        callers.timeout_share = BYTES_TIMEOUT_SHARE if commits is None else TYPED_TIMEOUT_SHARE
-        self.machine = callers.machine if commits is None else COMMITS_ID
+        callers.timeout_share = BYTES_TIMEOUT_SHARE if write_sets is None else TYPED_TIMEOUT_SHARE
+        self.machine = callers.machine if write_sets is None else WRITE_SETS_ID
         self.applied = self.since = -1
 
     def raised(self, instance, values, position, error, settled):
@@ -288,15 +288,15 @@ cdef class Receiver:
     def timed(self, apply, instance, runs, bint apart=False):
         cdef Meter meter = self.callers.meter
         cdef Py_ssize_t count = 0
-        for machine, values in runs if meter.counts or self.commits is None else ():
+        for machine, values in runs if meter.counts or self.write_sets is None else ():
             if machine == CALLS:
                 count += _calls_in(values)
-            elif machine != COMMITS_ID:
+            elif machine != WRITE_SETS_ID:
                 count += len(values) - (machine >= FIRST_RESERVED_ID and values[len(values) - 1].startswith(STAMP_PREFIX))
         self.begun = clock_now(&meter.clock)
         results = self.running.run(instance, apply, (instance, runs), apart)
-        if self.commits is not None:
-            count += self.commits.calls
+        if self.write_sets is not None:
+            count += self.write_sets.calls
         self.ended = clock_now(&meter.clock)
         self.busy += self.ended - self.begun
         self.values = count
@@ -392,7 +392,7 @@ cdef class Receiver:
                 name = type(self.apply_batch.__self__).__name__
                 raise TypeError(f"{name}.apply_batch returned {len(results)} results for {len(values)} values of "
                                 f"instance {e.instance}")
-            if self.commits is None:
+            if self.write_sets is None:
                 self.tally.add(e.instance, self.machine, results)
             if self.after_values is not None:
                 self.after_values(e.instance, e.a, entries, results)
@@ -411,11 +411,11 @@ cdef class Receiver:
         self.chain = <uint32_t>e.a
         now = clock_now(&d.clock)
         self.busy += now - begun
-        if own and self.commits is None:
+        if own and self.write_sets is None:
             Callers.note_work(self.callers, len(values), now - begun)
         meter.ran(begun, now)
         if meter.counts or now - begun >= meter.notable:
-            self.callers.applied(begun, now, len(values) if self.commits is None else self.commits.calls)
+            self.callers.applied(begun, now, len(values) if self.write_sets is None else self.write_sets.calls)
         if own:
             meter.moment = e.b if e.b > 1 else 0
             meter.taken, meter.begun, meter.ended, meter.now = begun, begun, now, now
@@ -424,7 +424,7 @@ cdef class Receiver:
             memcpy(&head, p, sizeof(ChunkHead))
             p += sizeof(ChunkHead) + head.size
             if head.machine == self.machine:
-                if self.commits is not None and own_chunk(d, &head):
+                if self.write_sets is not None and own_chunk(d, &head):
                     wakeups = self.callers.answer_any(wakeups, head.seq, results, start, 1)
                 elif own_chunk(d, &head):
                     start = start if starts is None else starts[chunk][0]
@@ -514,7 +514,7 @@ cdef int _note_moment(Queues *d, const Event *e, item, Receiver receiver) except
 
 
 cdef int _run_requests(Queues *d, dict leaders, dict parts, int64_t until) except -1:
-    """Lets leaders make their commits. The general path does so if a group has other events, or if the turn is over."""
+    """Lets leaders make their write sets. The general path does so if a group has other events, or if the turn is over."""
     cdef list waiting = [group for group in leaders if group not in parts]
     for group in waiting:
         parts[group] = []

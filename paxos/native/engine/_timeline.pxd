@@ -12,7 +12,7 @@ cdef class Timeline:
     cdef bint ordered               # true if `last_reading` is known to be later than all timestamps of other clocks
     cdef uint64_t others_end        # all timestamps of other clocks are in instances below this one
     cdef uint64_t end               # all timestamps are in instances below this one
-    cdef bint by_commits
+    cdef bint by_write_sets
     cdef object context
 
     cdef int advance(self, uint64_t instance, const Stamp *stamp) except -1

@@ -14,8 +14,8 @@ def times_after(steady: int, time: int, measured: int, wall: int) -> tuple[int, 
 class Timeline:
     """The times of one group, in ns. The timeline also writes them to ``context``. Other threads may read the times."""
 
-    def __init__(self, context: Context, by_commits: bool = False) -> None:
-        """With ``by_commits``, only :meth:`set` moves the steady time and the agreed time (rule 88)."""
+    def __init__(self, context: Context, by_write_sets: bool = False) -> None:
+        """With ``by_write_sets``, only :meth:`set` moves the steady time and the agreed time (rule 88)."""
     def set(self, steady: int, time: int) -> None: ...
     @property
     def time(self) -> int:

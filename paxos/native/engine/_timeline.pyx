@@ -35,8 +35,8 @@ def times_after(int64_t steady, int64_t time, int64_t measured, int64_t wall):
 cdef class Timeline:
     """See the stub _timeline.pyi."""
 
-    def __init__(self, context, bint by_commits=False):
-        self.context, self.by_commits = context, by_commits
+    def __init__(self, context, bint by_write_sets=False):
+        self.context, self.by_write_sets = context, by_write_sets
 
     cdef int advance(self, uint64_t instance, const Stamp *stamp) except -1:
         cdef int64_t passed = 0
@@ -55,7 +55,7 @@ cdef class Timeline:
         self.last_reading = max(self.last_reading, stamp.reading)
         self.end = instance + 1
         self.wall = stamp.time
-        if self.by_commits:
+        if self.by_write_sets:
             return 0
         self.steady += passed
         self.time = _agreed_time(self.time, passed, stamp.time)

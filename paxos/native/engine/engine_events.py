@@ -56,7 +56,7 @@ class GivenRequest(GroupEvent):
 
     into: int
     values: list[bytes]
-    #: Give this to ``submit_commit``, with the record by which the calls take effect.
+    #: Give this to ``submit_write_set``, with the record by which the calls take effect.
     receipt: bytes
     #: The instances below this one were chosen when the engine gave out the request.
     after: int

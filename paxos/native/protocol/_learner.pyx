@@ -34,11 +34,11 @@ from paxos.native.protocol._replica cimport (
 )
 from paxos.native.protocol._batch_timestamps cimport STAMP_BYTES, stamp_at
 from paxos.native.protocol._types cimport (
-    ALPHA, Ballot, COMMITS_ID, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_READ,
-    Effect, FRAME_LEARN, FRAME_LOG_TRUNCATED, Frame, INSTANCE_MAX, Learn, Learned, LogTruncated, Membership, NO_ROW,
+    ALPHA, Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_READ, Effect,
+    FRAME_LEARN, FRAME_LOG_TRUNCATED, Frame, INSTANCE_MAX, Learn, Learned, LogTruncated, Membership, NO_ROW,
     RECEIPT_KIND, RECORD_BASE, RECORD_LEARN, RECORD_WATERMARK, RING_INSTANCES, Receipt, RecordBase, RecordLearn,
-    RecordWatermark, VALUE_BATCH, VALUE_CHANGE, VALUE_LEADER, Value, ValueHead, ballot_compare, bit, incarnation_tag_of,
-    is_quorum, value_ref, value_unref,
+    RecordWatermark, VALUE_BATCH, VALUE_CHANGE, VALUE_LEADER, Value, ValueHead, WRITE_SETS_ID, ballot_compare, bit,
+    incarnation_tag_of, is_quorum, value_ref, value_unref,
 )
 
 cdef enum:
@@ -84,24 +84,24 @@ cdef void learner_watermark(Replica *r) noexcept nogil:
 cdef uint64_t _submitted_count(const Value *value) noexcept nogil:
     """Returns the number of values that nodes have submitted. Use it only for metrics: a value can imitate a timestamp.
 
-    Timestamps and commits do not count. A receipt counts as the values of its request.
+    Timestamps and write sets do not count. A receipt counts as the values of its request.
     """
     cdef uint64_t count = value.count - (value.size >= STAMP_BYTES and stamp_at(value, value.size - STAMP_BYTES))
-    cdef uint64_t of_commits = 0
+    cdef uint64_t of_write_sets = 0
     cdef size_t at = 0
     cdef ChunkHead head
     cdef Receipt receipt
     while value.kind == VALUE_BATCH and at < value.size:
         memcpy(&head, value.data + at, sizeof(ChunkHead))
-        if head.machine < COMMITS_ID:
-            break                   # a group with values of bytes has no commits
-        if head.machine == COMMITS_ID:
-            of_commits += head.count
+        if head.machine < WRITE_SETS_ID:
+            break                   # a group with values of bytes has no write sets
+        if head.machine == WRITE_SETS_ID:
+            of_write_sets += head.count
             if sizeof(ChunkHead) + head.size == sizeof(Receipt):
                 memcpy(&receipt, value.data + at, sizeof(Receipt))
                 count += receipt.values if receipt.kind == RECEIPT_KIND else 0
         at += sizeof(ChunkHead) + head.size
-    return count - min(count, of_commits)
+    return count - min(count, of_write_sets)
 
 
 cdef void _advance(Replica *r, Slot *s) noexcept nogil:

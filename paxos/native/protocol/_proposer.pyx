@@ -21,7 +21,7 @@ A QUEUED chunk was certainly not executed. A FORWARDED or PROPOSED chunk may be 
 its log (rule 18). A FORWARD names the ballot of the leader that it is meant for. That leader processes each chunk at most once
 (rule 6). It also remembers the chunks that it has refused, so it ignores late copies of them.
 
-The calls of typed classes travel in the same way, but the leader proposes a commit in their place: see _requests.
+The calls of typed classes travel in the same way, but the leader proposes a write set in their place: see _requests.
 """
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
@@ -41,15 +41,16 @@ from paxos.native.protocol._replica cimport (
 )
 from paxos.native.protocol._batch_timestamps cimport STAMP_BYTES, stamp_write
 from paxos.native.protocol._requests cimport (
-    machine_of, requests_add, requests_admit_commit, requests_answered, requests_give, requests_recall, requests_shift_deadline,
-    requests_wait, requests_watch,
+    machine_of, requests_add, requests_admit_write_set, requests_answered, requests_give, requests_recall,
+    requests_shift_deadline, requests_wait, requests_watch,
 )
 from paxos.native.protocol._types cimport (
-    ALPHA, Accept, Accepted, Ballot, COMMITS_ID, ChunkHead, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_FORWARD,
-    FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, Forward, ForwardRefused, Frame, Heartbeat, MEMBER_LEAVING, Membership, NO_ROW,
-    REQUEST_ID, RING_INSTANCES, SETTLE_FULL, SETTLE_NOT_AVAILABLE, SETTLE_OVERLOADED, SETTLE_UNKNOWN, VALUE_BATCH, VALUE_NOOP,
-    RequestHead, Value, WINDOW_CHUNKS, ballot_compare, bit, incarnation_tag_of, is_majority, is_quorum, is_quorum_of_all, value_new,
-    value_ref, value_unref, voters_at, xalloc, xzalloc,
+    ALPHA, Accept, Accepted, Ballot, ChunkHead, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_FORWARD,
+    FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, Forward, ForwardRefused, Frame, Heartbeat, MEMBER_LEAVING, Membership,
+    NO_ROW, REQUEST_ID, RING_INSTANCES, RequestHead, SETTLE_FULL, SETTLE_NOT_AVAILABLE, SETTLE_OVERLOADED,
+    SETTLE_UNKNOWN, VALUE_BATCH, VALUE_NOOP, Value, WINDOW_CHUNKS, WRITE_SETS_ID, ballot_compare, bit,
+    incarnation_tag_of, is_majority, is_quorum, is_quorum_of_all, value_new, value_ref, value_unref, voters_at, xalloc,
+    xzalloc,
 )
 
 cdef enum:
@@ -241,7 +242,7 @@ cdef void _propose_reported(Replica *r) noexcept nogil:
 cdef Chunk *_first_waiting(Replica *r) noexcept nogil:
     """Returns the first chunk of the queue, or NULL. Drops stale chunks."""
     while r.queue_head != NULL and _stale(r, <const ChunkHead *>r.queue_head.bytes.data):
-        if machine_of(r.queue_head.bytes) == COMMITS_ID:
+        if machine_of(r.queue_head.bytes) == WRITE_SETS_ID:
             requests_answered(r, r.queue_head.bytes)        # or they would hold their credit for good
         _drop(_dequeue(r))
     return r.queue_head
@@ -284,7 +285,7 @@ cdef void _propose_batch(Replica *r, uint64_t most) noexcept nogil:
             p = pending_at(r, head.seq)
             p.state = CHUNK_PROPOSED
             p.ballot = r.ballot
-            if head.machine == COMMITS_ID:
+            if head.machine == WRITE_SETS_ID:
                 requests_answered(r, c.bytes)
         _drop(c)
     _propose(r, value)
@@ -369,7 +370,7 @@ cdef void _propose_waiting(Replica *r) noexcept nogil:
         r.lease_wanted = 0
     if r.queue_head != NULL and not r.throttled and r.next_instance < end:
         _propose_batches(r, end)
-    # Python gets requests only while their commit could be proposed. So under overload they wait here, where the limits are.
+    # Python gets requests only while their write set could be proposed. So under overload they wait here, where the limits are.
     if (r.requests.head != NULL and r.queue_head == NULL and r.next_instance < end and r.leader_settled
             and not (r.throttled or r.python_paused)):
         requests_give(r)
@@ -522,12 +523,13 @@ cdef void _refuse(Replica *r, uint32_t index, uint32_t restart_count, uint32_t i
 
 
 cdef void _give_back(Replica *r, Chunk *c) noexcept nogil:
-    """Drops a chunk that this leader has certainly not proposed. Its origin gives it to the next leader, unless it is a commit."""
+    """Drops a chunk that this leader has certainly not proposed. Its origin gives it to the next leader, unless it is a
+    write set."""
     cdef const ChunkHead *head = <const ChunkHead *>c.bytes.data
     cdef uint32_t index = membership_index(&r.members, head.origin)
     if index != r.self and index != NO_ROW:
         _refuse(r, index, head.restart_count, head.incarnation_tag, SETTLE_NOT_AVAILABLE, &head.seq, 1)
-    elif head.machine == COMMITS_ID and not _stale(r, head):
+    elif head.machine == WRITE_SETS_ID and not _stale(r, head):
         _settle(r, pending_at(r, head.seq), SETTLE_NOT_AVAILABLE)
     _drop(c)
 
@@ -564,11 +566,11 @@ cdef void proposer_submit(Replica *r, uint64_t seq, Value *chunk, int64_t deadli
     p.bytes = chunk
     p.chosen = 0
     r.pending_end = seq + 1
-    if machine_of(chunk) == COMMITS_ID:
-        if not requests_admit_commit(r, chunk):
+    if machine_of(chunk) == WRITE_SETS_ID:
+        if not requests_admit_write_set(r, chunk):
             _settle(r, p, SETTLE_NOT_AVAILABLE)
             return
-        r.last_commit = seq
+        r.last_write_set = seq
     if r.role == ROLE_LEADER:
         _enqueue(r, chunk)
         if r.pending_scan == seq:
@@ -919,10 +921,10 @@ cdef bint _take(Origin *o, uint64_t seq) noexcept nogil:
 
 
 cdef inline bint _may_be_forwarded(const ChunkHead *head, const uint8_t *values) noexcept nogil:
-    """False for a commit, which only the leader makes, and for a request that lacks its head or its values."""
+    """False for a write set, which only the leader makes, and for a request that lacks its head or its values."""
     cdef uint32_t length
     if head.machine != REQUEST_ID:
-        return head.machine != COMMITS_ID
+        return head.machine != WRITE_SETS_ID
     memcpy(&length, values, 4)
     return length == sizeof(RequestHead) and head.count >= 2
 

@@ -213,7 +213,7 @@ cdef struct Replica:
     # requests: see _requests
     ChunkList requests              # requests that wait in this leader
     ChunkList given                 # requests that Python has got, and whose receipts are not proposed yet
-    uint64_t last_commit            # sequence number of the newest commit of this node
+    uint64_t last_write_set         # sequence number of the newest write set of this node
     bint python_paused              # the host sets this while Python takes no events of this group
     bint python_works               # the host sets this while Python runs calls of this group
     bint host_is_busy               # true while the program around this node keeps blocking Python; see engine/_stalls.pxd

@@ -7,7 +7,7 @@ cdef inline uint32_t machine_of(const Value *chunk) noexcept nogil:
     return (<const ChunkHead *>chunk.data).machine
 
 cdef inline bint requests_wait(const Replica *r) noexcept nogil:
-    """Whether this leader has requests for which it has proposed no commit yet."""
+    """Whether this leader has requests for which it has proposed no write set yet."""
     return r.requests.head != NULL or r.given.head != NULL
 
 # Adds `ns` to the deadline of a chunk that nothing else refers to yet, if it is a request. So no two clocks are compared.
@@ -17,10 +17,10 @@ cdef void requests_add(Replica *r, Chunk *c) noexcept nogil
 cdef void requests_give(Replica *r) noexcept nogil
 # Call this right after the submission of a request that Python already has. Under another ballot, that copy has no effect.
 cdef void requests_note_given(Replica *r, uint64_t round) noexcept nogil
-# Whether this node leads, and has given out all requests of a commit under its present ballot.
-cdef bint requests_admit_commit(const Replica *r, const Value *commit) noexcept nogil
-# Forgets the requests that a commit answers, so that they are never refused.
-cdef void requests_answered(Replica *r, const Value *commit) noexcept nogil
+# Whether this node leads, and has given out all requests of a write set under its present ballot.
+cdef bint requests_admit_write_set(const Replica *r, const Value *write_set) noexcept nogil
+# Forgets the requests that a write set answers, so that they are never refused.
+cdef void requests_answered(Replica *r, const Value *write_set) noexcept nogil
 # Called when the leader steps down. Removes and returns the oldest unanswered request, or NULL.
 cdef Chunk *requests_recall(Replica *r) noexcept nogil
 

@@ -4,14 +4,14 @@
     any node                  the leader's engine                          the leader's Python
     submit_request -FORWARD-> Replica.requests --> Replica.given --------> runs the calls
                                                                                |
-    finds its receipt <------ proposes the commit with its receipts <----- submit_commit
+    finds its receipt <------ proposes the write set with its receipts <-- submit_write_set
 
 A *receipt* is a small chunk with the head of its request. So the origin takes it for its own chunk when it is chosen.
 
-Calls take effect only through the commit that has their receipt. A leader that steps down refuses the requests whose receipts it
-has not proposed, even if Python has run them. That is safe, because it proposes a receipt only under the ballot of the request.
+Calls take effect only through the write set that has their receipt. A leader that steps down refuses the requests whose receipts
+it has not proposed, even if Python has run them. That is safe, because it proposes a receipt only under its request's ballot.
 
-**A busy leader (rule 78).** If Python makes no commit for a second while requests wait, the leader asks the voters for relief.
+**A busy leader (rule 78).** If Python makes no write set for a second while requests wait, the leader asks the voters for relief.
 It asks sooner if its program keeps blocking Python.
 Only the Python code of a voter answers, which shows that its thread is free. The leader hands over to the first one.
 """
@@ -30,7 +30,7 @@ from paxos.native.protocol._types cimport (
     value_ref, value_unref,
 )
 
-cdef int64_t BUSY_AFTER_NS = 1_000_000_000      # a leader asks for relief after requests have waited this long for a commit
+cdef int64_t BUSY_AFTER_NS = 1_000_000_000      # a leader asks for relief after requests have waited this long for a write set
 cdef int64_t BUSY_AGAIN_NS = 50_000_000         # or this long, if its program keeps blocking Python
 cdef int64_t ASK_EVERY_NS = 250_000_000
 cdef int64_t SPARED_NS = 60_000_000_000         # a relieved leader does not want the group back for this long
@@ -132,15 +132,15 @@ cdef void requests_note_given(Replica *r, uint64_t round) noexcept nogil:
     _append(&r.given, _remove(&r.requests, before))
 
 
-cdef inline size_t _first_receipt(const Value *commit) noexcept nogil:
-    return sizeof(ChunkHead) + (<const ChunkHead *>commit.data).size
+cdef inline size_t _first_receipt(const Value *write_set) noexcept nogil:
+    return sizeof(ChunkHead) + (<const ChunkHead *>write_set.data).size
 
 
-cdef bint requests_admit_commit(const Replica *r, const Value *commit) noexcept nogil:
-    cdef size_t at = _first_receipt(commit)
+cdef bint requests_admit_write_set(const Replica *r, const Value *write_set) noexcept nogil:
+    cdef size_t at = _first_receipt(write_set)
     cdef Receipt receipt
-    while at + sizeof(Receipt) <= commit.size:
-        memcpy(&receipt, commit.data + at, sizeof(Receipt))
+    while at + sizeof(Receipt) <= write_set.size:
+        memcpy(&receipt, write_set.data + at, sizeof(Receipt))
         if receipt.round != r.ballot.round:
             return False
         at += sizeof(Receipt)
@@ -159,11 +159,11 @@ cdef void _forget(Replica *r, ChunkHead head) noexcept nogil:
         c = c.next
 
 
-cdef void requests_answered(Replica *r, const Value *commit) noexcept nogil:
-    cdef size_t at = _first_receipt(commit)
+cdef void requests_answered(Replica *r, const Value *write_set) noexcept nogil:
+    cdef size_t at = _first_receipt(write_set)
     cdef Receipt receipt
-    while at + sizeof(Receipt) <= commit.size:
-        memcpy(&receipt, commit.data + at, sizeof(Receipt))
+    while at + sizeof(Receipt) <= write_set.size:
+        memcpy(&receipt, write_set.data + at, sizeof(Receipt))
         _forget(r, receipt.head)
         at += sizeof(Receipt)
 
@@ -189,8 +189,8 @@ cdef void _send_relieve(Replica *r, uint32_t to) noexcept nogil:
 
 cdef void requests_watch(Replica *r) noexcept nogil:
     cdef bint waits_for_python = r.given.head != NULL or (r.requests.head != NULL and r.python_paused)
-    # While a commit is on its way, Python may have to wait for it. Another leader would be no faster.
-    if not waits_for_python or pending_at(r, r.last_commit) != NULL:
+    # While a write set is on its way, Python may have to wait for it. Another leader would be no faster.
+    if not waits_for_python or pending_at(r, r.last_write_set) != NULL:
         r.relief_due = 0
         r.wants_relief = False
     elif r.relief_due == 0 or r.python_works:

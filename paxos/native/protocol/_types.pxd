@@ -20,7 +20,7 @@ cdef extern from *:
     int _ACQUIRE_RELEASE "__ATOMIC_ACQ_REL"
     # Values of ChunkHead.machine; see _requests. The first value of a request is a RequestHead.
     const uint32_t REQUEST_ID "0xFFFFFFF0U"
-    const uint32_t COMMITS_ID "0xFFFFFFF1U"
+    const uint32_t WRITE_SETS_ID "0xFFFFFFF1U"
 
 cdef struct Ballot:                 # ballots are compared by round, then node, then incarnation
     uint64_t round                  # 0: no ballot
@@ -106,8 +106,8 @@ cdef packed struct RequestHead:     # the first value of a request
     uint32_t into                   # the id that the other values are for
     int64_t deadline                # at a node: a time of its own clock; in a FORWARD: the ns that are left; 0: none
 
-cdef packed struct Receipt:         # a whole chunk that follows a commit, and names a request that the commit answers
-    ChunkHead head                  # that of the request, but with one value for COMMITS_ID
+cdef packed struct Receipt:         # a whole chunk that follows a write set, and names a request that the write set answers
+    ChunkHead head                  # that of the request, but with one value for WRITE_SETS_ID
     uint32_t length                 # of that value, which is the rest of this struct
     uint32_t kind                   # RECEIPT_KIND
     uint32_t values                 # number of values that the origin has submitted

@@ -387,7 +387,7 @@ class ClusterArchive:
                 self.delete([name for name, age in ages.items() if age > self.window][:-1])
 
     def typed_kinds(self, damage: list[str]) -> TypedKinds:
-        """Returns the kinds whose logs have commits."""
+        """Returns the kinds whose logs have write sets."""
         return {kind: ids for each in self._heads("kinds", TypedKinds, damage).values() for kind, ids in each.items()}
 
     def notices(self, damage: list[str]) -> dict[str, Notice]:

@@ -2,7 +2,7 @@
 
 The node judges a new class when it has caught up. It then proposes the class, with the revision that it has judged. If its own
 copy of the table would refuse the class, ``open`` waits for that verdict. The copy itself refuses nothing, because it may be old.
-A node with a refused class runs no calls, but still votes and applies commits.
+A node with a refused class runs no calls, but still votes and applies write sets.
 """
 
 from __future__ import annotations
@@ -297,8 +297,8 @@ class HeardClasses:
 
     def tell(self, group: GroupRuntime) -> None:
         """Gives a group the classes of its kind."""
-        if group.committer is not None:
-            group.committer.hear(self.of(group.kind), self.refusals.get(group.kind))
+        if group.write_set_maker is not None:
+            group.write_set_maker.hear(self.of(group.kind), self.refusals.get(group.kind))
 
     def admit(self, group: GroupRuntime) -> None:
         """Call this before a named group starts. Raises ConfigError if its state machines are not those of its kind."""

@@ -38,10 +38,10 @@ class Obstacle(NamedTuple):
 
 def obstacle_in(group: GroupRuntime) -> Obstacle | None:
     """Returns why the class of this node is not ready in a group that serves."""
-    committer, state = group.committer, group.state
-    if committer is None or state.stopped or state.outside is not None or not (text := committer.unready):
+    write_set_maker, state = group.write_set_maker, group.state
+    if write_set_maker is None or state.stopped or state.outside is not None or not (text := write_set_maker.unready):
         return None
-    name, refusal = f"group {group.name!r}: " if group.name else "", committer.refusal
+    name, refusal = f"group {group.name!r}: " if group.name else "", write_set_maker.refusal
     return Obstacle(name + text, refusal and name + refusal)
 
 
@@ -141,7 +141,7 @@ class Readiness:
                 break
         elected_at = self._tasks.now()
         for group in self._groups.snapshot().values():
-            if group is not self._first and group.committer is None:
+            if group is not self._first and group.write_set_maker is None:
                 had_leader = group.leadership.settled
                 await self._catch_up(group, elected_at + ELECTION_NS)
                 if group.leadership.settled and not had_leader:

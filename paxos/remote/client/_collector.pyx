@@ -9,7 +9,7 @@ from paxos.group.tasks._pending import is_foreign
 from paxos.group.tasks.completion import complete_with, nanoseconds
 
 cdef object running_loop = asyncio._get_running_loop       # None outside a loop, and in a forked child
-# After so many lone calls in a row, the next one does not wait for others. A wrong guess splits a request, and costs a commit.
+# After so many lone calls in a row, the next one does not wait for others. A wrong guess splits a request, and costs a write set.
 cdef Py_ssize_t LONE_CALLS = 4
 
 

@@ -58,7 +58,7 @@ class Limits(msgspec.Struct, frozen=True, gc=False):
     values: int
     """The maximum number of values in a batch."""
     advised_values: int
-    """The number of values that fit into the slice of a commit, at their recent cost. At most ``values``."""
+    """The number of values that fit into the slice of a write set, at their recent cost. At most ``values``."""
     refused: bool
     """Whether the node has refused the batch of this reply, because of bad values."""
 

@@ -39,7 +39,7 @@ class ClassView:
         return True
 
     def _compare(self) -> None:
-        """Compares the class with the layouts. That is too slow for each commit, so it happens once for each layout."""
+        """Compares the class with the layouts. That is too slow for each write set, so it happens once for each layout."""
         layouts = [state.layout_changes for state in self.states.values()]
         if layouts == self._compared:
             return

@@ -22,13 +22,13 @@ from paxos.group.tasks.messages import AskUnused, Unused
 from paxos.group.tasks.runner import Tasks
 from paxos.status import UnusedData
 from paxos.typed.codec.errors import Malformed, MissingResource
-from paxos.typed.commits._commit_applier import commits_of
 from paxos.typed.tables.dropping import count_values, droppable, due_drops, names_without, tables_to_sweep, title_of
 from paxos.typed.tables.names import decode_names, encode_names
 from paxos.typed.tables.stored import StoredState
 from paxos.typed.tables.view import Recorded
+from paxos.typed.write_sets._write_set_applier import write_sets_of
 
-#: The seconds between two pages of a count. The node commits writes meanwhile.
+#: The seconds between two pages of a count. The node serves writes meanwhile.
 PAGE_PAUSE_SECONDS: Final = 0.001
 #: The seconds until a question is repeated, and for which a node keeps its answer.
 ASK_AGAIN_SECONDS, ANSWER_KEPT_SECONDS = 0.25, 10
@@ -214,7 +214,7 @@ class DataDrops:
     def _led_group(self, question: AskUnused) -> GroupRuntime | None:
         """Only a leader that has caught up answers, because another node may lack values."""
         group = self._running.get(question.group)
-        if group is None or group.committer is None or not (group.leads() and group.state.serves):
+        if group is None or group.write_set_maker is None or not (group.leads() and group.state.serves):
             return None
         return (
             group
@@ -242,7 +242,7 @@ class DataDrops:
             if self._led_group(question) is None:
                 return None
         known, found, left = self._heard()[group.kind], dict[Name, int](), 0
-        states = {id_: each.pinned() for id_, each in commits_of(group.applier.machines.system).view.states.items()}
+        states = {id_: each.pinned() for id_, each in write_sets_of(group.applier.machines.system).view.states.items()}
         for id_, state in states.items():
             left += (
                 max(len(state.tables), 1) if due_drops(state, known.drops, id_, group.id) else tables_to_sweep(state)

@@ -20,10 +20,10 @@ from paxos.group.system.kind_classes import NO_CLASSES, KindClasses
 from paxos.group.system.records import ASK_TIME, Chore, ClassesSeen, Drop
 from paxos.group.tasks.runner import Future, Task
 from paxos.status import Leader
-from paxos.typed.commits._commit_applier import commits_of
 from paxos.typed.releases.row_scan import RowScan
 from paxos.typed.releases.verdict import Candidate, Verdict
 from paxos.typed.tables.dropping import due_drops, layout_after, tables_to_sweep
+from paxos.typed.write_sets._write_set_applier import write_sets_of
 
 #: The seconds until the next look at a group that catches up, or whose request has failed. They double, up to the longest.
 RETRY_SECONDS, LONGEST_RETRY_SECONDS = 0.01, 0.5
@@ -45,7 +45,6 @@ class Eligibility:
         "_begin_by",
         "_caught_up_at",
         "_classes",
-        "_commits",
         "_eligible_at",
         "_group",
         "_has_news",
@@ -60,6 +59,7 @@ class Eligibility:
         "_rows",
         "_task",
         "_view",
+        "_write_sets",
         "may_run",
         "refusal",
         "unready",
@@ -67,8 +67,8 @@ class Eligibility:
 
     def __init__(self, group: GroupRuntime) -> None:
         self._group, self._applier = group, group.applier
-        self._commits = commits_of(group.applier.machines.system)
-        self._view = self._commits.view
+        self._write_sets = write_sets_of(group.applier.machines.system)
+        self._view = self._write_sets.view
         self._classes, self._kind_refusal = NO_CLASSES, ""
         #: Whether this node may run commands now, if it leads.
         self.may_run = False
@@ -163,7 +163,7 @@ class Eligibility:
             return not self._rows.error and not self._awaits_deployed_class()
         if any(self._view.checksum not in each.kept for drops in self._due_drops().values() for each in drops):
             return False  # a late group still has the old values, and its drop would delete the new ones (rule 90)
-        return not self._commits.waits and (self._rows.fit or not self._candidate().needs_fitting_rows())
+        return not self._write_sets.waits and (self._rows.fit or not self._candidate().needs_fitting_rows())
 
     def _due_drops(self) -> dict[int, list[Drop]]:
         drops, states = self._classes.drops, self._view.states.items() if self._classes.drops else ()
@@ -282,10 +282,10 @@ class Eligibility:
         await self._request(Chore(self._view.basis(self._group.agreed.classes_seen), layouts, seen).encode())
 
     async def _request(self, record: bytes) -> bool:
-        """Returns whether a commit has answered. In any case, the next step begins with a new look at the state."""
+        """Returns whether a write set has answered. In any case, the next step begins with a new look at the state."""
         answered: Future[object] = Future()
         try:
-            self._group.proposals.request_commit(answered, self._group.peers.stretch(REQUEST_SECONDS, 2), record)
+            self._group.proposals.request_write_set(answered, self._group.peers.stretch(REQUEST_SECONDS, 2), record)
             await answered
         except PaxosError:
             self._retry()
@@ -318,7 +318,7 @@ class Eligibility:
             return Verdict(self._kind_refusal)
         if self._due_drops() or self._has_old_classes():
             return Verdict()
-        if self._group.agreed.has_begun and self._commits.waits:
+        if self._group.agreed.has_begun and self._write_sets.waits:
             return self._candidate().verdict(self._view.refusal(), "")
         return self._candidate().verdict("", self._rows.error)
 
@@ -362,7 +362,7 @@ class Eligibility:
             return "the group deletes dropped values"
         if self._view.extended:
             return "the group has not recorded the class of this node yet"
-        if self._commits.waits:
+        if self._write_sets.waits:
             return self._view.unfinished_index()
         if not self._is_eligible() and self._has_old_classes():
             return "this node is catching up"

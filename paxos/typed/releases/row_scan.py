@@ -7,12 +7,12 @@ from typing import Final
 
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.runner import Task
-from paxos.typed.commits._commit_applier import commits_of
 from paxos.typed.tables.state_check import check_rows
+from paxos.typed.write_sets._write_set_applier import write_sets_of
 
 #: The pause after a failed scan is so many times as long as the scan.
 RECHECK_FACTOR: Final = 10
-#: The seconds between two pages. The node applies commits meanwhile.
+#: The seconds between two pages. The node applies write sets meanwhile.
 PAGE_PAUSE_SECONDS: Final = 0.001
 #: The same for a class that already serves. Nobody waits for its scan, so the calls keep most of the time.
 BACKGROUND_PAUSE_SECONDS: Final = 0.02
@@ -21,11 +21,11 @@ BACKGROUND_PAUSE_SECONDS: Final = 0.02
 class RowScan:
     """Use it on the applying thread only. ``serves()`` says whether the class may lead. ``on_end`` is called after each scan."""
 
-    __slots__ = ("_commits", "_due_at", "_failed_on", "_group", "_on_end", "_serves", "_task", "error", "fit")
+    __slots__ = ("_due_at", "_failed_on", "_group", "_on_end", "_serves", "_task", "_write_sets", "error", "fit")
 
     def __init__(self, group: GroupRuntime, serves: Callable[[], bool], on_end: Callable[[], object]) -> None:
         self._group, self._serves, self._on_end = group, serves, on_end
-        self._commits = commits_of(group.applier.machines.system)
+        self._write_sets = write_sets_of(group.applier.machines.system)
         #: Whether a scan has passed.
         self.fit = False
         #: Why the last scan has failed, or "".
@@ -44,24 +44,24 @@ class RowScan:
 
     def start_if_due(self) -> None:
         """After a failure, the next scan is due only when the rows have changed."""
-        if self.fit or self._commits.waits or (self._task is not None and not self._task.done()):
+        if self.fit or self._write_sets.waits or (self._task is not None and not self._task.done()):
             return
         if self._group.engine.now() >= self._due_at and self._failed_on != self._checksums():
             self._task = self._group.tasks.start(self._run())
 
     def _checksums(self) -> list[int]:
-        return [state.checksum() for state in self._commits.view.states.values()]
+        return [state.checksum() for state in self._write_sets.view.states.values()]
 
     def _has_lost_state(self, restores: int) -> bool:
         applier = self._group.applier
-        return self._commits.waits or applier.suspended or applier.restores != restores
+        return self._write_sets.waits or applier.suspended or applier.restores != restores
 
     async def _run(self) -> None:
         await self._scan()
         self._on_end()
 
     async def _scan(self) -> None:
-        now, view = self._group.engine.now, self._commits.view
+        now, view = self._group.engine.now, self._write_sets.view
         begun, restores = now(), self._group.applier.restores
         try:
             if self._has_lost_state(restores):

@@ -18,9 +18,9 @@ cdef extern from "Python.h":
     int PyByteArray_Resize(object array, Py_ssize_t size) except -1
 
 cdef enum:
-    LARGE_ROW_BYTES = 256  # a commit has only the last of several such rows under one key
+    LARGE_ROW_BYTES = 256  # a write set has only the last of several such rows under one key
     LONGEST_LENGTH_BYTES = 10
-    KEPT_BUFFER_BYTES = 0x40000  # a larger buffer is freed after its commit
+    KEPT_BUFFER_BYTES = 0x40000  # a larger buffer is freed after its write set
 
 ATTRIBUTES = b""
 INIT_MARK = "__init__."
@@ -40,7 +40,7 @@ cdef inline uint8_t *_write_sized(uint8_t *at, bytes data) except NULL:
 cdef inline bytes _read_sized(const uint8_t **at, const uint8_t *end):
     cdef Py_ssize_t size = read_length(at, end)
     if size < 0 or size > end - at[0]:
-        raise ValueError("the changes of a commit end early")
+        raise ValueError("the changes of a write set end early")
     at[0] += size
     return PyBytes_FromStringAndSize(<const char *>at[0] - size, size)
 
@@ -50,7 +50,7 @@ def split_changes(bytes changes not None):
     cdef const uint8_t *end = at + len(changes)
     while at < end:
         if at[0] not in KINDS:
-            raise ValueError(f"a commit has a change of the unknown kind {at[0]}")
+            raise ValueError(f"a write set has a change of the unknown kind {at[0]}")
         kind = KINDS[at[0]]
         at += 1
         key = _read_sized(&at, end)
@@ -96,14 +96,14 @@ cdef class Sections:
             if kind == SELECT:
                 rows, are_attributes = self.sections.get(key), not key
                 if rows is None:
-                    raise ValueError(f"a commit changes the table {key[:100]!r}, which the state lacks")
+                    raise ValueError(f"a write set changes the table {key[:100]!r}, which the state lacks")
             elif kind == EVENT:
                 events.append((key, value))
             elif kind == LAYOUT:
                 self._lay_out(value)
                 rows = None
             elif rows is None:
-                raise ValueError(f"a commit has a change of the kind {kind} outside of a table")
+                raise ValueError(f"a write set has a change of the kind {kind} outside of a table")
             elif kind == PUT or kind == DELETE:
                 if are_attributes:
                     assigned[key.decode()] = None
@@ -116,7 +116,7 @@ cdef class Sections:
             elif kind == ZONES and len(value) == 8 * len(rows.zones):
                 rows.zones = struct.unpack(f"<{len(rows.zones)}q", value)
             else:
-                raise ValueError(f"a commit has a change of the kind {kind}, which is unknown or does not fit its table")
+                raise ValueError(f"a write set has a change of the kind {kind}, which is unknown or does not fit its table")
         # Python code lets other threads run. So it comes last, when the indexes agree with their tables again.
         if assigned:
             self._show_attributes(assigned)
@@ -232,7 +232,7 @@ cdef class Journal:
         return 0
 
     cdef int count(self, Py_ssize_t size) except -1:
-        """Adds bytes to the size of the commit. Raises OverflowError if they do not fit."""
+        """Adds bytes to the size of the write set. Raises OverflowError if they do not fit."""
         if size <= self.most_size - self.size:
             self.size += size
             return 0

@@ -1,4 +1,4 @@
-"""The state that the commits of a group have made. It needs no class of the user (rule 86)."""
+"""The state that the write sets of a group have made. It needs no class of the user (rule 86)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _TITLE: Final = "a typed state machine"
 
 
 class AppliedState(Sections, StateMachine):
-    """The state of one typed state machine, as bytes. It is empty until a commit or a snapshot gives it a layout."""
+    """The state of one typed state machine, as bytes. It is empty until a write set or a snapshot gives it a layout."""
 
     def __init__(self, state: StoredState = NO_STATE) -> None:
         #: Rises with each layout and each restore.
@@ -45,12 +45,12 @@ class AppliedState(Sections, StateMachine):
         return self.chores.count > 0
 
     def present(self) -> StoredState:
-        """Returns the state with the very rows that commits change."""
+        """Returns the state with the very rows that write sets change."""
         attributes = self.sections.get(ATTRIBUTES, Rows()).changes_since(Rows())
         return self._state._replace(assigned={name.decode(): data for name, data in attributes if data})
 
     def pinned(self) -> StoredState:
-        """Returns a snapshot without copying rows. Later commits do not change it."""
+        """Returns a snapshot without copying rows. Later write sets do not change it."""
         return self.present().copy()
 
     def show_in(self, view: object | None) -> None:
@@ -77,7 +77,9 @@ class AppliedState(Sections, StateMachine):
         return extension
 
     def apply(self, instance: int, value: bytes) -> object:
-        raise TypeError(f"instance {instance} has a plain value for a typed state machine, which only commits change")
+        raise TypeError(
+            f"instance {instance} has a plain value for a typed state machine, which only write sets change"
+        )
 
     def read(self, query: Any) -> object:
         raise NotAvailable("the class of this node is not ready in the group, so it answers no query. Ask another node")
@@ -111,21 +113,21 @@ class AppliedState(Sections, StateMachine):
 
 
 class LoggedChange(NamedTuple):
-    """One change of a commit, for tools."""
+    """One change of a write set, for tools."""
 
     kind: str
     """One of call, timer, put, delete, clear, zones, event and layout."""
     key: bytes
     """The key of a row, the topic of an event, or the name of an attribute, a command or a timer."""
     value: bytes
-    """A row, an event or a layout. A put has no bytes if a later call of its commit replaces the row."""
+    """A row, an event or a layout. A put has no bytes if a later call of its write set replaces the row."""
     table: str | None = None
     """For put, delete, clear and zones: the stored name of the table, or "" for the attributes."""
     in_index: bool = False
 
 
 def read_changes(changes: bytes) -> Iterator[LoggedChange]:
-    """Yields the changes of a commit for one state machine. Raises ValueError."""
+    """Yields the changes of a write set for one state machine. Raises ValueError."""
     table, in_index = None, False
     for kind, key, value in split_changes(changes):
         if kind == "select":

@@ -62,7 +62,7 @@ class Attributes:
         self._names, self._view, self._defaults = attribute_names(self._owner), view, defaults
 
     def update(self, stored: str, assigned: bytes | None) -> None:
-        """Gives an attribute its assigned value, or else its recorded default. It raises nothing, so commits still apply."""
+        """Gives an attribute its assigned value, or else its recorded default. It raises nothing, so write sets still apply."""
         if (name := self._names.get(stored)) is None:
             return
         if assigned:  # the checksum of a paxos.Row needs the stored bytes

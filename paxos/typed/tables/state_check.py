@@ -28,7 +28,7 @@ _MOST_PASSES: Final = 4
 
 
 def check_rows(applied: AppliedState, owner: type) -> Iterator[None]:
-    """Yields after each page; commits may be applied then. Raises TypeError if a stored value does not fit the class."""
+    """Yields after each page; write sets may be applied then. Raises TypeError if a stored value does not fit the class."""
     earlier = NO_STATE
     for _ in range(_MOST_PASSES):
         state, checksum = applied.pinned(), applied.checksum()

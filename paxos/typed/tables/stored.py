@@ -104,7 +104,7 @@ class StoredState(NamedTuple):
         yield "of chores", CHORES, self.chores
 
     def sections(self) -> dict[bytes, Rows]:
-        """Returns the tables, the indexes and a copy of the attributes, by the names that commits use."""
+        """Returns the tables, the indexes and a copy of the attributes, by the names that write sets use."""
         attributes = Rows()
         for name, data in self.assigned.items():
             attributes.swap(name.encode(), data)

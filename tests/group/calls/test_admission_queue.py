@@ -431,7 +431,8 @@ def test_threads_pass_the_queue_of_a_real_node_and_each_call_runs_once(tmp_path:
         ThreadPoolExecutor(40) as threads,
     ):
         group = node._calls.group
-        group.committer.slice_ns, group.proposals.max_wait = 0, 1  # each batch is split, and the window is smallest
+        # Each batch is split, and the window is smallest.
+        group.write_set_maker.slice_ns, group.proposals.max_wait = 0, 1
 
         def call(number: int) -> int:
             caller = client if number % 2 else node

@@ -241,7 +241,7 @@ def test_lines_have_a_bounded_rate_and_other_nodes_show_them(caplog: pytest.LogC
         with caplog.at_level(logging.WARNING, "paxos"):
             for _ in range(5):
                 await s.group.execute(Bank.audit("x"))
-            # More than twice as slow. A slow call ends its commit, so only the last one takes time.
+            # More than twice as slow. A slow call ends its write set, so only the last one takes time.
             delays = iter([0, 0, 3 * NS])
             STALL[:] = [lambda machine: s.world.clock(s.index, jump=next(delays))]
             await s.group.propose_many([Bank.deposit(1), *[Bank.audit("x")] * 3, Bank.deposit(1)])

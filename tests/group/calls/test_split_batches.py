@@ -1,4 +1,4 @@
-"""A commit runs a prefix of a batch, and the owner of the batch sends the rest again (rule 88)."""
+"""A write set runs a prefix of a batch, and the owner of the batch sends the rest again (rule 88)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from paxos.group.calls.proposals import Proposals
 from paxos.group.system import records
 from paxos.native.engine.engine_events import UNKNOWN_CODE
 from paxos.remote.client import remote
-from paxos.typed.commits._branch import Branch
+from paxos.typed.write_sets._branch import Branch
 from workshop import CALLERS, Scene, Workshop, kinds, play
 
 everywhere = pytest.mark.parametrize("how", CALLERS)

@@ -71,7 +71,7 @@ class Checked(Failing):
 
     def __init__(self, code: Any = Sum, *, group: str = "", **options: Any) -> None:
         super().__init__(code, **options)
-        self.cluster.compare = self.cluster.compare_commit = lambda *anything: None  # type: ignore[method-assign]
+        self.cluster.compare = self.cluster.compare_write_set = lambda *anything: None  # type: ignore[method-assign]
         self.group = group
 
     def play(self, story: Callable[[], Awaitable[None]]) -> None:
@@ -163,7 +163,7 @@ class Prices(paxos.Replicated):
 
 def spoil(c: Checked, node: int, section: int) -> None:
     """Adds an entry to the attributes (0), the table (1) or the index (2) of a node, as a wrong ``apply`` would."""
-    (state,) = c.at(node)._calls.group.applier.machines.system.commits.states.values()
+    (state,) = c.at(node)._calls.group.applier.machines.system.write_sets.states.values()
     state.sections[sorted(state.sections)[section]].swap(b"z", bytes([node]))
 
 

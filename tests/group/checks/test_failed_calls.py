@@ -19,7 +19,7 @@ from typing_extensions import override
 import paxos
 from failing import Bug, Failing
 from paxos.group.system.agreed import Agreed
-from paxos.group.system.records import Commit
+from paxos.group.system.records import WriteSet
 from paxos.recipes import Dict
 from paxos.testing import SimCluster, Violation
 
@@ -268,12 +268,12 @@ def test_a_failed_call_publishes_no_event() -> None:
 
 @KINDS
 @pytest.mark.parametrize("size", [1, 200_000], ids=["small", "in parts"])
-def test_a_skipped_commit_is_void(options: dict[str, Any], size: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    sim, take = Banks(**options), Agreed.take_commit
+def test_a_skipped_write_set_is_void(options: dict[str, Any], size: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    sim, take = Banks(**options), Agreed.take_write_set
 
-    def take_and_fail(agreed: Agreed, commit: Commit) -> None:
-        take(agreed, commit)  # the rows have changed by now
-        if b"poison" in b"".join(commit.changes.values()):
+    def take_and_fail(agreed: Agreed, write_set: WriteSet) -> None:
+        take(agreed, write_set)  # the rows have changed by now
+        if b"poison" in b"".join(write_set.changes.values()):
             raise Bug
 
     async def story() -> None:
@@ -294,7 +294,7 @@ def test_a_skipped_commit_is_void(options: dict[str, Any], size: int, monkeypatc
         await sim.restart(1, 2, 3)
         assert (await sim.stopped(), await sim.views()) == ([], {(100, 2)})
 
-    monkeypatch.setattr(Agreed, "take_commit", take_and_fail)
+    monkeypatch.setattr(Agreed, "take_write_set", take_and_fail)
     sim.play(story)
 
 

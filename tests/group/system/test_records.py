@@ -74,7 +74,7 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     ),
     (r.GiveBack(2), fixed("011a0000", "02000000")),
     (
-        r.Commit(b"a" * 16, b"b" * 16, 1, 2, None, [r.Answered(3, b"r", [b"o", 6])], {3: b"c"}, {}, r.ClassesSeen((), 4, 5),
+        r.WriteSet(b"a" * 16, b"b" * 16, 1, 2, None, [r.Answered(3, b"r", [b"o", 6])], {3: b"c"}, {}, r.ClassesSeen((), 4, 5),
                  {7: (8, 9)}),
         fixed("01190000", "9ac410", "61" * 16, "c410", "62" * 16, "0102c0", "919303c4017292c4016f06", "8103c40163",
               "8093900405", "8107920809"),

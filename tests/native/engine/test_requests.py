@@ -1,4 +1,4 @@
-"""Requests, receipts and commits (rule 87), and the relief of a busy leader (rule 78), on simulated engines without groups."""
+"""Requests, receipts and write sets (rule 87), and the relief of a busy leader (rule 78), on simulated engines without groups."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from itertools import permutations
 
 import pytest
 
-from frames import COMMITS_ID, REQUEST_ID
+from frames import REQUEST_ID, WRITE_SETS_ID
 from paxos.errors import Overloaded, ValueTooLarge
 from paxos.native.engine.engine_events import Chosen, ChunkFailed, GivenRequest, LeaderBusy
 from paxos.testing._sim import SimEngine, World
@@ -18,13 +18,13 @@ FAILURES = {1: "not available", 2: "overloaded", 3: "unknown"}
 
 
 class Node:
-    """An engine, and the least Python code around it. A commit holds the first bytes of its request."""
+    """An engine, and the least Python code around it. A write set holds the first bytes of its request."""
 
     def __init__(self, world: World, index: int, **options: int) -> None:
         self.index, self.id = index, index + 1
         self.engine = SimEngine(world, index, quarantine=False, auto_init=True, **options)
         self.group = self.engine.group(0)
-        self.commits = True
+        self.proposes = True
         self.offers = False
         self.given: list[GivenRequest] = []
         self.questions: list[LeaderBusy] = []
@@ -35,19 +35,19 @@ class Node:
     def request(self, value: bytes, seconds: float = 60) -> int:
         return self.group.submit_request(7, [value], self.group.now() + int(seconds * SECOND))
 
-    def commit(self, *requests: GivenRequest, seconds: float = 60) -> int:
+    def propose(self, *requests: GivenRequest, seconds: float = 60) -> int:
         record = b"+".join(request.values[0][:10] for request in requests)
         receipts = [request.receipt for request in requests]
-        return self.group.submit_commit(record, receipts, self.group.now() + int(seconds * SECOND))
+        return self.group.submit_write_set(record, receipts, self.group.now() + int(seconds * SECOND))
 
     def drain(self) -> None:
         for event in self.engine.drain(1 << 20):
             if isinstance(event, GivenRequest):
                 self.given.append(event)
-                if self.commits:
-                    self.commit(event)
+                if self.proposes:
+                    self.propose(event)
             elif isinstance(event, Chosen):
-                values = [value for machine, run in event.runs if machine == COMMITS_ID for value in run]
+                values = [value for machine, run in event.runs if machine == WRITE_SETS_ID for value in run]
                 self.records += [value for value in values if not value.startswith(b"\x01\x1b\0\0")]
                 self.outcomes |= {number: "chosen" for number, *_ in event.settled}
             elif isinstance(event, ChunkFailed):
@@ -91,9 +91,9 @@ def hand_over(world: World, old: Node, new: Node) -> None:
     run(world)
 
 
-def test_a_commit_settles_its_requests_at_their_origins(world: World) -> None:
+def test_a_write_set_settles_its_requests_at_their_origins(world: World) -> None:
     leader, second, third = nodes = start(world)
-    leader.commits = False
+    leader.proposes = False
     before = leader.group.status()
     leader.request(b"own")
     second.group.submit_request(9, [b"a", b"b", b""], second.group.now() + SECOND)
@@ -101,7 +101,7 @@ def test_a_commit_settles_its_requests_at_their_origins(world: World) -> None:
     assert [(each.into, each.values) for each in leader.given] == [(7, [b"own"]), (9, [b"a", b"b", b""])]
     assert {(each.after, each.wall_offset) for each in leader.given} == {(before.chosen, None)}
     assert leader.group.chosen() == before.chosen, "a request was proposed"
-    leader.commit(*leader.given)
+    leader.propose(*leader.given)
     run(world)
     assert [node.outcomes for node in nodes] == [{1: "chosen", 2: "chosen"}, {1: "chosen"}, {}]
     assert third.records == [b"own+a"]
@@ -159,11 +159,11 @@ def test_an_extreme_deadline_does_not_overflow(world: World, deadline: int, has_
     assert request.deadline <= leader.group.now() if has_passed else request.deadline > 2**61
 
 
-def test_a_commit_is_never_forwarded(world: World) -> None:
+def test_a_write_set_is_never_forwarded(world: World) -> None:
     leader, second, _ = start(world)
-    second.commit()
+    second.propose()
     leader.group.transfer(second.id)
-    leader.commit()  # it waits in the queue during the hand-over
+    leader.propose()  # it waits in the queue during the hand-over
     run(world)
     assert second.leads()
     assert leader.outcomes == second.outcomes == {1: "not available"}
@@ -174,9 +174,9 @@ def test_malformed_submissions_are_refused(world: World) -> None:
     leader, *_ = start(world)
     for receipt in b"short", bytes(52):
         with pytest.raises(ValueError, match="a receipt must be"):
-            leader.group.submit_commit(b"", [receipt], 0)
+            leader.group.submit_write_set(b"", [receipt], 0)
     with pytest.raises(ValueError, match="in parts"):
-        leader.group.submit_commit(bytes((64 << 20) + 1), [], 0)
+        leader.group.submit_write_set(bytes((64 << 20) + 1), [], 0)
     with pytest.raises(ValueError, match="at least one value"):
         leader.group.submit_request(7, [], 0)
 
@@ -184,37 +184,37 @@ def test_malformed_submissions_are_refused(world: World) -> None:
 @pytest.mark.parametrize("limit", [{"batch_bytes": 2000}, {"batch_values": 4}])
 def test_python_gets_requests_only_within_its_credit(world: World, limit: dict[str, int]) -> None:
     leader, second, _ = start(world, (1, 1, 1), **limit)
-    leader.commits = False
+    leader.proposes = False
     for _ in range(6):
         second.request(bytes(1000))
     run(world)
     assert len(leader.given) == 2
     for answered, given in (1, 3), (1, 3), (0, 4), (3, 5):  # out of order, and one receipt twice
-        leader.commit(leader.given[answered])
+        leader.propose(leader.given[answered])
         run(world)
         assert len(leader.given) == given
 
 
 def test_small_requests_overtake_only_while_python_has_few(world: World) -> None:
     leader, second, _ = start(world, (1, 1, 1), batch_bytes=2000, batch_values=4096)
-    leader.commits = False
+    leader.proposes = False
     for value in [bytes(1000)] * 4 + [b"small"] * 200:
         second.request(value)
     run(world)
     assert [each.values for each in leader.given] == [[bytes(1000)]] * 2 + [[b"small"]] * 126
-    leader.commit(*leader.given)
+    leader.propose(*leader.given)
     run(world)
     assert [each.values for each in leader.given[128:]] == [[bytes(1000)]] * 2 + [[b"small"]] * 74
 
 
-def test_a_commit_that_expires_in_the_queue_returns_its_credit(world: World) -> None:
+def test_a_write_set_that_expires_in_the_queue_returns_its_credit(world: World) -> None:
     leader, second, _ = start(world, batch_values=2)
-    leader.commits = False
+    leader.proposes = False
     second.request(b"a")
     second.request(b"b")
     run(world)
     leader.group.set_timestamps(0, True)
-    leader.commit(*leader.given, seconds=0.1)
+    leader.propose(*leader.given, seconds=0.1)
     run(world)
     leader.group.set_timestamps(0, False)
     wait(world, lambda: len(leader.given) == 2)
@@ -223,19 +223,19 @@ def test_a_commit_that_expires_in_the_queue_returns_its_credit(world: World) -> 
 
 def test_only_a_request_that_python_has_got_expires_as_unknown(world: World) -> None:
     leader, *_ = start(world, batch_values=2)
-    leader.commits = False
+    leader.proposes = False
     leader.request(b"given", 0.1)
     leader.request(b"waits", 0.1)
     run(world)
     assert leader.outcomes == {1: "unknown", 2: "not available"}
-    leader.commit(*leader.given)
+    leader.propose(*leader.given)
     run(world)
     assert len(leader.given) == 1
 
 
-def test_limits_refuse_requests_but_no_commits(world: World) -> None:
+def test_limits_refuse_requests_but_no_write_sets(world: World) -> None:
     leader, second, third = start(world, batch_bytes=1, max_pending=2, max_pending_bytes=2500, max_value=1000)
-    leader.commits = False
+    leader.proposes = False
     for node in second, second, third, third:
         node.request(bytes(1000))
         run(world, 0.1)
@@ -243,8 +243,8 @@ def test_limits_refuse_requests_but_no_commits(world: World) -> None:
     with pytest.raises(Overloaded):
         second.request(b"")
     for _ in range(3):
-        leader.group.submit_commit(bytes(9000), [], leader.group.now() + SECOND)
-    leader.request(b"commits take none of its room")
+        leader.group.submit_write_set(bytes(9000), [], leader.group.now() + SECOND)
+    leader.request(b"write sets take none of its room")
     run(world)
     assert third.records == [bytes(9000)] * 3
 
@@ -284,13 +284,13 @@ def test_an_admitted_chunk_needs_a_free_number(world: World) -> None:
         leader.group.submit(7, [b""], deadline, is_admitted=True)
 
 
-def test_requests_leave_numbers_for_their_commits(world: World) -> None:
+def test_requests_leave_numbers_for_their_write_sets(world: World) -> None:
     leader, *_ = start(world, max_pending=65534)
     for _ in range(32768):
         leader.request(b"")
     with pytest.raises(Overloaded):
         leader.request(b"")
-    assert leader.commit() == 32769
+    assert leader.propose() == 32769
 
 
 def test_a_large_argument_travels_whole(world: World) -> None:
@@ -325,11 +325,11 @@ def test_a_request_gets_through_a_partial_partition(world: World) -> None:
 @pytest.mark.parametrize("how", ["hand-over", "close", "must not lead"])
 def test_a_leader_that_goes_leaves_no_outcome_unknown(world: World, how: str) -> None:
     leader, second, third = nodes = start(world, batch_values=6)
-    leader.commits = False
+    leader.proposes = False
     for node in nodes * 2:
         node.request(b"%d.%d" % (node.id, node.group.submitted()))
         run(world, 0.05)
-    leader.commit(leader.given[2])  # the older requests have the same number, but other origins
+    leader.propose(leader.given[2])  # the older requests have the same number, but other origins
     run(world, 0.05)
     if how == "hand-over":
         leader.group.transfer(0)
@@ -344,12 +344,12 @@ def test_a_leader_that_goes_leaves_no_outcome_unknown(world: World, how: str) ->
 
 def test_a_receipt_counts_only_under_its_ballot(world: World) -> None:
     leader, second, third = start(world)
-    leader.commits = False
+    leader.proposes = False
     third.request(b"once")
     run(world)
     hand_over(world, leader, second)
     hand_over(world, second, leader)
-    leader.commit(*leader.given)
+    leader.propose(*leader.given)
     run(world)
     assert (leader.outcomes, third.records) == ({1: "not available"}, [b"once"])
 
@@ -385,7 +385,7 @@ def test_a_lone_request_of_the_leader_bypasses_the_engine(world: World) -> None:
 
 def test_a_request_that_has_bypassed_the_engine_expires_as_unknown(world: World) -> None:
     leader, *_ = bypassing(world)
-    leader.commits = False
+    leader.proposes = False
     number = leader.request(b"lone", 0.1)
     run(world)
     assert (leader.outcomes[number], len(leader.given)) == ("unknown", 2)
@@ -394,7 +394,7 @@ def test_a_request_that_has_bypassed_the_engine_expires_as_unknown(world: World)
 @pytest.mark.parametrize("returns", [False, True])
 def test_a_request_that_bypasses_a_deposed_engine_counts_once(world: World, returns: bool) -> None:
     leader, second, third = bypassing(world)
-    leader.commits = False
+    leader.proposes = False
     leader.group.allow_leading(False)  # the engine carries this out before it sees the request
     number = leader.request(b"lone")
     leader.drain()
@@ -403,7 +403,7 @@ def test_a_request_that_bypasses_a_deposed_engine_counts_once(world: World, retu
         leader.group.allow_leading(True)
         run(world)
         hand_over(world, second if second.leads() else third, leader)
-    late = leader.commit(leader.given[1])
+    late = leader.propose(leader.given[1])
     run(world)
     assert (leader.outcomes[number], leader.outcomes[late]) == ("chosen", "not available")
     assert second.records == [b"first", b"lone"]
@@ -441,7 +441,7 @@ def test_a_leader_whose_delivery_is_paused_hands_over(world: World) -> None:
 
 def test_the_own_work_of_a_group_is_no_reason_to_hand_over(world: World) -> None:
     leader, second, _ = start(world)
-    leader.commits = False
+    leader.proposes = False
     second.request(b"slow")
     wait(world, lambda: second.questions)
     leader.group.set_working(True)
@@ -454,21 +454,21 @@ def test_the_own_work_of_a_group_is_no_reason_to_hand_over(world: World) -> None
     wait(world, second.leads, 1.5)
 
 
-def test_a_leader_that_makes_commits_is_not_busy(world: World) -> None:
+def test_a_leader_that_makes_write_sets_is_not_busy(world: World) -> None:
     leader, second, _ = start(world)
-    leader.commits = False
+    leader.proposes = False
     for _ in range(8):
         second.request(b"x")
     run(world)
     for request in leader.given:
-        leader.commit(request)
+        leader.propose(request)
         run(world)
     assert not second.questions
 
 
 def test_priorities_spare_a_relieved_leader_for_a_minute(world: World) -> None:
     leader, second, _ = start(world, (5, 1, 1))
-    leader.commits, second.offers = False, True
+    leader.proposes, second.offers = False, True
     second.request(b"x")
     run(world, 58)
     assert second.leads()
@@ -477,7 +477,7 @@ def test_priorities_spare_a_relieved_leader_for_a_minute(world: World) -> None:
 
 def test_a_load_that_moves_with_the_leadership_goes_round_once_in_a_minute(world: World) -> None:
     first, second, third = start(world)
-    first.commits = second.commits = third.commits = False
+    first.proposes = second.proposes = third.proposes = False
     third.request(b"x", seconds=100)
     first.offers = second.offers = True
     wait(world, second.leads)
@@ -491,7 +491,7 @@ def test_a_load_that_moves_with_the_leadership_goes_round_once_in_a_minute(world
 
 def test_a_relieved_leader_takes_the_group_back_from_a_stuck_one(world: World) -> None:
     leader, second, _ = start(world, (1, 1, 0))
-    leader.commits, second.offers = False, True
+    leader.proposes, second.offers = False, True
     second.request(b"x")
     wait(world, second.leads)
     world.pause_python(second.index, True)

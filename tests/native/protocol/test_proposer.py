@@ -10,7 +10,6 @@ import pytest
 from frames import (
     ACCEPT,
     ACCEPTED,
-    COMMITS_ID,
     FORWARD,
     FORWARD_REFUSED,
     HEARTBEAT,
@@ -27,6 +26,7 @@ from frames import (
     REQUEST_ID,
     UNKNOWN,
     VALUE,
+    WRITE_SETS_ID,
     ballot,
     chain,
     chunk,
@@ -309,9 +309,9 @@ def test_a_forwarded_chunk_is_taken_once_under_the_right_ballot() -> None:
 
 @pytest.mark.parametrize(
     ("machine", "values"),
-    [(COMMITS_ID, [b"rows"]), (REQUEST_ID, [bytes(12)]), *[(REQUEST_ID, [bytes(n), b"call"]) for n in (4, 11, 13)]],
+    [(WRITE_SETS_ID, [b"rows"]), (REQUEST_ID, [bytes(12)]), *[(REQUEST_ID, [bytes(n), b"call"]) for n in (4, 11, 13)]],
 )
-def test_a_forward_brings_no_commit_and_no_malformed_request(machine: int, values: list[bytes]) -> None:
+def test_a_forward_brings_no_write_set_and_no_malformed_request(machine: int, values: list[bytes]) -> None:
     core = leader()
     forged = chunk(2, 1, values, machine=machine)
     assert core.receive(T, frame(FORWARD, 2, ballot=ballot(1, 1), restart_count=1, count=1, data=forged)) == []

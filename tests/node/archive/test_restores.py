@@ -15,11 +15,11 @@ from archives import Archiving, Notes, notes_in, scene
 from paxos.offline import NewCluster, restore
 from paxos.offline.backups.archive_origin import ArchivedCluster
 from paxos.offline.backups.archive_reader import HistoryLimit, group_in_archive
-from paxos.offline.commit_history import committed_calls
 from paxos.offline.moments import Moment
 from paxos.offline.rehearsal import Rehearsal, replayed
 from paxos.offline.replay import StoredGroup
 from paxos.offline.stopped_node import StoppedNode
+from paxos.offline.write_set_history import logged_calls
 
 
 def states(made: NewCluster, factory: Any = Notes) -> dict[str, list[Any]]:
@@ -114,7 +114,7 @@ async def test_the_history_goes_on_with_the_checkpoint_after_a_gap(sim: Archivin
     def items_and_gaps(since: Moment) -> tuple[list[object], int]:
         gap = Mock()
         with group_in_archive(sim.archive, "", since=since) as source:
-            calls = [call for *_, call in committed_calls(source, since, source.end, gap)]
+            calls = [call for *_, call in logged_calls(source, since, source.end, gap)]
         return [
             each.row for call in calls for each in call.changes if each.table == "items" and each.row
         ], gap.call_count

@@ -252,9 +252,9 @@ class Nodes:
         self.snapshots: list[tuple[int, bytes]] = []
         for machine in self.machines:
             join_node(machine)
-        self.commit(0)
+        self.make_write_set(0)
 
-    def commit(self, leader: int, *calls: bytes) -> None:
+    def make_write_set(self, leader: int, *calls: bytes) -> None:
         tentative = Tentative(self.machines[leader], self.codes[leader].shop, Context(), pytest.fail)
         self.outcomes += tentative.run(calls)
         self.apply(tentative.journal.take())
@@ -285,7 +285,7 @@ class Nodes:
             index = self.dice.randrange(3)
             leader, own = self.machines[index], self.codes[index]
             before = leader.digest()
-            self.commit(index, call.data)
+            self.make_write_set(index, call.data)
             assert_equal(self.machines, *callers)
             if self.outcomes[-1].startswith(b"\xc1r"):
                 assert code is not own

@@ -110,7 +110,7 @@ class Shops(SimCluster):
         return self.runtime(1, group).leadership.leader_id
 
     def recorded(self, group: str) -> int:
-        return len(self.runtime(1, group).applier.machines.system.commits.states[0].classes)
+        return len(self.runtime(1, group).applier.machines.system.write_sets.states[0].classes)
 
     def alarmed(self, node: int, cause: str = "class-refused") -> list[str]:
         alarms = self.node(node)._runtime.survey.own_facts(0).alarms
@@ -407,7 +407,7 @@ def test_a_node_shows_the_index_that_it_waits_for_and_the_next_leader_fills_it()
 
 @pytest.mark.parametrize("record", [Chore.PREFIX, ASK_TIME], ids=["chore", "time"])
 def test_a_failed_request_is_repeated_without_any_news(record: bytes) -> None:
-    request = Proposals.request_commit
+    request = Proposals.request_write_set
 
     def refuse(self: Proposals, answered: Any, timeout: float, data: bytes) -> None:
         if data.startswith(record):
@@ -415,7 +415,7 @@ def test_a_failed_request_is_repeated_without_any_news(record: bytes) -> None:
         request(self, answered, timeout, data)
 
     async def story(sim: Shops) -> None:
-        with mock.patch.object(Proposals, "request_commit", refuse):
+        with mock.patch.object(Proposals, "request_write_set", refuse):
             await sim.install(1, with_timer(0) if record == ASK_TIME else Larger)
             await sim.sleep(10)
         await sim.sleep(1)
@@ -451,9 +451,9 @@ def test_writes_do_not_make_a_failed_scan_run_all_the_time() -> None:
 
 def test_a_leader_with_old_news_forgets_no_class() -> None:
     async def story(sim: Shops) -> None:
-        committer = sim.runtime(1, "near").committer
-        with mock.patch.object(committer, "hear"):
-            state = committer.eligibility._view.states[0]
+        write_set_maker = sim.runtime(1, "near").write_set_maker
+        with mock.patch.object(write_set_maker, "hear"):
+            state = write_set_maker.eligibility._view.states[0]
             before = state.layout_changes
             await sim.install(3, Unique)
             while sim.leader_of("near") != 3:
@@ -466,8 +466,10 @@ def test_a_leader_with_old_news_forgets_no_class() -> None:
 def test_the_revision_of_another_epoch_does_not_keep_a_class_out() -> None:
     async def story(sim: Shops) -> None:
         group = sim.runtime(1, "near")
-        group.committer.hear(replace(group.committer.eligibility._classes, revision=1000), None)
-        group.tasks.start(group.committer.eligibility._request_chore({}, group.committer.eligibility.seen()))
+        group.write_set_maker.hear(replace(group.write_set_maker.eligibility._classes, revision=1000), None)
+        group.tasks.start(
+            group.write_set_maker.eligibility._request_chore({}, group.write_set_maker.eligibility.seen())
+        )
         await sim.sleep(1)
         assert group.agreed.classes_seen.revision == 1000
         group.tasks.start(group.proposals.commit(NewEpoch(0).encode(), group.peers.deadline(1)))

@@ -107,13 +107,13 @@ def test_an_attribute_keeps_its_hidden_fields(style: str) -> None:
     assert there_and_back(classes, body, "self.last = Order(total=1, note='a')", "self.last = None").last is None
 
 
-def test_a_commit_has_the_hidden_values() -> None:
+def test_a_write_set_has_the_hidden_values() -> None:
     body = "t: paxos.Table[int, A]; a: A | None = None"
     old, new = releases(machine_text("class A(NamedTuple): x: int«; y: int→»", body))
     (root := old()).run("self.t[0] = self.a = A(1, 2)")
     (leader := LoneLeader(root)).lead(new)
     run(leader.tentative.machine, "self.t[0] = self.a = A(3)")
-    leader.commit()
+    leader.apply_write_set()
     leader.lead(old)
     assert root.t[0] == root.a == (3, 2)
 

@@ -145,6 +145,6 @@ def test_other_arguments_help_a_first_state_that_was_too_large(kind: str, monkey
         await sim.at(1).execute(Orders.order(100))
         assert await sim.owed(1) == 100
 
-    monkeypatch.setattr("paxos.typed.tentative.MOST_COMMIT_BYTES", 10_000)
+    monkeypatch.setattr("paxos.typed.tentative.MOST_WRITE_SET_BYTES", 10_000)
     with Stores(kind, partial(Stocked, 20_000)) as sim:
         sim.run(story())

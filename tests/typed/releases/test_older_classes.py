@@ -48,7 +48,7 @@ class Both:
         for root in self.roots:
             join_node(root)
         self.applied = applied_state(self.roots[NEW])
-        self.commit(self.lead(OLD))
+        self.apply_write_set(self.lead(OLD))
         for root in self.roots:
             record_class(root, self.kinds[NEW])
             applied_state(root).show_in(root)
@@ -58,7 +58,7 @@ class Both:
         TRANSACTIONS[id(leader.machine)].least_room = self.room
         return leader
 
-    def commit(self, leader: Tentative) -> None:
+    def apply_write_set(self, leader: Tentative) -> None:
         changes = leader.journal.take()
         for root in self.roots:
             applied_state(root).apply_changes(changes, print)
@@ -71,7 +71,7 @@ class Both:
         leader, call = self.lead(side), self.call(*arguments)
         assert leader.journal.take() == b"", "a new leader changes nothing"
         (outcome,) = leader.run([call.data])
-        self.commit(leader)
+        self.apply_write_set(leader)
         call.method.result(outcome)
 
     def refuses(self, why: str, side: int, *arguments: Any) -> None:
@@ -173,7 +173,7 @@ def test_an_assignment_repairs_a_value_and_keeps_its_other_fields(place: str) ->
     (both := Both(f"{VALUE}A: c: C«→; y: int = 0»", body)).do(NEW, f"{place} = A(C.Y, 5)")
     leader = both.lead(OLD)
     leader.run([both.call("self.n = 1").data, both.call(f"{place} = A(C.X)").data])
-    both.commit(leader)
+    both.apply_write_set(leader)
     assert both.ask(NEW, f"{place} == A(C.X, 5), len(self.by_c) == len(self.t)") == "(True, True)"
 
 
@@ -247,7 +247,7 @@ def test_an_old_caller_resets_no_field(style: str, room: int) -> None:
     assert both.ask(NEW, "self.t[0].net") == "5"
     leader = both.lead(NEW)  # a new caller may reset it, also right after an old one
     leader.run([both.call("", given).data, both.call("self.t[0] = given", given, NEW).data])
-    both.commit(leader)
+    both.apply_write_set(leader)
     assert both.ask(NEW, "self.t[0].net") == "0"
 
 

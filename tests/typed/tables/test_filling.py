@@ -60,20 +60,20 @@ class Group:
         checksum = getattr(kind, "__module__", "")
         self.kind, self.tentative = kind, Tentative(self.root, kind, Context(), lambda *_: None, checksum=checksum)
 
-    def commit(self) -> bytes:
+    def apply_write_set(self) -> bytes:
         self.applied.apply_changes(changes := self.tentative.journal.take(), max)
         assert self.applied.checksum() == self.tentative.journal.checksum()
         return changes
 
     def do(self, code: str) -> None:
         (outcome,) = self.tentative.run([(call := self.kind.do(code)).data])
-        self.commit()
+        self.apply_write_set()
         call.method.result(outcome)
 
     def lay_out(self, layout: bytes | None) -> None:
         if layout is not None:
             self.tentative.lay_out(layout)
-            self.commit()
+            self.apply_write_set()
             self.lead(self.kind if self.kind and self.state_of(self.kind).is_complete else None)
 
     def record(self, kind: Any) -> None:
@@ -87,7 +87,7 @@ class Group:
         self.record(kind)
         while self.applied.has_chores:
             self.tentative.do_chores()
-            self.commit()
+            self.apply_write_set()
         return self.state_of(kind)
 
     def restart(self) -> None:
@@ -197,14 +197,14 @@ def take_step(rng: random.Random, group: Group, seen: collections.Counter[str]) 
         return
     if verb == "lead":
         group.lead(rng.choice([None, *eligible, *eligible]))
-        assert group.commit() == b"", "a new leader changes nothing"
+        assert group.apply_write_set() == b"", "a new leader changes nothing"
         if group.kind is not None and rng.random() < 0.4:
             TRANSACTIONS[id(group.tentative.machine)].least_room = -1  # as in a long transaction
     elif verb == "restart":
         group.restart()
     elif verb == "page" or group.kind is None:
         group.tentative.do_chores()
-        group.commit()
+        group.apply_write_set()
     else:
         if rng.random() < 0.2:
             group.tentative.do_chores()
@@ -243,10 +243,10 @@ def test_leaders_take_turns_and_each_index_equals_a_fresh_one(seeds: range, monk
 BY_A, UNIQUE = "by_a = paxos.Index('rows', 'a')", "by_a = paxos.Index('rows', 'a', unique=True)"
 
 
-def test_an_index_may_be_larger_than_a_commit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_index_may_be_larger_than_a_write_set(monkeypatch: pytest.MonkeyPatch) -> None:
     old, new = releases(source("a: str", f"«→{BY_A}»"))
     group = Group(old, "rows.update({key: Row('x' * 10_000) for key in range(100)})")
-    monkeypatch.setattr(tentative, "MOST_COMMIT_BYTES", 200_000)
+    monkeypatch.setattr(tentative, "MOST_WRITE_SET_BYTES", 200_000)
     assert group.fill(new).is_complete
     assert len(group.view(new).by_a) == 100
 
@@ -257,7 +257,7 @@ def test_no_code_uses_an_index_before_it_is_complete() -> None:
     group.record(new)
     group.applied.show_in(view := new())
     group.tentative.do_chores()
-    group.commit()
+    group.apply_write_set()
     with pytest.raises(paxos.VersionRefused, match=r"M\.by_a is being filled: 250 of 600 rows"):
         len(view.by_a)
     with pytest.raises(TypeError, match="is being filled"):
@@ -399,7 +399,7 @@ def test_a_class_replaces_and_deletes_rows_that_it_cannot_read() -> None:
     assert len(group.view(old).by_a) == len(group.view(new).by_a) == 1
 
 
-def test_a_layout_may_follow_calls_in_one_commit() -> None:
+def test_a_layout_may_follow_calls_in_one_write_set() -> None:
     old, new = releases(source("a: int", f"count: int = 0«→; {BY_A}»"))
     group = Group(old)
     group.tentative.run([old.do("self.count = 1; rows[1] = Row(2)").data])

@@ -1,4 +1,4 @@
-"""The changes of a commit lead each node to the leader's state (rule 86), and a bad call leaves none (rule 64)."""
+"""The changes of a write set lead each node to the leader's state (rule 86), and a bad call leaves none (rule 64)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ import pytest
 import paxos
 from lone_leader import LoneLeader
 from marks import proofs
-from paxos.machine.context import CommitContext, Context
+from paxos.machine.context import Context, WriteSetContext
 from paxos.typed import tentative
 from paxos.typed.replicated import applied_state
 from paxos.typed.tables._journal import INIT_MARK
@@ -103,7 +103,7 @@ class Grown(Shop):
 
 
 def act(leader: LoneLeader, *actions: Callable[[Any], object]) -> list[object]:
-    """Runs the functions as the commands of one commit. Returns each result or exception."""
+    """Runs the functions as the commands of one write set. Returns each result or exception."""
     ACTIONS[:], found = actions, []
     for outcome in leader.run(*[Shop.act()] * len(actions)):
         try:
@@ -140,7 +140,7 @@ def program(rng: random.Random) -> list[tuple[str, int, Row]]:
 
 @pytest.mark.parametrize("seeds", [range(4), *proofs(range(10, 50))], ids=["few", "many"])
 def test_the_applied_state_equals_a_plain_object(seeds: range) -> None:
-    """Several commits are on their way, so a change of a shared block would show too early."""
+    """Several write sets are on their way, so a change of a shared block would show too early."""
     for seed in seeds:
         rng, plain, leader, waiting = random.Random(seed), Shop(), LoneLeader(Shop()), deque[Any]()
         follower, events = AppliedState(), []
@@ -159,7 +159,7 @@ def test_the_applied_state_equals_a_plain_object(seeds: range) -> None:
                 write = follower.snapshot(stream := io.BytesIO())
                 follower.apply_changes(changes, lambda _, data, events=events: events.append(data))
                 leader.applied.apply_changes(changes, max)
-                if rng.random() < 0.2:  # a restart from a checkpoint that was written during the commit
+                if rng.random() < 0.2:  # a restart from a checkpoint that was written during the write set
                     write()
                     follower.restore(io.BytesIO(stream.getvalue()))
                     follower.apply_changes(changes, max)
@@ -198,7 +198,7 @@ def test_the_bytes_of_changes_stay() -> None:
         b"\3\4rows\0" b"\6\0\0" b"\3\0\0" b"\5\x0e__init__.count\0" b"\4\5count\1\1"
     )  # fmt: skip
     leader.tentative.wake("Lock", lambda: leader.tentative.machine.texts.pop(1))
-    assert leader.commit() == b"\2\4Lock\0\3\5texts\0\5\2\x81\1\0"
+    assert leader.apply_write_set() == b"\2\4Lock\0\3\5texts\0\5\2\x81\1\0"
     leader.run(Bare.play([("count", 1, Row("a"))]))
     assert kinds(leader.changes) == ["call", "put"]  # the mark is deleted only once
 
@@ -211,11 +211,11 @@ def test_the_bytes_of_changes_stay() -> None:
     ],
 )  # fmt: skip
 def test_forged_changes_are_refused(changes: bytes) -> None:
-    with pytest.raises(ValueError, match=r"commit|not valid|utf-8"):
+    with pytest.raises(ValueError, match=r"write set|not valid|utf-8"):
         LoneLeader(Shop()).applied.apply_changes(changes, print)
 
 
-def test_a_commit_has_only_the_last_large_row_that_counts() -> None:
+def test_a_write_set_has_only_the_last_large_row_that_counts() -> None:
     def call(letter: str, *more: str) -> object:
         return Shop.play([(verb, 1, Row(letter * 1000)) for verb in ("text", "put", "note", *more)])
 
@@ -299,8 +299,8 @@ def test_a_call_beyond_the_limit_fails_alone(monkeypatch: pytest.MonkeyPatch, ac
     assert leader.root.look() == seen == ("first", 0)
 
 
-def test_a_commit_has_a_limit_in_which_replaced_rows_do_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tentative, "MOST_COMMIT_BYTES", 10_000)
+def test_a_write_set_has_a_limit_in_which_replaced_rows_do_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tentative, "MOST_WRITE_SET_BYTES", 10_000)
     leader = LoneLeader(Bare())
     for _ in range(2):
         *_, failure, small = act(leader, *[lambda shop: "x" * 4000] * 3, lambda shop: 1)
@@ -321,7 +321,7 @@ def test_an_attribute_that_no_node_could_read_fails_its_call() -> None:
 
 
 def test_a_command_has_no_instance_not_even_in_a_unit_test() -> None:
-    for context in Shop().paxos, CommitContext(Context()):
+    for context in Shop().paxos, WriteSetContext(Context()):
         with pytest.raises(AttributeError, match="next_number"):
             print(context.instance)
 

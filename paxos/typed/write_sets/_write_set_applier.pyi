@@ -1,9 +1,9 @@
-"""Applies the commits of a typed group, each only on the state from which it was computed (rule 86)."""
+"""Applies the write sets of a typed group, each only on the state from which it was computed (rule 86)."""
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, final
 
-from paxos.group.system.records import Commit
+from paxos.group.system.records import WriteSet
 from paxos.group.system.system_machine import SystemMachine
 from paxos.machine.statemachine import StateMachine
 from paxos.native.engine.engine_events import RequestEnd
@@ -16,8 +16,8 @@ VOID: Final[RequestEnd]
 NOT_RUN: Final[RequestEnd]
 
 @final
-class CommitApplier:
-    """Takes the values for ``COMMITS_ID``, as a state machine would. Use it on the applying thread only.
+class WriteSetApplier:
+    """Takes the values for ``WRITE_SETS_ID``, as a state machine would. Use it on the applying thread only.
 
     ``TypedState`` in :mod:`paxos.group.system.extension` describes the methods, and the attributes that the kernel knows.
     """
@@ -32,11 +32,11 @@ class CommitApplier:
     @property
     def states(self) -> dict[int, AppliedState]: ...
     @property
-    def watchers(self) -> list[Callable[[int, Commit, bool], object]]:
-        """Called after each commit with its instance, the commit, and whether it was valid."""
+    def watchers(self) -> list[Callable[[int, WriteSet, bool], object]]:
+        """Called after each write set with its instance, the write set, and whether it was valid."""
     def hide(self) -> None: ...
     def show(self) -> None: ...
     def apply_batch(self, instance: int, values: Iterable[bytes]) -> list[object]: ...
 
-def commits_of(system: SystemMachine) -> CommitApplier:
+def write_sets_of(system: SystemMachine) -> WriteSetApplier:
     """Returns the typed state of a typed group. The kernel knows only a part of its attributes."""

@@ -1,4 +1,4 @@
-"""The tentative state of a leader, and the commits that lead to it from the applied state (rules 86 and 88)."""
+"""The tentative state of a leader, and the write sets that lead to it from the applied state (rules 86 and 88)."""
 
 from collections.abc import Mapping
 from typing import Final, final
@@ -16,14 +16,14 @@ FULL_BYTES: Final[int]
 FULL_OF_TIMERS_BYTES: Final[int]
 
 @final
-class PendingCommit:
-    """The leader keeps these facts about a commit until it is applied."""
+class PendingWriteSet:
+    """The leader keeps these facts about a write set until it is applied."""
 
     @property
     def id(self) -> bytes: ...
     @property
     def made_at(self) -> int:
-        """The reading of the leader's clock from which the times of the commit come, in ns."""
+        """The reading of the leader's clock from which the times of the write set come, in ns."""
     @property
     def ended_at(self) -> int: ...
     @property
@@ -34,16 +34,16 @@ class PendingCommit:
 class Branch:
     """Runs the class of this node on a copy of the applied state. Raises TypeError if its first state is too large.
 
-    ``since`` is a reading of this node's clock in ns, from when it made or applied the last commit. Without ``runs_calls``, the
-    branch does only chores. A commit needs one call of ``begin``, any number of ``run``, and one of ``end``.
+    ``since`` is a reading of this node's clock in ns, from when it made or applied the last write set. Without ``runs_calls``,
+    the branch does only chores. A write set needs one call of ``begin``, any number of ``run``, and one of ``end``.
     """
 
     def __init__(self, machines: Machines, since: int, *, runs_calls: bool) -> None: ...
     @property
     def states(self) -> dict[int, Tentative]: ...
     @property
-    def pending(self) -> list[PendingCommit]:
-        """The commits that are made, but not applied yet."""
+    def pending(self) -> list[PendingWriteSet]:
+        """The write sets that are made, but not applied yet."""
     @property
     def pending_bytes(self) -> int: ...
     @property
@@ -51,14 +51,14 @@ class Branch:
         """The number of calls that this branch has run."""
     @property
     def timers_bytes(self) -> int:
-        """The bytes that the open commit had before its first call."""
+        """The bytes that the open write set had before its first call."""
     @property
     def is_over(self) -> bool:
-        """Whether the open commit is the last one. It then takes no further request."""
+        """Whether the open write set is the last one. It then takes no further request."""
     @property
     def runs_calls(self) -> bool: ...
     def end_with(self, seen: ClassesSeen, layouts: Mapping[int, bytes]) -> None:
-        """Puts these into the open commit. The classes must then be loaded anew, so it is the last one."""
+        """Puts these into the open write set. The classes must then be loaded anew, so it is the last one."""
     def retry_timers(self) -> None: ...
     def run(self, into: int, values: list[bytes], until: int | None) -> None:
         """Runs a prefix of a request, as far as its callers and keys allow. Raises ValueError if it is not valid.

@@ -1,4 +1,4 @@
-"""A leader with pending commits decides on callers and keys as a group of bytes does, which has applied all (rule 88)."""
+"""A leader with pending write sets decides on callers and keys as a group of bytes does, which has applied all (rule 88)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from paxos.group.system.answers import Answer, AnswerCode, Step
 from paxos.group.system.caller_table import NODES, WINDOW_BATCHES, CallerTable
 from paxos.group.system.key_table import KeyTable
 from paxos.group.system.records import AbandonKey, Calls, KeyedCalls, Refusal
-from paxos.typed.commits._admission import Admission, Claims
+from paxos.typed.write_sets._admission import Admission, Claims
 
 Request = Calls | KeyedCalls | AbandonKey
 
@@ -62,7 +62,7 @@ def decided(admission: Admission, record: Request, time: int, values: list[bytes
     return [int(refusals[at]) if at in refusals else value for at, value in enumerate(values)]
 
 
-def committed(system: Any, record: Request, time: int, outcomes: Sequence[bytes | int]) -> Any:
+def applied_in_write_set(system: Any, record: Request, time: int, outcomes: Sequence[bytes | int]) -> Any:
     keys = system.agreed.keys
     keys.forget(time)
     if isinstance(record, AbandonKey):
@@ -73,7 +73,7 @@ def committed(system: Any, record: Request, time: int, outcomes: Sequence[bytes 
 
 
 @pytest.mark.parametrize("most_pending", [0, 3, 30])
-def test_pending_commits_change_no_answer(most_pending: int) -> None:
+def test_pending_write_sets_change_no_answer(most_pending: int) -> None:
     dice, plain, typed, time = random.Random(most_pending), tables(), tables(), 100
     admission, seen = Admission(typed), set()
     pending: deque[tuple[Request, int, Sequence[bytes | int], Claims, Answer]] = deque()
@@ -81,14 +81,16 @@ def test_pending_commits_change_no_answer(most_pending: int) -> None:
         time += dice.choice([0, 0, 1, 2, 9])
         record, values = drawn(dice, time), [dice.randbytes(4), dice.randbytes(4)]
         outcomes = decided(admission, record, time, values)
-        pending.append((record, time, outcomes, admission.end_commit(), applied_at_once(plain, record, time, values)))
+        pending.append(
+            (record, time, outcomes, admission.end_write_set(), applied_at_once(plain, record, time, values))
+        )
         while len(pending) > min(most_pending, left):
             record, then, outcomes, claims, right = pending.popleft()
-            assert committed(typed, record, then, outcomes) == right, (record, then)
+            assert applied_in_write_set(typed, record, then, outcomes) == right, (record, then)
             admission.release(claims)
             seen |= {each for each in [right.code, *(right.result or ())] if isinstance(each, AnswerCode)}
     assert (typed.callers.decided(), len(typed.agreed.keys)) == (plain.callers.decided(), len(plain.agreed.keys))
-    assert not admission._all, "applied commits leave nothing behind"
+    assert not admission._all, "applied write sets leave nothing behind"
     assert len(seen) == 7
 
 
@@ -97,10 +99,10 @@ def test_pending_keys_count_against_the_limit_once() -> None:
     system.agreed.keys.set_limit(3)
     admission, first = Admission(system), keyed([1, 2], 9)
     assert admission.keyed(first, 1, 2) == {}
-    claims = admission.end_commit()
+    claims = admission.end_write_set()
     assert admission.keyed(keyed([2, 3, 4], 9), 1, 3) == {0: AnswerCode.REPEATED, 2: AnswerCode.FULL}
     assert admission.abandon(AbandonKey(1, 9, 0, bytes(16)), 1) is AnswerCode.FULL
-    committed(system, first, 1, [b"a", b"b"])
+    applied_in_write_set(system, first, 1, [b"a", b"b"])
     admission.release(claims)
     system.agreed.keys.set_limit(4)
     assert admission.keyed(keyed([4, 5], 9), 1, 2) == {1: AnswerCode.FULL}
@@ -114,5 +116,5 @@ def test_a_refused_call_uses_up_neither_its_key_nor_room() -> None:
     outcomes: list[bytes | int | Refusal] = [refusal, b"b", AnswerCode.REPEATED]
     admission.free_unused(record, outcomes)
     assert system.agreed.keys.take_outcomes(record, 1, outcomes).result == [refusal, b"b", refusal]
-    admission.release(admission.end_commit())
+    admission.release(admission.end_write_set())
     assert admission.keyed(keyed([1, 2, 3], 9), 1, 3) == {1: AnswerCode.REPEATED, 2: AnswerCode.FULL}

@@ -1,33 +1,33 @@
 # cython: language_level=3, binding=False
-"""The tentative state of a leader, and the commits that lead to it from the applied state. See the stub _branch.pyi."""
+"""The tentative state of a leader, and the write sets that lead to it from the applied state. See the stub _branch.pyi."""
 cimport cython
 from paxos.native.engine._call_head cimport CALLS, SYSTEM, CallHead, call_head_read
 from paxos.native.engine._running cimport RunningCall
-from paxos.typed.commits._admission cimport Admission
+from paxos.typed.write_sets._admission cimport Admission
 from paxos.typed.tables._journal cimport Journal
 
 from paxos.group.system import records as r
 from paxos.group.system.answers import AnswerCode
 from paxos.group.system.caller_table import MOST_VALUES
 from paxos.group.system.timers import NEVER_SECONDS, due_ns, has_timers
-from paxos.machine.context import CommitContext
+from paxos.machine.context import WriteSetContext
 from paxos.native.engine._timeline import times_after
-from paxos.typed.commits._commit_applier import commits_of
-from paxos.typed.commits.timers import Timers
+from paxos.typed.write_sets._write_set_applier import write_sets_of
+from paxos.typed.write_sets.timers import Timers
 from paxos.typed.outcomes import is_refusal, refusal_text
 from paxos.typed.tentative import Tentative
 
 # The tentative state shares its blocks anew when so many bytes of them exist twice. Freeing more at once would hold up calls.
 DIVERGED_BYTES = 16 << 20
-# A commit begins no further call after its calls have made this many bytes, and none at all after its timers have made that
+# A write set begins no further call after its calls have made this many bytes, and none at all after its timers have made that
 # many. Both together leave room for the largest call; see typed/tentative.py. So no call fails for its neighbours.
 FULL_BYTES = 4 << 20
 FULL_OF_TIMERS_BYTES = 31 << 20
-cdef object Answered = r.Answered, Commit = r.Commit
+cdef object Answered = r.Answered, WriteSet = r.WriteSet
 
 
 @cython.final
-cdef class PendingCommit:
+cdef class PendingWriteSet:
     """See the stub _branch.pyi."""
 
 
@@ -37,10 +37,10 @@ cdef class Branch:
     def __init__(self, machines, since, *, bint runs_calls):
         system, agreed = machines.system, machines.agreed
         self._system, self._running, self.runs_calls = system, machines.running, runs_calls
-        self._view = view = commits_of(system).view
-        self._tip, self._made_at = system.commit_base, since
+        self._view = view = write_sets_of(system).view
+        self._tip, self._made_at = system.write_set_base, since
         self._steady, self._time = agreed.times.steady, agreed.times.time
-        self._context = CommitContext(agreed.context)
+        self._context = WriteSetContext(agreed.context)
         self._admission = Admission(system)
         self._failures, self._requests, self.pending, self._layouts = {}, [], [], {}
         self.states, self._journals, self._timers = {}, [], {}
@@ -60,8 +60,8 @@ cdef class Branch:
             timers.retry()
 
     cdef bint is_broken(self) except -1:
-        """Whether something else was applied, so that all commits of this branch are void."""
-        return self._system.commit_base != ((<PendingCommit>self.pending[0]).base if self.pending else self._tip)
+        """Whether something else was applied, so that all write sets of this branch are void."""
+        return self._system.write_set_base != ((<PendingWriteSet>self.pending[0]).base if self.pending else self._tip)
 
     cdef bint wastes_memory(self) except -1:
         """Whether so many blocks differ from those of the applied state that a new branch should share them again."""
@@ -71,7 +71,7 @@ cdef class Branch:
         return False
 
     cdef Py_ssize_t size(self) except -1:
-        """Returns about the bytes of the open commit."""
+        """Returns about the bytes of the open write set."""
         cdef Py_ssize_t size = 0
         for journal in self._journals:
             size += (<Journal>journal).size
@@ -85,13 +85,13 @@ cdef class Branch:
         self.states[machine].leave_room(others)
         return others
 
-    # -- one commit
+    # -- one write set
 
     cdef begin(self, bytes id_, now, wall, bytes full_of_timers):
-        """Lets the time pass, and runs the timers. ``now`` must be read after all requests of the commit have arrived.
+        """Lets the time pass, and runs the timers. ``now`` must be read after all requests of the write set have arrived.
 
         ``wall`` is the time that the clocks of a majority have reached, in ns since 1970, or 0.
-        If the base is the commit ``full_of_timers``, the calls have their turn, and no timer runs.
+        If the base is the write set ``full_of_timers``, the calls have their turn, and no timer runs.
         """
         self._steady, self._time = times_after(self._steady, self._time, now - self._made_at, wall)
         self._made_at = now
@@ -137,7 +137,7 @@ cdef class Branch:
     def _take_chore(self, chore):
         # The applied layouts are those of this branch, because it ends with a change of them.
         if chore.seen is None:
-            self._wants_page = True  # for the next commit, because a page must come before the calls
+            self._wants_page = True  # for the next write set, because a page must come before the calls
         elif chore.basis == self._view.basis(self._system.agreed.classes_seen):
             self.end_with(chore.seen, chore.layouts)
         return Answered(0, b"", [])
@@ -177,8 +177,8 @@ cdef class Branch:
         return outcomes
 
     cdef bytes end(self, now, dict work):
-        """Returns the bytes of the commit, and adds it to ``pending``."""
-        cdef PendingCommit own = PendingCommit.__new__(PendingCommit)
+        """Returns the bytes of the write set, and adds it to ``pending``."""
+        cdef PendingWriteSet own = PendingWriteSet.__new__(PendingWriteSet)
         cdef dict changes = {}
         first, pauses, own.checksums = NEVER_SECONDS, {}, []
         for machine, timers in self._timers.items():
@@ -198,22 +198,22 @@ cdef class Branch:
             if data := state.journal.take():
                 changes[machine] = data
             own.checksums.append(state.journal.checksum())
-        own.base, self._tip = self._tip, self._context.commit_id
+        own.base, self._tip = self._tip, self._context.write_set_id
         requests, self._requests = self._requests, []
-        cdef bytes commit = Commit(
+        cdef bytes write_set = WriteSet(
             own.base, self._tip, self._steady, self._time, due, requests, changes, pauses, seen, work
         ).encode()
-        own.id, own.made_at, own.ended_at, own.size = self._tip, self._made_at, now, len(commit)
-        own.claims, own.failures = self._admission.end_commit(), self._failures.copy()
+        own.id, own.made_at, own.ended_at, own.size = self._tip, self._made_at, now, len(write_set)
+        own.claims, own.failures = self._admission.end_write_set(), self._failures.copy()
         self._failures.clear()
         self.pending.append(own)
         self.pending_bytes += own.size
-        return commit
+        return write_set
 
     cdef bint confirm(self) except -1:
-        """Call this when the first pending commit was applied. Returns whether it has led to the expected rows."""
-        cdef PendingCommit commit = self.pending.pop(0)
+        """Call this when the first pending write set was applied. Returns whether it has led to the expected rows."""
+        cdef PendingWriteSet write_set = self.pending.pop(0)
         applied = self._view.states
-        self.pending_bytes -= commit.size
-        self._admission.release(commit.claims)
-        return commit.checksums == [applied[id_].checksum() for id_ in self.states]
+        self.pending_bytes -= write_set.size
+        self._admission.release(write_set.claims)
+        return write_set.checksums == [applied[id_].checksum() for id_ in self.states]

@@ -12,7 +12,7 @@ KEY_BYTES: Final[int]
 
 @final
 class Claims:
-    """The entries that commits add to the tables of callers and keys."""
+    """The entries that write sets add to the tables of callers and keys."""
 
     def __bool__(self) -> bool: ...
 
@@ -23,11 +23,11 @@ class Admission:
     def __init__(self, system: SystemMachine) -> None: ...
     @property
     def _all(self) -> Claims: ...
-    def end_commit(self) -> Claims:
+    def end_write_set(self) -> Claims:
         """Returns the claims since the last call, for :meth:`release`."""
 
     def release(self, claims: Claims) -> None:
-        """Forgets the claims of an applied commit, unless a later commit has renewed them."""
+        """Forgets the claims of an applied write set, unless a later write set has renewed them."""
 
     def batch(self, data: bytes, time: int) -> AnswerCode | None:
         """Returns why the batch whose record begins ``data`` must not run. After None, the caller must run it."""

@@ -1,29 +1,32 @@
 # cython: language_level=3, binding=False
-"""The steps of a leader for each commit (rule 86). :mod:`paxos.typed.commits.committer` has the chart, and all rare steps."""
+"""The steps of a leader for each write set (rule 86).
+
+:mod:`paxos.typed.write_sets.write_set_maker` has the chart, and all rare steps.
+"""
 cimport cython
 from libc.stdint cimport int64_t
-from paxos.typed.commits._branch cimport Branch, PendingCommit
+from paxos.typed.write_sets._branch cimport Branch, PendingWriteSet
 
 import itertools
 from collections import deque
 
-from paxos.group.system.records import COMMIT_ID_BYTES
-from paxos.typed.commits._branch import FULL_BYTES, FULL_OF_TIMERS_BYTES
+from paxos.group.system.records import WRITE_SET_ID_BYTES
+from paxos.typed.write_sets._branch import FULL_BYTES, FULL_OF_TIMERS_BYTES
 
-# A commit takes no further request after this many ns or bytes. The disks then work while the leader runs the next one.
-cdef int64_t COMMIT_NS = 2_000_000
-COMMIT_BYTES = 128 << 10
-# While so many requests wait, a commit may take this many ns instead. Its fixed cost would lower the goodput by a tenth.
+# A write set takes no further request after this many ns or bytes. The disks then work while the leader runs the next one.
+cdef int64_t WRITE_SET_NS = 2_000_000
+WRITE_SET_BYTES = 128 << 10
+# While so many requests wait, a write set may take this many ns instead. Its fixed cost would lower the goodput by a tenth.
 cdef Py_ssize_t BACKLOG_REQUESTS = 16
-cdef int64_t BACKLOG_COMMIT_NS = 10_000_000
-# A commit begins no further call after this many ns. The owner of the batch sends its rest again (rule 88).
+cdef int64_t BACKLOG_WRITE_SET_NS = 10_000_000
+# A write set begins no further call after this many ns. The owner of the batch sends its rest again (rule 88).
 SLICE_NS = 50_000_000
-# The leader runs no calls while its pending commits have more bytes. Short calls may change many rows.
+# The leader runs no calls while its pending write sets have more bytes. Short calls may change many rows.
 cdef Py_ssize_t PENDING_BYTES = 16 << 20
 
 
-cdef class CommitLoop:
-    """See the stub _commit_loop.pyi."""
+cdef class WriteSetLoop:
+    """See the stub _write_set_loop.pyi."""
 
     cdef readonly object inbox, eligibility, _engine, _applier
     cdef public object _sender, _since, _restores
@@ -31,8 +34,8 @@ cdef class CommitLoop:
     cdef readonly dict _work
     cdef public int64_t slice_ns
     cdef object _now, _ids, _state
-    cdef int64_t _timers_ns             # how long the timers of the last commit have run
-    cdef bytes _full_of_timers          # the id of the last commit in which they left no room for a call
+    cdef int64_t _timers_ns             # how long the timers of the last write set have run
+    cdef bytes _full_of_timers          # the id of the last write set in which they left no room for a call
 
     def __init__(self, engine, applier, sender, eligibility, first_id):
         self._engine, self._applier, self._sender, self.eligibility = engine, applier, sender, eligibility
@@ -46,7 +49,7 @@ cdef class CommitLoop:
     def drop_branch(self):
         self._branch = None
 
-    # -- making commits
+    # -- making write sets
 
     def run(self, until):
         applier, inbox = self._applier, self.inbox
@@ -56,13 +59,13 @@ cdef class CommitLoop:
             if self._state.stopped:
                 self._give_back()
                 self._branch = None
-            elif not CommitLoop._has_state(self) or self._sender.is_busy or self._is_ahead(inbox[0]):
+            elif not WriteSetLoop._has_state(self) or self._sender.is_busy or self._is_ahead(inbox[0]):
                 return
             elif not (self.eligibility.may_run or self._put_chore_first()):
                 if self._awaits_relief():
                     return
                 self._give_back()
-            elif not applier.timed_calls(self._commit, self.eligibility.may_run):
+            elif not applier.timed_calls(self._make_write_set, self.eligibility.may_run):
                 return
             elif inbox and self._now() >= until:
                 self._sort_backlog()
@@ -74,8 +77,8 @@ cdef class CommitLoop:
         """Returns whether a request must see instances that this node has not applied yet."""
         return <int64_t>request.after > <int64_t>self._applier.applied + 1
 
-    def _commit(self, bint runs_calls):
-        """Makes one commit. Returns False if it must wait for the pending ones."""
+    def _make_write_set(self, bint runs_calls):
+        """Makes one write set. Returns False if it must wait for the pending ones."""
         cdef Branch branch
         cdef list receipts = []
         self._engine.set_working(True)
@@ -96,8 +99,8 @@ cdef class CommitLoop:
     cdef Branch _branch_for(self, bint runs_calls):
         cdef Branch branch = self._branch
         if branch is not None and not branch.is_broken():
-            if self._timers_ns >= COMMIT_NS and branch.pending:
-                return None     # or the callers of that commit would wait for the next page of the timer, too
+            if self._timers_ns >= WRITE_SET_NS and branch.pending:
+                return None     # or the callers of that write set would wait for the next page of the timer, too
             if branch.runs_calls == runs_calls and not (branch.is_over or branch.wastes_memory()):
                 return branch if branch.pending_bytes <= PENDING_BYTES else None
             if branch.pending:
@@ -113,7 +116,7 @@ cdef class CommitLoop:
         cdef Py_ssize_t calls_before, most_bytes
         inbox = self.inbox
         offset = inbox[len(inbox) - 1].wall_offset
-        cdef bytes id_ = next(self._ids).to_bytes(COMMIT_ID_BYTES, "big")
+        cdef bytes id_ = next(self._ids).to_bytes(WRITE_SET_ID_BYTES, "big")
         branch.begin(id_, now, 0 if offset is None else now + offset, self._full_of_timers)
         begun = self._now()
         self._timers_ns, self._work = begun - now, {}
@@ -132,34 +135,34 @@ cdef class CommitLoop:
             self._work[request.origin] = calls + (branch.calls_run - calls_before), ns + (now - before)
             if not inbox or self._is_ahead(inbox[0]) or not branch.runs_calls:
                 break
-            if self._timers_ns >= COMMIT_NS:
+            if self._timers_ns >= WRITE_SET_NS:
                 most_ns, most_bytes = self._timers_ns, FULL_BYTES
             else:
-                most_ns, most_bytes = COMMIT_NS if len(inbox) < BACKLOG_REQUESTS else BACKLOG_COMMIT_NS, COMMIT_BYTES
+                most_ns, most_bytes = WRITE_SET_NS if len(inbox) < BACKLOG_REQUESTS else BACKLOG_WRITE_SET_NS, WRITE_SET_BYTES
             if now - begun >= most_ns or branch.size() - branch.timers_bytes >= most_bytes:
                 break
 
-    # -- applied commits
+    # -- applied write sets
 
-    def _note_applied(self, instance, commit, bint is_valid):
+    def _note_applied(self, instance, write_set, bint is_valid):
         cdef Branch branch = self._branch
-        if (work := commit.work.get(self._sender.node_id)) is not None:
+        if (work := write_set.work.get(self._sender.node_id)) is not None:
             self._sender.proposals.note_work(*work)
-        if commit.seen is not None:
+        if write_set.seen is not None:
             self.eligibility.update()
             self._engine.poke()     # else the node would not notice, after the fast path
         if not is_valid:
-            # Only an own commit counts. After a break, the void commits of the branch before are still to come.
-            if branch is not None and any([each.id == commit.id for each in branch.pending]):
+            # Only an own write set counts. After a break, the void write sets of the branch before are still to come.
+            if branch is not None and any([each.id == write_set.id for each in branch.pending]):
                 self._branch = None
-        elif branch is not None and branch.pending and (<PendingCommit>branch.pending[0]).id == commit.id:
+        elif branch is not None and branch.pending and (<PendingWriteSet>branch.pending[0]).id == write_set.id:
             self._confirm(branch, instance)
         else:
             self._since = self._now()
 
     @cython.final
     cdef _confirm(self, Branch branch, instance):
-        cdef PendingCommit own = branch.pending[0]
+        cdef PendingWriteSet own = branch.pending[0]
         self._since = own.made_at
         self._sender.proposals.note_run(own.made_at, own.ended_at)
         if not branch.confirm():

@@ -1,5 +1,6 @@
-"""Explores the commits of a typed group (rules 64 and 86 to 89). ``commit_nodes`` has the nodes, and ``commit_judge`` the checks.
+"""Explores the write sets of a typed group (rules 64 and 86 to 89).
 
+``write_set_nodes`` has the nodes, and ``write_set_judge`` the checks.
 Both nodes may lead at once. The log is worse than a real one: it takes proposals in any order, twice, or never. A *story* is a
 list of steps, and each step names a method ``do_...`` of ``World``. A step that finds nothing to do has no effect. ``Stories``
 tries each fault before each step. ``Walks`` draws long stories at random, and shortens one that fails.
@@ -25,13 +26,15 @@ from paxos.group.tasks.completion import complete
 from paxos.native.engine.engine_events import GivenRequest, RequestEnd
 from paxos.testing import Violation
 from paxos.typed import tentative
-from paxos.typed.commits import _branch, _commit_loop
 from paxos.typed.tables import chores
 from paxos.typed.tables.applied_state import AppliedState
 from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tables.stored import stores_in
-from proof.commit_judge import NOT_RUN, Attempt, Call, Command, Rare, Truth, is_refusal, results_of
-from proof.commit_nodes import (
+from paxos.typed.write_sets import _branch, _write_set_loop
+from proof.explore_groups import Result, Schedule
+from proof.explore_votes import alternatives, require
+from proof.write_set_judge import NOT_RUN, Attempt, Call, Command, Rare, Truth, is_refusal, results_of
+from proof.write_set_nodes import (
     CHECKSUMS,
     FULL_BYTES,
     FULL_OF_TIMERS_BYTES,
@@ -47,15 +50,13 @@ from proof.commit_nodes import (
     saved,
     time_taken,
 )
-from proof.explore_groups import Result, Schedule
-from proof.explore_votes import alternatives, require
 
 #: The table of callers has room for two of the three clients. It always takes the caller "n", which is a node.
 MOST_CALLERS = 2
 CALLERS = {"n": bytes(16)} | {name: callers.client_name(b"user", False, name.encode()) for name in "abc"}
 STEP_NS = 1000
 MOST_CALL_BYTES = 2 * PART_BYTES
-MOST_COMMIT_BYTES = FULL_OF_TIMERS_BYTES + FULL_BYTES + MOST_CALL_BYTES
+MOST_WRITE_SET_BYTES = FULL_OF_TIMERS_BYTES + FULL_BYTES + MOST_CALL_BYTES
 #: In the step "load", a proposal needs so many rounds to reach the log.
 DELAY_ROUNDS = 2
 #: The step "flow" must end within so many rounds. Beside a timer with a backlog, one call may need four.
@@ -101,7 +102,7 @@ class World:
         self.deposed: set[Node | None] = set()  # a real log loses a proposal only if the ballot of its leader ends
         self.is_damaged = False
         self.nodes = {name: Node(int(name), self.clock, self.proposed) for name in "12"}
-        self.commits: list[tuple[r.Commit, bool]] = []
+        self.write_sets: list[tuple[r.WriteSet, bool]] = []
         self.begin_tool()
         self.choose([Proposal(r.AddClass("", 0, 0, 1, [], (0,), CHECKSUMS["first"], "", "").encode(), [])])
         self.do("apply 1, apply 2, elect 1")
@@ -116,7 +117,9 @@ class World:
         self.tool = machines_of(AppliedState())
         for number, instance in enumerate(self.log):
             instance.apply(self.tool, number)
-        self.tool.system.commits.watchers.append(lambda _, commit, is_valid: self.commits.append((commit, is_valid)))
+        self.tool.system.write_sets.watchers.append(
+            lambda _, write_set, is_valid: self.write_sets.append((write_set, is_valid))
+        )
 
     def do(self, steps: str) -> None:
         for name, *arguments in map(str.split, filter(None, steps.split(", "))):
@@ -127,30 +130,32 @@ class World:
 
     def choose(self, proposals: list[Proposal]) -> None:
         """Appends an instance to the log, and judges it."""
-        runs = [(r.COMMITS_ID if each.node else r.SYSTEM_ID, [each.record, *each.receipts]) for each in proposals]
+        runs = [(r.WRITE_SETS_ID if each.node else r.SYSTEM_ID, [each.record, *each.receipts]) for each in proposals]
         runs.append((r.SYSTEM_ID, [r.Stamp(0, self.now, 1, self.now, len(self.log), 0).encode()]))
         truth, keys = self.log[-1].truth.copy() if self.log else Truth(), self.tool.agreed.keys
-        keys_before, known = len(keys), len(self.commits)
-        state = self.tool.system.commits.states[0]
+        keys_before, known = len(keys), len(self.write_sets)
+        state = self.tool.system.write_sets.states[0]
         tables = {*state.present().tables}
         try:
             results = self.tool.apply(len(self.log), runs)
         except ValueError as error:
             raise Violation(f"all nodes stop: {error}") from error
-        for each in proposals:  # records come before the commits of their instance
+        for each in proposals:  # records come before the write sets of their instance
             truth.take_record(None if each.node else r.decode(each.record))
-        commits = iter(self.commits[known:])
+        write_sets = iter(self.write_sets[known:])
         for each, (result, *answers) in zip(proposals, results, strict=False):
-            if each.record.startswith((r.Commit.PREFIX, r.JoinParts.PREFIX)) and result is DONE:
-                commit, is_valid = next(commits)
+            if each.record.startswith((r.WriteSet.PREFIX, r.JoinParts.PREFIX)) and result is DONE:
+                write_set, is_valid = next(write_sets)
                 if is_valid:
                     attempts = [self.attempts[receipt] for receipt in each.receipts]
                     for receipt in each.node.overdue.intersection(each.receipts):
                         self.attempts[receipt].is_overdue = True
-                    truth.take_commit(commit, attempts, answers, self.now, self.calls)
+                    truth.take_write_set(write_set, attempts, answers, self.now, self.calls)
                     continue
-                truth.note(Rare.SPLIT_IN_VOID_COMMIT, any(NOT_RUN in request.outcomes for request in commit.requests))
-            require(all(map(has_no_outcome, answers)), "a caller gets an outcome without a valid commit")
+                truth.note(
+                    Rare.SPLIT_IN_VOID_WRITE_SET, any(NOT_RUN in request.outcomes for request in write_set.requests)
+                )
+            require(all(map(has_no_outcome, answers)), "a caller gets an outcome without a valid write set")
         require(tables <= state.present().tables.keys(), "a layout has lost a table")
         require(len(keys) <= max(keys.limit, keys_before), "the group has too many keys")
         clients = [name for name, *_ in self.tool.system.callers.decided() if name != CALLERS["n"]]
@@ -160,11 +165,13 @@ class World:
     def look_at(self, node: Node) -> None:
         """A node must show the state after its last instance, whatever it has run as a leader."""
         machines = node.machines
-        if not machines.system.commits.waits:
+        if not machines.system.write_sets.waits:
             truth = self.log[node.applied].truth
             require(machines.machines[0].read(Desk.show()) == truth.show(), "a read differs from the log")
             require(machines.system.events.end == len(truth.draws), "the events differ from the log")
-            require(machines.agreed.context.steady == truth.paxos.steady, "the time has moved without a valid commit")
+            require(
+                machines.agreed.context.steady == truth.paxos.steady, "the time has moved without a valid write set"
+            )
         for cause, error in node.alarms:
             is_expected = (
                 self.is_damaged
@@ -207,12 +214,12 @@ class World:
             self.do("flow")
         require(self.log[-1].truth.has_run(last), "the group runs no more calls")
         require(not self.nodes["1"].taken, "the leader keeps a receipt for ever")
-        applied = self.tool.system.commits.states[0].checksum()
+        applied = self.tool.system.write_sets.states[0].checksum()
         for node in self.nodes.values():
-            require(node.machines.system.commits.states[0].checksum() == applied, "the nodes have different rows")
-        if (branch := self.nodes["1"].committer._branch) is not None:
+            require(node.machines.system.write_sets.states[0].checksum() == applied, "the nodes have different rows")
+        if (branch := self.nodes["1"].write_set_maker._branch) is not None:
             require(branch.states[0].journal.checksum() == applied, "the leader goes on with wrong rows")
-        require(self.nodes["2"].committer._branch is None, "a follower has a tentative state")
+        require(self.nodes["2"].write_set_maker._branch is None, "a follower has a tentative state")
 
     # -- steps of the callers. They see what node 1 has applied
 
@@ -295,18 +302,18 @@ class World:
     def chore(self, layout: bytes | None) -> None:
         machines = self.nodes["1"].machines
         seen = machines.agreed.classes_seen
-        chore = r.Chore() if layout is None else r.Chore(machines.system.commits.view.basis(seen), {0: layout}, seen)
+        chore = r.Chore() if layout is None else r.Chore(machines.system.write_sets.view.basis(seen), {0: layout}, seen)
         self.do_ask()
         self.chores[self.calls[-1]] = chore.encode()
         self.calls[-1].is_chore = True
 
     def do_enter(self, release: str) -> None:
         """Asks to record a class. If it is there, asks for a page of its index."""
-        if (state := self.nodes["1"].machines.system.commits.states[0]).has_layout:
+        if (state := self.nodes["1"].machines.system.write_sets.states[0]).has_layout:
             self.chore(extended_layout(state.present(), RELEASES[release], CHECKSUMS[release]))
 
     def do_forget(self) -> None:
-        if (state := self.nodes["1"].machines.system.commits.states[0]).has_layout:
+        if (state := self.nodes["1"].machines.system.write_sets.states[0]).has_layout:
             self.chore(state.present().with_classes([CHECKSUMS["first"]]).layout())
 
     # -- steps of the engines and the log
@@ -435,12 +442,12 @@ class World:
 
     def do_damage(self, name: str) -> None:
         """The tentative state gets a row that no call has written."""
-        if (branch := self.nodes[name].committer._branch) is not None and branch.runs_calls:
+        if (branch := self.nodes[name].write_set_maker._branch) is not None and branch.runs_calls:
             stores_in(branch.states[0].machine)["unused"].rows.swap(b"\1", b"\1")
             self.is_damaged = True
 
     def do_stumble(self, name: str) -> None:
-        """A leader runs a request, and then lacks the memory to propose its commit."""
+        """A leader runs a request, and then lacks the memory to propose its write set."""
         self.nodes[name].lacks_memory = True
         self.do_lead(name)
         self.nodes[name].lacks_memory = False
@@ -475,16 +482,16 @@ class World:
         if not self.nodes["1"].round or self.nodes["1"] in self.deposed:
             self.do("elect 1")
         self.do("depose 2, hear 2, flow")
-        if self.nodes["1"].machines.system.commits.view.extended:  # another release has made the first state
+        if self.nodes["1"].machines.system.write_sets.view.extended:  # another release has made the first state
             self.do("enter first, flow, " * 6)
 
     def do_crowd(self) -> None:
         """Requests arrive one by one, and nothing is chosen. A slow timer must not run a page for each."""
         self.do("calm, begin, propose trickle, flow, " + "propose add, lead 1, " * 3)
-        require(len(self.proposed) == 1, "the callers of a commit wait for further pages of a timer")
+        require(len(self.proposed) == 1, "the callers of a write set wait for further pages of a timer")
 
     def do_load(self, verb: str, record: str) -> None:
-        """While commits are always on their way, a record overtakes them. A later call must run at its first attempt."""
+        """While write sets are always on their way, a record overtakes them. A later call must run at its first attempt."""
         self.do("calm, begin")
         born: dict[Proposal, int] = {}
         for round_ in range(20):
@@ -495,8 +502,8 @@ class World:
                 if born.setdefault(proposal, round_) + DELAY_ROUNDS <= round_:
                     self.do("choose")
             self.do("apply 1")
-        require(self.log[-1].truth.has_run(self.calls[8 - 20]), "under load, commits stay void")
-        require(self.log[-1].truth.has_run(self.calls[9 - 20]), "a commit has overtaken its base")
+        require(self.log[-1].truth.has_run(self.calls[8 - 20]), "under load, write sets stay void")
+        require(self.log[-1].truth.has_run(self.calls[9 - 20]), "a write set has overtaken its base")
 
 
 def has_no_outcome(answer: object) -> bool:
@@ -505,9 +512,11 @@ def has_no_outcome(answer: object) -> bool:
 
 @patch.multiple(callers, MOST_CALLERS=MOST_CALLERS, MOST_BATCHES=2 * MOST_CALLERS)
 @patch.object(chores, "PAGE_ROWS", 2)
-@patch.multiple(tentative, MOST_CALL_BYTES=MOST_CALL_BYTES, MOST_COMMIT_BYTES=MOST_COMMIT_BYTES)
+@patch.multiple(tentative, MOST_CALL_BYTES=MOST_CALL_BYTES, MOST_WRITE_SET_BYTES=MOST_WRITE_SET_BYTES)
 @patch.object(_branch, "FULL_BYTES", FULL_BYTES)
-@patch.multiple(_commit_loop, COMMIT_BYTES=FULL_BYTES, FULL_BYTES=FULL_BYTES, FULL_OF_TIMERS_BYTES=FULL_OF_TIMERS_BYTES)
+@patch.multiple(
+    _write_set_loop, WRITE_SET_BYTES=FULL_BYTES, FULL_BYTES=FULL_BYTES, FULL_OF_TIMERS_BYTES=FULL_OF_TIMERS_BYTES
+)
 def log_of(story: str) -> list[Instance]:
     """Plays a story with small limits. Raises Violation."""
     world = World()
@@ -651,17 +660,17 @@ STORIES = (
     "begin, propose lock, flow, restart 2 sorted, apply 2, ask, lead 2, enter sorted, commit 2, propose add",
 )
 SMALL = (
-    Stories("commits", "two leaders, late attempts, keys, split batches, leases and timers",
+    Stories("write-sets", "two leaders, late attempts, keys, split batches, leases and timers",
             (*STORIES, "load add|large quota|other", "crowd"), 0),
-    Walks("commits-walks", "random steps of callers, leaders and the log", range(10)),
+    Walks("write-sets-walks", "random steps of callers, leaders and the log", range(10)),
 )
 PROOFS = (
-    Stories("commits-faults", "each fault before each step of the stories", STORIES, 1),
-    Walks("commits-long", "more random steps", range(10, 1500)),
+    Stories("write-sets-faults", "each fault before each step of the stories", STORIES, 1),
+    Walks("write-sets-long", "more random steps", range(10, 1500)),
 )
 NIGHTLY = (
-    Stories("commits-pairs", "each pair of faults in the short stories", SHORT, 2),
-    Walks("commits-longest", "many more random steps", range(1500, 10_000)),
+    Stories("write-sets-pairs", "each pair of faults in the short stories", SHORT, 2),
+    Walks("write-sets-longest", "many more random steps", range(1500, 10_000)),
 )
 # fmt: on
 CI = SMALL + PROOFS

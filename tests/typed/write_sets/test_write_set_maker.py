@@ -14,8 +14,8 @@ from failing import Failing
 from paxos.group.system.records import CALLS_ID
 from paxos.native.engine.engine_events import Intake
 from paxos.testing import SimCluster
-from paxos.typed.commits import _commit_loop, committer
-from paxos.typed.commits._branch import Branch
+from paxos.typed.write_sets import _write_set_loop, write_set_maker
+from paxos.typed.write_sets._branch import Branch
 
 
 class Tally(paxos.Replicated):
@@ -56,7 +56,7 @@ def test_the_leader_waits_for_its_state_leaves_the_thread_in_time_and_joins_requ
         await cluster.execute(Tally.add())
         node = cluster.node((await cluster.node(1).leader()).node_id)
         group: Any = node._runtime.first
-        leader, calls = group.committer, []
+        leader, calls = group.write_set_maker, []
         with mock.patch.object(leader._sender, "is_busy", True):
             for each in cluster.nodes:
                 calls.append(asyncio.ensure_future(each.propose(Tally.add())))
@@ -64,11 +64,11 @@ def test_the_leader_waits_for_its_state_leaves_the_thread_in_time_and_joins_requ
         with mock.patch.object(group.applier, "intake", Intake.SUSPENDED):
             leader.run(until=0)
         assert len(leader.inbox) == 3
-        with mock.patch.object(_commit_loop, "COMMIT_BYTES", 0):
+        with mock.patch.object(_write_set_loop, "WRITE_SET_BYTES", 0):
             leader.run(until=0)
         assert len(leader.inbox) == 2
         leader.run(until=0)
-        assert not leader.inbox, "one commit takes both, and does not wait for the pending one"
+        assert not leader.inbox, "one write set takes both, and does not wait for the pending one"
         assert len(leader._branch.pending) == 2
         await asyncio.gather(*calls)
         assert await node.read(Tally.total()) == 4
@@ -78,11 +78,11 @@ def test_the_leader_waits_for_its_state_leaves_the_thread_in_time_and_joins_requ
         cluster.run(story())
 
 
-def test_later_commits_do_not_report_a_failure_again() -> None:
+def test_later_write_sets_do_not_report_a_failure_again() -> None:
     async def story() -> None:
         with pytest.raises(paxos.CommandFailed):
             await cluster.execute(Tally.divide(0))
-        for _ in range(committer.QUIET_NS // 10**9 + 5):
+        for _ in range(write_set_maker.QUIET_NS // 10**9 + 5):
             await cluster.execute(Tally.add())
             await asyncio.sleep(1)
         assert [alarm.kind for alarm in cluster.alarms] == ["command-failed"]
@@ -91,7 +91,7 @@ def test_later_commits_do_not_report_a_failure_again() -> None:
         cluster.run(story())
 
 
-def test_an_invalid_request_or_commit_is_refused() -> None:
+def test_an_invalid_request_or_write_set_is_refused() -> None:
     requests = []
 
     def note(*request: Any) -> None:
@@ -107,8 +107,8 @@ def test_an_invalid_request_or_commit_is_refused() -> None:
             branch.run(7, [Tally.add().data], until)
         with pytest.raises(ValueError, match="1025 calls, but the limit is 1024"):
             branch.run(0, [Tally.add().data] * 1025, until)
-        with pytest.raises(ValueError, match="instance 9 has a commit that cannot be read"):
-            cluster.node(1)._runtime.first.applier.machines.system.commits.apply_batch(9, [head])
+        with pytest.raises(ValueError, match="instance 9 has a write set that cannot be read"):
+            cluster.node(1)._runtime.first.applier.machines.system.write_sets.apply_batch(9, [head])
 
     with running_requests_with(note), SimCluster(Tally, nodes=1) as cluster:
         cluster.run(story())

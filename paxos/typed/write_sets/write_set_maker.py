@@ -1,13 +1,13 @@
-"""The leader of a typed group runs the calls of all nodes, and proposes commits (rule 86).
+"""The leader of a typed group runs the calls of all nodes, and proposes write sets (rule 86).
 
-    any node             the leader                                          each node
-    a request  ------->  the engine hands it to `Committer`
+    any node             the leader                                                each node
+    a request  ------->  the engine hands it to `WriteSetMaker`
                          `Branch` runs its calls on the tentative state
-                         `CommitSender` proposes a commit and receipts  --->  `CommitApplier` applies it on its base
-    the answer <-----------------------------------------------------------  the receipt finds its caller
+                         `WriteSetSender` proposes a write set and receipts  --->  `WriteSetApplier` applies it on its base
+    the answer <-----------------------------------------------------------------  the receipt finds its caller
 
 Nothing here answers a caller, and no read sees the tentative state. So a leader may drop its branch at any time.
-The steps for each commit are compiled, in ``_commit_loop.pyx``.
+The steps for each write set are compiled, in ``_write_set_loop.pyx``.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ from paxos.group.calls.proposals import give_back
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.kind_classes import KindClasses
 from paxos.group.system.machines import ValueHeld
-from paxos.group.system.records import CALLS_ID, COMMIT_ID_BYTES, SYSTEM_ID, Calls, Chore, KeyedCalls
+from paxos.group.system.records import CALLS_ID, SYSTEM_ID, WRITE_SET_ID_BYTES, Calls, Chore, KeyedCalls
 from paxos.group.system.timers import how_to_resume
 from paxos.machine.statemachine import urgent_calls
 from paxos.native.engine.engine_events import GivenRequest
-from paxos.typed.commits._branch import Branch
-from paxos.typed.commits._commit_applier import commits_of
-from paxos.typed.commits._commit_loop import SLICE_NS, CommitLoop
-from paxos.typed.commits.commit_sender import CommitSender
 from paxos.typed.releases.eligibility import Eligibility
+from paxos.typed.write_sets._branch import Branch
+from paxos.typed.write_sets._write_set_applier import write_sets_of
+from paxos.typed.write_sets._write_set_loop import SLICE_NS, WriteSetLoop
+from paxos.typed.write_sets.write_set_sender import WriteSetSender
 
-#: A group without commits for this many seconds frees its tentative state.
+#: A group without write sets for this many seconds frees its tentative state.
 IDLE_SECONDS: Final = 10
 #: A leader whose class is not eligible keeps its requests for so many seconds, so that its engine looks for another (rule 78).
 KEEP_SECONDS: Final = 2
@@ -58,15 +58,15 @@ def _may_overtake(request: GivenRequest, urgent: tuple[bytes, ...]) -> bool:
     return all(call.startswith(urgent) for call in calls)
 
 
-class Committer(CommitLoop):
-    """Makes the commits of one typed group while this node leads it. Use it on the applying thread only.
+class WriteSetMaker(WriteSetLoop):
+    """Makes the write sets of one typed group while this node leads it. Use it on the applying thread only.
 
-    ``unique`` differs from that of each other committer, also in a copy of the data directory.
+    ``unique`` differs from that of each other maker, also in a copy of the data directory.
     """
 
-    def __init__(self, group: GroupRuntime, sender: CommitSender, unique: bytes) -> None:
+    def __init__(self, group: GroupRuntime, sender: WriteSetSender, unique: bytes) -> None:
         applier = group.applier
-        first_id = int.from_bytes(blake2b(unique, digest_size=COMMIT_ID_BYTES - 1).digest())
+        first_id = int.from_bytes(blake2b(unique, digest_size=WRITE_SET_ID_BYTES - 1).digest())
         super().__init__(group.engine, applier, sender, Eligibility(group), first_id)
         self._background, self._alarms = group.tasks.background, group.alarms
         self._agreed = applier.machines.agreed
@@ -75,7 +75,7 @@ class Committer(CommitLoop):
         self._watches_idle = self._has_run_calls = False
         self._sorted_at = 0
         self._alarmed: dict[str, int] = {}
-        commits_of(applier.machines.system).watchers.append(self._note_applied)
+        write_sets_of(applier.machines.system).watchers.append(self._note_applied)
         applier.give_requests_to(self.inbox, self.run)
 
     @property
@@ -193,13 +193,13 @@ class Committer(CommitLoop):
     # -- failures
 
     def _note_failure(self, error: BaseException, receipts: list[bytes]) -> None:
-        """Ends all requests after a commit could not be made. That commit had taken the ``receipts``."""
+        """Ends all requests after a write set could not be made. That write set had taken the ``receipts``."""
         give_back(self._engine, receipts, has_run=True)
         self._give_back()
         self.drop_branch()
         if ends_process(error):
             raise error
-        self._report(f"the leader could not make a commit, because of {type(error).__name__}", error)
+        self._report(f"the leader could not make a write set, because of {type(error).__name__}", error)
 
     def _report_differing_rows(self, instance: int) -> None:
         self._alarms.sound(

@@ -1,7 +1,7 @@
 # cython: language_level=3
-"""The leader decides which calls run: from the applied callers and keys, and from its pending commits (rule 88).
+"""The leader decides which calls run: from the applied callers and keys, and from its pending write sets (rule 88).
 
-It only decides. The tables change when the commit is applied, and only then does a repeated call get its earlier outcome.
+It only decides. The tables change when the write set is applied, and only then does a repeated call get its earlier outcome.
 See the stub _admission.pyi.
 """
 cimport cython
@@ -46,9 +46,9 @@ cdef class Admission:
     def __init__(self, system):
         self._system, self._all, self._open = system, Claims(), Claims()
 
-    cpdef Claims end_commit(self):
+    cpdef Claims end_write_set(self):
         claims, self._open = self._open, Claims.__new__(Claims)
-        self._commits += 1
+        self._write_sets += 1
         return claims
 
     cpdef release(self, Claims claims):
@@ -70,8 +70,8 @@ cdef class Admission:
             return refusal
         if batch in pending.batches or record.number < watermark:
             refusal = AnswerCode.REPEATED
-        # Each commit renews the claim. The table may lack the caller after an earlier one, and this one may add it.
-        claim = max(watermark, record.watermark), self._commits
+        # Each write set renews the claim. The table may lack the caller after an earlier one, and this one may add it.
+        claim = max(watermark, record.watermark), self._write_sets
         pending.watermarks[caller] = self._open.watermarks[caller] = claim
         if refusal is None:
             pending.batches.add(batch)
@@ -116,7 +116,7 @@ cdef class Admission:
         return AnswerCode.ABANDONED if self._add(record.key, until, keys.room(record.user)) else AnswerCode.FULL
 
     cdef bint _extend(self, kept_until, bytes key, time, until) except -1:
-        """Returns whether a key has an outcome. If so, the commit will keep it at least ``until``."""
+        """Returns whether a key has an outcome. If so, the write set will keep it at least ``until``."""
         kept = self._all.keys.get(key) or kept_until(key)
         if time <= kept < until:
             self._all.keys[key] = self._open.keys[key] = until

@@ -1,4 +1,4 @@
-"""Judges the log of ``explore_commits``. It runs each call of a valid commit again, on plain objects."""
+"""Judges the log of ``explore_write_sets``. It runs each call of a valid write set again, on plain objects."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from paxos.group.system.key_table import LIFETIME_NS
 from paxos.group.tasks.completion import FOREVER_NS
 from paxos.native.engine.engine_events import NOT_AVAILABLE_CODE, RequestEnd
 from paxos.typed.tables.applied_state import read_changes
-from proof.commit_nodes import FULL_BYTES, ROW_BYTES, Desk, Overdrawn, act, run_timer, shown, timer_due
 from proof.explore_votes import require
+from proof.write_set_nodes import FULL_BYTES, ROW_BYTES, Desk, Overdrawn, act, run_timer, shown, timer_due
 
 _result = Desk.call("").method.result
 NOT_RUN = AnswerCode.NOT_RUN
-#: A command adds at most so many bytes to a commit, apart from its outcome and the padding of its row.
+#: A command adds at most so many bytes to a write set, apart from its outcome and the padding of its row.
 COMMAND_BYTES = 200
 
 
@@ -34,7 +34,7 @@ class Rare(StrEnum):
     BATCH_OVERDUE = auto()
     KEYS_OVERDUE = auto()
     PROPOSE_OVERDUE = auto()
-    SPLIT_IN_VOID_COMMIT = auto()
+    SPLIT_IN_VOID_WRITE_SET = auto()
     REST_RUNS = auto()
     SPLIT_REPEATED = auto()
     SPLIT_REPEATED_SHORTER = auto()
@@ -105,7 +105,7 @@ class Truth:
     #: The end and the length of the pause of the timer, in seconds.
     pause: tuple[float, float] = (0, 0)
     lifetime: int = LIFETIME_NS
-    #: Whether the last commit had a timer, but no request. Only then may the next one leave out the timer.
+    #: Whether the last write set had a timer, but no request. Only then may the next one leave out the timer.
     was_full_of_timers: bool = False
     outcomes: dict[Command, bytes] = field(default_factory=dict)
     #: The outcomes of each batch with a number, with NOT_RUN for its rest.
@@ -154,17 +154,17 @@ class Truth:
             case r.ResetTime():
                 self.time = 0
 
-    def take_commit(
-        self, commit: r.Commit, attempts: list[Attempt], answers: list[object], now: int, sent: list[Call]
+    def take_write_set(
+        self, write_set: r.WriteSet, attempts: list[Attempt], answers: list[object], now: int, sent: list[Call]
     ) -> None:
-        """Judges a valid commit for ``attempts`` that is chosen at the true time ``now``. ``sent`` are all calls so far."""
-        require(commit.steady / 1e9 >= self.paxos.steady and commit.time >= self.time, "the time has gone back")
-        require(commit.steady + self.lag <= now, "the steady time runs too fast, so a lease may end early")
-        require(len(commit.requests) == len(attempts), "a commit lacks the receipts of its requests")
-        self.paxos.steady, self.time = commit.steady / 1e9, commit.time
-        kinds = [change.kind for change in read_changes(commit.changes.get(0, b""))]
+        """Judges a valid write set for ``attempts`` that is chosen at the true time ``now``. ``sent`` are all calls so far."""
+        require(write_set.steady / 1e9 >= self.paxos.steady and write_set.time >= self.time, "the time has gone back")
+        require(write_set.steady + self.lag <= now, "the steady time runs too fast, so a lease may end early")
+        require(len(write_set.requests) == len(attempts), "a write set lacks the receipts of its requests")
+        self.paxos.steady, self.time = write_set.steady / 1e9, write_set.time
+        kinds = [change.kind for change in read_changes(write_set.changes.get(0, b""))]
         # A leader that is not eligible does only chores. An outdated chore changes nothing.
-        has_chore = commit.seen is not None or any(each.call.is_chore for each in attempts)
+        has_chore = write_set.seen is not None or any(each.call.is_chore for each in attempts)
         may_lack_timer = self.was_full_of_timers or (has_chore and "call" not in kinds)
         if "timer" in kinds or not may_lack_timer:
             self._take_timer(kinds.count("timer"))
@@ -172,21 +172,23 @@ class Truth:
         self.note(Rare.CALL_BESIDE_SLOW_TIMER, self.page_bytes and "timer" in kinds and "call" in kinds)
         self.was_full_of_timers = "timer" in kinds and not attempts
         most_bytes = 0
-        for attempt, request, answer in zip(attempts, commit.requests, answers, strict=True):
+        for attempt, request, answer in zip(attempts, write_set.requests, answers, strict=True):
             is_repeated = attempt.call in self.batches
             if attempt.commands:
-                require(len(request.outcomes) == len(attempt.commands), "a commit lacks the outcome of a call")
+                require(len(request.outcomes) == len(attempt.commands), "a write set lacks the outcome of a call")
                 for command, outcome in zip(attempt.commands, request.outcomes, strict=True):
                     if isinstance(outcome, bytes):
-                        self._take_run(attempt, command, outcome, commit.steady)
+                        self._take_run(attempt, command, outcome, write_set.steady)
                         most_bytes += COMMAND_BYTES + ROW_BYTES.get(command.verb, 0) + len(outcome)
                 self._take_prefix(attempt, [*request.outcomes], may_be_full=most_bytes >= FULL_BYTES)
-            self._take_answer(attempt, answer, commit.steady, sent)
+            self._take_answer(attempt, answer, write_set.steady, sent)
             if is_repeated and NOT_RUN in results_of(attempt, answer):
                 self._note_repeated_split(attempt)
         if (due := timer_due(self)) is not None and not self.paxos.paused:
             latest = max(due, self.pause[0])
-            require(commit.due is not None and commit.due <= latest * 1e9, "a commit does not announce its timer")
+            require(
+                write_set.due is not None and write_set.due <= latest * 1e9, "a write set does not announce its timer"
+            )
 
     def _take_timer(self, runs: int) -> None:
         steady, due = self.paxos.steady, timer_due(self)

@@ -15,9 +15,9 @@ from campaign.watched_branches import running_requests_with
 from lone_leader import LoneLeader
 from paxos.group.system.records import Chore, decode
 from paxos.offline.backups.archive_reader import group_in_archive
-from paxos.offline.commit_history import CommittedCall, RowChange, committed_calls
-from paxos.typed.commits._branch import Branch
+from paxos.offline.write_set_history import LoggedCall, RowChange, logged_calls
 from paxos.typed.tables.applied_state import read_changes
+from paxos.typed.write_sets._branch import Branch
 
 
 class Bank(paxos.Replicated):
@@ -42,14 +42,14 @@ class Closing(Bank):
 Closing.__name__ = Closing.__qualname__ = "Bank"  # the next release
 
 
-async def history(sim: Archiving) -> list[tuple[int, CommittedCall]]:
+async def history(sim: Archiving) -> list[tuple[int, LoggedCall]]:
     await sim.caught_up()
     with group_in_archive(sim.archive, "", since=0) as source:
-        return [(instance, call) for instance, _, _, call in committed_calls(source, 0, source.end, Mock())]
+        return [(instance, call) for instance, _, _, call in logged_calls(source, 0, source.end, Mock())]
 
 
-def paid(account: str) -> CommittedCall:
-    return CommittedCall(0, "pay", account, None, [RowChange("put", "accounts", account, 1)])
+def paid(account: str) -> LoggedCall:
+    return LoggedCall(0, "pay", account, None, [RowChange("put", "accounts", account, 1)])
 
 
 @pytest.mark.parametrize(("keys", "refusals"), [("abcde", 2), ("abade", 1), ([None] * 5, 2)])
@@ -62,7 +62,7 @@ async def test_a_refused_call_keeps_its_name_and_its_outcome(sim: Archiving, key
     refusal, *_ = await asyncio.gather(*pending, return_exceptions=True)
     found = await history(sim)
     shown = [call for instance, call in found if instance == found[-1][0]]
-    others = [paid("ada"), CommittedCall(0, "pay", None, "raised KeyError: 'bob'"), paid("cy")]
+    others = [paid("ada"), LoggedCall(0, "pay", None, "raised KeyError: 'bob'"), paid("cy")]
     assert [call for call in shown if call.command != "close"] == others
     assert [call.error in str(refusal) for call in shown if call.command == "close"] == [True] * refusals
 

@@ -23,7 +23,7 @@ from paxos.typed.tentative import Tentative
 #: The pause after a timer's first exception, in seconds of steady time. Each later pause doubles, up to the longest.
 FIRST_PAUSE_SECONDS: Final = 1.0
 LONGEST_PAUSE_SECONDS: Final = 300.0
-#: A pause counts from the beginning of its commit. After the time limit, it must outlast the run, or commands would starve.
+#: A pause counts from the beginning of its write set. After the time limit, it must outlast the run, or commands would starve.
 TIME_LIMIT_FACTOR: Final = 3
 #: The name of the timer of the whole class. While it pauses, each recipe among the bases runs its own, under its own name.
 WHOLE: Final = ""
@@ -46,7 +46,7 @@ class Timers:
     ) -> None:
         self._state, self._context, self._failed = state, context, failed
         self._id, self._running = id_, running
-        # TIMER after a wake() in this commit, because its changes may turn wake_at() into a poison call.
+        # TIMER after a wake() in this write set, because its changes may turn wake_at() into a poison call.
         self._phase = NEXT_WAKE
         self.pauses = dict(pauses)
 
@@ -64,7 +64,7 @@ class Timers:
         return [*getattr(machine, "_paxos_timers", ())] if WHOLE in self.pauses else []
 
     def run(self) -> None:
-        """Runs the timers whose time has come. Call this at the beginning of each commit."""
+        """Runs the timers whose time has come. Call this at the beginning of each write set."""
         self._phase = NEXT_WAKE
         if not self._context.paused and self._run(WHOLE, type(self._state.machine)):
             self.pauses.clear()
@@ -73,7 +73,7 @@ class Timers:
                 self.pauses.pop(base.__name__, None)
 
     def due(self) -> float:
-        """Returns the steady time of the next timer. Call this at the end of each commit."""
+        """Returns the steady time of the next timer. Call this at the end of each write set."""
         first = NEVER_SECONDS if self._context.paused else self._due(WHOLE, type(self._state.machine))
         for base in self._parts():
             first = min(first, self._due(base.__name__, base))
@@ -87,7 +87,7 @@ class Timers:
         self._running.begin_timer(self._phase, zlib.crc32(name.encode(), self._id), owner.__name__)
 
     def _due(self, name: str, owner: Any) -> float:
-        if not self._is_paused(name):  # else each commit could wait for the time limit of an endless wake_at()
+        if not self._is_paused(name):  # else each write set could wait for the time limit of an endless wake_at()
             machine = self._state.machine
             try:
                 self._begin(name, owner)

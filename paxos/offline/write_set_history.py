@@ -1,6 +1,6 @@
 """Lists the calls of a typed group, with their outcomes and their rows. It needs no class of the user.
 
-Only the state before a commit tells whether the commit is void, and how its rows are encoded. So the commits are replayed.
+Only the state before a write set tells whether it is void, and how its rows are encoded. So the write sets are replayed.
 """
 
 from __future__ import annotations
@@ -12,14 +12,12 @@ from typing import Final, NamedTuple
 
 from paxos.group.system.agreed import wall_of
 from paxos.group.system.answers import Runs
-from paxos.group.system.records import Answered, Commit, KeyedCalls, Refusal
+from paxos.group.system.records import Answered, KeyedCalls, Refusal, WriteSet
 from paxos.machine.calls import split_user
 from paxos.offline.moments import Gap, Moment, between, has_reached
 from paxos.offline.replay import GroupSource, OfflineReplica, replica
 from paxos.typed.codec.class_codec import BareResults
 from paxos.typed.codec.errors import Malformed, MissingResource
-from paxos.typed.commits._admission import KEY_BYTES
-from paxos.typed.commits._commit_applier import commits_of
 from paxos.typed.outcomes import for_people, reason_in
 from paxos.typed.tables._journal import INIT_MARK, split_changes
 from paxos.typed.tables._keys import decode_key
@@ -28,8 +26,10 @@ from paxos.typed.tables.enum_keys import KeyEnum, with_enums
 from paxos.typed.tables.row_codec import BareCodec
 from paxos.typed.tables.stored import NO_STATE, StoredState
 from paxos.typed.tables.view import Recorded
+from paxos.typed.write_sets._admission import KEY_BYTES
+from paxos.typed.write_sets._write_set_applier import write_sets_of
 
-#: Stands for a row that the log lacks, because a later call of its commit has replaced it.
+#: Stands for a row that the log lacks, because a later call of its write set has replaced it.
 OVERWRITTEN: Final = "<overwritten>"
 
 
@@ -43,7 +43,7 @@ class RowChange(NamedTuple):
 
 
 @dataclass(slots=True)
-class CommittedCall:
+class LoggedCall:
     """A command or a timer that has run. It may also be the first state or a change of the schema, with a name in brackets."""
 
     machine: int
@@ -56,10 +56,10 @@ class CommittedCall:
     """The sender of a built-in command. None for other calls, and for those from the process of a node."""
 
 
-def committed_calls(
+def logged_calls(
     source: GroupSource, since: Moment, before: Moment, gap: Gap
-) -> Iterator[tuple[int, int, float | None, CommittedCall]]:
-    """Yields each call of a valid commit, after its instance, its index there, and its time. See :func:`between`."""
+) -> Iterator[tuple[int, int, float | None, LoggedCall]]:
+    """Yields each call of a valid write set, after its instance, its index there, and its time. See :func:`between`."""
     with replica(source.without_code(), source) as copy:
         reader = CallReader()
         for instance, time, _ in between(_replay(copy, reader, source, since, before), since, before, source, gap):
@@ -95,8 +95,8 @@ def _replay(
     copy: OfflineReplica, reader: CallReader, source: GroupSource, since: Moment, before: Moment
 ) -> Iterable[tuple[int, Runs]]:
     """Applies and yields the instances, each while ``reader`` has its calls. It leaves out those without a state."""
-    chain, latest = commits_of(copy.state.system), since if isinstance(since, int) else 0
-    chain.watchers.append(lambda _, commit, is_valid: reader.add(commit) if is_valid else None)
+    chain, latest = write_sets_of(copy.state.system), since if isinstance(since, int) else 0
+    chain.watchers.append(lambda _, write_set, is_valid: reader.add(write_set) if is_valid else None)
     start = max([source.first, *(each.instance for each in source.checkpoints if each.instance <= latest)])
     for instance, runs in source.instances(start):
         if instance != copy.next:
@@ -111,21 +111,21 @@ def _replay(
 
 
 class CallReader:
-    """Takes the valid commits of a group in their order, and decodes their calls on demand."""
+    """Takes the valid write sets of a group in their order, and decodes their calls on demand."""
 
     def __init__(self) -> None:
         self._results = BareResults()
         self._layouts: dict[int, _Layout] = {}
-        # For each commit and state machine: its id, the commit, and the layout before it. None: it has the first state.
-        self._found: list[tuple[int, Commit, _Layout | None]] = []
+        # For each write set and state machine: its id, the write set, and the layout before it. None: it has the first state.
+        self._found: list[tuple[int, WriteSet, _Layout | None]] = []
 
     def start_from(self, states: Mapping[int, StoredState]) -> None:
-        """Takes the states of a checkpoint, which the next commit follows."""
+        """Takes the states of a checkpoint, which the next write set follows."""
         self._layouts = {id_: _Layout(state) for id_, state in states.items()}
 
-    def add(self, commit: Commit) -> None:
-        for id_, changes in commit.changes.items():
-            self._found.append((id_, commit, self._layouts.get(id_)))
+    def add(self, write_set: WriteSet) -> None:
+        for id_, changes in write_set.changes.items():
+            self._found.append((id_, write_set, self._layouts.get(id_)))
             for kind, _, value in split_changes(changes):
                 if kind == "layout":  # it may follow calls
                     self._layouts[id_] = _Layout(NO_STATE.laid_out(value))
@@ -134,26 +134,26 @@ class CallReader:
         """Forgets the calls so far."""
         self._found.clear()
 
-    def calls(self) -> Iterator[CommittedCall]:
+    def calls(self) -> Iterator[LoggedCall]:
         for each in self._found:
             yield from self._calls_of(*each)
 
-    def _calls_of(self, machine: int, commit: Commit, layout: _Layout | None) -> list[CommittedCall]:
-        requests = [each for each in commit.requests if each.machine == machine]
+    def _calls_of(self, machine: int, write_set: WriteSet, layout: _Layout | None) -> list[LoggedCall]:
+        requests = [each for each in write_set.requests if each.machine == machine]
         outcomes = (outcome for each in requests for outcome in self._outcomes_of(each))
-        calls: list[CommittedCall] = []
-        for change in read_changes(commit.changes[machine]):
+        calls: list[LoggedCall] = []
+        for change in read_changes(write_set.changes[machine]):
             if change.kind == "call":
                 result, error = next(outcomes, (None, "has no outcome in the log"))
                 name, user = split_user(change.key.decode(errors="replace"))
-                calls.append(CommittedCall(machine, name, result, error, user=user))
+                calls.append(LoggedCall(machine, name, result, error, user=user))
             elif change.kind == "timer":
-                calls.append(CommittedCall(machine, change.key.decode(errors="replace")))
+                calls.append(LoggedCall(machine, change.key.decode(errors="replace")))
             elif change.kind == "layout":
-                calls.append(CommittedCall(machine, "(start)" if layout is None else "(schema)"))
+                calls.append(LoggedCall(machine, "(start)" if layout is None else "(schema)"))
                 layout = _Layout(NO_STATE.laid_out(change.value))
             elif not calls:  # a later step of a schema change
-                calls.append(CommittedCall(machine, "(schema)"))
+                calls.append(LoggedCall(machine, "(schema)"))
             is_mark = change.table == "" and change.key.startswith(INIT_MARK.encode())
             if change.table is not None and not change.in_index and not is_mark:
                 assert layout is not None

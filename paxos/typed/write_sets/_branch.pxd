@@ -1,17 +1,17 @@
 # cython: language_level=3
 cimport cython
 from libc.stdint cimport int64_t
-from paxos.typed.commits._admission cimport Admission, Claims
+from paxos.typed.write_sets._admission cimport Admission, Claims
 
 # The stub _branch.pyi explains the public fields.
 
 @cython.final
-cdef class PendingCommit:
+cdef class PendingWriteSet:
     cdef bytes base
     cdef readonly bytes id
     cdef readonly object made_at, ended_at
     cdef Py_ssize_t size
-    cdef list checksums             # of the state machines after the commit
+    cdef list checksums             # of the state machines after the write set
     cdef Claims claims
     cdef readonly dict failures
 
@@ -25,11 +25,11 @@ cdef class Branch:
     cdef list _journals
     cdef dict _timers
     cdef Admission _admission
-    cdef bytes _tip                 # the id of the last commit
+    cdef bytes _tip                 # the id of the last write set
     cdef object _made_at, _steady, _time
     cdef bint _wants_page
 
-    # Of the open commit:
+    # Of the open write set:
     cdef dict _failures
     cdef list _requests
     cdef object _layouts, _seen

@@ -1,7 +1,8 @@
 # cython: language_level=3, binding=False
-"""Applies the commits of a typed group, each only on the state from which it was computed (rule 86).
+"""Applies the write sets of a typed group, each only on the state from which it was computed (rule 86).
 
-Nodes, replays and tools share this code. It runs no code of the user. :mod:`paxos.typed.commits.committer` makes the commits.
+Nodes, replays and tools share this code. It runs no code of the user.
+:mod:`paxos.typed.write_sets.write_set_maker` makes the write sets.
 """
 cimport cython
 from paxos.machine._checksums cimport Tally
@@ -19,7 +20,7 @@ from paxos.typed.releases.class_view import ClassView
 from paxos.typed.replicated import join_node
 from paxos.typed.tables.stored import tables_in
 
-# The answer to the requests of a void commit. Another attempt of their calls may be in a valid one.
+# The answer to the requests of a void write set. Another attempt of their calls may be in a valid one.
 VOID = RequestEnd(UNKNOWN_CODE)
 # The answer to requests that the leader has given back.
 NOT_RUN = RequestEnd(NOT_AVAILABLE_CODE)
@@ -27,8 +28,8 @@ cdef bytes RECEIPT = r.RECEIPT
 
 
 @cython.final
-cdef class CommitApplier:
-    """See the stub _commit_applier.pyi."""
+cdef class WriteSetApplier:
+    """See the stub _write_set_applier.pyi."""
 
     cdef object _system
     cdef dict _emit
@@ -63,7 +64,7 @@ cdef class CommitApplier:
         answers, self.calls = iter(()), 0
         for value in values:
             if value.startswith(RECEIPT):
-                results.append(next(answers, VOID))     # also the receipts of a skipped commit end here
+                results.append(next(answers, VOID))     # also the receipts of a skipped write set end here
             else:
                 result, found = self._apply(instance, r.decode(value))
                 results.append(result)
@@ -72,9 +73,9 @@ cdef class CommitApplier:
 
     cdef tuple _apply(self, instance, record):
         """Returns the result of a record, and the answers for its receipts."""
-        if type(record) is r.Commit:
-            is_valid = record.base == self._system.commit_base
-            answers = self._apply_commit(instance, record) if is_valid else []
+        if type(record) is r.WriteSet:
+            is_valid = record.base == self._system.write_set_base
+            answers = self._apply_write_set(instance, record) if is_valid else []
             for watcher in self.watchers:
                 watcher(instance, record, is_valid)
             return DONE, answers
@@ -85,17 +86,17 @@ cdef class CommitApplier:
             return (LOST, ()) if whole is None else self._apply(instance, r.decode(whole))
         if type(record) is r.GiveBack:
             return DONE, repeat(NOT_RUN, record.not_run)
-        raise ValueError(f"instance {instance} has a commit that cannot be read")
+        raise ValueError(f"instance {instance} has a write set that cannot be read")
 
-    cdef list _apply_commit(self, instance, commit):
-        cdef dict changed = commit.changes
+    cdef list _apply_write_set(self, instance, write_set):
+        cdef dict changed = write_set.changes
         system = self._system
         for id_, changes in changed.items():
             if id_ not in self.states:
                 raise ConfigError(f"instance {instance} changes state machine {id_}, which this node does not have")
             self.states[id_].apply_changes(changes, self._emit[id_])
-        system.commit_base = commit.id
-        system.agreed.take_commit(commit)
+        system.write_set_base = write_set.id
+        system.agreed.take_write_set(write_set)
         system.parts.clear()  # they are from earlier leaders, which can no longer remove them
         if changed:
             for id_, state in self.states.items():
@@ -103,7 +104,7 @@ cdef class CommitApplier:
                 (<Tally?>system.results.tally).add(instance, id_, [(<Sections?>state).checksum() >> 1])
                 if not state.is_shown:
                     self.show()
-        return [self._answer(request, commit.steady) for request in commit.requests]
+        return [self._answer(request, write_set.steady) for request in write_set.requests]
 
     cdef _answer(self, request, time):
         cdef CallHead head
@@ -117,14 +118,14 @@ cdef class CommitApplier:
                 return RequestEnd(results=[*prefix, *[AnswerCode.NOT_RUN] * not_run]) if prefix else NOT_RUN
         if not request.record:
             return outcomes[0] if len(outcomes) == 1 else RequestEnd(results=outcomes) if outcomes else DONE
-        # The leader does not foresee what its commit lets the tables forget. If that has made room, the caller tries again.
+        # The leader does not foresee what its write set lets the tables forget. If that has made room, the caller tries again.
         if call_head_read(request.record, &head):
             callers = self._system.callers
             answer = callers.take_outcomes(request.record, time, outcomes)
             return NOT_RUN if answer is FULL and callers.refusal(request.record, time, 0) is None else answer
         record, keys = r.decode(request.record), self._system.agreed.keys
         if not isinstance(record, (r.KeyedCalls, r.AbandonKey)) or not outcomes:
-            raise ValueError(f"a commit answers the record {request.record[:20]!r}, which is no request")
+            raise ValueError(f"a write set answers the record {request.record[:20]!r}, which is no request")
         if outcomes[0] == AnswerCode.FULL and outcomes.count(AnswerCode.FULL) == len(outcomes) and keys.room(record.user):
             return NOT_RUN
         if isinstance(record, r.KeyedCalls):
@@ -132,5 +133,5 @@ cdef class CommitApplier:
         return keys.take_abandoned(record, time, outcomes[0])
 
 
-def commits_of(system):
-    return <CommitApplier?>system.commits
+def write_sets_of(system):
+    return <WriteSetApplier?>system.write_sets

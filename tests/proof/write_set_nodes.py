@@ -1,4 +1,7 @@
-"""The class and the nodes for ``explore_commits``. A node has the real code of commits, between a fake engine and a fake log."""
+"""The class and the nodes for ``explore_write_sets``.
+
+A node has the real code of write sets, between a fake engine and a fake log.
+"""
 
 from __future__ import annotations
 
@@ -18,22 +21,22 @@ from paxos.group.system.extension import class_of
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.kind_classes import KindClasses, RecordedClass
 from paxos.group.system.machines import Machines
-from paxos.group.system.records import Commit, ValuePart
+from paxos.group.system.records import ValuePart, WriteSet
 from paxos.group.system.skip_list import SkipList
 from paxos.group.tasks.completion import fail
 from paxos.native.engine.engine_events import GivenRequest
-from paxos.typed.commits.commit_sender import CommitSender
-from paxos.typed.commits.committer import Committer
+from paxos.typed.write_sets.write_set_maker import WriteSetMaker
+from paxos.typed.write_sets.write_set_sender import WriteSetSender
 
 SECOND = 10**9
 #: The length of a lease, and the delay of a timer.
 LEASE_SECONDS = 10
-#: A larger commit travels in parts. A call may change twice as much.
+#: A larger write set travels in parts. A call may change twice as much.
 PART_BYTES = 3000
-#: These replace the limits in ``paxos.typed.commits._branch``.
+#: These replace the limits in ``paxos.typed.write_sets._branch``.
 FULL_BYTES = 1000
 FULL_OF_TIMERS_BYTES = 2000
-#: The size of the row that a verb writes. "bulky" fills a commit, and "huge" exceeds the limit of a call.
+#: The size of the row that a verb writes. "bulky" fills a write set, and "huge" exceeds the limit of a call.
 ROW_BYTES = {"bulky": FULL_BYTES, "large": PART_BYTES, "huge": 2 * PART_BYTES}
 #: The size of the result of "loud". It is just within the limit of a call, and too large for a key.
 LOUD_BYTES = 5600
@@ -170,7 +173,7 @@ def saved(machines: Machines) -> bytes:
 def restore(machines: Machines, checkpoint: bytes) -> None:
     machines.system.restore(file := io.BytesIO(checkpoint))
     machines.machines[0].restore(file)
-    machines.system.commits.show()
+    machines.system.write_sets.show()
 
 
 def evict_results(machines: Machines) -> None:
@@ -183,7 +186,7 @@ def evict_results(machines: Machines) -> None:
 
 @dataclass(slots=True, eq=False)
 class Proposal:
-    """A record on its way into the log. Only those for ``COMMITS_ID`` have a ``node``."""
+    """A record on its way into the log. Only those for ``WRITE_SETS_ID`` have a ``node``."""
 
     record: bytes
     receipts: list[bytes]
@@ -192,7 +195,7 @@ class Proposal:
 
 
 class Node:
-    """One process. For its ``Committer`` and its ``CommitSender``, it plays the engine and the rest of a group."""
+    """One process. For its ``WriteSetMaker`` and its ``WriteSetSender``, it plays the engine and the rest of a group."""
 
     applying = suspended = False
     max_wait = 0
@@ -225,19 +228,19 @@ class Node:
             engine=self, applier=self, tasks=self, alarms=self, agreed=self.machines.agreed, state=self.state,
             leadership=self.state, closed=True, id=0, members=SimpleNamespace(now=SimpleNamespace(voters=())),
         )  # fmt: skip
-        self.committer = Committer(group, CommitSender(self, self, id_), self.unique().encode())
-        self.committer.eligibility._rows.fit = True  # no release allows less
-        self.committer._has_run_calls = True  # the judge expects each pause of a timer to last
-        self.committer.hear(_CLASSES, None)
-        self.committer.eligibility.update()
+        self.write_set_maker = WriteSetMaker(group, WriteSetSender(self, self, id_), self.unique().encode())
+        self.write_set_maker.eligibility._rows.fit = True  # no release allows less
+        self.write_set_maker._has_run_calls = True  # the judge expects each pause of a timer to last
+        self.write_set_maker.hear(_CLASSES, None)
+        self.write_set_maker.eligibility.update()
 
     def hear(self) -> None:
         """Gives the events of the engine to Python."""
         while self.events:
             if isinstance(event := self.events.popleft(), GivenRequest):
-                self.committer.inbox.append(event)
+                self.write_set_maker.inbox.append(event)
             else:
-                self.committer.follow_leader(self.id if event else 0, event)
+                self.write_set_maker.follow_leader(self.id if event else 0, event)
         while self._refused:
             self.fail(self._refused.pop(), paxos.NotAvailable("this node does not lead"))
 
@@ -245,7 +248,7 @@ class Node:
         for timer in [each for each in self.timers if each[0] <= self.now()]:
             self.timers.remove(timer)
             timer[1]()
-        self.committer.run(self.now() + PAGE_NS // 2)
+        self.write_set_maker.run(self.now() + PAGE_NS // 2)
 
     def fail(self, seq: int, error: paxos.PaxosError) -> None:
         if seq in self.awaited:
@@ -258,8 +261,8 @@ class Node:
         passed = self._clock() - self._born
         return 1000 * self.id * SECOND + passed + (passed // 1000 if self.id == 2 else 0)
 
-    def submit_commit(self, record: bytes, receipts: list[bytes], deadline: int) -> int:
-        if self.lacks_memory and record.startswith((Commit.PREFIX, ValuePart.PREFIX)):
+    def submit_write_set(self, record: bytes, receipts: list[bytes], deadline: int) -> int:
+        if self.lacks_memory and record.startswith((WriteSet.PREFIX, ValuePart.PREFIX)):
             self.lacks_memory = False
             raise MemoryError
         seq = next(self._seqs)
@@ -278,7 +281,7 @@ class Node:
     # -- the other parts
 
     def timed_calls(self, work: Callable[..., bool], *arguments: object) -> bool:
-        waiting = [*self.committer.inbox]
+        waiting = [*self.write_set_maker.inbox]
         has_worked = work(*arguments)
         # Calls take no time, so the clock still shows when they began.
         self.overdue.update(each.receipt for each in waiting if each.deadline <= self.now())

@@ -1,4 +1,4 @@
-"""Commits that travel in parts (rules 36 and 86)."""
+"""Write sets that travel in parts (rules 36 and 86)."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ class Pages(paxos.Replicated):
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(large_values, "LARGE_VALUE_BYTES", 16_000)
     monkeypatch.setattr(large_values, "PART_BYTES", 2000)
-    monkeypatch.setattr(tentative, "MOST_COMMIT_BYTES", 100_000)
+    monkeypatch.setattr(tentative, "MOST_WRITE_SET_BYTES", 100_000)
     monkeypatch.setattr(parts, "MOST_BYTES", 128_000)
 
 
-def test_a_large_commit_holds_up_its_group_for_few_round_trips() -> None:
+def test_a_large_write_set_holds_up_its_group_for_few_round_trips() -> None:
     with SimCluster(Pages, links=FAR, tuning=paxos.Tuning(window=8)) as sim:
         sim.run(sim.execute(Pages.fill(0)))
         begun = sim.now
@@ -41,7 +41,7 @@ def test_a_large_commit_holds_up_its_group_for_few_round_trips() -> None:
         assert sim.now - begun < 14 * FAR.round_trip
 
 
-def test_the_next_commit_frees_the_parts_of_a_lost_leader() -> None:
+def test_the_next_write_set_frees_the_parts_of_a_lost_leader() -> None:
     async def story() -> None:
         await sim.execute(Pages.fill(0))
         leader = sim.cluster.leader()
@@ -68,7 +68,7 @@ class Nightly(Pages):
             self.pages[number] = bytes(1000)
 
 
-def test_the_timers_of_several_state_machines_share_the_limit_of_a_commit() -> None:
+def test_the_timers_of_several_state_machines_share_the_limit_of_a_write_set() -> None:
     with SimCluster(dict.fromkeys(range(3), Nightly), links=FAR, on_alarm=lambda alarm: None) as sim:
         sim.run(sim.sleep(10))
         assert [len(sim.machine(1, id_).pages) for id_ in range(3)] == [50] * 3

@@ -1,4 +1,4 @@
-"""The simulator finds wrong commits of a typed class, and says if real chance has caused a failure."""
+"""The simulator finds wrong write sets of a typed class, and says if real chance has caused a failure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 import paxos
-from paxos.group.system.records import Commit
+from paxos.group.system.records import WriteSet
 from paxos.testing import Diverged, SimCluster, SimulationFailed, Violation, check_determinism, simulate
 
 
@@ -28,7 +28,7 @@ class Orders(paxos.Replicated):
 
 
 def chain_of(sim: SimCluster, node: int) -> Any:
-    return sim.cluster.replicas[node - 1].groups.first.applier.machines.system.commits
+    return sim.cluster.replicas[node - 1].groups.first.applier.machines.system.write_sets
 
 
 def follower_of(sim: SimCluster) -> int:
@@ -40,7 +40,7 @@ async def order(sim: SimCluster) -> None:
     await sim.settle()
 
 
-def test_each_call_counts_once_and_the_invariant_sees_each_commit() -> None:
+def test_each_call_counts_once_and_the_invariant_sees_each_write_set() -> None:
     seen = set()
     with SimCluster(Orders, invariant=lambda sim, node: seen.add((node, len(sim.machine(node).ids)))) as sim:
         for _ in range(3):
@@ -68,31 +68,31 @@ def test_a_node_that_loses_changes_is_found(monkeypatch: pytest.MonkeyPatch) -> 
             sim.run(order(sim))
 
 
-def test_a_commit_that_is_void_on_one_node_is_found() -> None:
+def test_a_write_set_that_is_void_on_one_node_is_found() -> None:
     with SimCluster(Orders) as sim:
         sim.run(order(sim))
         system = sim.cluster.replicas[follower_of(sim) - 1].groups.first.applier.machines.system
-        system.commit_base = system.commit_base[::-1]
-        with pytest.raises(Diverged, match="a void commit"):
+        system.write_set_base = system.write_set_base[::-1]
+        with pytest.raises(Diverged, match="a void write set"):
             sim.run(order(sim))
 
 
 def test_a_journal_that_lacks_a_change_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     with SimCluster(Orders) as sim:
         sim.run(order(sim))
-        encode = Commit.encode
-        monkeypatch.setattr(Commit, "encode", lambda commit: encode(replace(commit, changes={})))
+        encode = WriteSet.encode
+        monkeypatch.setattr(WriteSet, "encode", lambda write_set: encode(replace(write_set, changes={})))
         with pytest.raises(Violation, match="differ from those that it has applied"):
             sim.run(order(sim))
 
 
-def test_a_second_commit_on_one_base_is_found() -> None:
-    commits = []
+def test_a_second_write_set_on_one_base_is_found() -> None:
+    write_sets = []
     with SimCluster(Orders) as sim:
-        chain_of(sim, 1).watchers.append(lambda instance, commit, is_valid: commits.append(commit))
+        chain_of(sim, 1).watchers.append(lambda instance, write_set, is_valid: write_sets.append(write_set))
         sim.run(order(sim))
-        with pytest.raises(Violation, match="a second commit on one base"):
-            sim.cluster.compare_commit(1, 0, 99, replace(commits[-1], id=b"another"), {0: 0})
+        with pytest.raises(Violation, match="a second write set on one base"):
+            sim.cluster.compare_write_set(1, 0, 99, replace(write_sets[-1], id=b"another"), {0: 0})
 
 
 @pytest.mark.parametrize(

@@ -1,1 +1,0 @@
-"""The leader of a typed group runs the calls, and proposes their changes. Read `committer.py` first."""
