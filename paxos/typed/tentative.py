@@ -14,7 +14,7 @@ from paxos.typed.replicated import applied_state, object_beside, unknown_command
 from paxos.typed.tables._journal import INIT_MARK, Journal
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.attributes import attribute_names
-from paxos.typed.tables.chores import do_page
+from paxos.typed.tables.backfills import do_page
 from paxos.typed.tables.dropping import with_swept_attributes
 from paxos.typed.tables.loading import load
 from paxos.typed.tables.stored import StoredState, held_by
@@ -28,7 +28,7 @@ class Tentative:
     """A new object of ``kind`` on a copy of the applied state of ``root``. Both share each block until one changes it.
 
     If there is no state yet, the first changes are those of ``__init__``, and record the class under its ``checksum``.
-    Without a ``kind`` it runs no code, and serves only for layouts and chores.
+    Without a ``kind`` it runs no code, and serves only for layouts and backfills.
     Raises TypeError if the layout lacks the class. ``failed(what, error)`` gets each undeclared exception of a command.
 
     See :class:`CommandRunner` for ``run``, ``wake`` and ``ask``. ``journal`` has the changes of the open write set.
@@ -84,10 +84,10 @@ class Tentative:
         self.journal.start_from(laid_out.sections(), layout)
 
     @property
-    def has_chores(self) -> bool:
-        return self._state.chores.count > 0
+    def has_backfills(self) -> bool:
+        return self._state.backfills.count > 0
 
-    def do_chores(self) -> None:
+    def do_backfill_page(self) -> None:
         """Does one page, if any. Call this before the calls of a write set. After an exception, drop this object."""
         self.leave_room(self._others)
         for section in do_page(self._state):

@@ -29,7 +29,7 @@ __all__ = ["Restarts", "copy_as", "small_pages"]
 
 def small_pages(seed: int) -> AbstractContextManager[object]:
     """Lets an index or a drop take many write sets, so that faults and restarts meet them."""
-    return patch("paxos.typed.tables.chores.PAGE_ROWS", random.Random(f"pages {seed}").choice([1, 3, 20]))
+    return patch("paxos.typed.tables.backfills.PAGE_ROWS", random.Random(f"pages {seed}").choice([1, 3, 20]))
 
 
 def copy_as(kind: Any, machine: Any) -> Any:

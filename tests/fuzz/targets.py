@@ -30,7 +30,7 @@ class Target:
 CODEC = ("native/protocol/_codec", "native/protocol/_membership")
 CORE = ("native/protocol/*", "_core")
 VALUES = tuple(f"typed/codec/{each}" for each in ("_values", "_leaves", "class_codec", "leaves", "containers"))
-CHORES = "typed/tables/stored*", "typed/tables/chores", "typed/tables/index_keeper", "typed/tables/key_values"
+BACKFILLS = "typed/tables/stored*", "typed/tables/backfills", "typed/tables/index_keeper", "typed/tables/key_values"
 ROWS = ("typed/tables/_rows", "typed/tables/_keys", "typed/tables/stored", "typed/tables/row_codec")
 SCHEMA = (
     "typed/tables/view",
@@ -107,7 +107,7 @@ TARGETS = {
         ("typed/codec/_values.pyx:tagged", "self.need(8)", "pass"), large=app_seeds.large_values,
     ),
     "changes": Target(
-        "typed", (*ROWS, "typed/tables/_journal", "typed/tables/applied_state", *CHORES), app_seeds.changes, 8192,
+        "typed", (*ROWS, "typed/tables/_journal", "typed/tables/applied_state", *BACKFILLS), app_seeds.changes, 8192,
         ("typed/tables/_journal.pyx:_read_sized", " or size > end - at[0]", ""),
     ),
     "write_sets": Target(

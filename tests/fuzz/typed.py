@@ -25,7 +25,7 @@ PUT = Box.put(None).method
 Box().snapshot(_empty := io.BytesIO())
 FORMAT = _empty.getvalue()[:4]
 HOLDER = held_by(Holder()).layout()
-NO_CHORES = 0, ()
+NO_BACKFILLS = 0, ()
 FIRST_WRITE_SET = LoneLeader(Sorted()).changes
 
 
@@ -69,7 +69,7 @@ def values(data: bytes) -> None:
         PUT.result(data)
     if not _may_multiply(data):
         with suppress(ValueError, MissingResource):
-            Holder().restore(_stream(FORMAT, msgspec.msgpack.encode((HOLDER, {"value": data}, [NO_CHORES])), b""))
+            Holder().restore(_stream(FORMAT, msgspec.msgpack.encode((HOLDER, {"value": data}, [NO_BACKFILLS])), b""))
 
 
 def tables(data: bytes) -> None:
@@ -88,7 +88,7 @@ def tables(data: bytes) -> None:
         sums = [(heads[name][1] or Rows([page]).checksum, ()) for name, page in found_pages]
         layout = msgspec.msgpack.decode(NO_STATE.layout())
         layout[:3] = recorded, defaults, {name: (each[0], 0) for name, each in heads.items()}
-        head = msgspec.msgpack.encode((msgspec.msgpack.encode(layout), assigned, [*sums, NO_CHORES]))
+        head = msgspec.msgpack.encode((msgspec.msgpack.encode(layout), assigned, [*sums, NO_BACKFILLS]))
         pages.append(b"")
     try:
         stored = read_state(partial(next_piece, _stream(b"", head, *pages), "Shop"))
@@ -139,15 +139,15 @@ def changes(data: bytes) -> None:
     restored.restore(io.BytesIO(file.getvalue()))
     assert (restored.checksum(), restored.size()) == (state.checksum(), state.size())
     if state.has_layout and not (_has_known_cost(data) or _may_multiply(data)):
-        _do_chores(state)
+        _do_backfills(state)
 
 
-def _do_chores(state: AppliedState) -> None:
-    """Forged chores end or raise, and a follower gets the rows of its leader."""
+def _do_backfills(state: AppliedState) -> None:
+    """Forged backfills end or raise, and a follower gets the rows of its leader."""
     leader, forged = Tentative(state, None, Context(), print), (ValueError, TypeError, OverflowError, RecursionError)
-    while leader.has_chores:
+    while leader.has_backfills:
         try:
-            leader.do_chores()
+            leader.do_backfill_page()
         except (*forged, MissingResource):
             return
         state.apply_changes(leader.journal.take(), max)

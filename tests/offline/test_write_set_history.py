@@ -13,7 +13,7 @@ import paxos
 from archives import Archiving, scene
 from campaign.watched_branches import running_requests_with
 from lone_leader import LoneLeader
-from paxos.group.system.records import Chore, decode
+from paxos.group.system.records import SchemaStep, decode
 from paxos.offline.backups.archive_reader import group_in_archive
 from paxos.offline.write_set_history import LoggedCall, RowChange, logged_calls
 from paxos.typed.tables.applied_state import read_changes
@@ -70,7 +70,7 @@ async def test_a_refused_call_keeps_its_name_and_its_outcome(sim: Archiving, key
 @pytest.fixture
 def call_before_each_layout() -> Iterator[None]:
     def run_both(branch: Branch, into: int, values: list[bytes], until: int | None) -> None:
-        if isinstance(record := decode(values[0]), Chore) and record.layouts and branch.runs_calls:
+        if isinstance(record := decode(values[0]), SchemaStep) and record.layouts and branch.runs_calls:
             Branch.run(branch, 0, [Bank.pay("ada").data], until)
         Branch.run(branch, into, values, until)
 

@@ -26,7 +26,7 @@ from paxos.group.tasks.completion import complete
 from paxos.native.engine.engine_events import GivenRequest, RequestEnd
 from paxos.testing import Violation
 from paxos.typed import tentative
-from paxos.typed.tables import chores
+from paxos.typed.tables import backfills
 from paxos.typed.tables.applied_state import AppliedState
 from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tables.stored import stores_in
@@ -94,7 +94,7 @@ class World:
         self.calls: list[Call] = []
         self.requests: list[bytes] = []  # the receipts of the attempts in the network
         self.attempts: dict[bytes, Attempt] = {}  # by receipt
-        self.chores: dict[Call, bytes] = {}
+        self.schema_steps: dict[Call, bytes] = {}
         self.settled: set[bytes] = set()
         self.proposed: list[Proposal] = []
         self.log: list[Instance] = []
@@ -297,24 +297,28 @@ class World:
         for call in self.calls:
             call.is_open = False
 
-    # -- chores. They are computed from what node 1 has applied, and that node keeps the first release
+    # -- schema steps. They are computed from what node 1 has applied, and that node keeps the first release
 
-    def chore(self, layout: bytes | None) -> None:
+    def request_schema_step(self, layout: bytes | None) -> None:
         machines = self.nodes["1"].machines
         seen = machines.agreed.classes_seen
-        chore = r.Chore() if layout is None else r.Chore(machines.system.write_sets.view.basis(seen), {0: layout}, seen)
+        step = (
+            r.SchemaStep()
+            if layout is None
+            else r.SchemaStep(machines.system.write_sets.view.basis(seen), {0: layout}, seen)
+        )
         self.do_ask()
-        self.chores[self.calls[-1]] = chore.encode()
-        self.calls[-1].is_chore = True
+        self.schema_steps[self.calls[-1]] = step.encode()
+        self.calls[-1].is_schema_step = True
 
     def do_enter(self, release: str) -> None:
         """Asks to record a class. If it is there, asks for a page of its index."""
         if (state := self.nodes["1"].machines.system.write_sets.states[0]).has_layout:
-            self.chore(extended_layout(state.present(), RELEASES[release], CHECKSUMS[release]))
+            self.request_schema_step(extended_layout(state.present(), RELEASES[release], CHECKSUMS[release]))
 
     def do_forget(self) -> None:
         if (state := self.nodes["1"].machines.system.write_sets.states[0]).has_layout:
-            self.chore(state.present().with_classes([CHECKSUMS["first"]]).layout())
+            self.request_schema_step(state.present().with_classes([CHECKSUMS["first"]]).layout())
 
     # -- steps of the engines and the log
 
@@ -345,7 +349,7 @@ class World:
         if isinstance(head, r.KeyedCalls):
             head = replace(head, rest=b"".join(each.key * 2 for each in attempt.commands))
         if head is None:
-            into, values = (0, values) if values else (r.SYSTEM_ID, [self.chores.get(attempt.call, r.ASK_TIME)])
+            into, values = (0, values) if values else (r.SYSTEM_ID, [self.schema_steps.get(attempt.call, r.ASK_TIME)])
         elif len(values) <= 1:
             into, values = r.SYSTEM_ID, [b"".join([head.encode(), *values])]
         else:
@@ -511,7 +515,7 @@ def has_no_outcome(answer: object) -> bool:
 
 
 @patch.multiple(callers, MOST_CALLERS=MOST_CALLERS, MOST_BATCHES=2 * MOST_CALLERS)
-@patch.object(chores, "PAGE_ROWS", 2)
+@patch.object(backfills, "PAGE_ROWS", 2)
 @patch.multiple(tentative, MOST_CALL_BYTES=MOST_CALL_BYTES, MOST_WRITE_SET_BYTES=MOST_WRITE_SET_BYTES)
 @patch.object(_branch, "FULL_BYTES", FULL_BYTES)
 @patch.multiple(

@@ -12,10 +12,10 @@ _ELIGIBILITY = "typed/releases/eligibility.py"
 
 ELIGIBILITY: Final = (
     Mutant(
-        "chore-on-any-layout",
+        "schema-step-on-any-layout",
         "89: a layout replaces another one than it was computed from",
-        "typed/write_sets/_branch.pyx:_take_chore",
-        "chore.basis == self._view.basis(self._system.agreed.classes_seen)",
+        "typed/write_sets/_branch.pyx:_take_schema_step",
+        "step.basis == self._view.basis(self._system.agreed.classes_seen)",
         "True",
         hunt="explore write-sets",
     ),
@@ -28,7 +28,7 @@ ELIGIBILITY: Final = (
         hunt="explore write-sets",
     ),
     Mutant(
-        "chore-forgets-the-timer",
+        "schema-step-forgets-the-timer",
         "89: a leader that runs no calls takes back the time of the next timer",
         "typed/write_sets/_branch.pyx:end",
         "if not self.runs_calls:",

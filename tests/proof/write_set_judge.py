@@ -71,7 +71,7 @@ class Call:
     #: Further attempts leave out so many of the first commands.
     left_out: int = 0
     is_open: bool = True
-    is_chore: bool = False
+    is_schema_step: bool = False
     is_rest: bool = False
 
 
@@ -163,9 +163,9 @@ class Truth:
         require(len(write_set.requests) == len(attempts), "a write set lacks the receipts of its requests")
         self.paxos.steady, self.time = write_set.steady / 1e9, write_set.time
         kinds = [change.kind for change in read_changes(write_set.changes.get(0, b""))]
-        # A leader that is not eligible does only chores. An outdated chore changes nothing.
-        has_chore = write_set.seen is not None or any(each.call.is_chore for each in attempts)
-        may_lack_timer = self.was_full_of_timers or (has_chore and "call" not in kinds)
+        # A leader that is not eligible takes only schema steps. An outdated one changes nothing.
+        has_schema_step = write_set.seen is not None or any(each.call.is_schema_step for each in attempts)
+        may_lack_timer = self.was_full_of_timers or (has_schema_step and "call" not in kinds)
         if "timer" in kinds or not may_lack_timer:
             self._take_timer(kinds.count("timer"))
         self.note(Rare.CALL_AFTER_FULL_TIMER, self.was_full_of_timers and "call" in kinds)

@@ -223,7 +223,7 @@ class Node:
         self._seqs, self._refused = count(), []
         self.large = SimpleNamespace(budget=LargeValueBudget(0, (), (PART_BYTES, PART_BYTES // 2)))
         self.background, self.lacks_memory = self, False
-        # A closed group starts no task. So the story, and not the node, asks for chores.
+        # A closed group starts no task. So the story, and not the node, asks for schema steps.
         group = SimpleNamespace(
             engine=self, applier=self, tasks=self, alarms=self, agreed=self.machines.agreed, state=self.state,
             leadership=self.state, closed=True, id=0, members=SimpleNamespace(now=SimpleNamespace(voters=())),

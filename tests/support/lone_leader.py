@@ -16,8 +16,8 @@ def record_class(root: Any, kind: Any) -> bytes:
     applied, tentative = applied_state(root), Tentative(root, None, Context(), print)
     if (layout := extended_layout(applied.pinned(), kind, "")) is not None:
         tentative.lay_out(layout)
-    while tentative.has_chores:
-        tentative.do_chores()
+    while tentative.has_backfills:
+        tentative.do_backfill_page()
     applied.apply_changes(changes := tentative.journal.take(), print)
     return changes
 

@@ -85,7 +85,7 @@ def test_the_model_of_the_tables_finds_lost_and_unfit_values(monkeypatch: pytest
         ("paxos.recipes.Outbox.add_effect", lambda machine, item: None, "effects"),
         ("paxos.typed.tables.row_codec.RowCodec.keep_hidden", lambda codec, before, row: row, "accounts"),
         ("paxos.typed.releases.row_scan.check_rows", lambda *arguments: (), "release 2 as its leader"),
-        ("paxos.typed.tables.chores._fill", lambda *arguments: [], "declared index"),
+        ("paxos.typed.tables.backfills._fill", lambda *arguments: [], "declared index"),
     ]:
         with monkeypatch.context() as patch:
             patch.setattr(place, bug)

@@ -6,7 +6,7 @@ The records are values for the reserved id ``SYSTEM_ID``; :mod:`paxos.group.syst
 Each record begins with four bytes: 1, its kind, and two zeros. The rest has one of three encodings:
 
 - A frequent record has a fixed layout of little-endian numbers. The bytes of a value follow the numbers.
-- A write set or a chore is a MessagePack array.
+- A write set or a schema step is a MessagePack array.
 - A rare record is a JSON object. The field ``type`` names its class.
 
 A new record or a new field needs a new format of the cluster; see :mod:`paxos.native.engine.formats`.
@@ -231,11 +231,11 @@ class ClassesSeen(msgspec.Struct, frozen=True, array_like=True):
     """The checksum of the running class, and that of the leader's class if it is older. Empty until the first state."""
     epoch: _Epoch = 0
     revision: int = 0
-    """The highest revision of the kind from which a chore was computed in this ``epoch``."""
+    """The highest revision of the kind from which a schema step was computed in this ``epoch``."""
 
 
-class Chore(msgspec.Struct, array_like=True):
-    """A request for work that needs no class: a page of the work on the tables, or other layouts."""
+class SchemaStep(msgspec.Struct, array_like=True):
+    """A request for a step of a schema change. It needs no class: a page of a backfill, or other layouts."""
 
     PREFIX: ClassVar[bytes] = _prefix(28)
 
@@ -283,7 +283,7 @@ class WriteSet(msgspec.Struct, array_like=True, gc=False):
     """By the id of the state machine."""
     pauses: dict[int, TimerPauses] = {}
     seen: ClassesSeen | None = None
-    """Set in the first write set of a group, and in each write set with a chore."""
+    """Set in the first write set of a group, and in each write set with a schema step."""
     work: Work = {}
     """Only admission control reads this."""
 
@@ -589,7 +589,7 @@ _Rare = (
     | KeyLimit | EventLimit | Quota | NodeRemoved | Resume | CheckAgain
     | SetReplicas | AddClass | DropNames
 )  # fmt: skip
-Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | WriteSet | Chore | GiveBack | _Rare
+Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | WriteSet | SchemaStep | GiveBack | _Rare
 
 _decode_json: Final = msgspec.json.Decoder(_Rare).decode
 #: By prefix: the class, the function that reads the fields after the prefix, and the size of the layout.
@@ -599,7 +599,7 @@ _FIXED: Final[dict[bytes, tuple[Callable[..., Record], Callable[[bytes], tuple[A
 }
 _PACKED: Final[dict[bytes, Callable[[memoryview], Record]]] = {
     WriteSet.PREFIX: msgspec.msgpack.Decoder(WriteSet).decode,
-    Chore.PREFIX: msgspec.msgpack.Decoder(Chore).decode,
+    SchemaStep.PREFIX: msgspec.msgpack.Decoder(SchemaStep).decode,
 }
 
 

@@ -64,6 +64,6 @@ class ClassView:
         return next((each.text for each in indexes if not each.is_complete), "")
 
     def basis(self, seen: ClassesSeen) -> bytes:
-        """Returns the checksum of all from which a chore is computed."""
+        """Returns the checksum of all from which a schema step is computed."""
         layouts = [self.states[id_].present().layout() for id_ in sorted(self.states)]
         return blake2b(msgspec.msgpack.encode((seen, layouts)), digest_size=16).digest()

@@ -17,7 +17,7 @@ from typing import Final
 from paxos.errors import PaxosError, SchemaDiffers
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.kind_classes import NO_CLASSES, KindClasses
-from paxos.group.system.records import ASK_TIME, Chore, ClassesSeen, Drop
+from paxos.group.system.records import ASK_TIME, ClassesSeen, Drop, SchemaStep
 from paxos.group.tasks.runner import Future, Task
 from paxos.status import Leader
 from paxos.typed.releases.row_scan import RowScan
@@ -106,13 +106,13 @@ class Eligibility:
             self._task = self._group.tasks.start(self._work())
 
     def update(self) -> None:
-        """Call this right after a chore or a restore, because no command must run on a layout that lacks its class."""
+        """Call this right after a schema step or a restore, because no command must run on a layout that lacks its class."""
         self._follow_takeover()
         self.may_run = self._is_eligible()
         self.review()
 
     def seen(self, *, as_leader: bool = False) -> ClassesSeen:
-        """Returns what the group will have seen after a chore of this node."""
+        """Returns what the group will have seen after a schema step of this node."""
         agreed = self._group.agreed
         leaders = self._leaders_after_takeover() if as_leader else agreed.classes_seen.leaders
         return ClassesSeen(leaders, agreed.epoch, max(self._classes.revision, self._seen_revision()))
@@ -230,15 +230,15 @@ class Eligibility:
                     group.engine.transfer(0, False)
                 self._retry()
         elif self._must_note_takeover():
-            await self._request_chore({}, self.seen(as_leader=True))
+            await self._request_schema_step({}, self.seen(as_leader=True))
         elif due := self._due_drops():
             layouts = {id_: layout_after(self._view.states[id_].present(), drops) for id_, drops in due.items()}
-            await self._request_chore(layouts, group.agreed.classes_seen)
+            await self._request_schema_step(layouts, group.agreed.classes_seen)
         elif self._view.extended and self._knows_members() and not self._is_dropping():
             self._warn_of_history()
-            await self._request_chore(self._view.extended, self.seen())
+            await self._request_schema_step(self._view.extended, self.seen())
         elif group.leads() and (layouts := self._without_unused_classes()):
-            await self._request_chore(layouts, self.seen())
+            await self._request_schema_step(layouts, self.seen())
         elif group.leads():
             await self._step_as_leader()
 
@@ -248,8 +248,8 @@ class Eligibility:
             # The last leader may have had another wake_at(), even with the same class.
             if await self._request(ASK_TIME):
                 self._planned_by = leader
-        elif any([state.has_chores for state in self._view.states.values()]):
-            await self._request(Chore().encode())
+        elif any([state.has_backfills for state in self._view.states.values()]):
+            await self._request(SchemaStep().encode())
 
     def _must_note_takeover(self) -> bool:
         if not (self.may_run and self._group.leads()):
@@ -278,8 +278,8 @@ class Eligibility:
                 layouts[id_] = state.present().with_classes(used).layout()
         return layouts
 
-    async def _request_chore(self, layouts: dict[int, bytes], seen: ClassesSeen) -> None:
-        await self._request(Chore(self._view.basis(self._group.agreed.classes_seen), layouts, seen).encode())
+    async def _request_schema_step(self, layouts: dict[int, bytes], seen: ClassesSeen) -> None:
+        await self._request(SchemaStep(self._view.basis(self._group.agreed.classes_seen), layouts, seen).encode())
 
     async def _request(self, record: bytes) -> bool:
         """Returns whether a write set has answered. In any case, the next step begins with a new look at the state."""

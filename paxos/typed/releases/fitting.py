@@ -10,7 +10,7 @@ from paxos.group.system.records import ClassesSeen, Drop
 from paxos.typed.releases.schema import Schema
 from paxos.typed.releases.verdict import Candidate
 from paxos.typed.tables.applied_state import AppliedState
-from paxos.typed.tables.chores import finish_chores
+from paxos.typed.tables.backfills import finish_backfills
 from paxos.typed.tables.dropping import due_drops, layout_after, with_swept_attributes
 from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tables.names import ROOT, decode_names
@@ -59,9 +59,9 @@ def check_fit(states: Mapping[int, StoredState], own: Schema, known: KindClasses
 def _with_indexes(stored: StoredState, owner: type, checksum: str) -> StoredState:
     """Returns a copy of a state that has a class and its complete indexes. Raises TypeError."""
     state = stored.copy()
-    finish_chores(state)  # a class is recorded only when all dropped values are gone
+    finish_backfills(state)  # a class is recorded only when all dropped values are gone
     state = state.laid_out(extended_layout(state, owner, checksum) or state.layout())
-    finish_chores(state)
+    finish_backfills(state)
     if not (indexes := state.index_state(checksum)).is_complete:
         raise TypeError(indexes.text)
     return state

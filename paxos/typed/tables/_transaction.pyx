@@ -586,7 +586,7 @@ cdef class RowStore:
         """No code reads the indexes that the class lacks, so they change only at the end of a transaction."""
         self.followed = [each for keeper in self.keepers for each in keeper.tracked]
         for each in self.followed:
-            (<TrackedRows>each).end()       # a chore may have changed the zones since the last transaction
+            (<TrackedRows>each).end()       # a backfill may have changed the zones since the last transaction
         for keeper in self.keepers:
             keeper.follow(changes, self.is_cleared, (<object>self).location)
         return 0

@@ -36,13 +36,13 @@ class AppliedState(Sections, StateMachine):
         self.layout_changes += 1
         self.has_layout = bool(state.recorded)
         self.classes, self.index_state = state.classes, self._state.index_state
-        #: Has a row for each chore.
-        self.chores = state.chores
+        #: Has a row for each backfill.
+        self.backfills = state.backfills
         self.show_in(None)
 
     @property
-    def has_chores(self) -> bool:
-        return self.chores.count > 0
+    def has_backfills(self) -> bool:
+        return self.backfills.count > 0
 
     def present(self) -> StoredState:
         """Returns the state with the very rows that write sets change."""

@@ -1,7 +1,7 @@
 """Counts and removes the values of stored names in the state of one group, without any class (rule 90).
 
 A name is ``coupons`` for an attribute or a table, and ``Order.note`` for a field. A dropped field becomes a placeholder in its
-form, which keeps its place and its tag. So no later field can read its values, and a chore can sweep them out in pages.
+form, which keeps its place and its tag. So no later field can read its values, and a sweep can remove them in pages.
 """
 
 from __future__ import annotations
@@ -180,7 +180,7 @@ def _form_without(kind: str, form: Form, names: Collection[str], sweeper: Sweepe
 
 
 def with_swept_attributes(state: StoredState) -> StoredState:
-    """Returns a state whose attributes have no dropped value. They are small, so they need no chore."""
+    """Returns a state whose attributes have no dropped value. They are small, so they need no sweep in pages."""
     sweeper = sweeper_for(state.recorded, state.dropped)
     kept = {name: sweeper.swept(data) for name, data in state.assigned.items() if name not in state.dropped}
     return state._replace(assigned=kept)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from paxos.typed.codec.errors import Malformed, MissingResource
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.attributes import Attributes, attribute_names, defaults_of
-from paxos.typed.tables.chores import finish_chores
+from paxos.typed.tables.backfills import finish_backfills
 from paxos.typed.tables.class_indexes import attach_tables, with_class
 from paxos.typed.tables.stored import StoredState
 from paxos.typed.tables.view import view_of
@@ -43,7 +43,7 @@ def load_alone(machine: object, state: StoredState) -> None:
     """Like :func:`load`, for an object without a node. It records the class, and builds its indexes at once."""
     layout = extended_layout(state, type(machine), "") or state.layout()
     state = state.copy().laid_out(layout).with_classes([""])
-    finish_chores(state)
+    finish_backfills(state)
     load(machine, state)
 
 

@@ -21,8 +21,8 @@ from paxos.typed.tables.table import Table
 #: The section of an index has the name of its table, this mark, and its position. No text has this byte.
 INDEX_MARK: Final = b"\xff"
 #: The name of the section that has the cursors.
-CHORES: Final = INDEX_MARK
-#: A cursor is this byte and the key at which its chore goes on. That key may be empty, but no row is.
+BACKFILLS: Final = INDEX_MARK
+#: A cursor is this byte and the key at which its backfill goes on. That key may be empty, but no row is.
 CURSOR: Final = b">"
 
 
@@ -55,7 +55,7 @@ class Stored(NamedTuple):
     rows: Rows
     indexes: Mapping[bytes, StoredIndex] = {}
     sweeps: int = 0
-    """A layout that raises this number starts the chore that removes dropped values from the rows."""
+    """A layout that raises this number starts the sweep that removes dropped values from the rows."""
 
     def copy(self) -> Stored:
         return self._replace(rows=self.rows.copy(), indexes={name: each.copy() for name, each in self.indexes.items()})
@@ -80,17 +80,17 @@ class StoredState(NamedTuple):
     """For the checksum of each class: its indexes by their names in the code. An object without a node has the checksum ""."""
     key_values: dict[str, bytes]
     """The first ones that any class has had; see :mod:`paxos.typed.tables.key_values`."""
-    chores: Rows
-    """The cursor of each chore that is not done; see :mod:`paxos.typed.tables.chores`."""
+    backfills: Rows
+    """The cursor of each backfill that is not done; see :mod:`paxos.typed.tables.backfills`."""
     drops: tuple[bytes, ...] = ()
     """The ids of the drops that the state has begun; see :mod:`paxos.typed.tables.dropping`."""
     dropped: frozenset[str] = frozenset()
-    """The names that were dropped since the last class was recorded. Chores remove their values."""
+    """The names that were dropped since the last class was recorded. Sweeps remove their values."""
 
     def copy(self) -> StoredState:
         """Returns a snapshot without copying rows. A change of one state does not reach the other."""
         return self._replace(
-            tables={name: each.copy() for name, each in self.tables.items()}, chores=self.chores.copy()
+            tables={name: each.copy() for name, each in self.tables.items()}, backfills=self.backfills.copy()
         )
 
     def all_rows(self) -> Iterator[tuple[str, bytes, Rows]]:
@@ -101,7 +101,7 @@ class StoredState(NamedTuple):
                 section = b"%b%b%d" % (name.encode(), INDEX_MARK, position)
                 yield name, section, table.indexes[index].entries
                 yield name, section + INDEX_MARK, table.indexes[index].notes
-        yield "of chores", CHORES, self.chores
+        yield "of backfills", BACKFILLS, self.backfills
 
     def sections(self) -> dict[bytes, Rows]:
         """Returns the tables, the indexes and a copy of the attributes, by the names that write sets use."""
@@ -121,14 +121,14 @@ class StoredState(NamedTuple):
         return msgspec.msgpack.encode(layout, order="deterministic")
 
     def laid_out(self, data: bytes) -> StoredState:
-        """Returns a state with another layout, the same rows, and the chores that this needs. Raises ValueError."""
+        """Returns a state with another layout, the same rows, and the backfills that this needs. Raises ValueError."""
         try:
             return self._laid_out(msgspec.msgpack.decode(data, type=_Layout))
         except (msgspec.DecodeError, RecursionError) as error:
             raise ValueError(f"the list of the tables is not valid: {error}") from None
 
     def _laid_out(self, layout: _Layout) -> StoredState:
-        tables, chores = {}, self.chores.copy()
+        tables, backfills = {}, self.backfills.copy()
         for name, new in layout.tables.items():
             old = self.tables.get(name, Stored(None, Rows()))
             indexes = {
@@ -138,7 +138,7 @@ class StoredState(NamedTuple):
             }
             tables[name] = Stored(read_key_type(new.key_type), old.rows, indexes, new.sweeps)
             if new.sweeps != old.sweeps and old.rows.count:
-                chores.swap(_chore(name), CURSOR)
+                backfills.swap(_backfill_key(name), CURSOR)
         state = self._replace(
             recorded=layout.recorded,
             defaults=layout.defaults,
@@ -146,38 +146,38 @@ class StoredState(NamedTuple):
             key_values=layout.key_values,
             drops=layout.drops,
             dropped=layout.dropped,
-            chores=chores,
+            backfills=backfills,
         )
         return state.with_indexes(layout.classes)
 
     def with_indexes(self, classes: dict[str, dict[str, bytes]]) -> StoredState:
-        """Returns a state with these classes, and with exactly their indexes. Each new one gets a chore. Raises ValueError."""
+        """Returns a state with these classes, and with exactly their indexes. Each new one gets a backfill. Raises ValueError."""
         indexes: dict[str, dict[bytes, StoredIndex]] = {name: {} for name in self.tables}
-        chores = Rows()
+        backfills = Rows()
         for name in self.tables:
-            chores.swap(_chore(name), self.chores.get(_chore(name)))
+            backfills.swap(_backfill_key(name), self.backfills.get(_backfill_key(name)))
         for index in sorted({index for each in classes.values() for index in each.values()}):
             definition = read_definition(index)
             if (table := self.tables.get(definition.table)) is None:
                 raise ValueError(f"an index needs the table {definition.table!r:.100}, which the layout lacks")
             indexes[definition.table][index] = table.indexes.get(index) or StoredIndex.empty(definition)
-            chore = _chore(definition.table, index)
+            backfill = _backfill_key(definition.table, index)
             if index in table.indexes:
-                chores.swap(chore, self.chores.get(chore))
+                backfills.swap(backfill, self.backfills.get(backfill))
             elif table.rows.count:
-                chores.swap(chore, CURSOR)
+                backfills.swap(backfill, CURSOR)
         tables = {name: each._replace(indexes=indexes[name]) for name, each in self.tables.items()}
-        return self._replace(tables=tables, classes=classes, chores=chores)
+        return self._replace(tables=tables, classes=classes, backfills=backfills)
 
     def with_classes(self, kept: Container[str]) -> StoredState:
         """Returns a state that has forgotten all other classes, and the indexes that only they have."""
         return self.with_indexes({checksum: each for checksum, each in self.classes.items() if checksum in kept})
 
-    # -- chores and indexes
+    # -- backfills and indexes
 
     def cursor(self, table: str, index: bytes = b"") -> bytes | None:
         """Returns the key at which the sweep of a table or the filling of an index goes on. None: it is done."""
-        found = self.chores.get(_chore(table, index))
+        found = self.backfills.get(_backfill_key(table, index))
         return None if found is None else found.removeprefix(CURSOR)
 
     def stored_index(self, index: bytes) -> StoredIndex:
@@ -217,7 +217,7 @@ class StoredState(NamedTuple):
 NO_STATE: Final = StoredState(b"", {}, {}, {}, {}, {}, Rows())
 
 
-def _chore(table: str, index: bytes = b"") -> bytes:
+def _backfill_key(table: str, index: bytes = b"") -> bytes:
     return table.encode() + INDEX_MARK + index
 
 

@@ -35,7 +35,7 @@ class Branch:
     """Runs the class of this node on a copy of the applied state. Raises TypeError if its first state is too large.
 
     ``since`` is a reading of this node's clock in ns, from when it made or applied the last write set. Without ``runs_calls``,
-    the branch does only chores. A write set needs one call of ``begin``, any number of ``run``, and one of ``end``.
+    the branch takes only schema steps. A write set needs one call of ``begin``, any number of ``run``, and one of ``end``.
     """
 
     def __init__(self, machines: Machines, since: int, *, runs_calls: bool) -> None: ...

@@ -109,7 +109,7 @@ cdef class Branch:
         self._wants_page, self._seen = False, self._system.agreed.classes_seen
         for machine, state in self.states.items():
             self._share_limit(machine)
-            state.do_chores()
+            state.do_backfill_page()
 
     cpdef run(self, into, list values, until):
         cdef CallHead head
@@ -128,18 +128,18 @@ cdef class Branch:
             answered = Answered(0, first, [self._admission.abandon(record, self._steady)])
         elif type(record) is r.Stamp:
             answered = Answered(0, b"", [])
-        elif type(record) is r.Chore:
-            answered = self._take_chore(record)
+        elif type(record) is r.SchemaStep:
+            answered = self._take_schema_step(record)
         else:
             answered = Answered(into, b"", self._run(into, values, until))
         self._requests.append(answered)
 
-    def _take_chore(self, chore):
+    def _take_schema_step(self, step):
         # The applied layouts are those of this branch, because it ends with a change of them.
-        if chore.seen is None:
+        if step.seen is None:
             self._wants_page = True  # for the next write set, because a page must come before the calls
-        elif chore.basis == self._view.basis(self._system.agreed.classes_seen):
-            self.end_with(chore.seen, chore.layouts)
+        elif step.basis == self._view.basis(self._system.agreed.classes_seen):
+            self.end_with(step.seen, step.layouts)
         return Answered(0, b"", [])
 
     def _run_keyed(self, record, list values, until):

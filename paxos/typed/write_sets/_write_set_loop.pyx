@@ -61,7 +61,7 @@ cdef class WriteSetLoop:
                 self._branch = None
             elif not WriteSetLoop._has_state(self) or self._sender.is_busy or self._is_ahead(inbox[0]):
                 return
-            elif not (self.eligibility.may_run or self._put_chore_first()):
+            elif not (self.eligibility.may_run or self._put_schema_step_first()):
                 if self._awaits_relief():
                     return
                 self._give_back()

@@ -24,7 +24,7 @@ from paxos.group.calls.proposals import give_back
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.kind_classes import KindClasses
 from paxos.group.system.machines import ValueHeld
-from paxos.group.system.records import CALLS_ID, SYSTEM_ID, WRITE_SET_ID_BYTES, Calls, Chore, KeyedCalls
+from paxos.group.system.records import CALLS_ID, SYSTEM_ID, WRITE_SET_ID_BYTES, Calls, KeyedCalls, SchemaStep
 from paxos.group.system.timers import how_to_resume
 from paxos.machine.statemachine import urgent_calls
 from paxos.native.engine.engine_events import GivenRequest
@@ -135,11 +135,11 @@ class WriteSetMaker(WriteSetLoop):
         self.inbox.clear()
         self.inbox.extend(first + others)
 
-    def _put_chore_first(self) -> bool:
-        """Returns whether a chore waits. It needs no class, so it overtakes the calls that this leader cannot run."""
+    def _put_schema_step_first(self) -> bool:
+        """Returns whether a schema step waits. It needs no class, so it overtakes the calls that this leader cannot run."""
         for at, request in enumerate(self.inbox):
-            is_chore = request.into == SYSTEM_ID and request.values[0].startswith(Chore.PREFIX)
-            if is_chore and request.after <= self._applier.applied + 1:
+            is_schema_step = request.into == SYSTEM_ID and request.values[0].startswith(SchemaStep.PREFIX)
+            if is_schema_step and request.after <= self._applier.applied + 1:
                 del self.inbox[at]
                 self.inbox.appendleft(request)
                 return True

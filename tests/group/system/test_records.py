@@ -62,7 +62,7 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.SetHosts(1, [2]), tagged('{"type":"SetHosts","group":1,"hosts":[2],"placement":0}')),
     (r.SetVoters(1, None), tagged('{"type":"SetVoters","group":1,"voters":null,"wanted":0,"placement":null}')),
     (r.NewEpoch(7, "", True, "cd"), tagged('{"type":"NewEpoch","least":7,"paused":true,"cluster":"cd"}')),
-    (r.Chore(b"b", {3: b"l"}, r.ClassesSeen(("c",), 4, 5)), fixed("011c0000", "93c40162", "8103c4016c", "9391a1630405")),
+    (r.SchemaStep(b"b", {3: b"l"}, r.ClassesSeen(("c",), 4, 5)), fixed("011c0000", "93c40162", "8103c4016c", "9391a1630405")),
     (r.CheckAgain(), tagged('{"type":"CheckAgain"}')),
     (r.Resume(), tagged('{"type":"Resume"}')),
     (r.ResetTime(), tagged('{"type":"ResetTime"}')),

@@ -170,7 +170,7 @@ def test_a_snapshot_with_deep_content() -> None:
     entry = b"\x02\x08\x81\x01\x8b\x04" + zlib.crc32(b"Order").to_bytes(4, "little") + b"\x05\x93"
     layout = [held_by(shop).recorded, {"limit": b"\x09", "value": b"\x80"}, {"rows": [2, 0]}, {"": {}}, {}, [], []]
     first = [msgspec.msgpack.encode(layout), {"value": value}, [[Rows([entry]).checksum, []], [0, []]]]
-    snapshot = b"\x06\0\0\0" + stream(msgspec.msgpack.encode(first)) + stream(entry) + bytes(4)  # no chores
+    snapshot = b"\x06\0\0\0" + stream(msgspec.msgpack.encode(first)) + stream(entry) + bytes(4)  # no backfills
     assert snapshot_of(shop) == snapshot
     assert restored(Shop, snapshot).value == shop.value
 

@@ -17,7 +17,7 @@ from paxos.testing import SimCluster
 from paxos.typed.releases import data_drops
 from paxos.typed.releases.data_drops import DropTicket
 from paxos.typed.releases.eligibility import Eligibility
-from paxos.typed.tables import chores, dropping
+from paxos.typed.tables import backfills, dropping
 from paxos.typed.tables.stored import write_state
 from releases import roll
 
@@ -34,7 +34,7 @@ class Tidy(paxos.Replicated):
 
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(chores, "PAGE_ROWS", 1)
+    monkeypatch.setattr(backfills, "PAGE_ROWS", 1)
     monkeypatch.setattr(dropping, "COUNT_PAGE_BYTES", 1)
 
 
@@ -157,7 +157,7 @@ def test_a_deployment_after_the_count_refuses_the_drop() -> None:
 
 
 def test_a_late_group_drops_before_the_name_is_used_again() -> None:
-    request = Eligibility._request_chore
+    request = Eligibility._request_schema_step
 
     async def late_in_near(self: Eligibility, *arguments: Any) -> None:
         if self._group.name == "near":
@@ -171,7 +171,7 @@ def test_a_late_group_drops_before_the_name_is_used_again() -> None:
             await sim.sleep(2)
 
     async def story(sim: Shops) -> None:
-        with mock.patch.object(Eligibility, "_request_chore", late_in_near):
+        with mock.patch.object(Eligibility, "_request_schema_step", late_in_near):
             await install(sim, Retired)
             admin = sim.node(1).admin
             with pytest.raises(TimeoutError):

@@ -304,7 +304,7 @@ def test_a_new_class_does_not_wait_for_an_absent_member(release: Release, kind: 
         reads = [bank.at(2).read(new.get("limit"), consistency=each, timeout=30) for each in ("stale", "linearizable")]
         assert await asyncio.gather(write, *reads) == [16, 9, 9]
 
-    # A chore overtakes only the calls that Python has got, and the engine gives it at most `batch_bytes` of them.
+    # A schema step overtakes only the calls that Python has got, and the engine gives it at most `batch_bytes` of them.
     play(story, old, kind, tuning=paxos.Tuning(batch_bytes=4096))
 
 

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 import paxos
 from nodes import DEADLINE, book
 from paxos.group.calls.proposals import Proposals
-from paxos.group.system.records import ASK_TIME, Chore, NewEpoch
+from paxos.group.system.records import ASK_TIME, NewEpoch, SchemaStep
 from paxos.node.cluster.heard_classes import HeardClasses
 from paxos.node.cluster.versions import Versions
 from paxos.node.status.figures import take_snapshot
@@ -385,13 +385,13 @@ def test_a_leader_fills_its_own_index_while_calls_wait() -> None:
         assert await sim.node(1).propose(Old.put(1, "b")) == "Unique"
         assert await sim.node(2).read(Old.count()) == 5002
 
-    # A chore overtakes only the calls that Python has got, and the engine gives it at most `batch_bytes` of them.
+    # A schema step overtakes only the calls that Python has got, and the engine gives it at most `batch_bytes` of them.
     Shops(tuning=paxos.Tuning(batch_bytes=4096)).play(story)
 
 
 def test_a_node_shows_the_index_that_it_waits_for_and_the_next_leader_fills_it() -> None:
     async def story(sim: Shops) -> None:
-        with mock.patch.object(Tentative, "do_chores", side_effect=MemoryError):
+        with mock.patch.object(Tentative, "do_backfill_page", side_effect=MemoryError):
             node = await sim.install(3, Unique)
             with pytest.raises(paxos.NotAvailable, match=r"not ready within 3 s.*by_name"):
                 await node.wait_ready(3)
@@ -405,7 +405,7 @@ def test_a_node_shows_the_index_that_it_waits_for_and_the_next_leader_fills_it()
     Shops(on_alarm=bool).play(story)
 
 
-@pytest.mark.parametrize("record", [Chore.PREFIX, ASK_TIME], ids=["chore", "time"])
+@pytest.mark.parametrize("record", [SchemaStep.PREFIX, ASK_TIME], ids=["schema step", "time"])
 def test_a_failed_request_is_repeated_without_any_news(record: bytes) -> None:
     request = Proposals.request_write_set
 
@@ -468,7 +468,7 @@ def test_the_revision_of_another_epoch_does_not_keep_a_class_out() -> None:
         group = sim.runtime(1, "near")
         group.write_set_maker.hear(replace(group.write_set_maker.eligibility._classes, revision=1000), None)
         group.tasks.start(
-            group.write_set_maker.eligibility._request_chore({}, group.write_set_maker.eligibility.seen())
+            group.write_set_maker.eligibility._request_schema_step({}, group.write_set_maker.eligibility.seen())
         )
         await sim.sleep(1)
         assert group.agreed.classes_seen.revision == 1000

@@ -19,7 +19,7 @@ from paxos.machine.context import Context
 from paxos.typed import tentative
 from paxos.typed.releases.schema import Schema
 from paxos.typed.replicated import applied_state, join_node
-from paxos.typed.tables import chores
+from paxos.typed.tables import backfills
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.dropping import layout_after
 from paxos.typed.tables.loading import extended_layout, show
@@ -85,8 +85,8 @@ class Group:
 
     def fill(self, kind: Any) -> Any:
         self.record(kind)
-        while self.applied.has_chores:
-            self.tentative.do_chores()
+        while self.applied.has_backfills:
+            self.tentative.do_backfill_page()
             self.apply_write_set()
         return self.state_of(kind)
 
@@ -157,7 +157,7 @@ def statement(rng: random.Random, fields: list[str]) -> str:
 
 def content(state: StoredState) -> dict[bytes, object]:
     """Returns the entries and the faults of each index, once it is filled."""
-    chores.finish_chores(state := state.copy())
+    backfills.finish_backfills(state := state.copy())
     found: dict[bytes, object] = {}
     for name, index in state.tables["rows"].indexes.items():
         index.notes.swap(LACKING, None)
@@ -203,14 +203,14 @@ def take_step(rng: random.Random, group: Group, seen: collections.Counter[str]) 
     elif verb == "restart":
         group.restart()
     elif verb == "page" or group.kind is None:
-        group.tentative.do_chores()
+        group.tentative.do_backfill_page()
         group.apply_write_set()
     else:
         if rng.random() < 0.2:
-            group.tentative.do_chores()
+            group.tentative.do_backfill_page()
         try:
             group.do("\n".join(statement(rng, classes()[group.kind][0]) for _ in range(rng.randint(1, 3))))
-            seen["write while filling" if group.applied.has_chores else "write"] += 1
+            seen["write while filling" if group.applied.has_backfills else "write"] += 1
         except paxos.PaxosError as error:
             expected = "KeyError", "but must be", "NaN", "time zone", "is unique"
             if not isinstance(error, paxos.VersionRefused) and not any(each in str(error) for each in expected):
@@ -221,7 +221,7 @@ def take_step(rng: random.Random, group: Group, seen: collections.Counter[str]) 
 
 @pytest.mark.parametrize("seeds", [range(10), *proofs(range(10, 85))], ids=["2,000 steps", "15,000 steps"])
 def test_leaders_take_turns_and_each_index_equals_a_fresh_one(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(chores, "PAGE_ROWS", 3)
+    monkeypatch.setattr(backfills, "PAGE_ROWS", 3)
     seen = collections.Counter[str]()
     for seed in seeds:
         rng, group = random.Random(seed), Group(next(iter(classes())))
@@ -256,7 +256,7 @@ def test_no_code_uses_an_index_before_it_is_complete() -> None:
     group = Group(old, "rows.update({key: Row(-key) for key in range(600)})")
     group.record(new)
     group.applied.show_in(view := new())
-    group.tentative.do_chores()
+    group.tentative.do_backfill_page()
     group.apply_write_set()
     with pytest.raises(paxos.VersionRefused, match=r"M\.by_a is being filled: 250 of 600 rows"):
         len(view.by_a)
@@ -346,7 +346,7 @@ def test_an_index_stays_through_changes_that_keep_its_entries() -> None:
     group = Group(old, "rows[1] = Row('a')")
     group.record(new)
     group.forget(old)
-    assert (group.applied.has_chores, len(group.view(new).by_b)) == (False, 1)
+    assert (group.applied.has_backfills, len(group.view(new).by_b)) == (False, 1)
 
 
 def test_the_classes_of_rows_may_store_a_field_under_different_names() -> None:
@@ -410,7 +410,7 @@ def test_a_layout_may_follow_calls_in_one_write_set() -> None:
 
 
 @pytest.mark.parametrize("failure", ["raise KeyError", "rows[2].a = rows[1].a"])
-def test_an_undo_keeps_the_zones_that_a_chore_has_counted(failure: str) -> None:
+def test_an_undo_keeps_the_zones_that_a_backfill_has_counted(failure: str) -> None:
     old, new = releases(source("a: datetime.datetime", f"«→{UNIQUE}»"))
     group = Group(old, "rows[1] = Row(NOON)")
     group.record(new)

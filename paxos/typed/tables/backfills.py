@@ -1,6 +1,6 @@
 """The work on all rows of a table that a new layout has left: a leader does it in pages, beside the calls (rule 79).
 
-A *chore* fills an index, or sweeps dropped values out of a table. Its cursor is a part of the state, so any leader can go on.
+A *backfill* fills an index, or sweeps dropped values out of a table. Its cursor is a part of the state, so any leader can go on.
 """
 
 from __future__ import annotations
@@ -19,24 +19,24 @@ PAGE_BYTES: Final = 128 << 10
 
 
 def do_page(state: StoredState) -> list[TrackedRows]:
-    """Does one page of the first chore, in place. Returns the sections that it has changed. No transaction may be open."""
-    if (first := state.chores.after(b"", True)) is None:
+    """Does one page of the first backfill, in place. Returns the sections that it has changed. No transaction may be open."""
+    if (first := state.backfills.after(b"", True)) is None:
         return []
-    chore, cursor = first
-    name, _, index = chore.partition(INDEX_MARK)
+    backfill, cursor = first
+    name, _, index = backfill.partition(INDEX_MARK)
     table = state.tables.get(name.decode())
     if table is None or (index and index not in table.indexes):
-        raise ValueError(f"the state has a chore for {name[:100]!r}, but lacks that table or its index")
+        raise ValueError(f"the state has a backfill for {name[:100]!r}, but lacks that table or its index")
     page, next_key = _page(table.rows, cursor.removeprefix(CURSOR))
     changed = _fill(state, index, page) if index else _sweep(state, table.rows, page)
-    cursors = TrackedRows(state.chores)
-    cursors.swap(chore, None if next_key is None else CURSOR + next_key)
+    cursors = TrackedRows(state.backfills)
+    cursors.swap(backfill, None if next_key is None else CURSOR + next_key)
     return [*changed, cursors]
 
 
-def finish_chores(state: StoredState) -> None:
-    """Does all chores at once and in place, for a state without a group."""
-    while state.chores.count:
+def finish_backfills(state: StoredState) -> None:
+    """Does all backfills at once and in place, for a state without a group."""
+    while state.backfills.count:
         do_page(state)
 
 
