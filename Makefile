@@ -152,7 +152,7 @@ instructions: build
 	$(TOOL) instructions $(ARGS)
 
 # Write maintenance, schema violation, model checker, fix and poison call instead, as the field does.
-PRIVATE_WORDS := upkeep|\bchores?\b|committer|misfit|explorer|\bmend(s|ed)?\b|\bdeadly (call|command|value)|make proof
+PRIVATE_WORDS := upkeep|relie(f|ve)|\bchores?\b|committer|misfit|explorer|\bmend(s|ed)?\b|\bdeadly (call|command|value)|make proof
 
 lint: build $(VENV)/.dev
 	! grep -rniIE '$(PRIVATE_WORDS)' paxos docs examples benchmarks tests *.md

@@ -69,9 +69,9 @@ from paxos.native.protocol._acceptor cimport acceptor_accept, acceptor_prepare
 from paxos.native.protocol._membership_changes cimport changes_ask, changes_join
 from paxos.native.protocol._codec cimport out_clear, out_free, value_check, value_copy, value_of_frame
 from paxos.native.protocol._election cimport (
-    election_collects, election_extend, election_give_up, election_has_quorum, election_leaps, election_leader_heard,
-    election_leader_lost, election_prevote, election_prevote_reply, election_promise, election_promise_value,
-    election_relieved, election_start, election_tick, election_transferred, election_won,
+    election_collects, election_extend, election_give_up, election_has_quorum, election_leader_heard,
+    election_leader_lost, election_leaps, election_prevote, election_prevote_reply, election_promise,
+    election_promise_value, election_should_transfer, election_start, election_tick, election_transferred, election_won,
 )
 from paxos.native.protocol._learner cimport (
     learner_advance, learner_ask, learner_base, learner_heard, learner_install,
@@ -97,20 +97,20 @@ from paxos.native.protocol._read_index cimport (
     read_index_answered, read_index_ask, read_index_asked, read_index_begin, read_index_deadline, read_index_due,
     read_index_elected, read_index_pump, read_index_reply, read_index_step_down,
 )
-from paxos.native.protocol._requests cimport requests_offer, requests_relieve
+from paxos.native.protocol._requests cimport requests_handle_ask_transfer, requests_offer
 from paxos.native.protocol._sleep cimport sleep_asked, sleep_asks, sleep_disturbed, sleep_due, sleep_end, sleep_ends
 from paxos.native.protocol._replica cimport (
     Chunk, FEW_SLOTS, Options, Pending, ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, FIRST_SLOTS, Replica, Slot, frame_begin,
     frame_end, in_ring, origins_free, others, send_reject, set_leader, slack_of_voters, slot_free, slot_take,
 )
 from paxos.native.protocol._types cimport (
-    ALPHA, Accept, Accepted, Ballot, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORWARD, FRAME_FORWARD_REFUSED,
-    FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED, FRAME_PREPARE,
-    FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY,
-    FRAME_REJECT, FRAME_RELIEVE, FRAME_SLEEP, FRAME_TRANSFER, Frame, HEARTBEAT_MAX_NS, Heartbeat, HeartbeatReply,
-    LEASE_MAX_NS, Learn, LogTruncated, Membership, NO_ROW, Prepare, Prevote, PrevoteReply, Promise, PromiseValue,
-    RECORD_ACCEPT, RECORD_BASE, RECORD_LEARN, RECORD_PROMISE, RECORD_WATERMARK, ReadIndex, ReadIndexReply, RecordAccept,
-    RecordLearn, RecordPromise, RecordWatermark, Reject, Relieve, Sleep, Transfer, Value, ballot_compare, bit,
+    ALPHA, Accept, Accepted, AskTransfer, Ballot, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_ASK_TRANSFER, FRAME_FORWARD,
+    FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED,
+    FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX,
+    FRAME_READ_INDEX_REPLY, FRAME_REJECT, FRAME_SLEEP, FRAME_TRANSFER, Frame, HEARTBEAT_MAX_NS, Heartbeat,
+    HeartbeatReply, LEASE_MAX_NS, Learn, LogTruncated, Membership, NO_ROW, Prepare, Prevote, PrevoteReply, Promise,
+    PromiseValue, RECORD_ACCEPT, RECORD_BASE, RECORD_LEARN, RECORD_PROMISE, RECORD_WATERMARK, ReadIndex, ReadIndexReply,
+    RecordAccept, RecordLearn, RecordPromise, RecordWatermark, Reject, Sleep, Transfer, Value, ballot_compare, bit,
     value_unref, xzalloc,
 )
 
@@ -429,13 +429,13 @@ cdef void replica_receive(Replica *r, int64_t now, const Frame *frame) noexcept 
         value_unref(value)
     elif frame.type == FRAME_PROMISE:
         election_promise(r, index, frame, <const Promise *>data)
-    elif frame.type == FRAME_RELIEVE and (<const Relieve *>data).busy:
-        requests_relieve(r, index, <const Relieve *>data)
-    elif frame.type == FRAME_RELIEVE:
-        if election_relieved(r, index, <const Relieve *>data):
+    elif frame.type == FRAME_ASK_TRANSFER and (<const AskTransfer *>data).busy:
+        requests_handle_ask_transfer(r, index, <const AskTransfer *>data)
+    elif frame.type == FRAME_ASK_TRANSFER:
+        if election_should_transfer(r, index, <const AskTransfer *>data):
             leadership_hand(r, index)
         elif (r.members.members[index].node == r.leader
-              and ballot_compare(&(<const Relieve *>data).ballot, &r.leader_ballot) == 0):
+              and ballot_compare(&(<const AskTransfer *>data).ballot, &r.leader_ballot) == 0):
             election_leader_lost(r, index)          # the leader says that it steps down
     elif frame.type == FRAME_TRANSFER:
         election_transferred(r, index, <const Transfer *>data)

@@ -27,9 +27,9 @@ from paxos.group.checks.skip_vote import SkipVote
 from paxos.group.events.publisher import Publisher
 from paxos.group.life_cycle.group_state import GroupState, StateChange, dropped, node_closed
 from paxos.group.life_cycle.last_resort import LastResort
+from paxos.group.members.busy_leaders import BusyLeaders
 from paxos.group.members.known_members import KnownMembers
 from paxos.group.members.leadership import Leader, Leadership
-from paxos.group.members.relief import Relief
 from paxos.group.system.agreed import Agreed
 from paxos.group.system.answers import Runs
 from paxos.group.system.extension import TypedLeader
@@ -101,7 +101,7 @@ class GroupRuntime:
     fetcher: Fetcher
     recovery: GroupRecovery
     publisher: Publisher
-    relief: Relief
+    busy_leaders: BusyLeaders
     #: None unless the group is typed.
     write_set_maker: TypedLeader | None = field(default=None, init=False)
     #: The events that the engine has delivered, but that are not handled yet.
@@ -398,7 +398,7 @@ class GroupRuntime:
             else:  # this node has other state machines than its group, or could not make them
                 give_back(self.engine, [event.receipt], has_run=False)
         elif type(event) is LeaderBusy:
-            self.relief.answer(
+            self.busy_leaders.answer(
                 self.engine, event, self.write_set_maker is not None and self.write_set_maker.is_eligible
             )
         elif type(event) is LeaderChanged:

@@ -30,9 +30,9 @@ from paxos.group.events.publisher import Publisher
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.life_cycle.group_state import GroupState
 from paxos.group.life_cycle.last_resort import LastResort
+from paxos.group.members.busy_leaders import BusyLeaders
 from paxos.group.members.known_members import KnownMembers
 from paxos.group.members.leadership import Leadership
-from paxos.group.members.relief import Relief
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.extension import extension_of
 from paxos.group.system.folders import Folders
@@ -196,7 +196,7 @@ class _GroupBuilder:
         self._alarms = alarms
         self._scheduler = scheduler
         self._sizes = StoredSizes()
-        self._relief = Relief()
+        self._busy_leaders = BusyLeaders()
         files = platform.engine.group(0).files()
         self.deaths = Deaths(files, options.stuck_limit)
         self.deaths.count(platform.call_slots)
@@ -296,7 +296,7 @@ class _GroupBuilder:
         group = GroupRuntime(
             id_, kind, engine, state, guard, tasks, maintenance, peers, proposals, applier, reads, leadership, members,
             checkpoints, divergence, ChecksumVote(engine, peers, applier, proposals), skip_vote, last_resort, fetcher, recovery,
-            publisher, self._relief,
+            publisher, self._busy_leaders,
         )  # fmt: skip
         if (extension := extension_of(own)) is not None:
             clock = platform.call_clock(extension)

@@ -13,7 +13,7 @@ HELLO, REFUSE, FORM, FORM_OK, FORMED, PIECE, JOIN, WELCOME, MEMBERS, STARTS, ALI
 PREVOTE, PREVOTE_REPLY, PREPARE, PROMISE_VALUE, PROMISE, REJECT, ACCEPT, ACCEPTED = range(16, 24)
 HEARTBEAT, HEARTBEAT_REPLY, LEARN, LEARNED, FORWARD, FORWARD_REFUSED = range(24, 30)
 LOG_TRUNCATED = 30
-READ_INDEX, READ_INDEX_REPLY, TRANSFER, RELIEVE, SLEEP = range(32, 37)
+READ_INDEX, READ_INDEX_REPLY, TRANSFER, ASK_TRANSFER, SLEEP = range(32, 37)
 RECORD_FORMATION, RECORD_FORMED, RECORD_PROMISE, RECORD_ACCEPT, RECORD_LEARN, RECORD_WATERMARK, RECORD_BASE = range(
     3, 10
 )
@@ -36,7 +36,7 @@ NAMES = {
     REJECT: "reject", ACCEPT: "accept", ACCEPTED: "accepted", HEARTBEAT: "heartbeat",
     HEARTBEAT_REPLY: "heartbeat_reply", LEARN: "learn", LEARNED: "learned", FORWARD: "forward",
     FORWARD_REFUSED: "forward_refused", LOG_TRUNCATED: "log_truncated", READ_INDEX: "read_index",
-    READ_INDEX_REPLY: "read_index_reply", TRANSFER: "transfer", RELIEVE: "relieve", SLEEP: "sleep", ALIVE: "alive",
+    READ_INDEX_REPLY: "read_index_reply", TRANSFER: "transfer", ASK_TRANSFER: "ask_transfer", SLEEP: "sleep", ALIVE: "alive",
     PROBE: "probe", RECEIPT: "receipt",
 }  # fmt: skip
 
@@ -79,7 +79,7 @@ LAYOUTS: dict[int, list[tuple[str, str]]] = {
     TRANSFER: [("ballot", "B")],
     SLEEP: [("ballot", "B")],
     ALIVE: [("every", "Q"), ("wall", "q"), ("asks", "Q")],
-    RELIEVE: [("ballot", "B"), ("heard", "I"), ("busy", "I")],
+    ASK_TRANSFER: [("ballot", "B"), ("heard", "I"), ("busy", "I")],
     READ_INDEX: [("token", "Q"), ("restart_count", "I"), ("incarnation_tag", "I")],
     READ_INDEX_REPLY: [("token", "Q"), ("restart_count", "I"), ("incarnation_tag", "I"), ("index", "Q")],
 }  # fmt: skip

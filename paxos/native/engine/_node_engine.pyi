@@ -219,7 +219,7 @@ class GroupEngine:
         """
     def set_working(self, works: bool) -> None:
         """Says that the applying thread begins or ends making a write set of this group. That causes no hand-over (rule 78)."""
-    def offer_relief(self) -> None:
+    def offer_takeover(self) -> None:
         """Answers a LeaderBusy event: this node could run the calls now. The engine of a busy host makes no offer."""
     def distance(self) -> int:
         """Returns the ns that a proposal spends in transit on idle links."""

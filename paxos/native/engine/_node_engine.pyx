@@ -642,7 +642,7 @@ cdef class GroupEngine:
             queues_alive(&self.host.queues)     # first, or a long command would cost the leadership just as it ends
         shared_set(&self.host.queues.working, <int64_t>self.id + 1 if works else 0)
 
-    def offer_relief(self):
+    def offer_takeover(self):
         if not self.node.stopped:
             self.order(ORDER_OFFER, 0, 0, 0, NULL)
 

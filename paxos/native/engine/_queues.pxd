@@ -37,7 +37,7 @@ cdef enum EventType:                # the kinds of events for Python
     EVENT_STEP = 13                 # a message of the debug log. value: a Step; a: number of messages lost before this message
     # value: a request; instance: the watermark; a: the ballot's round; b: the offset of the wall clocks, or INT64_MIN
     EVENT_REQUEST = 14
-    EVENT_LEADER_BUSY = 15          # the leader, node `a`, has asked for relief at the time `b`
+    EVENT_LEADER_BUSY = 15          # the leader, node `a`, has asked for a takeover at the time `b`
     EVENT_OWN_REQUEST = 16          # like EVENT_REQUEST, but from queues_put_given
 
 cdef enum AlarmKind:                # the alarm that an EVENT_LOG raises; 0: none

@@ -14,8 +14,8 @@ from paxos.native.engine._state cimport Host, HostedGroup
 from paxos.native.protocol._membership cimport membership_index, votes
 from paxos.native.protocol._replica cimport ROLE_PRE_CANDIDATE, ROLE_LEADER, ROLE_PREPARING, Replica
 from paxos.native.protocol._types cimport (
-    Ballot, EFFECT_LEADER, EFFECT_SEND, Effect, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROMISE,
-    FRAME_REJECT, FRAME_RELIEVE, FRAME_TRANSFER, Frame, Prepare, Prevote, PrevoteReply, Promise, Reject, ballot_compare,
+    Ballot, EFFECT_LEADER, EFFECT_SEND, Effect, FRAME_ASK_TRANSFER, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY,
+    FRAME_PROMISE, FRAME_REJECT, FRAME_TRANSFER, Frame, Prepare, Prevote, PrevoteReply, Promise, Reject, ballot_compare,
     bit, is_quorum,
 )
 
@@ -152,7 +152,7 @@ cdef void tell_role(Host *h, HostedGroup *g) noexcept nogil:
         tell(h, g, FOLLOWER_HEARS_LEADER, member_bit(r, r.leader), &r.leader_ballot, NULL, 0)
     elif ballot_compare(&r.promised, &g.told.promised) != 0:
         tell(h, g, FOLLOWER_PROMISED, 0, &r.promised, NULL, 0)
-    elif sends(r, FRAME_RELIEVE):
+    elif sends(r, FRAME_ASK_TRANSFER):
         tell(h, g, FOLLOWER_NO_QUORUM, 0, NULL, NULL, 0)
     elif g.told.role == ROLE_LEADER and r.released:
         tell(h, g, FOLLOWER_NO_LEASE, 0, NULL, NULL, 0)

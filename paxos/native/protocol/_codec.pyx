@@ -13,19 +13,19 @@ from libc.string cimport memcpy, memset
 
 from paxos.native.protocol._links cimport LANE_COUNT
 from paxos.native.protocol._types cimport (
-    ADDRESS_MAX_BYTES, ALPHA, Accept, Accepted, Alive, Ballot, Change, ChunkHead, Dropped, Effect, FRAME_ACCEPT,
-    FRAME_ACCEPTED, FRAME_ALIVE, FRAME_FORM, FRAME_FORMED, FRAME_FORM_OK, FRAME_FORWARD, FRAME_FORWARD_REFUSED,
-    FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_HELLO, FRAME_JOIN, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED,
-    FRAME_MAGIC, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY,
-    FRAME_PROBE, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY, FRAME_RECEIPT,
-    FRAME_REFUSE, FRAME_REJECT, FRAME_RELIEVE, FRAME_SLEEP, FRAME_STARTS, FRAME_TRANSFER, FRAME_WELCOME, Form, Forward,
-    ForwardRefused, Frame, Heartbeat, HeartbeatReply, Hello, INSTANCE_MAX, Join, LEASE_MAX_NS, Leadership, Learn, Learned,
-    LogTruncated, MAX_MEMBERS, MEMBER_LEAVING, MEMBER_VOTER, Member, MembershipHead, MembershipRow, Outbox, PIECE_MIN_BYTES,
-    PeerMessage, Piece, Prepare, Prevote, PrevoteReply, Probe, Promise, PromiseValue, ROUND_MAX, ReadIndex,
-    ReadIndexReply, Receipt, Record, RecordAccept, RecordBase, RecordIdentity, RecordLearn, RecordPromise, RecordWatermark,
-    RecordWrite, Refuse, Reject, Relieve, SETTLE_FULL, SETTLE_NOT_AVAILABLE, SETTLE_OVERLOADED, Sleep, Stamp, Start,
-    Transfer, VALUE_BATCH, VALUE_CHANGE, VALUE_LEADER, VALUE_NOOP, VERSION_MAX, Value, ValueHead, value_new,
-    value_unref, xrealloc,
+    ADDRESS_MAX_BYTES, ALPHA, Accept, Accepted, Alive, AskTransfer, Ballot, Change, ChunkHead, Dropped, Effect,
+    FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_ALIVE, FRAME_ASK_TRANSFER, FRAME_FORM, FRAME_FORMED, FRAME_FORM_OK,
+    FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_HELLO, FRAME_JOIN, FRAME_LEARN,
+    FRAME_LEARNED, FRAME_LOG_TRUNCATED, FRAME_MAGIC, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_PREPARE,
+    FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROBE, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX,
+    FRAME_READ_INDEX_REPLY, FRAME_RECEIPT, FRAME_REFUSE, FRAME_REJECT, FRAME_SLEEP, FRAME_STARTS, FRAME_TRANSFER,
+    FRAME_WELCOME, Form, Forward, ForwardRefused, Frame, Heartbeat, HeartbeatReply, Hello, INSTANCE_MAX, Join,
+    LEASE_MAX_NS, Leadership, Learn, Learned, LogTruncated, MAX_MEMBERS, MEMBER_LEAVING, MEMBER_VOTER, Member,
+    MembershipHead, MembershipRow, Outbox, PIECE_MIN_BYTES, PeerMessage, Piece, Prepare, Prevote, PrevoteReply, Probe,
+    Promise, PromiseValue, ROUND_MAX, ReadIndex, ReadIndexReply, Receipt, Record, RecordAccept, RecordBase,
+    RecordIdentity, RecordLearn, RecordPromise, RecordWatermark, RecordWrite, Refuse, Reject, SETTLE_FULL,
+    SETTLE_NOT_AVAILABLE, SETTLE_OVERLOADED, Sleep, Stamp, Start, Transfer, VALUE_BATCH, VALUE_CHANGE, VALUE_LEADER,
+    VALUE_NOOP, VERSION_MAX, Value, ValueHead, value_new, value_unref, xrealloc,
 )
 
 from paxos.syscalls import PORTABLE
@@ -107,7 +107,7 @@ _SIZES = {
     "PromiseValue": (sizeof(PromiseValue), 96), "Promise": (sizeof(Promise), 48), "Reject": (sizeof(Reject), 64),
     "Accept": (sizeof(Accept), 64), "Accepted": (sizeof(Accepted), 48), "Heartbeat": (sizeof(Heartbeat), 64),
     "HeartbeatReply": (sizeof(HeartbeatReply), 56), "Transfer": (sizeof(Transfer), 32),
-    "Relieve": (sizeof(Relieve), 40), "Stamp": (sizeof(Stamp), 48), "ReadIndex": (sizeof(ReadIndex), 16),
+    "AskTransfer": (sizeof(AskTransfer), 40), "Stamp": (sizeof(Stamp), 48), "ReadIndex": (sizeof(ReadIndex), 16),
     "ReadIndexReply": (sizeof(ReadIndexReply), 24), "Learn": (sizeof(Learn), 24), "Learned": (sizeof(Learned), 16),
     "Forward": (sizeof(Forward), 40), "ForwardRefused": (sizeof(ForwardRefused), 48), "Record": (sizeof(Record), 32),
     "RecordPromise": (sizeof(RecordPromise), 32), "RecordAccept": (sizeof(RecordAccept), 64),
@@ -192,7 +192,7 @@ for _type, _size in {
     FRAME_HEARTBEAT: sizeof(Heartbeat), FRAME_HEARTBEAT_REPLY: sizeof(HeartbeatReply), FRAME_LEARN: sizeof(Learn),
     FRAME_LEARNED: sizeof(Learned), FRAME_FORWARD: sizeof(Forward), FRAME_FORWARD_REFUSED: sizeof(ForwardRefused),
     FRAME_LOG_TRUNCATED: sizeof(LogTruncated), FRAME_PEER_MESSAGE: sizeof(PeerMessage), FRAME_READ_INDEX: sizeof(ReadIndex),
-    FRAME_READ_INDEX_REPLY: sizeof(ReadIndexReply), FRAME_TRANSFER: sizeof(Transfer), FRAME_RELIEVE: sizeof(Relieve),
+    FRAME_READ_INDEX_REPLY: sizeof(ReadIndexReply), FRAME_TRANSFER: sizeof(Transfer), FRAME_ASK_TRANSFER: sizeof(AskTransfer),
     FRAME_SLEEP: sizeof(Sleep), FRAME_ALIVE: sizeof(Alive), FRAME_PROBE: sizeof(Probe), FRAME_RECEIPT: sizeof(Probe),
 }.items():
     _fixed[<uint8_t>_type] = _size
@@ -201,7 +201,7 @@ for _type, _size in {
 cdef int _ballots[256]              # by frame type: number of ballots at the beginning of the body
 cdef int _instance[256]             # by frame type: offset of an instance in the body, plus 1; 0: there is none
 for _type in (FRAME_PREVOTE, FRAME_PROMISE, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY,
-              FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_TRANSFER, FRAME_RELIEVE, FRAME_SLEEP):
+              FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_TRANSFER, FRAME_ASK_TRANSFER, FRAME_SLEEP):
     _ballots[<uint8_t>_type] = 1
 for _type in (FRAME_PREVOTE_REPLY, FRAME_PREPARE, FRAME_PROMISE_VALUE, FRAME_REJECT):
     _ballots[<uint8_t>_type] = 2

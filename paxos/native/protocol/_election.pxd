@@ -1,7 +1,9 @@
 # cython: language_level=3
 from libc.stdint cimport int64_t, uint32_t
 from paxos.native.protocol._replica cimport Replica
-from paxos.native.protocol._types cimport Ballot, Frame, Prevote, PrevoteReply, Promise, PromiseValue, Relieve, Transfer, Value
+from paxos.native.protocol._types cimport (
+    AskTransfer, Ballot, Frame, Prevote, PrevoteReply, Promise, PromiseValue, Transfer, Value,
+)
 
 # Whether this node waits for promises: as a candidate, or as a leader that asks new voters.
 cdef bint election_collects(const Replica *r) noexcept nogil
@@ -32,4 +34,4 @@ cdef bint election_has_quorum(const Replica *r) noexcept nogil
 cdef void election_give_up(Replica *r) noexcept nogil
 # Whether a frame has a ballot so far above all known ballots that no real election can have produced it (rule 32).
 cdef bint election_leaps(const Replica *r, const Frame *frame) noexcept nogil
-cdef bint election_relieved(const Replica *r, uint32_t index, const Relieve *body) noexcept nogil
+cdef bint election_should_transfer(const Replica *r, uint32_t index, const AskTransfer *body) noexcept nogil

@@ -35,8 +35,8 @@ from paxos.native.protocol._replica cimport (
     slot_of, slot_take,
 )
 from paxos.native.protocol._types cimport (
-    Ballot, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_RELIEVE, Frame, NO_ROW, Prepare, Prevote,
-    PrevoteReply, Promise, PromiseValue, ROUND_LEAP, ROUND_MAX, Relieve, Transfer, Value, ballot_compare, bit,
+    AskTransfer, Ballot, FRAME_ASK_TRANSFER, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, Frame, NO_ROW, Prepare,
+    Prevote, PrevoteReply, Promise, PromiseValue, ROUND_LEAP, ROUND_MAX, Transfer, Value, ballot_compare, bit,
     is_majority, is_quorum, popcount, value_ref, value_unref,
 )
 
@@ -251,7 +251,7 @@ cdef void election_prevote(Replica *r, uint32_t index, const Frame *frame, const
     cdef bint hears_leader = r.role == ROLE_LEADER or (
         r.members.members[index].node != r.leader and _hears_leader(r)) or (
         r.role == ROLE_PREPARING and r.now < r.report_until)
-    cdef Relieve *relieve
+    cdef AskTransfer *ask
     if not votes(r) and frame.chosen >= r.chosen:
         # A node without a vote answers only to tell the sender about newer chosen instances.
         return
@@ -270,9 +270,9 @@ cdef void election_prevote(Replica *r, uint32_t index, const Frame *frame, const
         # This node hears from both the leader and the sender, but the sender does not hear from the leader. So this node tells
         # the leader how many members it hears from. If that number exceeds the leader's own, the leader hands over to this node.
         # Then the leadership moves only once, and the sender need not keep starting elections.
-        relieve = <Relieve *>frame_begin(r, FRAME_RELIEVE, bit(remote_leader(r)), 0, sizeof(Relieve))
-        relieve.ballot = r.leader_ballot
-        relieve.heard = election_heard(r)
+        ask = <AskTransfer *>frame_begin(r, FRAME_ASK_TRANSFER, bit(remote_leader(r)), 0, sizeof(AskTransfer))
+        ask.ballot = r.leader_ballot
+        ask.heard = election_heard(r)
         frame_end(r, NULL)
 
 
@@ -431,13 +431,13 @@ cdef bint election_has_quorum(const Replica *r) noexcept nogil:
 cdef void election_give_up(Replica *r) noexcept nogil:
     """Tells all members that this leader steps down. Then they can elect another leader without waiting for a timeout.
     For example, if four of five nodes can reach only the fifth node, the fifth node can lead at once."""
-    cdef Relieve *body = <Relieve *>frame_begin(r, FRAME_RELIEVE, others(r), 0, sizeof(Relieve))
+    cdef AskTransfer *body = <AskTransfer *>frame_begin(r, FRAME_ASK_TRANSFER, others(r), 0, sizeof(AskTransfer))
     body.ballot = r.ballot
     frame_end(r, NULL)
 
 
-cdef bint election_relieved(const Replica *r, uint32_t index, const Relieve *body) noexcept nogil:
-    """Whether this leader should hand over to the member at `index`, which has sent a RELIEVE. The leader hands over if
+cdef bint election_should_transfer(const Replica *r, uint32_t index, const AskTransfer *body) noexcept nogil:
+    """Whether this leader should hand over to the member at `index`, which has sent an ASK_TRANSFER. The leader hands over if
     the member hears more voters than the leader does. If both hear the same number of voters, the node with the higher
     index leads. So the leadership does not move back and forth."""
     cdef int his, mine

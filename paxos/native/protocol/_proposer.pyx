@@ -548,8 +548,8 @@ cdef void proposer_step_down(Replica *r) noexcept nogil:
         _give_back(r, _dequeue(r))
     while requests_wait(r):
         _give_back(r, requests_recall(r))
-    r.relief_due = 0
-    r.wants_relief = False
+    r.ask_transfer_at = 0
+    r.wants_transfer = False
     r.pending_scan = r.pending_first
     r.extending = False
     changes_forget(r)
@@ -761,7 +761,7 @@ cdef void proposer_pump(Replica *r) noexcept nogil:
         r.pending_scan = r.pending_first
     if r.role == ROLE_LEADER:
         _propose_waiting(r)
-        if requests_wait(r) or r.relief_due != 0:
+        if requests_wait(r) or r.ask_transfer_at != 0:
             requests_watch(r)
         if r.hand_to != 0 and not r.handed and r.chosen == r.next_instance and _brief_successor(r):
             leadership_tell(r)
@@ -876,8 +876,8 @@ cdef int64_t proposer_deadline(Replica *r) noexcept nogil:
             due = r.notice_due
         if r.hand_to != 0 and r.hand_until < due:
             due = r.hand_until
-        if r.relief_due != 0 and r.relief_due < due:
-            due = r.relief_due
+        if r.ask_transfer_at != 0 and r.ask_transfer_at < due:
+            due = r.ask_transfer_at
     return due
 
 

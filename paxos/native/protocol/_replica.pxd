@@ -217,9 +217,9 @@ cdef struct Replica:
     bint python_paused              # the host sets this while Python takes no events of this group
     bint python_works               # the host sets this while Python runs calls of this group
     bint host_is_busy               # true while the program around this node keeps blocking Python; see engine/_stalls.pxd
-    bint wants_relief               # true while this leader hands over to a voter that offers to run the requests
-    int64_t relief_due              # time when this leader asks for such a voter; 0: no request waits for Python
-    int64_t spared_until            # this node was relieved. Until this time it reports the lowest priority, and makes no offer
+    bint wants_transfer             # true while this leader hands over to a voter that offers to run the requests
+    int64_t ask_transfer_at         # time when this leader asks for such a voter; 0: no request waits for Python
+    int64_t spared_until            # after a hand-over as a busy leader: until then it has the lowest priority, and makes no offer
     # reads
     uint64_t round                  # number of the newest heartbeat round that needs answers: a unique time in ns
     uint64_t read_token             # token of the newest read that waits on this node; 0: none

@@ -1,7 +1,7 @@
 # cython: language_level=3
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from paxos.native.protocol._replica cimport Chunk, Replica
-from paxos.native.protocol._types cimport ChunkHead, Relieve, Value
+from paxos.native.protocol._types cimport AskTransfer, ChunkHead, Value
 
 cdef inline uint32_t machine_of(const Value *chunk) noexcept nogil:
     return (<const ChunkHead *>chunk.data).machine
@@ -26,7 +26,7 @@ cdef Chunk *requests_recall(Replica *r) noexcept nogil
 
 # Asks for a voter that can take over, if the requests have waited too long (rule 78).
 cdef void requests_watch(Replica *r) noexcept nogil
-# Handles a RELIEVE with `busy`: the question of a leader, or the offer of a voter.
-cdef void requests_relieve(Replica *r, uint32_t index, const Relieve *body) noexcept nogil
+# Handles an ASK_TRANSFER with `busy`: the question of a leader, or the offer of a voter.
+cdef void requests_handle_ask_transfer(Replica *r, uint32_t index, const AskTransfer *body) noexcept nogil
 # Tells the leader that this node could run the requests.
 cdef void requests_offer(Replica *r) noexcept nogil

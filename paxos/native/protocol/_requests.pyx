@@ -11,8 +11,8 @@ A *receipt* is a small chunk with the head of its request. So the origin takes i
 Calls take effect only through the write set that has their receipt. A leader that steps down refuses the requests whose receipts
 it has not proposed, even if Python has run them. That is safe, because it proposes a receipt only under its request's ballot.
 
-**A busy leader (rule 78).** If Python makes no write set for a second while requests wait, the leader asks the voters for relief.
-It asks sooner if its program keeps blocking Python.
+**A busy leader (rule 78).** If Python makes no write set for a second while requests wait, the leader asks the voters for a
+takeover. It asks sooner if its program keeps blocking Python.
 Only the Python code of a voter answers, which shows that its thread is free. The leader hands over to the first one.
 """
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
@@ -26,14 +26,14 @@ from paxos.native.protocol._replica cimport (
     CHUNK_PROPOSED, CHUNK_QUEUED, ChunkList, Pending, ROLE_LEADER, frame_begin, frame_end, others, pending_at,
 )
 from paxos.native.protocol._types cimport (
-    EFFECT_LEADER_BUSY, EFFECT_REQUEST, Effect, FRAME_RELIEVE, NO_ROW, REQUEST_ID, Receipt, RequestHead, ballot_compare, bit,
-    value_ref, value_unref,
+    EFFECT_LEADER_BUSY, EFFECT_REQUEST, Effect, FRAME_ASK_TRANSFER, NO_ROW, REQUEST_ID, Receipt, RequestHead,
+    ballot_compare, bit, value_ref, value_unref,
 )
 
-cdef int64_t BUSY_AFTER_NS = 1_000_000_000      # a leader asks for relief after requests have waited this long for a write set
+cdef int64_t BUSY_AFTER_NS = 1_000_000_000      # a leader asks for a takeover after requests have waited this long for a write set
 cdef int64_t BUSY_AGAIN_NS = 50_000_000         # or this long, if its program keeps blocking Python
 cdef int64_t ASK_EVERY_NS = 250_000_000
-cdef int64_t SPARED_NS = 60_000_000_000         # a relieved leader does not want the group back for this long
+cdef int64_t SPARED_NS = 60_000_000_000         # a busy leader that has handed over does not want the group back for this long
 
 cdef enum:
     FEW_VALUES = 256                # small requests may overtake while Python has fewer values than this
@@ -180,8 +180,8 @@ cdef Chunk *requests_recall(Replica *r) noexcept nogil:
 
 # ---- a busy leader ----
 
-cdef void _send_relieve(Replica *r, uint32_t to) noexcept nogil:
-    cdef Relieve *body = <Relieve *>frame_begin(r, FRAME_RELIEVE, to, 0, sizeof(Relieve))
+cdef void _send_ask_transfer(Replica *r, uint32_t to) noexcept nogil:
+    cdef AskTransfer *body = <AskTransfer *>frame_begin(r, FRAME_ASK_TRANSFER, to, 0, sizeof(AskTransfer))
     body.ballot = r.leader_ballot
     body.busy = True
     frame_end(r, NULL)
@@ -191,24 +191,24 @@ cdef void requests_watch(Replica *r) noexcept nogil:
     cdef bint waits_for_python = r.given.head != NULL or (r.requests.head != NULL and r.python_paused)
     # While a write set is on its way, Python may have to wait for it. Another leader would be no faster.
     if not waits_for_python or pending_at(r, r.last_write_set) != NULL:
-        r.relief_due = 0
-        r.wants_relief = False
-    elif r.relief_due == 0 or r.python_works:
-        r.relief_due = r.now + (BUSY_AGAIN_NS if r.host_is_busy else BUSY_AFTER_NS)
-        r.wants_relief = False
-    elif r.now >= r.relief_due:
-        r.relief_due = r.now + ASK_EVERY_NS
-        r.wants_relief = True
-        _send_relieve(r, others(r) & r.members.voters)
+        r.ask_transfer_at = 0
+        r.wants_transfer = False
+    elif r.ask_transfer_at == 0 or r.python_works:
+        r.ask_transfer_at = r.now + (BUSY_AGAIN_NS if r.host_is_busy else BUSY_AFTER_NS)
+        r.wants_transfer = False
+    elif r.now >= r.ask_transfer_at:
+        r.ask_transfer_at = r.now + ASK_EVERY_NS
+        r.wants_transfer = True
+        _send_ask_transfer(r, others(r) & r.members.voters)
 
 
-cdef void requests_relieve(Replica *r, uint32_t index, const Relieve *body) noexcept nogil:
+cdef void requests_handle_ask_transfer(Replica *r, uint32_t index, const AskTransfer *body) noexcept nogil:
     if ballot_compare(&body.ballot, &r.leader_ballot) != 0:
         return
     if r.role != ROLE_LEADER:
         if index == remote_leader(r) and r.may_lead:
             out_effect(&r.out, EFFECT_LEADER_BUSY).code = r.leader
-    elif r.wants_relief and r.leader_settled and r.hand_to == 0 and leadership_fit(r, index):
+    elif r.wants_transfer and r.leader_settled and r.hand_to == 0 and leadership_fit(r, index):
         r.spared_until = r.now + SPARED_NS
         leadership_hand(r, index)
 
@@ -216,4 +216,4 @@ cdef void requests_relieve(Replica *r, uint32_t index, const Relieve *body) noex
 cdef void requests_offer(Replica *r) noexcept nogil:
     # The load may move with the leadership. The group would then go round for ever.
     if remote_leader(r) != NO_ROW and r.now >= r.spared_until:
-        _send_relieve(r, bit(remote_leader(r)))
+        _send_ask_transfer(r, bit(remote_leader(r)))

@@ -211,7 +211,7 @@ cdef struct Alive:
     int64_t wall                    # the wall clock of the sender, in ns since 1970; 0: it is not known
     uint64_t asks                   # 1: the receiver should answer at once with its own ALIVE
 
-cdef struct Relieve:
+cdef struct AskTransfer:
     Ballot ballot
     uint32_t heard                  # bits of the members that the sender has heard recently
     uint32_t busy                   # 1: the leader asks who could run its requests, or a voter offers to; see _requests
@@ -470,7 +470,7 @@ cdef enum FrameType:
     FRAME_READ_INDEX = 32           # asks the leader for a read index: see _read_index
     FRAME_READ_INDEX_REPLY = 33
     FRAME_TRANSFER = 34             # the leader asks the receiver to take over
-    FRAME_RELIEVE = 35              # asks the leader to hand over; if sent by the leader: the leader steps down
+    FRAME_ASK_TRANSFER = 35         # asks the leader to hand over; if sent by the leader: the leader steps down
     FRAME_SLEEP = 36                # the leader sends no more heartbeats until there is work: see _sleep
 
 cdef enum RecordType:

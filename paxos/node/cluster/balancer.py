@@ -63,7 +63,7 @@ class Balancer:
         self._busy: set[int] = set()
         self._applied: dict[int, int] = {}
         self._measure_at = 0
-        first.peers.on(SpareMe, lambda node, message: first.relief.spare(node, engine.now()))
+        first.peers.on(SpareMe, lambda node, message: first.busy_leaders.spare(node, engine.now()))
         first.peers.on(Appointed, self._note_appointment)
         first.peers.on(LeadsElsewhere, self._note_counts)
 
@@ -187,7 +187,7 @@ class Balancer:
 
     def _willing(self) -> list[int]:
         """Returns the connected nodes that may get groups."""
-        now, peers, spared = self._engine.now(), self._engine.node.peers(), self._first.relief.spared
+        now, peers, spared = self._engine.now(), self._engine.node.peers(), self._first.busy_leaders.spared
         return [node for node, connected in peers.items() if connected and now >= spared.get(node, 0)]
 
     def transfer_all(self, completion: Completion, node_id: int, timeout: float) -> None:

@@ -76,8 +76,8 @@ class Learners:
         if row is None or group is None or (learner := group.members.now.get(node)) is None:
             return
         up = self._first.engine.node.peers()
-        relieved = [learner.replaces] if learner.replaces else group.members.now.voters
-        needs_vote = any(voter != group.node_id and not up.get(voter) for voter in relieved)
+        old_voters = [learner.replaces] if learner.replaces else group.members.now.voters
+        needs_vote = any(voter != group.node_id and not up.get(voter) for voter in old_voters)
         # A group on all nodes cannot choose another node, and a broken node votes like any other (rule 17).
         waits_in_vain = _is_broken(group) or (message.broken and row.everywhere)
         ready = self._ready.setdefault(group.id, set())

@@ -62,7 +62,7 @@ cdef class WriteSetLoop:
             elif not WriteSetLoop._has_state(self) or self._sender.is_busy or self._is_ahead(inbox[0]):
                 return
             elif not (self.eligibility.may_run or self._put_schema_step_first()):
-                if self._awaits_relief():
+                if self._awaits_takeover():
                     return
                 self._give_back()
             elif not applier.timed_calls(self._make_write_set, self.eligibility.may_run):

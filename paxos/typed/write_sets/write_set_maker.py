@@ -145,7 +145,7 @@ class WriteSetMaker(WriteSetLoop):
                 return True
         return False
 
-    def _awaits_relief(self) -> bool:
+    def _awaits_takeover(self) -> bool:
         """Returns whether the requests should wait for another leader, because this one cannot run them."""
         if self._agreed.unbound:
             return True  # the first class needs a log without values (rule 84)

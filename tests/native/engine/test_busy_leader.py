@@ -19,7 +19,7 @@ import paxos
 from marks import proofs
 from nodes import book
 from paxos.errors import NotAvailable, OutcomeUnknown
-from paxos.group.members.relief import Relief
+from paxos.group.members.busy_leaders import BusyLeaders
 from paxos.native.engine.engine_events import LeaderBusy
 from paxos.node.cluster.balancer import Balancer
 from paxos.testing import SimCluster
@@ -41,20 +41,20 @@ class Tally(paxos.Replicated):
         return self.total
 
 
-def test_only_a_free_and_eligible_node_offers_relief() -> None:
-    relief = Relief()
+def test_only_a_free_and_eligible_node_offers_to_take_over() -> None:
+    busy_leaders = BusyLeaders()
 
     def offers(asked_ms: int, now_ms: int, is_eligible: bool = True) -> bool:
         engine = Mock(now=lambda: now_ms * MS)
-        relief.answer(engine, LeaderBusy(0, 2, asked_ms * MS), is_eligible)
-        return bool(engine.offer_relief.called)
+        busy_leaders.answer(engine, LeaderBusy(0, 2, asked_ms * MS), is_eligible)
+        return bool(engine.offer_takeover.called)
 
     assert offers(0, 10)
     assert not offers(100, 110, is_eligible=False)
     assert not offers(1000, 3000)
     assert not offers(2990, 3000), "the thread was blocked until a moment ago"
     assert offers(4000, 4000)
-    assert relief.spared == {2: 64_000 * MS}
+    assert busy_leaders.spared == {2: 64_000 * MS}
 
 
 async def roles(cluster: SimCluster) -> list[Any]:
@@ -134,7 +134,7 @@ def test_the_load_of_other_groups_makes_no_host_busy(
 
         monkeypatch.setattr(runtime, "drain", slow_turn)
         with monkeypatch.context() as patch:
-            patch.setattr(Relief, "answer", Mock())  # the load must stay at this node
+            patch.setattr(BusyLeaders, "answer", Mock())  # the load must stay at this node
             for _ in range(15):
                 world.pause_python(index, True)  # so one turn finds the values of all groups
                 calls = asyncio.gather(*[group.execute(value) for group in groups.values()])

@@ -1,4 +1,7 @@
-"""Requests, receipts and write sets (rule 87), and the relief of a busy leader (rule 78), on simulated engines without groups."""
+"""Requests, receipts and write sets (rule 87), and the hand-over of a busy leader (rule 78).
+
+The tests use simulated engines without groups.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +58,7 @@ class Node:
             elif isinstance(event, LeaderBusy):
                 self.questions.append(event)
                 if self.offers:
-                    self.group.offer_relief()
+                    self.group.offer_takeover()
 
     def leads(self) -> bool:
         return self.group.leader_id() == self.id and self.group.status().established
@@ -447,7 +450,7 @@ def test_the_own_work_of_a_group_is_no_reason_to_hand_over(world: World) -> None
     leader.group.set_working(True)
     run(world, 0.1)
     second.offers = True
-    second.group.offer_relief()  # a late answer
+    second.group.offer_takeover()  # a late answer
     run(world, 5)
     assert leader.leads()
     leader.group.set_working(False)
@@ -466,7 +469,7 @@ def test_a_leader_that_makes_write_sets_is_not_busy(world: World) -> None:
     assert not second.questions
 
 
-def test_priorities_spare_a_relieved_leader_for_a_minute(world: World) -> None:
+def test_priorities_spare_a_busy_leader_for_a_minute(world: World) -> None:
     leader, second, _ = start(world, (5, 1, 1))
     leader.proposes, second.offers = False, True
     second.request(b"x")
@@ -489,7 +492,7 @@ def test_a_load_that_moves_with_the_leadership_goes_round_once_in_a_minute(world
     wait(world, first.leads)
 
 
-def test_a_relieved_leader_takes_the_group_back_from_a_stuck_one(world: World) -> None:
+def test_a_spared_leader_takes_the_group_back_from_a_stuck_one(world: World) -> None:
     leader, second, _ = start(world, (1, 1, 0))
     leader.proposes, second.offers = False, True
     second.request(b"x")

@@ -10,6 +10,7 @@ import pytest
 from frames import (
     ACCEPT,
     ACCEPTED,
+    ASK_TRANSFER,
     FORWARD,
     FORWARD_REFUSED,
     HEARTBEAT,
@@ -22,7 +23,6 @@ from frames import (
     PROMISE,
     PROMISE_VALUE,
     REJECT,
-    RELIEVE,
     REQUEST_ID,
     UNKNOWN,
     VALUE,
@@ -132,7 +132,7 @@ def test_a_leader_that_hears_no_quorum_steps_down() -> None:
     core = leader()
     assert core.state()["role"] == "leader"
     effects = short(core.tick(T + 600 * MS))
-    assert effects[0] == ("send", "relieve", [2, 3], 0, {"ballot": (1, 1), "n": 1}, b""), (
+    assert effects[0] == ("send", "ask_transfer", [2, 3], 0, {"ballot": (1, 1), "n": 1}, b""), (
         "the leader tells the others that it steps down"
     )
     assert effects[1] == ("leader", 0, 0, False)
@@ -143,10 +143,10 @@ def test_a_node_stands_soon_after_its_leader_gives_up() -> None:
     later = T + 50 * MS
     core = node()
     core.receive(T, frame(HEARTBEAT, 2, ballot=ballot(1, 2), settled=1))
-    core.receive(later, frame(RELIEVE, 3, ballot=ballot(1, 2), heard=7))
-    core.receive(later, frame(RELIEVE, 2, ballot=ballot(0, 2)))
+    core.receive(later, frame(ASK_TRANSFER, 3, ballot=ballot(1, 2), heard=7))
+    core.receive(later, frame(ASK_TRANSFER, 2, ballot=ballot(0, 2)))
     assert core.deadline() > T + 250 * MS, "another node says so, or the leader of an older ballot"
-    core.receive(later, frame(RELIEVE, 2, ballot=ballot(1, 2)))
+    core.receive(later, frame(ASK_TRANSFER, 2, ballot=ballot(1, 2)))
     assert core.deadline() <= later + 50 * MS
     assert kinds(core.tick(core.deadline()))[-1] == "prevote"
 

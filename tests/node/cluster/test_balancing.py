@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from marks import proofs
-from paxos.group.members.relief import Relief
+from paxos.group.members.busy_leaders import BusyLeaders
 from paxos.group.tasks.messages import Appointed, SpareMe
 from paxos.node.cluster import balancer as balancing
 from paxos.status import Leader
@@ -52,7 +52,7 @@ def test_the_offers_of_each_second(leaders: str, case: Any, expected: str, monke
         "GIVE_AGAIN_NS": 3 * S,
     }.items():
         monkeypatch.setattr(balancing, name, value)
-    monkeypatch.setattr("paxos.group.members.relief.SPARED_NS", 5 * S)
+    monkeypatch.setattr("paxos.group.members.busy_leaders.SPARED_NS", 5 * S)
 
     def group(name: str, leader: int) -> Any:
         def transfer(to: int, forced: bool) -> None:
@@ -68,7 +68,7 @@ def test_the_offers_of_each_second(leaders: str, case: Any, expected: str, monke
     first = Mock(node_id=1, engine=engine, peers=Fake(on=handlers.setdefault), leads=lambda: False)
     scores = Mock(better=case.get("better", {}), declining=lambda: case.get("declining", set()))
     scores.present, scores.lost_with = lambda _: 0.1, lambda _: (0.1, case.get("lost", 0))
-    first.relief = Relief()
+    first.busy_leaders = BusyLeaders()
     balancer = balancing.Balancer(first, Mock(rows=dict.fromkeys(groups, Fake(voters=VOTERS))), groups, Mock(), scores)
     handlers[Appointed](3, Appointed(1 if "appointed" in case else 99, case.get("appointed", 1)))
     for node in case.get("spared", ()):
@@ -107,7 +107,11 @@ def test_the_balancers_of_many_nodes_come_to_rest(nodes: int, count: int, loss: 
         groups = {id_: group(me, id_) for id_, row in rows.items() if me in row.voters}
         scores = Mock(better={}, declining=set, priority=1, measure=bool)
         return balancing.Balancer(
-            Mock(node_id=me, engine=engine, peers=peers, relief=Relief()), Mock(rows=rows), groups, Mock(), scores
+            Mock(node_id=me, engine=engine, peers=peers, busy_leaders=BusyLeaders()),
+            Mock(rows=rows),
+            groups,
+            Mock(),
+            scores,
         )
 
     balancers = {node: balancer(node) for node in ids}

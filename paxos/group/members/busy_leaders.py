@@ -1,4 +1,4 @@
-"""Answers a leader that cannot run its calls, and asks which voter could (rule 78).
+"""Answers a busy leader, which cannot run its calls and asks for a takeover (rule 78).
 
 The engine of the leader asks by itself, because its Python code may be blocked. See native/protocol/_requests.
 """
@@ -18,7 +18,7 @@ PROMPT_NS: Final = 250_000_000
 DECLINE_NS: Final = 500_000_000
 
 
-class Relief:
+class BusyLeaders:
     """Remembers which nodes were busy. All groups of a node share it. Use it on the applying thread only."""
 
     def __init__(self) -> None:
@@ -36,4 +36,4 @@ class Relief:
         if now - question.asked_at > PROMPT_NS:
             self._declines_until = now + DECLINE_NS
         elif is_eligible and now >= self._declines_until:
-            engine.offer_relief()
+            engine.offer_takeover()
