@@ -398,9 +398,8 @@ class GroupRuntime:
             else:  # this node has other state machines than its group, or could not make them
                 give_back(self.engine, [event.receipt], has_run=False)
         elif type(event) is LeaderBusy:
-            self.busy_leaders.answer(
-                self.engine, event, self.write_set_maker is not None and self.write_set_maker.is_eligible
-            )
+            is_eligible = self.write_set_maker is not None and self.write_set_maker.is_eligible
+            self.busy_leaders.answer(self.engine, event, is_eligible)
         elif type(event) is LeaderChanged:
             if self.write_set_maker is not None:
                 self.write_set_maker.follow_leader(event.leader, event.round)

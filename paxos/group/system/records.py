@@ -235,7 +235,7 @@ class ClassesSeen(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SchemaStep(msgspec.Struct, array_like=True):
-    """A request for a step of a schema change. It needs no class: a page of a backfill, or other layouts."""
+    """A request for a step of a schema change: a page of a backfill, or other layouts. It needs no class."""
 
     PREFIX: ClassVar[bytes] = _prefix(28)
 

@@ -215,7 +215,8 @@ class GroupEngine:
         """Proposes ``record``, followed by the receipts, as values for WRITE_SETS_ID in one instance.
 
         Returns the record's number. The outcome is "not available" unless this node leads, under the ballot of each receipt.
-        No option limits write sets. Raises ValueError above 64 MiB, and Overloaded only if 65,535 chunks have followed one that still waits.
+        No option limits write sets. Raises ValueError above 64 MiB, and Overloaded only if 65,535 chunks have followed one
+        that still waits.
         """
     def set_working(self, works: bool) -> None:
         """Says that the applying thread begins or ends making a write set of this group. That causes no hand-over (rule 78)."""

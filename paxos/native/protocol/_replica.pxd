@@ -219,7 +219,7 @@ cdef struct Replica:
     bint host_is_busy               # true while the program around this node keeps blocking Python; see engine/_stalls.pxd
     bint wants_transfer             # true while this leader hands over to a voter that offers to run the requests
     int64_t ask_transfer_at         # time when this leader asks for such a voter; 0: no request waits for Python
-    int64_t spared_until            # after a hand-over as a busy leader: until then it has the lowest priority, and makes no offer
+    int64_t spared_until            # this node was a busy leader. Until then it reports the lowest priority, and makes no offer
     # reads
     uint64_t round                  # number of the newest heartbeat round that needs answers: a unique time in ns
     uint64_t read_token             # token of the newest read that waits on this node; 0: none

@@ -30,7 +30,7 @@ from paxos.native.protocol._types cimport (
     ballot_compare, bit, value_ref, value_unref,
 )
 
-cdef int64_t BUSY_AFTER_NS = 1_000_000_000      # a leader asks for a takeover after requests have waited this long for a write set
+cdef int64_t BUSY_AFTER_NS = 1_000_000_000      # a leader asks for a takeover if requests have waited this long for a write set
 cdef int64_t BUSY_AGAIN_NS = 50_000_000         # or this long, if its program keeps blocking Python
 cdef int64_t ASK_EVERY_NS = 250_000_000
 cdef int64_t SPARED_NS = 60_000_000_000         # a busy leader that has handed over does not want the group back for this long

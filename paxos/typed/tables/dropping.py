@@ -180,7 +180,7 @@ def _form_without(kind: str, form: Form, names: Collection[str], sweeper: Sweepe
 
 
 def with_swept_attributes(state: StoredState) -> StoredState:
-    """Returns a state whose attributes have no dropped value. They are small, so they need no sweep in pages."""
+    """Returns a state whose attributes have no dropped value. They are small, so they need no backfill."""
     sweeper = sweeper_for(state.recorded, state.dropped)
     kept = {name: sweeper.swept(data) for name, data in state.assigned.items() if name not in state.dropped}
     return state._replace(assigned=kept)
