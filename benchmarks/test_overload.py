@@ -4,7 +4,7 @@ The peak is measured with the number of clients that completes most calls. Then 
 constant rate. Both take turns. The calls are made in the processes of the nodes, as in a service that embeds the
 library. So making a call takes processor time from the node. A refusal costs a few microseconds. Ten times the peak can
 therefore only be offered if a call carries 100 values, or if the disk is the limit. ``tests/native/engine/test_overload.py``
-judges times in simulations.
+checks times in simulations.
 
 The checks here hold at any speed:
 
@@ -92,14 +92,14 @@ class Turns:
             )
             # If the leader changes, calls under way may end with an unknown outcome. Such a turn does not count.
             if self._elections() == before and not refused:
-                self.found.append(self._judged(peak, list(loads.values())))
+                self.found.append(self._checked(peak, list(loads.values())))
                 return
         pytest.fail(f"each of {TRIES} turns had an election, or a refusal at the peak")
 
     def _elections(self) -> int:
         return sum(counts["elections"] for counts in self.nodes.counters().values())
 
-    def _judged(self, peak: float, loads: list[dict[str, Any]]) -> dict[str, Any]:
+    def _checked(self, peak: float, loads: list[dict[str, Any]]) -> dict[str, Any]:
         case = self.case
         for load in loads:
             assert not load["ended"], f"accepted calls were not completed: {load['ended']}"

@@ -3,7 +3,7 @@ that reaches a majority acknowledges writes again, and how often the leader chan
 
 The first three partitions are those of OmniPaxos (EuroSys 2023, section 2). In the others, links carry messages one way
 only. Each node is a real process in its own network namespace, with default options.
-``tests/native/protocol/test_partial_partitions.py`` judges the same partitions in simulated time.
+``tests/native/protocol/test_partial_partitions.py`` checks the same partitions in simulated time.
 
 The checks here hold at any speed:
 

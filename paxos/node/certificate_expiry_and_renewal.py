@@ -37,7 +37,7 @@ class Renewal(ABC):
         self._used = used
         self._node = node
         self._who = who
-        self.expiry: CertificateExpiry | None = used.judge(node)
+        self.expiry: CertificateExpiry | None = used.validate(node)
         #: The texts of the alarms that are due now. Any thread may read this, and ``expiry``.
         self.troubles: list[str] = []
         self._refusal: str | None = None  # why the last step refused the files
@@ -51,7 +51,7 @@ class Renewal(ABC):
         troubles = []
         try:
             if (found := read()) is not None and found != self._used:
-                expiry = found.judge(self._node)
+                expiry = found.validate(self._node)
                 self._take(found)
                 self._used, self.expiry = found, expiry
                 logger.info("this node now uses its new certificates or secrets for %s", self._who)
@@ -64,7 +64,7 @@ class Renewal(ABC):
             self._refusal = str(error)
         if self.expiry is not None and self.expiry.expires <= time.time():
             with suppress(ConfigError):  # the expired authority may be unneeded; otherwise the alarm below stays
-                self.expiry = self._used.judge(self._node)
+                self.expiry = self._used.validate(self._node)
         if self.expiry is not None and expires_soon(self.expiry, time.time()):
             troubles.append(
                 f"{self.expiry}. From then on, {self._who} cannot connect, and this node cannot start. Replace the files; "

@@ -83,7 +83,7 @@ class Platform:
     manager: Callable[..., CheckpointManager] = CheckpointManager
     scrub_pause: float = PASS_PAUSE_SECONDS
     restore_stride: int = STRIDE_INSTANCES
-    """Smaller in simulations, whose judge needs memory for each instance below an initial checkpoint."""
+    """Smaller in simulations, whose checker needs memory for each instance below an initial checkpoint."""
     whole_after: int | None = None
     """Overrides the bytes between two marks that include the system state; see :mod:`paxos.group.system.marked_machines`."""
     parts: tuple[int, int] | None = None

@@ -230,7 +230,7 @@ class Doctor:
             try:
                 if (found := read()) is None:
                     continue
-                expiry = found.judge(id_)
+                expiry = found.validate(id_)
             except ConfigError as error:
                 yield passed_on("certificates", error)
                 continue
@@ -311,7 +311,7 @@ class Doctor:
         who = f"{name} at {address_text(*address)}"
         try:
             if (credentials := Sources(self._options).read()) is not None:
-                credentials.judge(node)
+                credentials.validate(node)
         except ConfigError:
             return  # the check of the certificates reports this
         try:

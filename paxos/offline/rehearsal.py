@@ -1,6 +1,6 @@
 """Tests new code against the checkpoints and the log of a group, before that code is deployed. Changes no directory.
 
-The log of a typed group has no calls. So its rehearsal applies the write sets, and then judges the class as a starting node does.
+The log of a typed group has no calls. So its rehearsal applies the write sets, and validates the class as a starting node does.
 
 ``paxos inspect state`` uses the same replay, because other code would show a state that no node has had.
 """
@@ -91,7 +91,7 @@ class Rehearsal:
 
     @property
     def has_group(self) -> bool:
-        """False if only the class of a kind was judged."""
+        """False if only the class of a kind was validated."""
         return bool(self.group) or not self.kind
 
 
@@ -232,23 +232,23 @@ def rehearse(source: GroupSource, factory: StateMachineFactory, revision: int = 
 
 
 def rehearse_kind(kind: str, known: KindClasses, factory: StateMachineFactory) -> Rehearsal:
-    """Judges the class of a typed kind without any rows. A node does so even if it holds no group of that kind."""
+    """Validates the class of a typed kind without any rows. A node does so even if it holds no group of that kind."""
     report = Rehearsal("", is_typed=True, kind=kind)
     try:
-        _judged_class(known, factory, report)
+        _validated_class(known, factory, report)
     except PaxosError as error:
         report.problem = str(error)
     return report
 
 
-def _judged_class(known: KindClasses, factory: StateMachineFactory, report: Rehearsal) -> Schema:
+def _validated_class(known: KindClasses, factory: StateMachineFactory, report: Rehearsal) -> Schema:
     own = class_of(machines_of(factory))
     if refusal := other_machines(report.kind, known, () if own is None else own.machines):
         raise refusal
     assert own is not None
     report.is_new_class = not known.number(own.checksum)
     if report.is_new_class:
-        report.warnings += own.judge(report.kind, known)
+        report.warnings += own.validate(report.kind, known)
     return own
 
 
@@ -257,7 +257,7 @@ def _rehearse_class(source: GroupSource, factory: StateMachineFactory, revision:
     if drops := [each for each in source.ordered.get(source.kind, NO_CLASSES).drops if not known.has_drop(each)]:
         known = known.with_drops(DataDrops.record_for(source.kind, known, drops))
     try:
-        own = _judged_class(known, factory, report)
+        own = _validated_class(known, factory, report)
     except SchemaDiffers:
         refused = class_of(machines_of(factory))
         if refused is not None and (names := refused.withdrawn_names(known)):

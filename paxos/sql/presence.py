@@ -127,7 +127,7 @@ class Watcher:
                     begun = thread_time()
                     present = byte_is_locked(sites[each.site], each.owner)
                     work += thread_time() - begun
-                    self._judge(each, seen, now, present)
+                    self._report_if_due(each, seen, now, present)
                     if work > _MOST_WORK_SECONDS:  # back off: this thread must also apply the values of all groups
                         pause = 10 * work
                         break
@@ -135,7 +135,7 @@ class Watcher:
             self._due = True
             self._later(pause, self._look)
 
-    def _judge(self, each: WatchedOwner, seen: _Seen, now: float, present: bool) -> None:
+    def _report_if_due(self, each: WatchedOwner, seen: _Seen, now: float, present: bool) -> None:
         # `now` is taken before a check, and `absent_since` after a check. So an absence never seems longer than it was.
         seen.absent_since = math.inf if present else min(seen.absent_since, monotonic())
         renewal = min(seen.renewed_at + each.seconds / 4, seen.since + LONG_SECONDS if each.awaited else math.inf)

@@ -8,7 +8,7 @@ imports each name on its first use, because a program that only runs a node does
 # cluster, faults, loop, connections   the nodes, their faults, the event loop, and the connections of clients
 # simthread                            the Python thread of a node, which may be paused or busy
 # _sim, _world, _wires, _simdisk       simulated time, network and disks, in native code
-# _judge, determinism                  check the rules of the protocol, and the user's state machine
+# _checker, determinism                check the rules of the protocol, and the user's state machine
 
 from __future__ import annotations
 

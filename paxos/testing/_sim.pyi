@@ -37,7 +37,7 @@ class World:
         """Runs the simulation up to the time ``until``, or until ``stop`` returns true.
 
         ``stop`` is called after each event that runs Python code. Returns whether ``stop`` ended the run. Raises
-        :class:`Violation` as soon as the judge finds a broken rule.
+        :class:`Violation` as soon as the checker finds a broken rule.
         """
     def crash(self, index: int, *, power: bool = False, within: int = -1) -> None:
         """Ends the process of a node.
@@ -139,14 +139,14 @@ class World:
         """Delays a ``share`` of all rounds by up to ``longest``, so that a node handles more frames in one round."""
     def reset(self, source: int, target: int) -> None:
         """Breaks the connection from ``source`` to ``target``. ``source`` then connects again."""
-    def unjudged(self) -> None:
-        """Makes the judge ignore broken rules from now on, for scenarios that break the rules on purpose."""
+    def disable_checker(self) -> None:
+        """Makes the checker ignore broken rules from now on, for scenarios that break the rules on purpose."""
     def wipe(self, index: int) -> None:
         """Gives an empty disk to a node that does not run."""
     def snapshot(self, index: int) -> tuple[int, list[tuple[str, bytes]], tuple[int, ...]]:
         """Copies the disk of a running node.
 
-        Returns (position up to which its log is durable, files, what the judge knows about the log).
+        Returns (position up to which its log is durable, files, what the checker knows about the log).
         """
     def restore(self, index: int, snapshot: tuple[int, list[tuple[str, bytes]], tuple[int, ...]]) -> None:
         """Replaces the disk of a node that does not run by a snapshot."""
@@ -167,9 +167,9 @@ class World:
     def heal(self) -> None: ...
     def cuts(self) -> int: ...
     def acknowledged(self, instance: int, group: int = 0) -> None:
-        """Tells the judge that a client has got the result of a value in this instance.
+        """Tells the checker that a client has got the result of a value in this instance.
 
-        The judge checks that a majority durably holds the value of the instance.
+        The checker checks that a majority durably holds the value of the instance.
         """
     @property
     def chosen(self) -> int:

@@ -14,7 +14,7 @@ from paxos.native.log._log_writer cimport store_length
 from paxos.native.engine._state cimport Host
 from paxos.native.protocol._starts cimport starts_find
 from paxos.native.protocol._types cimport Frame, NO_ROW, Start, bit, xzalloc
-from paxos.testing._judge cimport Ledger, judge_acknowledged, judge_lost, judge_of
+from paxos.testing._checker cimport Ledger, checker_acknowledged, checker_lost, checker_of
 from paxos.testing._random cimport random_between, random_next
 from paxos.testing._simdisk cimport (
     SimDataDir, TROUBLE_CRASH, TROUBLE_FULL, TROUBLE_READ, TROUBLE_SYNC, simdisk_flip, simdisk_put, simdisk_wipe,
@@ -115,7 +115,7 @@ cdef class World:
             if end == RUN_UNTIL:
                 return False
             if end == RUN_FAILED:
-                raise Violation(self.w.judge.why.decode())
+                raise Violation(self.w.checker.why.decode())
             if end == RUN_PYTHON:
                 self.on_python(which)
                 if self.w.nodes[which].host != NULL and self.w.nodes[which].disk.dead:
@@ -274,8 +274,8 @@ cdef class World:
         self.node(target)
         heap_push(self.w, self.w.now, EVENT_DOWN, source, target, n.run_number, NULL, 0)
 
-    def unjudged(self):
-        self.w.judge.off = True
+    def disable_checker(self):
+        self.w.checker.off = True
 
     def sleepy(self, double share, int64_t longest):
         self.w.sleepy, self.w.sleepy_ns = share, longest
@@ -301,7 +301,7 @@ cdef class World:
     def snapshot(self, index):
         cdef SimNode *n = self.node(index)
         cdef size_t i
-        cdef const Ledger *l = &self.w.judge.ledgers[n.index]
+        cdef const Ledger *l = &self.w.checker.ledgers[n.index]
         if n.host == NULL:
             raise RuntimeError(f"node {index + 1} does not run")
         return n.host.store.writer.durable, [
@@ -310,11 +310,11 @@ cdef class World:
                 l.own_hi, l.own_lo, l.sig_hi, l.sig_lo)
 
     def restore(self, index, snapshot):
-        cdef Ledger *l = &self.w.judge.ledgers[index]
+        cdef Ledger *l = &self.w.checker.ledgers[index]
         self.wipe(index)
         if not self.node(index).copy and (l.own_hi, l.own_lo, l.sig_hi, l.sig_lo) != snapshot[2]:
             # The snapshot is from an earlier incarnation of this node, or from before the node joined the cluster. Other nodes
-            # may have seen higher restart counts and log positions than this disk holds, so turn off the judge's check of both.
+            # may have seen higher restart counts and log positions than this disk holds, so the checker must ignore both.
             l.own_hi, l.own_lo, l.sig_hi, l.sig_lo = snapshot[2]
             l.restart_count, l.durable = UINT32_MAX, UINT64_MAX
         for name, data in snapshot[1]:
@@ -373,15 +373,15 @@ cdef class World:
     # -- results of the run
 
     def acknowledged(self, uint64_t instance, uint32_t group=0):
-        judge_acknowledged(judge_of(&self.w.judge, group), instance)
+        checker_acknowledged(checker_of(&self.w.checker, group), instance)
 
     @property
     def chosen(self):
-        return self.w.judge.chosen_count
+        return self.w.checker.chosen_count
 
     @property
     def ballots(self):
-        return self.w.judge.ballots
+        return self.w.checker.ballots
 
     @property
     def hash(self):
@@ -435,7 +435,7 @@ cdef class SimEngine(NodeEngine):
                              random_next(&world.w.random), random_next(&world.w.random) * <uint64_t>auto_init)
             if n.inc_hi != self.log.incarnation_hi or n.inc_lo != self.log.incarnation_lo:
                 if (n.inc_hi or n.inc_lo) and not n.copy:
-                    judge_lost(&world.w.judge, n.index, n.inc_hi, n.inc_lo)
+                    checker_lost(&world.w.checker, n.index, n.inc_hi, n.inc_lo)
                 n.inc_hi, n.inc_lo = self.log.incarnation_hi, self.log.incarnation_lo
         except BaseException:
             self.leave()

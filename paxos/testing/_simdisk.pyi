@@ -13,7 +13,7 @@ class SimDataDir(DataDir):
     def replace(self, name: str, data: bytes | None, *, damaged: bool = False) -> None:
         """Replaces the durable bytes of a file that is not open. If ``data`` is None, removes the file.
 
-        Afterwards, the judge ignores all writes to this log, because the judge knows only the old bytes. With
-        ``damaged=True``, the judge continues to check the log. Use ``damaged=True`` if the node must recognize the new
+        Afterwards, the checker ignores all writes to this log, because the checker knows only the old bytes. With
+        ``damaged=True``, the checker continues to check the log. Use ``damaged=True`` if the node must recognize the new
         bytes as damaged.
         """

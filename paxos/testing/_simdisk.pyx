@@ -566,7 +566,7 @@ cdef class SimDataDir(DataDir):
         cdef SimFile *f = self.file(name)
         cdef size_t i
         if not damaged:
-            self.sim.rewritten = True       # the judge would compare later writes with the old bytes
+            self.sim.rewritten = True       # the checker would compare later writes with the old bytes
         if data is None:
             f.linked = False
             return

@@ -7,7 +7,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from paxos.native.engine._state cimport Host
 from paxos.native.protocol._replica cimport Replica
 from paxos.native.protocol._types cimport Effect, Frame
-from paxos.testing._judge cimport Judge
+from paxos.testing._checker cimport SafetyChecker
 from paxos.testing._simdisk cimport SimDisk
 from paxos.testing._wires cimport Wire
 
@@ -47,7 +47,7 @@ cdef enum RunEnd:                   # why world_run returned
     RUN_PYTHON = 1                  # the Python side of a node has work
     RUN_CALL = 2                    # a callback is due
     RUN_ENDED = 3                   # the process of a node has ended
-    RUN_FAILED = 4                  # the judge has found a broken rule
+    RUN_FAILED = 4                  # the checker has found a broken rule
 
 cdef struct Event:
     int64_t at
@@ -83,7 +83,7 @@ cdef struct SimNode:                # one process and its machine. World.nodes l
     World *world
     uint32_t index
     uint32_t id                     # node id of the process. A copy has the id of the node that it was copied from
-    bint copy                       # true if this machine runs a copy of a member. The judge ignores a copy's own actions
+    bint copy                       # true if this machine runs a copy of a member. The checker ignores a copy's own actions
     Host *host                      # NULL while the process does not run
     SimDisk disk
     Exit exit
@@ -136,7 +136,7 @@ cdef struct World:
     uint32_t process_count          # number of all machines, including those for copies
     uint32_t first                  # number of nodes that form the cluster; the other nodes may join later
     SimNode nodes[31]
-    Judge judge
+    SafetyChecker checker
     uint64_t random                 # state of the random generator for the network
     int64_t delay_low               # shortest delay of a frame, in ns
     int64_t delay_high              # longest delay of a frame, in ns
@@ -193,7 +193,7 @@ cdef struct Observer:               # looks at the replicas of all worlds, and c
     void (*effect)(const Replica *r, const Effect *e) noexcept nogil                    # after the step
 
 cdef Observer observer              # the library's own tests count rare states with it
-cdef bint invariants_ignored        # true while a mutant tests the judge, which must find the bug by itself
+cdef bint invariants_ignored        # true while a mutant tests the checker, which must find the bug by itself
 
 cdef inline int64_t world_local_at(const SimNode *n, int64_t at) noexcept nogil:
     """Returns what the clock of the node shows at the time `at`."""

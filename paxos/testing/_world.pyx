@@ -42,9 +42,9 @@ from paxos.native.protocol._types cimport (
     PrevoteReply, RECORD_LEARN, RECORD_PROMISE, Value, WIRE_VERSION, bit, xalloc, xzalloc,
 )
 from paxos.testing._array cimport array_reach
-from paxos.testing._judge cimport (
-    Judge, judge_chosen, judge_found, judge_free, judge_init, judge_installed, judge_leadership, judge_lease, judge_of,
-    judge_persisted, judge_restored, judge_sent, judge_sent_under_lease,
+from paxos.testing._checker cimport (
+    SafetyChecker, checker_chosen, checker_found, checker_free, checker_init, checker_installed, checker_leadership,
+    checker_lease, checker_of, checker_persisted, checker_restored, checker_sent, checker_sent_under_lease,
 )
 from paxos.testing._random cimport random_between, random_chance, random_next
 from paxos.testing._simdisk cimport simdisk_free, simdisk_init, simdisk_process_ended
@@ -145,15 +145,15 @@ cdef const GroupQueue *_leased(const SimNode *n, uint32_t group) noexcept nogil:
     return q if q != NULL and q.leased_until != 0 and world_local(n) < q.leased_until else NULL
 
 
-cdef bint _check_lease(World *w, Judge *j) noexcept nogil:
+cdef bint _check_lease(World *w, SafetyChecker *c) noexcept nogil:
     """Returns whether a node holds the lease of a group."""
     cdef const GroupQueue *q
     cdef uint32_t i
     cdef bint one = False
     for i in range(w.node_count):
-        q = _leased(&w.nodes[i], j.group)
+        q = _leased(&w.nodes[i], c.group)
         if q != NULL:
-            judge_lease(j, i, q.leased_chosen, one)
+            checker_lease(c, i, q.leased_chosen, one)
             one = True
     return one
 
@@ -164,11 +164,11 @@ cdef void leases_check(World *w) noexcept nogil:
     A lease begins only in an event, so a check after each event is enough.
     """
     cdef uint32_t id
-    cdef bint one = _check_lease(w, &w.judge)
-    if w.judge.leases:              # a walk over thousands of groups costs far more than the event
-        for id in range(1, w.judge.other_count):
-            if w.judge.others[id] != NULL and w.judge.others[id].leases:
-                one = _check_lease(w, w.judge.others[id]) or one
+    cdef bint one = _check_lease(w, &w.checker)
+    if w.checker.leases:            # a walk over thousands of groups costs far more than the event
+        for id in range(1, w.checker.other_count):
+            if w.checker.others[id] != NULL and w.checker.others[id].leases:
+                one = _check_lease(w, w.checker.others[id]) or one
     if one:
         w.leased += 1
 
@@ -177,7 +177,7 @@ cdef void leases_sent(SimNode *n, const Frame *frame) noexcept nogil:
     """Checks a frame of a node that may hold the lease of the group."""
     cdef const GroupQueue *q = _leased(n, frame.group)
     if q != NULL:
-        judge_sent_under_lease(judge_of(&n.world.judge, frame.group), n.index, q.leased_chosen, frame)
+        checker_sent_under_lease(checker_of(&n.world.checker, frame.group), n.index, q.leased_chosen, frame)
 
 
 # ---- the network ----
@@ -286,7 +286,7 @@ cdef void link_send(void *context, uint32_t peers, const uint8_t *head, size_t s
     if not peers & link_connected(n):
         return
     if not n.copy:
-        judge_sent(&w.judge, n.index, n.run_number, head, size, value)
+        checker_sent(&w.checker, n.index, n.run_number, head, size, value)
         leases_sent(n, <const Frame *>head)
         if (<const Frame *>head).type == FRAME_PREPARE and (<const Prepare *>(head + sizeof(Frame))).released.round == 0:
             w.unasked += 1
@@ -397,7 +397,7 @@ cdef void dial(World *w, SimNode *n, uint32_t peer) noexcept nogil:
     size = formation_members(&n.host.formation, members)
     if size != 0:
         if not n.copy:
-            judge_sent(&w.judge, n.index, n.run_number, members, size, NULL)
+            checker_sent(&w.checker, n.index, n.run_number, members, size, NULL)
         hello = <uint8_t *>xalloc(size)
         memcpy(hello, members, size)
         heap_push(w, w.now + w.delay_low, EVENT_FRAME, target, n.index, 0, hello, size)
@@ -414,7 +414,7 @@ cdef void world_hello(SimNode *n, uint32_t node, uint8_t *out) noexcept nogil:
             hello.oldest = WIRE_VERSION + 1
         frame.crc = crc32c(0, out + 12, HELLO_FRAME_BYTES - 12)
     if not n.copy:
-        judge_sent(&n.world.judge, n.index, n.run_number, out, HELLO_FRAME_BYTES, NULL)
+        checker_sent(&n.world.checker, n.index, n.run_number, out, HELLO_FRAME_BYTES, NULL)
 
 
 cdef void greet(World *w, SimNode *n, uint32_t peer, uint32_t target) noexcept nogil:
@@ -483,7 +483,7 @@ cdef void arrived(SimNode *n, const Event *e) noexcept nogil:
         good = reason == REFUSE_NONE or reason == HELLO_NEWER
         memcpy(&hello, frame + 1, sizeof(Hello))
         if good and (hello.to != n.id or hello.oldest > WIRE_VERSION):
-            judge_found(&w.judge, "a node took a HELLO for another node or another version (rule 29)", n.id - 1, 0)
+            checker_found(&w.checker, "a node took a HELLO for another node or another version (rule 29)", n.id - 1, 0)
         if reason == REFUSE_NONE or (good and world_leads(&w.nodes[e.other], n)):
             take(n, e.other)
         elif reason == REFUSE_OLD_COPY:
@@ -521,7 +521,7 @@ cdef void fatal(Host *h, const char *what, int error) noexcept nogil:
     if error == ENOSPC and not n.copy:
         # A simulated disk returns ENOSPC only if a file grows. Only spare segments grow, and a node must keep running
         # if it cannot create one.
-        judge_found(&n.world.judge, "a full disk ended a node", n.index, 0)
+        checker_found(&n.world.checker, "a full disk ended a node", n.index, 0)
     n.failure = what
     process_end(&n.exit)
 
@@ -532,28 +532,28 @@ cdef void broken(Host *h, const Replica *r) noexcept nogil:
     if invariants_ignored:
         return
     snprintf(what, sizeof(what), "the invariant %s is broken", r.broken)
-    n.world.judge.off = False       # not even a forged frame may break an invariant
-    judge_found(judge_of(&n.world.judge, r.options.group), what, n.index, r.chosen)
+    n.world.checker.off = False     # not even a forged frame may break an invariant
+    checker_found(checker_of(&n.world.checker, r.options.group), what, n.index, r.chosen)
 
 
 cdef void watch(void *context, Host *h, HostedGroup *g, const Effect *e) noexcept nogil:
     cdef SimNode *n = <SimNode *>context
-    cdef Judge *j = judge_of(&n.world.judge, g.id if g != NULL else 0)
+    cdef SafetyChecker *c = checker_of(&n.world.checker, g.id if g != NULL else 0)
     if n.copy:
         return
     if observer.effect != NULL and g != NULL:
         observer.effect(g.replica, e)
     if e.type == EFFECT_CHOSEN:
-        judge_chosen(j, n.index, g.replica, e.instance, <uint32_t>e.after, e.value)
-        if j.group == 0:            # the timeline shows only the first group
+        checker_chosen(c, n.index, g.replica, e.instance, <uint32_t>e.after, e.value)
+        if c.group == 0:            # the timeline shows only the first group
             add_to_timeline(n.world, n.world.now, TIMELINE_CHOSEN, n.index, 0, e.instance, e.value.count)
     elif e.type == EFFECT_INSTALLED:
-        judge_installed(j, n.index, e.instance, <uint32_t>e.after)
+        checker_installed(c, n.index, e.instance, <uint32_t>e.after)
     elif e.type == EFFECT_LOG and n.was_silent and h.backlog.count and RECORD_PROMISE <= e.code <= RECORD_LEARN:
-        judge_found(j, "a node whose log has no room still logged", n.index, e.instance)
+        checker_found(c, "a node whose log has no room still logged", n.index, e.instance)
     elif e.type == EFFECT_LEADERSHIP:
-        judge_leadership(j, n.index, e.code, e.instance, e.end)
-    elif e.type == EFFECT_LEADER and j.group == 0:
+        checker_leadership(c, n.index, e.code, e.instance, e.end)
+    elif e.type == EFFECT_LEADER and c.group == 0:
         add_to_timeline(n.world, n.world.now, TIMELINE_LEADER, n.index, 0, e.code, e.instance)
 
 
@@ -562,7 +562,7 @@ cdef void persisted(void *context, const char *name, uint64_t offset, const uint
     if strstr(name, ".seg") != NULL and offset != 0:
         n.last_write = (<uint64_t>strtoull(name, NULL, 16) << 32) | offset
         if not n.copy:
-            judge_persisted(&n.world.judge, n.index, n.last_write, data, size)
+            checker_persisted(&n.world.checker, n.index, n.last_write, data, size)
 
 
 cdef void world_host(SimNode *n, Host *h) noexcept nogil:
@@ -649,7 +649,7 @@ cdef void check_full_disk(SimNode *n) noexcept nogil:
     if n.copy or not n.disk.full or not pool_wanted(spares(n)):
         n.short_since = 0
     elif n.short_since and world_local(n) - n.short_since > SECOND and r != NULL and r.role == ROLE_LEADER:
-        judge_found(&n.world.judge, "a node with a full disk remains leader", n.index, 0)
+        checker_found(&n.world.checker, "a node with a full disk remains leader", n.index, 0)
 
 
 cdef void after(SimNode *n) noexcept nogil:
@@ -744,7 +744,7 @@ cdef void step_start(void *context) noexcept nogil:
     round_start(n.host, world_local(n))
     if n.copy:
         return
-    judge_restored(&n.world.judge, n.index, n.host)
+    checker_restored(&n.world.checker, n.index, n.host)
     for i in range(n.host.group_count if observer.start != NULL else 0):
         if n.host.groups[i].replica != NULL:
             observer.start(n.host.groups[i].replica)
@@ -897,7 +897,7 @@ cdef int world_run(World *w, int64_t until, uint64_t *which) noexcept nogil:
     cdef Event e
     cdef int end
     while True:
-        if w.judge.failed:
+        if w.checker.failed:
             return RUN_FAILED
         if w.heap_count == 0 or w.heap[0].at > until:
             w.now = until
@@ -928,7 +928,7 @@ cdef void world_init(World *w, uint32_t nodes, uint64_t seed, uint32_t first) no
     w.delay_low = 50_000            # ns
     w.delay_high = 300_000
     w.first = first
-    judge_init(&w.judge, nodes, bit(first) - 1)
+    checker_init(&w.checker, nodes, bit(first) - 1)
     w.process_count = 2 * nodes if 2 * nodes <= 31 else nodes
     for i in range(w.process_count):
         n = &w.nodes[i]
@@ -964,7 +964,7 @@ cdef void world_free(World *w) noexcept nogil:
         free_wires(&w.nodes[i])
         free(w.nodes[i].wires)
         simdisk_free(&w.nodes[i].disk)
-    judge_free(&w.judge)
+    checker_free(&w.checker)
     memset(w, 0, sizeof(World))
 
 

@@ -241,7 +241,7 @@ def watched(replica: SimReplica, key: tuple[int, int], machine: StateMachine) ->
 
 class _Manager(CheckpointManager):
     """A checkpoint manager for watched state machines. If a checkpoint fails with a Violation, the manager raises this
-    error, so that the run fails. It also judges rule 80, and shows the write sets of its group to the cluster."""
+    error, so that the run fails. It also checks rule 80, and shows the write sets of its group to the cluster."""
 
     def __init__(self, replica: SimReplica, engine: GroupEngine, *others: Any) -> None:
         self._replica = replica
@@ -513,7 +513,7 @@ class Cluster:
     ``kinds`` contains the kinds of groups that the nodes know, with a factory for the state machines of each kind.
     A node may stop applying values only because of an error in ``may_raise``. With ``parts=(a, b)``, values of more than ``a``
     bytes are sent in parts of ``b`` bytes.
-    ``disks`` maps node ids to their initial files, and turns off the judge of the protocol.
+    ``disks`` maps node ids to their initial files, and turns off the safety checker.
     With ``links``, the network behaves like TCP; see :class:`paxos.testing.SimCluster`.
     ``options`` are those of the engine, and ``node_options`` are those of the Python side; see :class:`paxos.Options`.
     """
@@ -574,7 +574,7 @@ class Cluster:
         self.verified: dict[int, dict[int, int]] = {}
         self._restored = bool(disks)
         for node, files in (disks or {}).items():
-            self.world.unjudged()
+            self.world.disable_checker()
             self.world.restore(node - 1, (0, files, (0, 0, 0, 0)))
         for index, works in enumerate(direct):
             self.world.disk(index, direct=works)

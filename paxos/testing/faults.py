@@ -298,7 +298,7 @@ class Faults:
         elif replica.damaged is None:
             # A test may fill the disk of a state machine, too. The first group then cannot be restored.
             if not (is_full_disk(replica.error) and isinstance(replica.error, self.cluster.may_raise)):
-                self._judge_end(replica, "the start failed", replica.error)
+                self._check_end(replica, "the start failed", replica.error)
             self.world.call_at(self.world.now + 50 * MS, lambda: self.revive(replica))
         elif replica.id not in self.rotten:
             raise Violation(f"node {replica.id} reports a damaged log, but no fault has damaged it: {replica.damaged}")
@@ -476,11 +476,11 @@ class Faults:
 
     def ended(self, replica: SimReplica) -> None:
         """Schedules the restart of a node after its process has ended."""
-        self._judge_end(replica, self.world.end(replica.index)[0])
+        self._check_end(replica, self.world.end(replica.index)[0])
         delay = max(self.down_until.get(replica.id, 0) - self.world.now, 1 * MS)
         self.world.call_at(self.world.now + delay, lambda: self.revive(replica))
 
-    def _judge_end(self, replica: SimReplica, why: str | None, error: BaseException | None = None) -> None:
+    def _check_end(self, replica: SimReplica, why: str | None, error: BaseException | None = None) -> None:
         """Checks that an injected fault explains why a process has ended itself."""
         _, met = self.world.end(replica.index)
         if replica.id in self.rotten:

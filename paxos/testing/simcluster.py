@@ -434,7 +434,7 @@ class SimCluster:
         self.loop.call_soon(on_alarm, alarm)
         self.loop.wake()
 
-    # -- the judges
+    # -- the checks
 
     def _fail_at_bugs(self, alarm: Alarm) -> None:
         """A group survives these bugs, and only raises an alarm. A test without ``on_alarm`` would miss them."""

@@ -157,7 +157,7 @@ class Replicated(StateMachine):
         )
 
     def _paxos_refuse(self, values: Sequence[bytes]) -> None:
-        # The leader may have another class than this node. So only the leader decodes a call, and judges it.
+        # The leader may have another class than this node. So only the leader decodes and validates a call.
         if (value := first_without_head(values)) is not None:
             name = type(self).__name__
             raise InvalidValue(

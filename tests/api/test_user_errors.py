@@ -127,7 +127,7 @@ def cases(code: str, client: bool) -> Iterator[tuple[str, Callable[[Any, int], A
             yield name, call, row * len(KINDS) + index
 
 
-def judge(name: str, number: int, error: BaseException | None, threads: bool) -> None:
+def check_error(name: str, number: int, error: BaseException | None, threads: bool) -> None:
     kind = KINDS[number % len(KINDS)]
     what = f"{name}: {kind.__name__}"
     assert RUNS[number] == 1, what
@@ -160,7 +160,7 @@ async def with_asyncio(handle: Callable[[], Any], code: str, client: bool) -> No
         task = asyncio.ensure_future(error_in(call, number))
         await asyncio.wait([task], timeout=DEADLINE)
         assert task.done(), f"{name} hangs with {KINDS[number % len(KINDS)]}"
-        judge(name, number, task.result(), False)
+        check_error(name, number, task.result(), False)
 
 
 def with_threads(handle: Callable[[], Any], code: str, client: bool) -> None:
@@ -171,7 +171,7 @@ def with_threads(handle: Callable[[], Any], code: str, client: bool) -> None:
                 future.result(DEADLINE)
         except BaseException as error:
             found = error
-        judge(name, number, found, True)
+        check_error(name, number, found, True)
 
 
 def handles(owner: Any, group: str) -> Callable[[], Any]:

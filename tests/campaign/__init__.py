@@ -1,4 +1,4 @@
-"""The campaign that tests the library itself: workloads and judges for simulated clusters.
+"""The campaign that tests the library itself: workloads and checkers for simulated clusters.
 
 ``make simulate`` runs it.
 """

@@ -18,7 +18,7 @@ from operator import attrgetter
 from typing import Any, Final, NamedTuple
 from unittest.mock import patch
 
-from campaign.restored_states import judge_state, length_of
+from campaign.restored_states import check_state, length_of
 from paxos.errors import RecoveryRefused
 from paxos.group.system.agreed import wall_of
 from paxos.node.archive import archive_format, archiver, checkpoint_uploads
@@ -100,7 +100,7 @@ class _Clocks(NamedTuple):
 
 
 class Archives:
-    """The faults and the judges of the archive of one run. Give ``url`` to the nodes. ``hits`` counts what happened."""
+    """The faults and the checkers of the archive of one run. Give ``url`` to the nodes. ``hits`` counts what happened."""
 
     def __init__(self, seed: int) -> None:
         self._dice = random.Random(f"archive {seed}")
@@ -170,14 +170,14 @@ class Archives:
 
     # -- after the faults
 
-    def judge(self, code: Mapping[str, Any], run: Callable[[float], object]) -> None:
+    def check(self, code: Mapping[str, Any], run: Callable[[float], object]) -> None:
         """``code`` has the state machines of the kinds to replay. ``run(seconds)`` runs the cluster. Raises Violation."""
         if self._window < 10 and self._dice.random() < 0.25:
             run(self._dice.uniform(1, 2.5) * self._window)  # a deletion comes only after two windows
         living = self._await_current(run)
         for copy in self._copies:
-            self._judge_copy(copy, code, {})
-        self._judge_copy(self.copy(), code, living)
+            self._check_copy(copy, code, {})
+        self._check_copy(self.copy(), code, living)
         self.hits.update(name.split("/")[1] for name in self._cluster.archived)
         self.hits["deletions"] += sum(replica.store.requests["delete"] for replica in self._cluster.replicas)
         self.hits["gaps"] += len(self.alarmed)
@@ -200,13 +200,13 @@ class Archives:
         rows = cluster.rows()
         return {id_: end for id_, end in living.items() if not id_ or (id_ in rows and not rows[id_].restoring)}
 
-    def _judge_copy(self, copy: _Copy, code: Mapping[str, Any], living: Mapping[int, int]) -> None:
+    def _check_copy(self, copy: _Copy, code: Mapping[str, Any], living: Mapping[int, int]) -> None:
         groups: dict[int, ArchivedGroup] = {}
         for info in list_archive(copy.archive, verify=True) if copy.archive.clusters() else ():
             if info.damage:
                 raise Violation(f"the archive is damaged: {info.damage}")
             groups = {each.id: each for each in info.groups}
-            self._judge_window(copy, info.cluster_id)
+            self._check_window(copy, info.cluster_id)
         for id_, end in living.items():
             if end and not (id_ in groups and groups[id_].current and groups[id_].periods[-1].last >= end):
                 raise Violation(
@@ -236,7 +236,7 @@ class Archives:
         arrived = max([span.end for _, span in ever.following(group.id, end)], default=end)
         return then.end_of(group.id) == end and arrived >= then.reached[group.id]
 
-    def _judge_window(self, copy: _Copy, id_: str) -> None:
+    def _check_window(self, copy: _Copy, id_: str) -> None:
         """Checks that nothing has expired which a moment in the window needs."""
         begin = copy.at - self._window * SECOND * 0.99  # clocks drift
         for notice in ClusterArchive(copy.archive, id_).notices([]).values():
@@ -283,9 +283,9 @@ class Archives:
     def _restore(self, copy: _Copy, group: ArchivedGroup, moment: Moment | None, code: Any, settled: bool) -> None:
         try:
             with group_in_archive(copy.archive, group.name, moment, group_id=group.id) as source:
-                _judge_end(source, group, moment)
+                _check_end(source, group, moment)
                 if code is not None:
-                    self.hits.update(judge_state(self._cluster, source, code, settled))
+                    self.hits.update(check_state(self._cluster, source, code, settled))
         except RecoveryRefused as error:
             # The list does not say whether a group went on after its last upload.
             went_on = moment is None and Catalog(copy.archive, None, silent).reached[group.id] > group.periods[-1].last
@@ -319,7 +319,7 @@ def _recurs_in_gap(archive: Archive, group: ArchivedGroup, time: int) -> bool:
     )
 
 
-def _judge_end(source: ArchiveSource, group: ArchivedGroup, moment: Moment | None) -> None:
+def _check_end(source: ArchiveSource, group: ArchivedGroup, moment: Moment | None) -> None:
     is_newest = group.current and source.end == group.periods[-1].last
     if isinstance(moment, datetime):
         times = filter(None, (wall_of(runs) for _, runs in source.instances(source.first)))

@@ -1,4 +1,4 @@
-"""Lets a workload with typed calls use a state machine of bytes. So the same callers and judges serve both kinds.
+"""Lets a workload with typed calls use a state machine of bytes. So the same callers and checkers serve both kinds.
 
 A value or a query has the name and the arguments of a method. These, the results and the events are in MessagePack.
 """

@@ -58,7 +58,7 @@ async def bring_back(
     repeat: Callable[[str, Callable[[], Awaitable[Any]]], Awaitable[Any]],
     hits: Counter[str],
 ) -> None:
-    """Restores some of the ``groups``, judges them, and drops them again."""
+    """Restores some of the ``groups``, checks them, and drops them again."""
 
     async def drop() -> None:
         with suppress(UnknownGroup):

@@ -1,7 +1,7 @@
 """The workload ``clients``: every call that writes, at nodes and at clients whose connections break.
 
 Each request has a number, and each group lists the numbers that it has applied. The callers note how each call has ended. After
-the last late request has arrived, ``judge`` compares these notes with the lists. ``judge_history`` compares them with the
+the last late request has arrived, ``check`` compares these notes with the lists. ``check_history`` compares them with the
 calls that ``paxos inspect history`` finds in the write sets.
 
 Half of the runs also have overload: bursts of slow calls with short timeouts, and slow timers.
@@ -47,7 +47,7 @@ from paxos.testing.simlinks import Links
 from paxos.typed.commands import command, query
 from paxos.typed.replicated import Replicated
 
-__all__ = ["ClientCalls", "ClientsCluster", "Notes", "Request", "few_places", "judge", "judge_history"]
+__all__ = ["ClientCalls", "ClientsCluster", "Notes", "Request", "check", "check_history", "few_places"]
 
 #: A call of a client must end within this many simulated seconds after its time limit.
 ENDED_WITHIN_SECONDS: Final = 1.5
@@ -200,7 +200,7 @@ def _place_in(outcome: object, request: Request) -> int | None:
     return place
 
 
-def _judge_request(request: Request, places: dict[int, int]) -> None:
+def _check_request(request: Request, places: dict[int, int]) -> None:
     place = places.get(request.number)
     for outcome in request.outcomes:
         if _place_in(outcome, request) not in (None, place):
@@ -226,7 +226,7 @@ def _judge_request(request: Request, places: dict[int, int]) -> None:
         raise Violation(f"the values of one call were applied in another order: {before} and {request}")
 
 
-def _judge_keys(notes: Notes, places: dict[int, int]) -> None:
+def _check_keys(notes: Notes, places: dict[int, int]) -> None:
     applied: dict[str, Request] = {}
     for request in notes.requests:
         if request.key is None or request.number not in places:
@@ -240,7 +240,7 @@ def _judge_keys(notes: Notes, places: dict[int, int]) -> None:
             raise Violation(f"abandon({key!r}) has answered applied={said}, but the group has applied {found}")
 
 
-def judge(notes: Notes, entries: Sequence[int]) -> None:
+def check(notes: Notes, entries: Sequence[int]) -> None:
     """Checks that the final entries of a group explain all answers. Raises Violation."""
     requests = {request.number: request for request in notes.requests}
     places: dict[int, int] = {}
@@ -255,11 +255,11 @@ def judge(notes: Notes, entries: Sequence[int]) -> None:
         for outcome in request.outcomes:  # only its exception shows where a declined call has run
             if isinstance(outcome, Declined) and (shown := _place_in(outcome, request)) is not None:
                 places.setdefault(request.number, shown)
-        _judge_request(request, places)
-    _judge_keys(notes, places)
+        _check_request(request, places)
+    _check_keys(notes, places)
 
 
-def judge_history(notes: Notes, entries: Sequence[int], calls: Iterable[LoggedCall]) -> None:
+def check_history(notes: Notes, entries: Sequence[int], calls: Iterable[LoggedCall]) -> None:
     """Checks that the history of a typed group has each entry with its own result, and each answer. Raises Violation."""
     values = {request.number: request.value for request in notes.requests}
     errors, place = set(), 0
@@ -273,7 +273,7 @@ def judge_history(notes: Notes, entries: Sequence[int], calls: Iterable[LoggedCa
             place += 1
     if place < len(entries):
         raise Violation(f"the history lacks request {entries[place]}")
-    # `judge` has compared the callers' results with the entries, so only their errors are left.
+    # `check` has compared the callers' results with the entries, so only their errors are left.
     for request in notes.requests:
         for outcome in request.outcomes:
             if isinstance(outcome, Declined) and f"raised Declined: {outcome}" not in errors:
@@ -370,7 +370,7 @@ class ClientCalls:
         cluster.compare_write_set = collect  # type: ignore[method-assign]
 
     async def run(self) -> None:
-        """Runs the workload until the faults end, and judges all groups. Raises Violation."""
+        """Runs the workload until the faults end, and checks all groups. Raises Violation."""
         sim, callers = self._sim, self._callers
         await asyncio.gather(
             callers.end_faults(), callers.upset_leaders(), self._make_groups(), *map(self._make_calls, callers.all),
@@ -381,7 +381,7 @@ class ClientCalls:
             max(sim.connections.quiet_at - sim.loop.time(), REQUEST_SECONDS + 1 if callers.changing else 0)
         )
         for group in self._kinds:
-            await self._judge(callers.clients, group)
+            await self._check(callers.clients, group)
 
     async def _make_groups(self) -> None:
         for number in range(self._groups + 1):
@@ -626,8 +626,8 @@ class ClientCalls:
 
     # -- after the last fault
 
-    async def _judge(self, clients: Sequence[Caller], group: str) -> None:
-        """Checks that each client can still write, and judges the entries of the group."""
+    async def _check(self, clients: Sequence[Caller], group: str) -> None:
+        """Checks that each client can still write, and that the entries of the group are right."""
 
         async def write(caller: Caller) -> None:
             request = self._new_request(caller, group, "execute")
@@ -648,10 +648,10 @@ class ClientCalls:
             "the last read", lambda: self._entries(self._callers.at_nodes, group, 0, 5.0)
         )
         try:
-            judge(self._notes[group], entries)
+            check(self._notes[group], entries)
             if self._is_typed(group):
                 ids = {FIRST: 0} | {row.name: id_ for id_, row in self._sim.cluster.rows().items()}
-                judge_history(self._notes[group], entries, self._histories[ids[group]].calls())
+                check_history(self._notes[group], entries, self._histories[ids[group]].calls())
                 self.hits["histories checked"] += 1
         except Violation as error:
             raise Violation(f"in group {group!r} of the kind {self._kinds[group]}, {error}") from error

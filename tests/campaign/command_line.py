@@ -181,7 +181,7 @@ def _print(options: SimOptions, total: Outcome, played: int, wall: float) -> Non
         names = [name for name in report["operations"] if name.startswith(("connections", "fail-overs", "batches"))]
         console.print("clients: " + ", ".join(f"{name} {total.operations[name]:,}" for name in names))
     if lives := total.world["lives with links"]:
-        console.print(f"links: lives {lives:,}, bursts judged {total.operations['bursts judged']:,}")
+        console.print(f"links: lives {lives:,}, bursts checked {total.operations['bursts checked']:,}")
     for title in "archive: ", "zones: ":
         if counts := [
             f"{name.removeprefix(title)} {n:,}" for name, n in report["operations"].items() if name.startswith(title)

@@ -93,7 +93,7 @@ class Watchers(Scene):
                     else:
                         self._take(each, change)
             except EventsLost as error:
-                self.judge_loss(None, error)
+                self.check_loss(None, error)
                 each.cursor = None
             else:
                 each.cursor = watch.cursor
@@ -118,7 +118,7 @@ class Watchers(Scene):
 
         await self.until(lagging, within)
 
-    async def judge(self) -> None:
+    async def check(self) -> None:
         async def has_converged(each: _Watcher) -> bool:
             items = await self.surely("a read", lambda handle: Board.on(handle).items(each.prefix))
             return each.copy == {key: value[0] for key, value in items}

@@ -1,6 +1,6 @@
 """The workload ``events``: subscriptions and the recipes, at nodes and at clients whose connections break.
 
-Each group has the state machines of some features. A :class:`Scene` has the users of one of them, and their judge. After the
+Each group has the state machines of some features. A :class:`Scene` has the users of one of them, and their checker. After the
 faults, all users must recover. Then each change must reach them at once, so that no timer can cover for a lost wake-up.
 """
 
@@ -114,7 +114,7 @@ class Events:
         self._scenes: list[Scene] = []
 
     async def run(self) -> None:
-        """Runs the workload until the faults end, and judges all groups. Raises Violation."""
+        """Runs the workload until the faults end, and checks all groups. Raises Violation."""
         sim, callers = self._sim, self._callers
         await asyncio.gather(
             callers.end_faults(), callers.upset_leaders(), self._make_scenes(), self._operate(), self._leave_a_node_behind(),
@@ -130,7 +130,7 @@ class Events:
             await self._cut_off()
         if self._dice.random() < 0.2:  # this may take 20 s
             await asyncio.sleep(max(sim.connections.quiet_at - sim.loop.time(), 0))
-        await self._all(lambda scene: scene.judge())
+        await self._all(lambda scene: scene.check())
         for scene in self._scenes:
             scene.end()
         await callers.finish()

@@ -15,14 +15,14 @@ from proof._sim_access import ask_init
 
 
 class Inits:
-    """An operator who repeats init, and the judge of the clusters that appear."""
+    """An operator who repeats init, and the checker of the clusters that appear."""
 
     def __init__(self, seed: int) -> None:
         self.dice = random.Random(f"inits {seed}")
         self.cluster = Cluster(
             lambda *_: Registers(), nodes=self.dice.choice([1, 2, 3, 3, 5]), seed=seed, auto_init=False
         )
-        self.cluster.world.unjudged()  # the judge of the protocol does not allow the loss of all disks
+        self.cluster.world.disable_checker()  # the safety checker does not allow the loss of all disks
         self.allowed: set[str] = set()  # the clusters that have begun at the moment of a consent
         self.hits: Counter[str] = Counter()
         self.risk = self.dice.choice([0.1, 0.3])

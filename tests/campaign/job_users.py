@@ -145,7 +145,7 @@ class Workers(Scene):
         await cut.wait()
         await self.until(lambda: not task.done() and "a worker waits in silence", NOTICED_WITHIN_SECONDS)
 
-    async def judge(self) -> None:
+    async def check(self) -> None:
         async def is_empty() -> bool:
             counts = await self.surely("a read", lambda handle: Queue.on(handle, QUEUE).counts())
             return counts == Counts(dead=counts.dead)
@@ -258,7 +258,7 @@ class Handlers(Scene):
         for group in self.callers.groups:
             await order(group)
 
-    async def judge(self) -> None:
+    async def check(self) -> None:
         orders: dict[int, str] = {}
         for group in self.callers.groups:
             orders |= dict.fromkeys(

@@ -1,7 +1,7 @@
 """Clients that execute values with keys. They repeat each call until they know its outcome, abandon some keys, and
 sometimes make the same call at two nodes.
 
-``Workload.judge`` checks all answers: the answers for one key must have the same result, a value reported as not
+``Workload.check`` checks all answers: the answers for one key must have the same result, a value reported as not
 applied must never be applied, and a value reported as applied must be applied.
 """
 
@@ -22,7 +22,7 @@ from paxos.machine.calls import Outcome, required_key
 from paxos.node.calls.keyed import abandon, execute
 from paxos.testing.cluster import MS, SimReplica, Violation
 
-__all__ = ["KeyClient", "judge_tables"]
+__all__ = ["KeyClient", "check_tables"]
 
 
 class _InLoop:
@@ -100,7 +100,7 @@ class KeyClient(Client):
         self._call(partial(self._execute, self.key, self.value), self._known, self._failed)
 
     def _echo(self, key: bytes, value: bytes) -> None:
-        """Makes the same call without waiting for the answer. ``Workload.judge`` checks the answer later."""
+        """Makes the same call without waiting for the answer. ``Workload.check`` checks the answer later."""
         if (to := self.workload.running(self.dice)) is None:
             return
         call = Callback(lambda result: self.workload.told.append((value, result)))
@@ -164,7 +164,7 @@ class KeyClient(Client):
         self.call.give_up()
 
 
-def judge_tables(replicas: Iterable[SimReplica], group: int = 0) -> None:
+def check_tables(replicas: Iterable[SimReplica], group: int = 0) -> None:
     """Checks that the tables of keys, callers and parts of these nodes agree. The nodes must have caught up."""
     first: tuple[int, object] | None = None
     for replica in replicas:

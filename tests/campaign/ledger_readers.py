@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from campaign.ledgers import EMITS, TOPIC, AnyLedger
-from campaign.subscribers import Item, Reading, judge_reading
+from campaign.subscribers import Item, Reading, check_reading
 from paxos.api.group import Group
 from paxos.errors import EventsLost, OutcomeUnknown, Refused
 from paxos.machine._calls import Query
@@ -76,7 +76,7 @@ class LedgerReader:
                 self._reading.note(event)
                 self._hits["events"] += 1
 
-    async def judge(self, requests: Sequence[str]) -> None:
+    async def check(self, requests: Sequence[str]) -> None:
         """Checks that the subscriber gets the events of all these requests of its ledger. Raises Violation."""
         items, last = _items(requests)
         for _ in range(CAUGHT_UP_WITHIN_SECONDS * 10):
@@ -88,9 +88,9 @@ class LedgerReader:
                 f"{self._name} does not get the event of the entry {last} within {CAUGHT_UP_WITHIN_SECONDS} s"
             )
         for reading in self._readings:
-            judge_reading(reading, items)
+            check_reading(reading, items)
 
-    async def judge_kept(self, who: str, handle: Group, requests: Sequence[str]) -> None:
+    async def check_kept(self, who: str, handle: Group, requests: Sequence[str]) -> None:
         """Checks that a node still gives all events of the present reading. Raises Violation, or the errors of a call."""
         items, last = _items(requests)
         if self._reading is None or last < (self._reading.first or 0):
@@ -109,10 +109,10 @@ class LedgerReader:
             if isinstance(error, Refused):
                 raise
             raise Violation(f"{again.who} gets only the events {again.places} once more: {error!r}") from error
-        judge_reading(again, items)
+        check_reading(again, items)
         self._hits["kept events checked"] += len(again.places)
 
-    async def judge_restored(self, handle: Group) -> None:
+    async def check_restored(self, handle: Group) -> None:
         """Checks that a restored group refuses the cursor of this subscriber. Raises Violation, or the errors of a call."""
         if self._reading is not None:
             try:

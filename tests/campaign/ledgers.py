@@ -132,7 +132,7 @@ class AnyLedger(Replicated):
 
     @command
     def poison(self) -> None:
-        """No node can apply its write set. ``judge`` finds the entry if a node keeps a part of it."""
+        """No node can apply its write set. ``check`` finds the entry if a node keeps a part of it."""
         self.emit(TOPIC, self.note(POISON, b""))
 
     @command

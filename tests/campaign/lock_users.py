@@ -125,7 +125,7 @@ class LockUsers(Scene):
             lambda: not all(task.done() for task in tasks) and "a user of a lock waits", NOTICED_WITHIN_SECONDS
         )
 
-    async def judge(self) -> None:
+    async def check(self) -> None:
         async def is_free(handle: Group, name: str) -> bool:
             try:
                 return await handle.read(Lock.holder(name), timeout=1) is None

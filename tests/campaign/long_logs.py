@@ -1,4 +1,4 @@
-"""The judge of the length of all logs, and a tenant of the workload ``service`` that fills them while it fails or hangs."""
+"""The checker of the length of all logs, and a tenant of the workload ``service`` that fills them while it fails or hangs."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ __all__ = [
     "ThreadTally",
     "TroubledTenant",
     "Troubles",
-    "judge_logs",
+    "check_logs",
     "logs_over_budget",
 ]
 
@@ -149,12 +149,12 @@ class TroubledTenant:
         await asyncio.gather(*writes)
 
     async def recover(self) -> None:
-        """Call this after the other groups and the logs were judged. Ends the trouble, and judges the group."""
+        """Call this after the other groups and the logs were checked. Ends the trouble, and checks the group."""
         if not self._made:
             self._troubles.end()
             return
         if self._troubles.what != "snapshot fails" and len(self._troubles.nodes) == 1:
-            await self._judge_other_voters()
+            await self._check_other_voters()
         self._hits[f"tenants whose {self._troubles.what}"] += self._troubles.met
         self._hits["values copied out of a log"] += any(
             group.checkpoints.unapplied.size
@@ -162,9 +162,9 @@ class TroubledTenant:
             for group in replica.sides.values()
         )
         self._troubles.end()
-        await self._judge_counts()
+        await self._check_counts()
 
-    async def _judge_other_voters(self) -> None:
+    async def _check_other_voters(self) -> None:
         """Checks that a group that hangs on one node takes values at its other voters."""
         sim, end = self._sim, self._sim.now + TRIMMED_WITHIN_SECONDS
         while len(others := set(_voters(sim, TALLY)) - self._troubles.nodes) > 1:
@@ -192,7 +192,7 @@ class TroubledTenant:
             else:
                 self._least = max([self._least, *(count for count in results if isinstance(count, int))])
 
-    async def _judge_counts(self) -> None:
+    async def _check_counts(self) -> None:
         """Asks for checkpoints, as an operator would. Then checks that no voter has lost a value."""
         sim, end = self._sim, self._sim.now + TRIMMED_WITHIN_SECONDS
         while True:
@@ -226,7 +226,7 @@ def _voters(sim: SimCluster, name: str = "") -> list[int]:
     return [id_ for id_ in voters if sim.cluster.replicas[id_ - 1].damaged is None]
 
 
-async def judge_logs(sim: SimCluster) -> None:
+async def check_logs(sim: SimCluster) -> None:
     """Waits until the log of each voter is within its budget. Raises Violation if this takes too long."""
     end = sim.now + TRIMMED_WITHIN_SECONDS
     while wrong := logs_over_budget(sim.cluster, [sim.cluster.replicas[id_ - 1] for id_ in _voters(sim)]):

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Final
 
 from campaign.callback import Callback
-from campaign.key_clients import KeyClient, judge_tables
+from campaign.key_clients import KeyClient, check_tables
 from campaign.member_changes import REQUEST_SECONDS
 from campaign.sites import round_trips
 from campaign.workload import LARGEST_BURST, Probe, Workload
@@ -311,14 +311,14 @@ class ManyGroups:
     def _refused(self, group: int, replica: SimReplica, error: PaxosError) -> None:
         raise Violation(f"a proposal at node {replica.id} in group {group} was refused while all was calm: {error!r}")
 
-    def judge(self, replicas: Sequence[SimReplica]) -> None:
+    def check(self, replicas: Sequence[SimReplica]) -> None:
         """Checks all answers of all groups, also of dropped ones."""
         for load in self.loads.values():
-            load.judge()
+            load.check()
         for id_ in list(self.cluster.rows()):
             # Parts of a large value may still be on their way.
             self.cluster.run_until(partial(self.cluster.level, self._hosts(id_, replicas), id_), LEVEL_WITHIN_SECONDS)
-            judge_tables(self._hosts(id_, replicas), id_)
+            check_tables(self._hosts(id_, replicas), id_)
 
     def _states(self, group: int, replicas: Sequence[SimReplica]) -> str:
         texts = []

@@ -1,7 +1,7 @@
 """A part of the workload ``service``: values that no node can apply, and an operator who skips them.
 
 The operator knows only the alarms, and follows docs/how-to/repair.md slowly. Between the steps, the operator pauses and
-restarts failed nodes. The service judges that the groups then serve again, and have lost nothing.
+restarts failed nodes. The service checks that the groups then serve again, and have lost nothing.
 """
 
 from __future__ import annotations

@@ -79,7 +79,7 @@ class Restarts:
             await self._repeat("the correction of the rows", partial(self._spoil, 0))
             await self._roll_out(self.last)
 
-    async def judge(self, group: str) -> None:
+    async def check(self, group: str) -> None:
         """Checks that the voters of a group are ready, and that each release finds what it has written."""
         sim = self._sim
         for node in self._service.hosts(group):

@@ -27,7 +27,7 @@ from paxos.testing.cluster import Cluster, Violation
 from paxos.typed.replicated import applied_state
 from paxos.typed.write_sets._write_set_applier import write_sets_of
 
-__all__ = ["RestoredRegisters", "entries_in", "judge_state", "length_of"]
+__all__ = ["RestoredRegisters", "check_state", "entries_in", "length_of"]
 
 History = Sequence[tuple[Sequence[bytes], Sequence[object]]]
 
@@ -55,7 +55,7 @@ def entries_in(results: Sequence[Any], *, on_disk: bool) -> Iterator[Entry]:
                 yield entry
 
 
-def judge_state(cluster: Cluster, source: ArchiveSource, code: Any, settled: bool) -> Counter[str]:
+def check_state(cluster: Cluster, source: ArchiveSource, code: Any, settled: bool) -> Counter[str]:
     """Returns what was compared. ``settled``: the operator has skipped all poisoned values. Raises Violation."""
     hits: Counter[str] = Counter()
 

@@ -2,8 +2,8 @@
 A run with an archive may also make a new cluster from a random moment of it.
 
 The restore is the real one, in a temporary directory. Its files then go to the disks of a second simulated cluster. The
-signature and the epochs of that cluster do not follow from the seed. The judge of the protocol is off there, because it does
-not know the history. All judges of the service work.
+signature and the epochs of that cluster do not follow from the seed. The safety checker is off there, because it does
+not know the history. All checkers of the service work.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ AGAIN: Final = (*GROUPS["crash"], *GROUPS["partition"], *GROUPS["pause"], "loss"
 
 
 def run_with_restore(sim: ServiceCluster, service: Service, work: Coroutine[Any, Any, None]) -> None:
-    """Runs ``work``, which runs the ``service``. In some runs, also makes backups, restores them, and judges the new cluster."""
+    """Runs ``work``, which runs the ``service``. In some runs, also makes backups, restores them, and checks the new cluster."""
     dice = random.Random(f"backups {sim.seed}")
     if dice.random() >= (SHARE_WITH_ZONES if sim.zones else RESTORE_SHARE):
         sim.run(work)
@@ -80,7 +80,7 @@ def run_with_restore(sim: ServiceCluster, service: Service, work: Coroutine[Any,
 
 
 def restore_archive(sim: ServiceCluster, service: Service, archives: Archives) -> None:
-    """In some runs, makes a new cluster from a random moment of the archive, and judges it."""
+    """In some runs, makes a new cluster from a random moment of the archive, and checks it."""
     dice = random.Random(f"restored archive {sim.seed}")
     if dice.random() >= (SHARE_WITH_ZONES if sim.zones else RESTORE_SHARE) or sim.cluster.newest() is None:
         return
@@ -194,7 +194,7 @@ class _RestoredService(Service):
         await asyncio.gather(self._end_faults(), self._grow(), self._continue(), *old_states)
         self._calm_since = self._sim.now
         await self.deployments.continue_after_restore(self._old.deployments)  # type: ignore[arg-type]
-        await self._judge_all()
+        await self._check_all()
 
     async def _grow(self) -> None:
         hits: Counter[str] = Counter()
@@ -208,10 +208,10 @@ class _RestoredService(Service):
         self._old.hits.update({f"{what} after a restore": number for what, number in hits.items()})
 
     async def _continue(self) -> None:
-        await asyncio.gather(*map(self._judge_restored, self.groups))
+        await asyncio.gather(*map(self._check_restored, self.groups))
         await self._client(1 / self._rate)
 
-    async def _judge_restored(self, group: str) -> None:
+    async def _check_restored(self, group: str) -> None:
         """Checks that a group has a beginning of its old history with all acknowledged entries, and a higher epoch."""
 
         async def read() -> tuple[int, list[Entry]]:
@@ -231,11 +231,11 @@ class _RestoredService(Service):
         await self._repeat_key(group, requests)
         if subscriber := (self._old.subscribers or {}).get(group):
             await self.repeat(
-                group, "a subscription", lambda: subscriber.judge_restored(self._handle(self._any_node(), group))
+                group, "a subscription", lambda: subscriber.check_restored(self._handle(self._any_node(), group))
             )
 
     async def _repeat_key(self, group: str, restored: Sequence[Entry]) -> None:
-        """Repeats a request with a key from before the backup. ``judge`` finds it if it is applied again."""
+        """Repeats a request with a key from before the backup. ``check`` finds it if it is applied again."""
         sent = self._old.answers[group].with_key
         for request in [entry.request for entry in restored if entry.request in sent][-1:]:
             payload, timer = sent[request]

@@ -1,7 +1,7 @@
 """A part of the workload ``service``: an operator drops a group and makes it again, often during a partition.
 
 Each answer of such a group tells its epoch. So clients know which of the groups with this name has answered. They use new
-handles and old ones, and judge rules 41 to 43.
+handles and old ones, and check rules 41 to 43.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ from paxos.testing.cluster import Violation
 from paxos.testing.faults import Fault
 from paxos.testing.simlinks import Links
 
-__all__ = ["RowChanges", "RowsCluster", "Write", "judge"]
+__all__ = ["RowChanges", "RowsCluster", "Write", "check"]
 
 KIND: Final = "desk"
 CARDS: Final = range(4)
@@ -53,7 +53,7 @@ class Desk(Replicated):
     by_badge = Index[Card]("cards", "badge", unique=True)
     coins: Table[int, int]
     stamped: Table[int, None]
-    sheet: Marks = ()  # the judge takes this attribute as the card with the key None
+    sheet: Marks = ()  # the checker takes this attribute as the card with the key None
 
     def __init__(self) -> None:
         self.cards.update({key: self.CARD(key) for key in CARDS})
@@ -84,7 +84,7 @@ class Write:
     """The answer that its caller got, or None."""
 
 
-def judge(writes: Sequence[Write], seen: Sequence[tuple[int | None, Marks]], last: Mapping[int | None, Marks]) -> None:
+def check(writes: Sequence[Write], seen: Sequence[tuple[int | None, Marks]], last: Mapping[int | None, Marks]) -> None:
     """Checks that the ``last`` marks of each key explain all answers, and all marks that reads have ``seen``."""
     for write in writes:
         counts = {last[key].count(write.number) for key in write.keys}
@@ -143,7 +143,7 @@ class RowChanges:
         self.hits = self._callers.hits
 
     async def run(self) -> None:
-        """Runs the workload until the faults end, and judges the rows. Raises Violation."""
+        """Runs the workload until the faults end, and checks the rows. Raises Violation."""
         sim, callers = self._sim, self._callers
         await asyncio.gather(
             callers.end_faults(), callers.upset_leaders(), self._begin_operations(), self._deploy(),
@@ -153,7 +153,7 @@ class RowChanges:
         late_requests = sim.connections.quiet_at - sim.loop.time()
         await asyncio.sleep(max(late_requests, REQUEST_SECONDS if callers.changing else 0) + 1)
         await callers.repeat("a change", partial(self._change, callers.at_nodes))
-        await callers.repeat("the last read", self._judge)
+        await callers.repeat("the last read", self._check)
 
     async def _deploy(self) -> None:
         sim, dice = self._sim, self._dice
@@ -274,7 +274,7 @@ class RowChanges:
             raise Violation("the attribute is gone")
         rows.append(sheet)
         marks = {row.key: _marks_of(row) for row in rows}
-        judge(answered, [], marks)
+        check(answered, [], marks)
         self._seen += marks.items()
         return rows
 
@@ -284,7 +284,7 @@ class RowChanges:
             raise Violation(f"a coin was lost or doubled: {coins}")
         return coins
 
-    async def _judge(self) -> None:
+    async def _check(self) -> None:
         tables = self._tables(self._callers.at_nodes, self._releases[-1])
         rows = await self._read(tables)
         await self._read_coins(tables)
@@ -292,7 +292,7 @@ class RowChanges:
         last = {row.key: _marks_of(row) for row in rows}
         if last != {row.key: _marks_of(row) for row in await self._read(tables)}:
             raise NotAvailable("a late write has arrived between the reads")
-        judge(self._writes, self._seen, last)
+        check(self._writes, self._seen, last)
         for card in [row.value for row in rows if isinstance(row.value, StampedCard)]:
             if card.stamps != tuple(mark for mark in card.marks if mark in stamped):
                 raise Violation(f"a change has erased a field of release 2: {card} lacks some of {sorted(stamped)}")

@@ -3,9 +3,9 @@
     outcome = run(Plan(), seed=7)
     assert outcome.violation is None
 
-``paxos.testing._judge`` checks every step. All replicas must get the same values and give the same results. After the
+``paxos.testing._checker`` checks every step. All replicas must get the same values and give the same results. After the
 last fault, each node must get a value chosen and all nodes must catch up, both within a limited time. At the end,
-``Workload.judge`` checks all answers to clients.
+``Workload.check`` checks all answers to clients.
 
 There are ten workloads. ``registers`` proposes bytes below the public API, and checks the protocol and its time limits.
 ``service`` uses the features above the protocol together, through the public API: see :mod:`campaign.service`.
@@ -40,7 +40,7 @@ from campaign.callback import Callback
 from campaign.client_calls import ClientCalls, ClientsCluster, few_places
 from campaign.events import Events, EventsCluster
 from campaign.inits import Inits
-from campaign.key_clients import KeyClient, judge_tables
+from campaign.key_clients import KeyClient, check_tables
 from campaign.leases import Leases, lease_of
 from campaign.long_logs import TRIMMED_WITHIN_SECONDS, logs_over_budget
 from campaign.many_groups import KIND, ManyGroups, groups_of, least_window
@@ -53,7 +53,7 @@ from campaign.row_changes import RowChanges, RowsCluster
 from campaign.service import Service, ServiceCluster
 from campaign.sites import has_links, links_of, round_trips
 from campaign.sql_writers import SqlCluster, SqlWriters
-from campaign.traffic import Meter, judge_burst
+from campaign.traffic import Meter, check_burst
 from campaign.undone_calls import straining_hosts
 from campaign.workload import Probe, Registers, Workload, machine_for
 from campaign.zones import ZONES, ZonedService, with_lost_zones
@@ -462,7 +462,7 @@ def _run_service(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives
         with _recorded(outcome, sim.cluster, sim.faults, inspect), straining_hosts(sim.cluster), small_pages(seed):
             run_with_restore(sim, service, live())
             if archives is not None:
-                archives.judge(sim.replaying_code(), lambda seconds: sim.run(asyncio.sleep(seconds)))
+                archives.check(sim.replaying_code(), lambda seconds: sim.run(asyncio.sleep(seconds)))
                 restore_archive(sim, service, archives)
         outcome.operations.update(service.hits + sim.connections.hits)
         _count_changes(outcome, moves, leases)
@@ -499,7 +499,7 @@ def _run_clients(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives
         with _recorded(outcome, sim.cluster, sim.faults, inspect):
             sim.run(live())
             if archives is not None:
-                archives.judge(sim.replaying_code(), lambda seconds: sim.run(asyncio.sleep(seconds)))
+                archives.check(sim.replaying_code(), lambda seconds: sim.run(asyncio.sleep(seconds)))
         outcome.operations.update(calls.hits + sim.connections.hits)
         _count_changes(outcome, moves, None)
 
@@ -580,15 +580,15 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None, archiv
             workload.start()
             cluster.run(plan.seconds)
             members = (_recovers if brief else _peace)(cluster, faults, workload, moves, groups)
-            workload.judge()
+            workload.check()
             if groups is not None:
-                groups.judge(members)
+                groups.check(members)
             if brief:  # parts of a large value may still be on their way
                 cluster.run_until(lambda: cluster.level(members), LEVEL_WITHIN_SECONDS)
-            judge_tables(members)
+            check_tables(members)
             if archives is not None:
                 code = dict.fromkeys(range(len(life.modes[0])), RestoredRegisters)
-                archives.judge({"": code, KIND: code}, cluster.run)
+                archives.check({"": code, KIND: code}, cluster.run)
             if seed % 10 == 8 and "wipe" in plan.kinds and not brief:
                 outcome.operations.update(Inits(seed).run())
         outcome.operations.update(workload.outcomes)
@@ -639,10 +639,10 @@ def _run_traffic(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives
             raise Violation(f"a node has no vote {LEVEL_WITHIN_SECONDS} s after all had caught up: {_states(living)}")
         cluster.run(CALM_SECONDS + round_trips(cluster, 10))
         if cluster.links:  # a single node has none
-            outcome.operations.update(judge_burst(cluster, dice, living))
-        workload.judge()
+            outcome.operations.update(check_burst(cluster, dice, living))
+        workload.check()
         if archives is not None:
-            archives.judge({"": RestoredRegisters}, cluster.run)
+            archives.check({"": RestoredRegisters}, cluster.run)
     outcome.operations.update(workload.outcomes)
 
 
@@ -841,7 +841,7 @@ def _serves(cluster: Cluster, workload: Workload, replicas: Sequence[SimReplica]
         calls.answered(SERVED_WITHIN_SECONDS + round_trips(cluster, 2 + calls.open), replicas)
         cluster.run(turn % 8 / 500)  # the next calls begin at another time between two heartbeats
     if cluster.links:
-        meter.judge_elections()
+        meter.check_elections()
 
 
 def _makes_checkpoints(cluster: Cluster, replicas: Sequence[SimReplica]) -> None:

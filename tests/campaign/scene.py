@@ -31,7 +31,7 @@ NOTICED_WITHIN_SECONDS: Final = 9.0
 
 
 class Scene:
-    """The users of one feature in one group, and their judge. All methods may raise Violation."""
+    """The users of one feature in one group, and their checker. All methods may raise Violation."""
 
     #: The share of its operations that a scene makes. It is lower if each one causes many commands.
     share: ClassVar[float] = 1.0
@@ -71,7 +71,7 @@ class Scene:
         ``here`` is the group at this node, and ``other`` is the group at another one.
         """
 
-    async def judge(self) -> None:
+    async def check(self) -> None:
         """Checks all that the users have seen."""
         raise NotImplementedError
 
@@ -99,7 +99,7 @@ class Scene:
     def served(self) -> list[Caller]:
         return list(filter(self.callers.can_be_served, self.callers.all))
 
-    def judge_loss(self, cursor: str | None, error: EventsLost) -> None:
+    def check_loss(self, cursor: str | None, error: EventsLost) -> None:
         """Checks that a node has dropped the event after a cursor. None: any event."""
         self.hits["events lost"] += 1
         if (0 if cursor is None else parse_cursor(cursor)[1]) >= self.sim.dropped_events(self.group):

@@ -4,7 +4,7 @@ All features run together. Clients call ``execute`` with and without keys, with 
 in parts. Each group has a typed state machine that uses the agreed time and timers. Tenants come and go. An operator
 deploys new code: see :mod:`campaign.restarts`.
 
-Each state machine lists all that it has applied. At the end, ``judge`` compares this list with the answers to clients.
+Each state machine lists all that it has applied. At the end, ``check`` compares this list with the answers to clients.
 
 The workload ``files`` is the same service with its state on disk: see :mod:`campaign.disk_ledgers` and :mod:`campaign.upgrades`.
 """
@@ -41,7 +41,7 @@ from campaign.ledgers import (
     Release,
     Stumble,
 )
-from campaign.long_logs import TALLY, THREAD_TALLY, Tally, ThreadTally, TroubledTenant, Troubles, judge_logs
+from campaign.long_logs import TALLY, THREAD_TALLY, Tally, ThreadTally, TroubledTenant, Troubles, check_logs
 from campaign.many_groups import Majorities
 from campaign.member_changes import REQUEST_SECONDS
 from campaign.poisoned_values import POISON, Poisoned, SkippingOperator
@@ -82,7 +82,7 @@ from paxos.testing.faults import Fault
 from paxos.testing.simcluster import SimCluster
 from paxos.testing.simlinks import Links
 
-__all__ = ["FIRST", "Answers", "Service", "ServiceCluster", "judge"]
+__all__ = ["FIRST", "Answers", "Service", "ServiceCluster", "check"]
 
 T = TypeVar("T")
 
@@ -120,15 +120,15 @@ class Answers:
     with_key: dict[str, tuple[bytes, bool]] = field(default_factory=dict)
     """The payload of each request with a key, and whether the request sets a timer."""
     entries: list[Entry] = field(default_factory=list)
-    """The entries of the group when it was last judged."""
+    """The entries of the group when it was last checked."""
     epoch: int = 0
-    """The epoch of the group when it was last judged."""
+    """The epoch of the group when it was last checked."""
 
     def saw(self, length: int) -> None:
         self.length = max(self.length, length)
 
 
-def _judge_steady_time(group: str, answers: Answers, entries: Sequence[Entry]) -> None:
+def _check_steady_time(group: str, answers: Answers, entries: Sequence[Entry]) -> None:
     """Checks all pairs of entries: a lease of any length that begins at one entry must not end early at a later one."""
     ahead, strictest = -math.inf, None  # the most by which the real time of a request was ahead of its steady time
     for entry in entries:
@@ -140,7 +140,7 @@ def _judge_steady_time(group: str, answers: Answers, entries: Sequence[Entry]) -
             ahead, strictest = lead, entry
 
 
-def judge(group: str, answers: Answers, entries: Sequence[Entry]) -> None:
+def check(group: str, answers: Answers, entries: Sequence[Entry]) -> None:
     """Checks the final entries of a group, and checks that they explain all answers."""
     applied: dict[str, Entry] = {}
     for entry in entries:
@@ -155,7 +155,7 @@ def judge(group: str, answers: Answers, entries: Sequence[Entry]) -> None:
     for before, after in itertools.pairwise(entries):
         if after.time < before.time or after.steady < before.steady:
             raise Violation(f"the time of group {group!r} goes back from {before} to {after}")
-    _judge_steady_time(group, answers, entries)
+    _check_steady_time(group, answers, entries)
     for result in answers.results:
         if result.place >= len(entries) or entries[result.place] != result:
             raise Violation(f"a client got {result}, but group {group!r} has no such entry")
@@ -322,7 +322,7 @@ class Service:
         self._calm_since = sim.seconds  # the time of the last fault, or of the last step of an operator
 
     async def run(self) -> None:
-        """Runs the workload until the faults end, and judges all groups. Raises Violation."""
+        """Runs the workload until the faults end, and checks all groups. Raises Violation."""
         clients = self._dice.choice([2, 3, 5])
         self._follow(FIRST)
         skipping = asyncio.create_task(self._skip_poisoned_values())
@@ -342,11 +342,11 @@ class Service:
         )  # fmt: skip
         if self.changing:
             await asyncio.sleep(REQUEST_SECONDS + 1)  # until then, the last requests may still change the members
-        await self._judge_all()  # while the troubled tenant still fails or hangs
+        await self._check_all()  # while the troubled tenant still fails or hangs
         await troubled.recover()
         if await self._follow_procedure():
             self._calm_since = self._sim.now
-            await self._judge_all()
+            await self._check_all()
         skipping.cancel()
         for subscriber in (self.subscribers or {}).values():
             subscriber.stop()
@@ -467,14 +467,14 @@ class Service:
             self.hits["keys repeated"] += 1
         elif chance < 0.4:
             try:
-                await self._execute(group, request, payload + b"other", request)  # ``judge`` finds it if it is applied
+                await self._execute(group, request, payload + b"other", request)  # ``check`` finds it if it is applied
             except KeyReused:
                 self.hits["keys reused"] += 1
             except (Refused, OutcomeUnknown):
                 self.hits["unknown"] += 1
 
     async def _give_up(self, group: str) -> None:
-        """Abandons a key while its call may be under way. ``judge`` finds it if the answer is wrong."""
+        """Abandons a key while its call may be under way. ``check`` finds it if the answer is wrong."""
         request, payload = self._new_request()
 
         async def call() -> None:
@@ -583,7 +583,7 @@ class Service:
             await asyncio.gather(*[self._strain(group, node, dice) for _ in range(dice.choice([1, 1, 2]))])
 
     async def _strain(self, group: str, node: int, dice: random.Random) -> None:
-        """Makes one such call. With a key it is made twice, and ``judge`` finds it if only one of both fails."""
+        """Makes one such call. With a key it is made twice, and ``check`` finds it if only one of both fails."""
         name, payload = self._new_request()
         request = f"{EMITS}{STRAINED} {name}"
         strain = STRAINS[request] = Strain([dice.choice(FATES) for _ in range(dice.choice([1, 1, 3]))])
@@ -604,7 +604,7 @@ class Service:
         self.hits["calls that have run again"] += strain.runs > 1
 
     async def _peek(self) -> None:
-        """Makes stale reads at all nodes. ``judge`` finds it if one shows an entry of a write set that turns out void."""
+        """Makes stale reads at all nodes. ``check`` finds it if one shows an entry of a write set that turns out void."""
         sim, dice = self._sim, random.Random(f"peek {self._sim.seed}")
         while sim.now < sim.seconds:
             await asyncio.sleep(dice.expovariate(5))
@@ -900,12 +900,12 @@ class Service:
             await handle.read(AnyLedger.length())
             await handle.admin.checkpoint()
 
-    async def _judge_all(self) -> None:
+    async def _check_all(self) -> None:
         if self._connected is not None:  # a late request of the client may still change the states
             await asyncio.sleep(max(self._sim.connections.quiet_at - self._sim.loop.time(), 0) + LONGEST_CALL_SECONDS)
-        await asyncio.gather(*map(self._judge, self.groups))
-        await judge_logs(self._sim)
-        self.state_faults.judge()
+        await asyncio.gather(*map(self._check, self.groups))
+        await check_logs(self._sim)
+        self.state_faults.check()
 
     def hosts(self, group: str) -> list[int]:
         """Returns the ids of the voters of a group, except those that cannot start because their log is damaged."""
@@ -932,7 +932,7 @@ class Service:
         if len(voters) not in counts or not voters <= members or not info or info[0].joining or info[0].leaving:
             raise NotAvailable(f"the group must have {counts} of the voters {members}, but it is {info}")
 
-    async def _judge(self, group: str) -> None:
+    async def _check(self, group: str) -> None:
         """Checks that each voter of a group serves the new rules, and that all voters have the same correct state."""
         name = f"r{next(self._requests)}"
 
@@ -967,16 +967,16 @@ class Service:
             if other != entries:
                 ours, theirs = next(pair for pair in itertools.zip_longest(entries, other) if pair[0] != pair[1])
                 raise Violation(f"group {group!r} has {ours} on node {first}, but {theirs} on node {node}")
-        judge(group, self.answers[group], entries)
+        check(group, self.answers[group], entries)
         if self.subscribers and group in self.subscribers:
-            await self.subscribers[group].judge([entry.request for entry in entries])
+            await self.subscribers[group].check([entry.request for entry in entries])
         if self._sim.on_disk:
-            await self.repeat(group, "the kept results and events", partial(self._judge_kept, group, entries))
+            await self.repeat(group, "the kept results and events", partial(self._check_kept, group, entries))
         self.answers[group].entries = list(entries)
-        await self.repeat(group, "the check of the releases", partial(self.deployments.judge, group))
+        await self.repeat(group, "the check of the releases", partial(self.deployments.check, group))
         self.hits["timers"] += sum(not entry.request for entry in entries)
 
-    async def _judge_kept(self, group: str, entries: Sequence[Entry]) -> None:
+    async def _check_kept(self, group: str, entries: Sequence[Entry]) -> None:
         """Checks that each voter has all results of keys, and all events. No replay brings them back to a state on disk."""
         sent = self.answers[group].with_key
         keyed = [entry for entry in entries if entry.request in sent]
@@ -990,4 +990,4 @@ class Service:
                     raise Violation(f"node {node} gives {result!r} for the key of {entry} in group {group!r}")
             self.hits["kept results checked"] += len(keyed)
             if self.subscribers and group in self.subscribers:
-                await self.subscribers[group].judge_kept(f"node {node}", handle, [entry.request for entry in entries])
+                await self.subscribers[group].check_kept(f"node {node}", handle, [entry.request for entry in entries])

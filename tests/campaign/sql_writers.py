@@ -71,7 +71,7 @@ class State(NamedTuple):
 
 
 class History:
-    """The judge of one database. All methods may raise Violation."""
+    """The checker of one database. All methods may raise Violation."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -122,7 +122,7 @@ class History:
             )
         return write_lock
 
-    def judge(self) -> None:
+    def check(self) -> None:
         """Checks that no refused commit was applied, and that no writer has passed another one. Each owner asks only once."""
         for position, base in self._bases.items():
             if base in self._refused:
@@ -152,19 +152,19 @@ class SimDatabase(Database):
 
     @override
     def snapshot(self, writer: SnapshotWriter) -> Callable[[], None]:
-        """Judges the pages of each checkpoint. A backup is a copy of one."""
+        """Checks the pages of each checkpoint. A backup is a copy of one."""
         copy: Any = io.BytesIO()
         write, start = super().snapshot(copy), 4 + len(self._state.encoded())
         pages = self._sim.pages.get(self._state.base, ())
 
-        def judged() -> None:
+        def check_pages() -> None:
             write()
             if not copy.getvalue().startswith(b"".join(pages), start):
                 raise Violation("a checkpoint of a database has wrong pages")
-            self._sim.disk.hits["checkpoints judged"] += bool(pages)
+            self._sim.disk.hits["checkpoints checked"] += bool(pages)
             writer.write(copy.getvalue())
 
-        return judged
+        return check_pages
 
 
 class SqlCluster(CallersCluster):
@@ -226,7 +226,7 @@ class SqlWriters:
         self._huge = dice.random() < 0.1  # whether a transaction may have more pages than one instance can merge
 
     async def run(self) -> None:
-        """Runs the workload until the faults end, and judges all databases. Raises Violation."""
+        """Runs the workload until the faults end, and checks all databases. Raises Violation."""
         sim, callers = self._sim, self._callers
         state_faults = StateFaults(sim, self.hits, sim.disk.damage, sim.disk.fill)
         await asyncio.gather(
@@ -235,8 +235,8 @@ class SqlWriters:
         )  # fmt: skip
         await callers.finish()
         await asyncio.sleep(max(sim.connections.quiet_at - sim.loop.time(), REQUEST_SECONDS * callers.changing))
-        await asyncio.gather(*map(self._judge, callers.groups))
-        state_faults.judge()
+        await asyncio.gather(*map(self._check, callers.groups))
+        state_faults.check()
         if not callers.changing:
             await sim.settle()
 
@@ -390,7 +390,7 @@ class SqlWriters:
 
     # -- after the last fault
 
-    async def _judge(self, group: str) -> None:
+    async def _check(self, group: str) -> None:
         """Checks that a new writer gets the write lock in time, and that all nodes have the newest state."""
         sim, callers, history = self._sim, self._callers, self._histories[group]
 
@@ -405,4 +405,4 @@ class SqlWriters:
         for replica in sim.cluster.replicas:
             if replica.damaged is None and not callers.changing:
                 await callers.repeat(f"a read of group {group!r} at node {replica.id}", partial(read, replica.id))
-        history.judge()
+        history.check()

@@ -60,7 +60,7 @@ class StateFaults:
                 dice.choice(faults)(*dice.choice(states))
         self._hits["states set back"] += sum(replica.folder.set_back for replica in sim.cluster.replicas)
 
-    def judge(self) -> None:
+    def check(self) -> None:
         """Checks that no node has set a sound state aside. Its repair would hide the bug from all other checks."""
         if any(self._sim.faults.hits[kind] for kind in GROUPS["rot"]):
             return  # a state goes with its log

@@ -1,6 +1,6 @@
 """A part of the workload ``events``: subscribers at nodes and at clients.
 
-Each event has its place in a list of its state machine. A subscriber notes the places that it gets. At the end, ``judge_reading``
+Each event has its place in a list of its state machine. A subscriber notes the places that it gets. At the end, ``check_reading``
 compares these notes with the list.
 """
 
@@ -28,7 +28,7 @@ from paxos.testing.cluster import Violation
 from paxos.typed.commands import command, query
 from paxos.typed.replicated import Replicated
 
-__all__ = ["BytesHerald", "Herald", "Item", "Reading", "Subscribers", "judge_reading"]
+__all__ = ["BytesHerald", "Herald", "Item", "Reading", "Subscribers", "check_reading"]
 
 TOPICS: Final = "news/a/1", "news/a/2", "news/ab", "news/b"
 #: This topic gets no events during the faults.
@@ -140,7 +140,7 @@ class Reading:
         self.cursor = event.cursor
 
 
-def judge_reading(reading: Reading, items: Sequence[Item]) -> None:
+def check_reading(reading: Reading, items: Sequence[Item]) -> None:
     """Checks that no event is lost, doubled or out of order."""
     places = [place for place, item in enumerate(items) if item.topic.startswith(reading.prefix)]
     if reading.first is None:
@@ -256,7 +256,7 @@ class Subscribers(Scene):
                 each.reading, each.events = reading, events
                 await self._take(each, reading, events)
         except EventsLost as error:
-            self.judge_loss(events.cursor, error)
+            self.check_loss(events.cursor, error)
             each.reading = None
         except NotAvailable:
             each.errors += 1
@@ -349,7 +349,7 @@ class Subscribers(Scene):
             self.until(silent, NOTICED_WITHIN_SECONDS + HOLD_SECONDS),
         )
 
-    async def _judge_cursors(self) -> None:
+    async def _check_cursors(self) -> None:
         """Checks that the cursors advance while only another topic gets events. Else a quiet topic would become too late."""
         await self.probe(SERVED_WITHIN_SECONDS)
         await self.surely("a command", lambda handle: handle.execute(Herald.announce(self._items(["other"]), 0)))
@@ -362,15 +362,15 @@ class Subscribers(Scene):
 
         await self.until(behind, HOLD_SECONDS + 1)
 
-    async def judge(self) -> None:
+    async def check(self) -> None:
         if self.dice.random() < 0.15:
-            await self._judge_cursors()
+            await self._check_cursors()
         self.end()  # the last read must have all that they have got
         _, items = await self.surely("the last read", lambda handle: handle.read(Herald.since(0)))
         if bad := [item for item in items if item.refused]:
             raise self.violation(f"the calls with the bad events {bad} were not undone")
         try:
             for reading in self._readings:
-                judge_reading(reading, items)
+                check_reading(reading, items)
         except Violation as error:
             raise self.violation(str(error)) from error

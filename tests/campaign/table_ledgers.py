@@ -1,6 +1,6 @@
 """A part of the workload ``service``: in some runs the ledgers have more tables, and their schema changes (rules 38, 77 and 79).
 
-The judge of the service compares the entries with the answers. All other rows, the attributes and the effects follow from these
+The checker of the service compares the entries with the answers. All other rows, the attributes and the effects follow from these
 entries, and each read checks that. So any trace of a command that was undone ends the run. So does a value that another
 release has changed or lost: each release checks all that it has ever written.
 """

@@ -1,4 +1,4 @@
-"""Loads that fill the links of a cluster of ``Registers``, and their judges: bytes, elections and reads."""
+"""Loads that fill the links of a cluster of ``Registers``, and their checkers: bytes, elections and reads."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from campaign.sites import round_trips
 from paxos.errors import PaxosError, Refused
 from paxos.testing.cluster import SECOND, Cluster, SimReplica, Violation
 
-__all__ = ["Loop", "Meter", "judge_burst"]
+__all__ = ["Loop", "Meter", "check_burst"]
 
 #: A node may get this many times the bytes of the values.
 OVERHEAD_FACTOR: Final = 1.2
@@ -92,7 +92,7 @@ class Loop:
 
 
 class Meter:
-    """Judges what the nodes send from now on."""
+    """Checks what the nodes send from now on."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -104,12 +104,12 @@ class Meter:
     def seconds(self) -> float:
         return (self._cluster.now - self._begun) / SECOND
 
-    def judge_elections(self) -> None:
+    def check_elections(self) -> None:
         """Checks that the leadership of each group has only moved by hand-overs."""
         if self._cluster.world.counts()["unasked"] != self._unasked:
             raise Violation("without a fault, a node has begun an election")
 
-    def judge_bytes(self, needed: int) -> None:
+    def check_bytes(self, needed: int) -> None:
         """Checks that no node was sent much more than the ``needed`` bytes."""
         carried = self._cluster.carried() - self._carried
         for replica in self._cluster.replicas:
@@ -124,8 +124,8 @@ class Meter:
                 )
 
 
-def judge_burst(cluster: Cluster, dice: random.Random, replicas: Sequence[SimReplica]) -> Counter[str]:
-    """Proposes many bytes at once at one node of a calm cluster, while all nodes read. Returns what it has judged."""
+def check_burst(cluster: Cluster, dice: random.Random, replicas: Sequence[SimReplica]) -> Counter[str]:
+    """Proposes many bytes at once at one node of a calm cluster, while all nodes read. Returns what it has checked."""
     total, callers = dice.choice([200_000, 400_000]), dice.choice([1, 4, 40])
     writer, ballots = dice.choice(replicas), cluster.world.ballots
     # The values may cross two links, one after the other. Their windows need some round trips to open.
@@ -140,13 +140,13 @@ def judge_burst(cluster: Cluster, dice: random.Random, replicas: Sequence[SimRep
     prompt = [Loop(replica) for replica in replicas]
     for loop in late + prompt:
         loop.finish()
-    meter.judge_elections()
+    meter.check_elections()
     if cluster.world.ballots != ballots or writer.status().leader_id != leader:
         return Counter(["bursts with a hand-over"])  # the new leader sends the open values again
-    meter.judge_bytes(total)
+    meter.check_bytes(total)
     if late or max(loop.slowest() for loop in prompt) > round_trips(cluster, 3) + 0.01:
         raise Violation(
             f"a burst of {total:,} bytes at node {writer.id} has held up calls for {meter.seconds:.2f} s, but the links "
             f"need at most {within:.2f} s"
         )
-    return Counter(["bursts judged"])
+    return Counter(["bursts checked"])

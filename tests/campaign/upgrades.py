@@ -1,6 +1,6 @@
-"""A part of the workload ``files``: an operator who upgrades the ledgers of bytes, and the judge of their versions (rule 38).
+"""A part of the workload ``files``: an operator who upgrades the ledgers of bytes, and the checker of their versions (rule 38).
 
-Each entry names the release that has made it. The judge knows only what the operator has done, and when.
+Each entry names the release that has made it. The checker knows only what the operator has done, and when.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from paxos.testing.cluster import SimReplica, Violation
 if TYPE_CHECKING:
     from campaign.service import Service, ServiceCluster
 
-__all__ = ["Upgrades", "Version", "judge_releases"]
+__all__ = ["Upgrades", "Version", "check_releases"]
 
 
 @dataclass(slots=True)
@@ -32,7 +32,7 @@ class Version:
     latest: float = math.inf
 
 
-def judge_releases(
+def check_releases(
     group: str,
     versions: Sequence[Version],
     entries: Sequence[Entry],
@@ -83,11 +83,11 @@ class Upgrades:
         self.versions = [Version(each.release) for each in old.versions]
         await self._upgrade(self.last)
 
-    async def judge(self, group: str) -> None:
+    async def check(self, group: str) -> None:
         answers, versions = self._service.answers[group], self.versions
         if group:  # a leader that is cut off hears of an upgrade late. A kind without groups needs no upgrade
             versions = [Version(each.release, each.earliest if self.varied else -math.inf) for each in versions]
-        judge_releases(group, versions, answers.entries, answers.asked, answers.answered)
+        check_releases(group, versions, answers.entries, answers.asked, answers.answered)
 
     async def _upgrade(self, release: int) -> None:
         version = await self._service.repeat("", "upgrade()", partial(self._try_upgrade, 2))

@@ -1,6 +1,6 @@
 """A key-value workload for simulated clusters. Each client calls one operation at a time and records the result.
 
-The state machine has one register for each key. Every value is different, so ``judge`` can check the result of each
+The state machine has one register for each key. Every value is different, so ``check`` can verify the result of each
 value, and notices if a value is applied twice.
 """
 
@@ -394,7 +394,7 @@ class Workload:
         self.told.append((value, result))
         self.saw(instance)
 
-    def judge(self) -> None:
+    def check(self) -> None:
         """Checks every answer with state machines that apply the log alone.
 
         So the order of the log explains all answers. This order also agrees with the times of the operations: a value

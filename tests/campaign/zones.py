@@ -149,4 +149,4 @@ class ZonedService(Service):
             sim.faults.held.discard(node)
             sim.faults.revive(sim.cluster.replicas[node - 1])
         self._calm_since = sim.now
-        self.hits["zones: losses judged"] += 1
+        self.hits["zones: losses checked"] += 1

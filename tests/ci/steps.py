@@ -39,7 +39,7 @@ def compiled(*folders: str) -> tuple[str, ...]:
 def mutated(suffix: str) -> tuple[str, ...]:
     """The files that the first mutants of the rules change, and those that define and hunt mutants."""
     files = {f"paxos/{mutant.file}" for mutant in FIRST_OF_EACH_RULE if mutant.file.endswith(suffix)}
-    return *sorted(files), *JUDGES, "tests/proof/*mutant*.py", "tests/proof/mutating.py", "tests/proof/hunt.py"
+    return *sorted(files), *CHECKERS, "tests/proof/*mutant*.py", "tests/proof/mutating.py", "tests/proof/hunt.py"
 
 
 INSTALL: Final = "sh .ci/programs --install"
@@ -77,7 +77,7 @@ ALWAYS: Final = [*FIRST, *BACKGROUND, *FOREGROUND, WHEEL]
 
 CYTHON: Final = ("setup.py", *compiled("paxos"))
 CORE: Final = ("paxos/_core.pyx", "paxos/_core.pxd", *compiled("paxos/native/protocol"))
-JUDGES: Final = compiled("paxos/testing", "tests/proof")
+CHECKERS: Final = compiled("paxos/testing", "tests/proof")
 #: The code that depends on the internals of Python.
 INTERNALS: Final = (
     *compiled("paxos/machine", "paxos/typed"), "paxos/machine/inspection.py", "paxos/typed/codec/hints.py",
@@ -111,10 +111,10 @@ LONG: Final = [
     Step("explore-core", 130, f'{PROOFS} PART="not nightly" TESTS={EXPLORED_CORE}',
          (*CORE, *compiled("tests/proof"), "tests/proof/explore.py", EXPLORED_CORE)),
     Step("search-core", 200, f'{PROOFS} PART="not nightly" TESTS="{" ".join(SEARCHED_CORE)}"',
-         (*CORE, *JUDGES, "tests/proof/explore.py", "tests/proof/explore_changes.py", "tests/proof/adversary.py",
+         (*CORE, *CHECKERS, "tests/proof/explore.py", "tests/proof/explore_changes.py", "tests/proof/adversary.py",
           "tests/proof/schedules.py", "tests/proof/search.py", *SEARCHED_CORE)),
     Step("explore-nodes", 150, f'{PROOFS} PART="not nightly" TESTS={EXPLORED_NODES}',
-         (*CORE, *JUDGES, *compiled("paxos/native/engine", "paxos/native/log"), "paxos/group/checks/*.py",
+         (*CORE, *CHECKERS, *compiled("paxos/native/engine", "paxos/native/log"), "paxos/group/checks/*.py",
           "paxos/group/members/*.py", "paxos/group/system/**/*.py", "paxos/group/tasks/*.py",
           "tests/proof/bare_nodes.py", "tests/proof/explore_*.py", EXPLORED_NODES)),
     Step("explore-write-sets", 200, f'{PROOFS} PART="not nightly" TESTS={EXPLORED_WRITE_SETS}',

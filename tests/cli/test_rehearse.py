@@ -234,7 +234,7 @@ def test_a_typed_class_gets_the_verdict_of_a_node_at_each_location(rehearse: Reh
     def found(status: int, app: str, place: list[str], field: str) -> list[Any]:
         return [rehearse(status, app, *more, place=place)["groups"][0][field] for more in ([], ["--kind", "bank"])]
 
-    def judge(place: list[str]) -> None:
+    def check_place(place: list[str]) -> None:
         assert found(0, "OldBank", place, "is_new_class") == [False, False]
         assert found(0, "Bank", place, "is_new_class") == [True, True]
         for app, words in violations.items():
@@ -253,9 +253,9 @@ def test_a_typed_class_gets_the_verdict_of_a_node_at_each_location(rehearse: Reh
                 node.admin.backup(backup[1])
             for group in groups:
                 group.execute(OldBank.deposit(amount))
-        judge(at)
-    judge(backup)
-    judge(path)
+        check_place(at)
+    check_place(backup)
+    check_place(path)
     assert "too \\x1b rich" in printed(1, "inspect", "rehearse", *path, "--app", f"{__name__}:FailsOnRealState")
     with opened(Wider) as node:
         for group in node, node.group("a"):

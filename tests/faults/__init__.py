@@ -1,1 +1,1 @@
-"""``make faults``: real processes under faults, judged by Porcupine. See docs/internals/simulation.md."""
+"""``make faults``: real processes under faults, checked by Porcupine. See docs/internals/simulation.md."""

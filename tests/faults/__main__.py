@@ -1,4 +1,4 @@
-"""Runs clusters of real processes under faults, and lets Porcupine judge what their callers have seen.
+"""Runs clusters of real processes under faults, and lets Porcupine check what their callers have seen.
 
 It needs Linux and Go. Partitions also need root and ip. The exit status is 0 only if all checks have passed.
 """
@@ -21,12 +21,12 @@ from pathlib import Path
 
 import netns
 import shim
-from faults import judge
+from faults import checker
 from faults.life import Life
 from faults.machines import ZONES, Machines, make_releases
 from faults.rounds import FAULTS, NEED_ZONES, PARTITIONS, PROCEDURES, play
 
-#: A cluster is judged after so many seconds, or when it has no addresses left for new machines. Then a new one begins.
+#: A cluster is checked after so many seconds, or when it has no addresses left for new machines. Then a new one begins.
 LIFE_SECONDS = 180
 MACHINES = 10
 
@@ -64,7 +64,7 @@ class Deck:
 
 
 def prepare(folder: Path) -> None:
-    judge.build(folder)
+    checker.build(folder)
     shim.build(folder)
     make_releases(folder)
 
@@ -163,7 +163,7 @@ def main() -> None:
         run(folder, given, counts)
     except KeyboardInterrupt:
         shutil.rmtree(folder, ignore_errors=True)
-        sys.exit("interrupted: the last cluster was not judged")
+        sys.exit("interrupted: the last cluster was not checked")
     except AssertionError as error:
         sys.exit(f"{error}\nFAILED with seed {given.seed}. {folder} has the histories, the logs and the data.")
     finally:

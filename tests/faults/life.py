@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 import paxos.sql
-from faults import judge, sql_callers
+from faults import checker, sql_callers
 from faults.history import ACKNOWLEDGED, FINAL, HOLD, SLOW, History, present_part
 from faults.machines import CALLERS, DEADLINE, GROUPS, PLACED, ROLES, TYPED, ZONES, Machine, Machines, group_of, kill
 from paxos.group.system.marked_machines import MOST_REPAIRS
@@ -73,7 +73,7 @@ class Life:
         self.revive()
         self.wait(lambda: self.without_write(self.machines), "each caller writes")
         self.wait(self.without_news, "stale reads of the database show new data")
-        models = set(judge.CONTROLS)
+        models = set(checker.CONTROLS)
         self.wait(lambda: models - {call.model for call in self.history.read() if call.writes}, "each model is written")
 
     def without_vote(self) -> list[str]:
@@ -183,7 +183,7 @@ class Life:
                 self.counts["calls in bursts"][f"{call.kind}, {call.outcome}"] += 1
             if call.kind == "long":
                 self.counts["long calls"]["failed" if call.note.startswith("CommandFailed") else call.outcome] += 1
-        judge.judge(self.cluster.base.parent / "porcupine", calls, self.cluster.base, self.counts)
+        checker.check(self.cluster.base.parent / "porcupine", calls, self.cluster.base, self.counts)
 
     def operate(self, what: str, order: Callable[[paxos.SyncClient], Any]) -> None:
         """Repeats the call of an operator at node after node, until it succeeds."""

@@ -145,7 +145,7 @@ class Typed(Caller):
         if call.outcome == ACKNOWLEDGED and self.choose.random() < 0.5:
             with self.attempt("ticket"):
                 stored = await self.group.read(self.machine.ticket(call.item), timeout=3)
-                # Porcupine judges lost writes.
+                # Porcupine finds lost writes.
                 assert stored in (ticket, None), f"the call {call.token} has returned {ticket}, but stored {stored}"
 
     async def settle(self, call: Call, command: Any) -> tuple[list[str], app.Ticket]:

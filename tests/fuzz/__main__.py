@@ -160,7 +160,7 @@ def fuzz(name: str, limits: list[str], planted: bool, save: bool, large: bool) -
 )
 @click.option("--save", is_flag=True, help="Afterwards, minimise the known inputs into tests/fuzz/corpus.")
 @click.option("--planted", is_flag=True, help="Put a bug into a copy of the library. The target must find it in 600 s.")
-@click.option("--large", is_flag=True, help="Use inputs of up to 1 MiB, for the targets that judge time and memory.")
+@click.option("--large", is_flag=True, help="Use inputs of up to 1 MiB, for the targets that check time and memory.")
 def main(names: tuple[str, ...], seconds: int | None, runs: int | None, save: bool, planted: bool, large: bool) -> None:
     """Fuzzes the named targets, or all of them. A later run continues with the inputs of earlier runs.
 

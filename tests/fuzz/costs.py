@@ -1,4 +1,4 @@
-"""Judges the time and the memory that one input takes, and makes large inputs from small ones."""
+"""Checks the time and the memory that one input takes, and makes large inputs from small ones."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def stretched(data: bytes) -> bytes:
     return data[:at] + part * (room // len(part)) + data[at:]
 
 
-def judged(target: Callable[[bytes], None], memory: Any, large: bool) -> Callable[[bytes], None]:
+def with_cost_check(target: Callable[[bytes], None], memory: Any, large: bool) -> Callable[[bytes], None]:
     """Returns a target that also fails if an input is too expensive. ``memory`` is the module ``_memory``."""
 
     def run(data: bytes) -> None:

@@ -40,12 +40,12 @@ def fuzz_python(harness: str, name: str, counted: list[str], large: bool, words:
             importlib.import_module(module)
     from fuzz import _memory, costs  # not earlier, because it imports the library
 
-    judged = costs.judged(target, _memory, large)
+    checked = costs.with_cost_check(target, _memory, large)
 
     def run(data: bytes) -> None:
         if hasattr(target, "prepare"):
             target.prepare()
-        judged(data)
+        checked(data)
 
     gc.freeze()  # a collection of all modules would count as the time of one input
     atheris.Setup(words, run)

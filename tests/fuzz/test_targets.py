@@ -56,7 +56,7 @@ def test_only_a_large_input_may_be_expensive(
     seconds: int, growth: int, text: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(costs, "time", SimpleNamespace(process_time=itertools.count(0, seconds).__next__))
-    run = costs.judged(len, SimpleNamespace(begin=int, growth=lambda: growth), large=False)
+    run = costs.with_cost_check(len, SimpleNamespace(begin=int, growth=lambda: growth), large=False)
     run(bytes(costs.LARGE_BYTES))
     with pytest.raises(AssertionError, match=text):
         run(b"short")

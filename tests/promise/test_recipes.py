@@ -36,7 +36,7 @@ def differences(name: str, kind: Any) -> Iterator[str]:
         then, now = recorded.interface, interface(kind)
         known = KindClasses(1, (0,), {release: RecordedClass(1, then["description"])}, union=then["description"])
         try:
-            Schema({0: kind}).judge("", known)
+            Schema({0: kind}).validate("", known)
         except paxos.SchemaDiffers as error:
             yield str(error)
         for key, _ in sorted(then["schema"].items() - now["schema"].items()):

@@ -1,7 +1,7 @@
 # cython: language_level=3
 """Bare cores with a disk and a network in memory. Nothing happens by itself: each public method is one move of a schedule.
 
-The judge of the simulator checks each durable record, each frame, each chosen value, each lease and each restart. This module
+The safety checker checks each durable record, each frame, each chosen value, each lease and each restart. This module
 adds only what callers see, because it stands in for them: the outcomes of their proposals, and the indexes of their reads.
 
 A move that is not possible does nothing. So any part of a schedule can be played, and a failure can shrink.
@@ -37,9 +37,9 @@ from paxos.native.protocol._types cimport (
     ValueHead, WRITE_SETS_ID, ballot_compare, bit, incarnation_tag_of, is_quorum, value_new, voters_at,
 )
 from paxos.testing cimport _world
-from paxos.testing._judge cimport (
-    Judge, judge_chosen, judge_found, judge_free, judge_init, judge_installed, judge_leadership, judge_lease, judge_lost,
-    judge_of, judge_record, judge_replica, judge_sent, judge_sent_under_lease,
+from paxos.testing._checker cimport (
+    SafetyChecker, checker_chosen, checker_found, checker_free, checker_init, checker_installed, checker_leadership,
+    checker_lease, checker_lost, checker_of, checker_record, checker_replica, checker_sent, checker_sent_under_lease,
 )
 from proof._rare_states cimport rare_effect, rare_frame, rare_recent, rare_start
 
@@ -262,8 +262,8 @@ cdef class Node:
 cdef class BareCluster:
     cdef readonly tuple nodes
     cdef readonly uint64_t steps
-    cdef Judge main
-    cdef Judge *judge               # that of the group
+    cdef SafetyChecker main
+    cdef SafetyChecker *checker     # that of the group
     cdef Options options
     cdef Membership first
     cdef LinkState links[32]
@@ -281,9 +281,9 @@ cdef class BareCluster:
         if not (voters and nodes <= MOST_NODES and 0 < alpha < ALPHA and 0 < window <= ALPHA):
             raise ValueError(f"a cluster has a voter, at most {MOST_NODES} nodes, and a window and an alpha from 1 to {ALPHA - 1}")
         cdef uint32_t first_voters = _mask(voters, nodes), slow = _mask(slow_clocks, nodes)
-        judge_init(&self.main, nodes, first_voters)
+        checker_init(&self.main, nodes, first_voters)
         self.main.alpha = alpha
-        self.judge = judge_of(&self.main, named)
+        self.checker = checker_of(&self.main, named)
         self.options.group, self.options.window, self.options.priority = named, window, 1
         self.options.batch_bytes, self.options.batch_values, self.options.queue_bytes = 1 << 20, 4, 1 if small_queue else 1 << 20
         self.options.heartbeat, self.options.resend = 50 * MS, 100 * MS
@@ -310,7 +310,7 @@ cdef class BareCluster:
         rare_recent()
 
     def __dealloc__(self):
-        judge_free(&self.main)
+        checker_free(&self.main)
 
     # ---- what the search sees
 
@@ -320,7 +320,7 @@ cdef class BareCluster:
 
     @property
     def chosen(self):
-        return self.judge.chosen_count
+        return self.checker.chosen_count
 
     def holds_lease(self, Node n):
         return self._clock(n) < n.lease_until
@@ -350,16 +350,16 @@ cdef class BareCluster:
         return self.now + n.drift * (self.now // DRIFT_DIVISOR)
 
     cdef _identify(self, Node n, bint founds):
-        """Shows the judge the records with which an engine begins a log: the incarnation, and the formation."""
+        """Shows the checker the records with which an engine begins a log: the incarnation, and the formation."""
         cdef RecordIdentity identity = RecordIdentity(n.incarnation(), n.incarnation(), n.id, 0)
         cdef Form form = Form(0, SIGNATURE, self.first.alpha, self.first.count if founds else 0)
         cdef bytes formation = (<char *>&form)[:sizeof(Form)] + (<char *>self.first.members)[:form.count * sizeof(Member)]
         cdef Record head
         memset(&head, 0, sizeof(Record))
         head.type = RECORD_IDENTITY
-        judge_record(&self.main, n.id - 1, False, &head, <const uint8_t *>&identity)
+        checker_record(&self.main, n.id - 1, False, &head, <const uint8_t *>&identity)
         head.type = RECORD_FORMATION
-        judge_record(&self.main, n.id - 1, False, &head, <const uint8_t *><const char *>formation)
+        checker_record(&self.main, n.id - 1, False, &head, <const uint8_t *><const char *>formation)
 
     cdef _start(self, Node n):
         cdef Written w
@@ -378,8 +378,8 @@ cdef class BareCluster:
                 result = replica_restore(n.core, w.head.type, w.head.instance, <const uint8_t *><const char *>w.body, w.head.size)
         out_clear(&n.core.out)
         if result != 0:
-            judge_found(self.judge, "a node cannot restore its own log (rule 14)", n.id - 1, n.core.chosen)
-        judge_replica(self.judge, n.id - 1, n.core)
+            checker_found(self.checker, "a node cannot restore its own log (rule 14)", n.id - 1, n.core.chosen)
+        checker_replica(self.checker, n.id - 1, n.core)
         rare_start(n.core)
         if base is None and self.options.group != 0:
             replica_base_again(n.core, self._clock(n))
@@ -412,15 +412,16 @@ cdef class BareCluster:
     cdef _persist(self, Node n, uint32_t count):
         cdef Written w
         for w in n.unsynced[:count]:
-            judge_record(self.judge, n.id - 1, False, &w.head, <const uint8_t *><const char *>w.body)
+            checker_record(self.checker, n.id - 1, False, &w.head, <const uint8_t *><const char *>w.body)
             n.disk.append(w)
         del n.unsynced[:count]
 
     cdef _send(self, Letter letter):
         cdef Node n = letter.sender
-        judge_sent(&self.main, n.id - 1, n.starts + 1000 * n.losses, <const uint8_t *>letter.frame(), len(letter.data), NULL)
+        checker_sent(&self.main, n.id - 1, n.starts + 1000 * n.losses, <const uint8_t *>letter.frame(),
+                     len(letter.data), NULL)
         if self._clock(n) < n.lease_until:
-            judge_sent_under_lease(self.judge, n.id - 1, n.core.chosen, letter.frame())
+            checker_sent_under_lease(self.checker, n.id - 1, n.core.chosen, letter.frame())
         self.wire.append(letter)
         self.sent.append(letter)
 
@@ -431,7 +432,7 @@ cdef class BareCluster:
         cdef Node each
         self.steps += 1
         if r.broken != NULL and not _world.invariants_ignored:
-            judge_found(self.judge, b"the invariant %s is broken" % <bytes>r.broken, n.id - 1, r.chosen)
+            checker_found(self.checker, b"the invariant %s is broken" % <bytes>r.broken, n.id - 1, r.chosen)
         n.lease_until = leadership_lease(r)
         while i < r.out.count and not self.main.failed:     # the answer to a LEARN adds an effect
             rare_effect(r, &r.out.effects[i])
@@ -440,7 +441,7 @@ cdef class BareCluster:
         out_clear(&r.out)
         for each in self.nodes:
             if self._clock(each) < each.lease_until:
-                judge_lease(self.judge, each.id - 1, each.core.chosen, leased)
+                checker_lease(self.checker, each.id - 1, each.core.chosen, leased)
                 leased = True
 
     cdef _effect(self, Node n, Effect e):
@@ -451,27 +452,29 @@ cdef class BareCluster:
         elif e.type == EFFECT_LOG:
             n.unsynced.append(_written(r, &e))
         elif e.type == EFFECT_CHOSEN:
-            if e.instance == self.judge.chosen_count and e.value.kind == VALUE_BATCH:
+            if e.instance == self.checker.chosen_count and e.value.kind == VALUE_BATCH:
                 self._note_chunks(index, e.instance, e.value)
-            judge_chosen(self.judge, index, r, e.instance, <uint32_t>e.after, e.value)
+            checker_chosen(self.checker, index, r, e.instance, <uint32_t>e.after, e.value)
         elif e.type == EFFECT_READ:
             self._serve(n, e.peers, e.instance, min(e.end, e.instance + self.portion))
         elif e.type == EFFECT_SETTLED and e.code != SETTLE_UNKNOWN:
             name = n.id, incarnation_tag_of(r.inc_lo), r.restart_count, e.instance
             self.refused_chunks.add(name)
             if name in self.chosen_chunks:
-                judge_found(self.judge, "a proposal was refused after it was chosen (rule 18)", index, r.chosen)
+                checker_found(self.checker, "a proposal was refused after it was chosen (rule 18)", index, r.chosen)
         elif e.type == EFFECT_READ_INDEX:
             if not 0 < e.after <= len(n.floors) or e.instance < n.floors[e.after - 1]:
-                judge_found(self.judge, "a read misses a value that was chosen before it arrived (rule 20)", index, e.instance)
+                checker_found(self.checker, "a read misses a value that was chosen before it arrived (rule 20)",
+                              index, e.instance)
         elif e.type == EFFECT_REQUEST:
             n.receipts.append(_receipt(e.value, e.end))
         elif e.type == EFFECT_INSTALLED:
-            judge_installed(self.judge, index, e.instance, <uint32_t>e.after)
+            checker_installed(self.checker, index, e.instance, <uint32_t>e.after)
         elif e.type == EFFECT_LEADERSHIP:
-            judge_leadership(self.judge, index, e.code, e.instance, e.end)
+            checker_leadership(self.checker, index, e.code, e.instance, e.end)
         elif e.type == EFFECT_DIVERGED:
-            judge_found(self.judge, "a node finds that its values differ from those of another (rule 19)", index, e.instance)
+            checker_found(self.checker, "a node finds that its values differ from those of another (rule 19)",
+                          index, e.instance)
 
     cdef _address(self, Node n, const Effect *e):
         cdef bytes data = _bytes(n.core, e)
@@ -488,7 +491,7 @@ cdef class BareCluster:
                     n.held.append(letter)
 
     cdef _serve(self, Node n, uint32_t peers, uint64_t first, uint64_t end):
-        """Adds the effect that sends chosen values. The judge has checked that the node has the same ones."""
+        """Adds the effect that sends chosen values. The checker has verified that the node has the same ones."""
         cdef size_t size = sizeof(Learned)
         cdef uint64_t i
         cdef const Value *value
@@ -496,12 +499,12 @@ cdef class BareCluster:
         if not n.core.first_instance <= first < end <= n.core.chosen:
             return
         for i in range(first, end):
-            size += sizeof(ValueHead) + self.judge.chosen[i].value.size
+            size += sizeof(ValueHead) + self.checker.chosen[i].value.size
         cdef uint8_t *at = <uint8_t *>frame_begin(n.core, FRAME_LEARNED, peers, 0, size)
         (<Learned *>at)[0] = Learned(first, <uint32_t>(end - first), 0)
         at += sizeof(Learned)
         for i in range(first, end):
-            value = self.judge.chosen[i].value
+            value = self.checker.chosen[i].value
             value_head(&head, value)
             memcpy(at, &head, sizeof(ValueHead))
             memcpy(at + sizeof(ValueHead), value.data, value.size)
@@ -516,9 +519,9 @@ cdef class BareCluster:
             at += sizeof(ChunkHead) + head.size
             name = _chunk_name(&head)
             if name in self.chosen_chunks:
-                judge_found(self.judge, "a proposal was chosen twice (rule 6)", index, instance)
+                checker_found(self.checker, "a proposal was chosen twice (rule 6)", index, instance)
             elif name in self.refused_chunks:
-                judge_found(self.judge, "a proposal was chosen after it was refused (rule 18)", index, instance)
+                checker_found(self.checker, "a proposal was chosen after it was refused (rule 18)", index, instance)
             self.chosen_chunks.add(name)
 
     cdef _receive(self, Node n, const Frame *frame):
@@ -655,7 +658,7 @@ cdef class BareCluster:
 
     def read(self, uint32_t node):
         cdef Node n = self._node(node)
-        n.floors.append(self.judge.chosen_count)
+        n.floors.append(self.checker.chosen_count)
         replica_read(n.core, self._clock(n), len(n.floors))
         self._finish(n)
 
@@ -735,7 +738,7 @@ cdef class BareCluster:
 
     def wipe(self, uint32_t node):
         cdef Node n = self._node(node)
-        judge_lost(&self.main, n.id - 1, n.incarnation(), n.incarnation())
+        checker_lost(&self.main, n.id - 1, n.incarnation(), n.incarnation())
         n.disk, n.starts, n.checkpoint = [], 0, 0
         n.losses += 1
         self._identify(n, False)
@@ -747,13 +750,13 @@ cdef class BareCluster:
         if r.chosen < r.members.as_of or r.chosen <= hold:
             return
         n.checkpoint, n.checkpoint_members = r.chosen, r.members
-        replica_base(r, self._clock(n), r.chosen - hold, self.judge.chosen[r.chosen - hold - 1].chain)
+        replica_base(r, self._clock(n), r.chosen - hold, self.checker.chosen[r.chosen - hold - 1].chain)
         self._finish(n)
 
     def install(self, uint32_t node, uint32_t source):
         cdef Node n = self._node(node), other = self._node(source)
         if other.checkpoint != 0:
-            replica_install(n.core, self._clock(n), other.checkpoint, self.judge.chosen[other.checkpoint - 1].chain,
+            replica_install(n.core, self._clock(n), other.checkpoint, self.checker.chosen[other.checkpoint - 1].chain,
                             &other.checkpoint_members)
             self._finish(n)
 

@@ -9,5 +9,5 @@ cdef struct Verdict:
     uint32_t moved                  # number of changes of the voters after which the new voters have chosen a value
     int wrong                       # the violation that was found, or RIGHT
 
-cdef Verdict electorate_judge(Book *b, const Scope *scope, const About **nodes) noexcept nogil
+cdef Verdict electorate_check(Book *b, const Scope *scope, const About **nodes) noexcept nogil
 cdef bint electorate_confirms(const Host *h, uint32_t member) noexcept nogil

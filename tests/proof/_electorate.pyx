@@ -71,7 +71,7 @@ cdef bint electorate_confirms(const Host *h, uint32_t member) noexcept nogil:
     return is_majority(e.before, answers) and is_majority(e.voters, answers)
 
 
-cdef Verdict electorate_judge(Book *b, const Scope *scope, const About **nodes) noexcept nogil:
+cdef Verdict electorate_check(Book *b, const Scope *scope, const About **nodes) noexcept nogil:
     cdef Verdict verdict
     cdef Electorate e
     cdef uint32_t at, i, n, life, voters, lives, accepted, promised, level, chosen

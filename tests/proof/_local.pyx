@@ -229,7 +229,7 @@ cdef bint host_is_deaf(Book *b, const Scope *scope, const About *about, uint32_t
 
 # ---- checks of what a node sends ----
 
-cdef void _judge(Host *h, const Frame *frame) noexcept nogil:
+cdef void _check_sent(Host *h, const Frame *frame) noexcept nogil:
     """Checks that all records that a sent frame depends on are durable (rules 1 and 2), and that only voters confirm reads."""
     cdef const uint8_t *body = <const uint8_t *>frame + sizeof(Frame)
     cdef const Ballot *ballot = <const Ballot *>body        # every checked body begins with a ballot
@@ -269,7 +269,7 @@ cdef bint _voted(Host *h, uint32_t instance, uint32_t ballot) noexcept nogil:
 # ---- the host ----
 
 cdef void _leave(Host *h, uint32_t message) noexcept nogil:
-    _judge(h, <const Frame *>(strings_data(&h.book.messages, message) + 8))
+    _check_sent(h, <const Frame *>(strings_data(&h.book.messages, message) + 8))
     if h.sent_count == ROOM:
         h.book.full = True
         return

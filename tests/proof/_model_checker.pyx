@@ -14,7 +14,7 @@ from libc.string cimport memcpy, memset
 from paxos.native.protocol._replica cimport ROLE_LEADER
 from paxos.native.protocol._types cimport bit, popcount, xrealloc, xzalloc
 from proof._book cimport Book, Message, NODES, book_free, book_init, set_with
-from proof._electorate cimport Verdict, electorate_confirms, electorate_judge
+from proof._electorate cimport Verdict, electorate_confirms, electorate_check
 from proof._local cimport (
     About, CHANGES, EVENT_CHANGE, EVENT_CRASH, EVENT_DURABLE, EVENT_EXPIRE, EVENT_LOSE, EVENT_STAND, EVENT_SUBMIT,
     FIRST_EVENT, Host, RIGHT, Scope, WRONG_ACCEPTED, WRONG_AHEAD, WRONG_CHAIN, WRONG_DIVERGED, WRONG_LEFT,
@@ -257,7 +257,7 @@ cdef uint32_t _drained(Search *s, uint32_t number, int *wrong) noexcept nogil:
 
 # ---- states ----
 
-cdef void _judge(Search *s, uint32_t number) noexcept nogil:
+cdef void _check_state(Search *s, uint32_t number) noexcept nogil:
     """Checks the rules that concern several nodes in a new state."""
     cdef const About *nodes[3]
     cdef Verdict verdict
@@ -272,7 +272,7 @@ cdef void _judge(Search *s, uint32_t number) noexcept nogil:
     if leaders > 1:
         s.rivals += 1
     if s.scope.moves:
-        verdict = electorate_judge(&s.book, &s.scope, nodes)
+        verdict = electorate_check(&s.book, &s.scope, nodes)
         facts, s.wrong = verdict.facts, verdict.wrong
         s.moved += verdict.moved != 0
         s.changes = max(s.changes, verdict.moved)
@@ -359,7 +359,7 @@ cdef void _reach(Search *s, uint32_t *nodes, uint32_t parent, uint32_t event) no
     state.parent, state.event = parent, event
     s.count += 1
     s.places[at] = <uint64_t>hash << 32 | s.count
-    _judge(s, s.count - 1)
+    _check_state(s, s.count - 1)
     if s.count * <uint64_t>3 > s.mask * <uint64_t>2:
         _grow(s)
 

@@ -31,7 +31,7 @@ def log_bytes(World world not None, index):
 
 def is_sealed(World world not None, index):
     world.node(index)
-    return bool(world.w.judge.ledgers[<uint32_t>index].sealed)
+    return bool(world.w.checker.ledgers[<uint32_t>index].sealed)
 
 
 cdef uint32_t _restart_count(const Replica *r, uint32_t node) noexcept:

@@ -1,6 +1,6 @@
 """Explores the write sets of a typed group (rules 64 and 86 to 89).
 
-``write_set_nodes`` has the nodes, and ``write_set_judge`` the checks.
+``write_set_nodes`` has the nodes, and ``write_set_checker`` the checks.
 Both nodes may lead at once. The log is worse than a real one: it takes proposals in any order, twice, or never. A *story* is a
 list of steps, and each step names a method ``do_...`` of ``World``. A step that finds nothing to do has no effect. ``Stories``
 tries each fault before each step. ``Walks`` draws long stories at random, and shortens one that fails.
@@ -33,7 +33,7 @@ from paxos.typed.tables.stored import stores_in
 from paxos.typed.write_sets import _branch, _write_set_loop
 from proof.explore_groups import Result, Schedule
 from proof.explore_votes import alternatives, require
-from proof.write_set_judge import NOT_RUN, Attempt, Call, Command, Rare, Truth, is_refusal, results_of
+from proof.write_set_checker import NOT_RUN, Attempt, Call, Command, Rare, Truth, is_refusal, results_of
 from proof.write_set_nodes import (
     CHECKSUMS,
     FULL_BYTES,
@@ -129,7 +129,7 @@ class World:
     # -- the checks
 
     def choose(self, proposals: list[Proposal]) -> None:
-        """Appends an instance to the log, and judges it."""
+        """Appends an instance to the log, and checks it."""
         runs = [(r.WRITE_SETS_ID if each.node else r.SYSTEM_ID, [each.record, *each.receipts]) for each in proposals]
         runs.append((r.SYSTEM_ID, [r.Stamp(0, self.now, 1, self.now, len(self.log), 0).encode()]))
         truth, keys = self.log[-1].truth.copy() if self.log else Truth(), self.tool.agreed.keys

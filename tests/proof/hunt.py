@@ -11,7 +11,7 @@ The exit status is CAUGHT if something was found. The variable PAXOS_LIKELY_SEED
 range that is played first. PAXOS_MUTANT_CODE has the code that the mutant has put in.
 
 The simulator ignores the invariants of the core here, unless PAXOS_HUNT_INVARIANTS is set. Otherwise they would stop many mutants
-first, and nothing would test the judge.
+first, and nothing would test the checker.
 """
 
 from __future__ import annotations

@@ -358,7 +358,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "damage-cut-as-torn",
         "13: damage to acknowledged data is cut off like a torn tail",
-        "native/log/_recovery.pyx:_judge",
+        "native/log/_recovery.pyx:_classify",
         "        if k.durable > position:\n",
         "        if False:\n",
         1500,
@@ -405,7 +405,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         3000,
         "log",
         more=(
-            ("native/log/_recovery.pyx:_judge", "        if k.durable > position:\n", "        if False:\n"),
+            ("native/log/_recovery.pyx:_classify", "        if k.durable > position:\n", "        if False:\n"),
             (
                 "native/log/_recovery.pyx:recovery_step",
                 "    if r.previous != k.chain:\n        return STALE_CHAIN\n",
@@ -416,7 +416,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "shortened-segment-accepted",
         "14: recovery accepts a segment whose file has lost its end",
-        "native/log/_recovery.pyx:_judge",
+        "native/log/_recovery.pyx:_classify",
         "            if <uint64_t>views[i].len != log_length(&h):\n",
         "            if <uint64_t>views[i].len > log_length(&h):\n",
         hunt="log",
@@ -498,7 +498,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "torn-tail-called-damaged",
         "13: a torn tail counts as damage, and the node does not start",
-        "native/log/_recovery.pyx:_judge",
+        "native/log/_recovery.pyx:_classify",
         '        self.outcome = "torn" if self.erase or self.drop else "good"\n',
         (
             "        if self.erase:\n"

@@ -299,7 +299,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "bytes-without-a-budget",
         "liveness: one user can fill the memory of a node with requests and replies",
-        "remote/server/budgets.py:_judge",
+        "remote/server/budgets.py:_update_pressure",
         "held > max(self.bytes.room(share), 0)",
         "False",
         hunt="test remote/server/test_budgets.py::test_unread_replies_put_off_the_reads_of_only_their_user",

@@ -16,12 +16,12 @@ DEPLOYMENTS = (
         hunt=_TEST + "the_schema_survives_a_loss_of_power_after_the_first_write",
     ),
     Mutant(
-        "class-judged-by-old-table",
-        "84: two classes are recorded that were not judged against each other",
+        "class-validated-by-old-table",
+        "84: two classes are recorded that were not validated against each other",
         "group/system/version_table.py:change_classes",
         "record.revision != known.revision",
         "False",
-        hunt=_TEST + "of_two_classes_that_were_judged_at_once_only_one_is_recorded",
+        hunt=_TEST + "of_two_classes_that_were_validated_at_once_only_one_is_recorded",
     ),
     Mutant(
         "canary-binds-its-names",
@@ -57,7 +57,7 @@ DEPLOYMENTS = (
     ),
     Mutant(
         "class-of-a-member-forgotten",
-        "84: the class of an absent member is judged again",
+        "84: the class of an absent member is validated again",
         "group/system/kind_classes.py:_kept",
         "set(self.members.values())",
         "set()",

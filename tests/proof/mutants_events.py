@@ -91,7 +91,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "subscription-begins-without-a-read",
-        "49: a node judges a cursor that it has not reached",
+        "49: a node validates a cursor that it has not reached",
         "group/events/publisher.py:attach",
         '"linearizable"',
         '"stale" if feed.origin else "linearizable"',

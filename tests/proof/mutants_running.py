@@ -58,7 +58,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "objections-ignored",
         "19: a node serves although a stopped majority has computed other results before its restart",
-        "group/checks/checksum_vote.py:_judged",
+        "group/checks/checksum_vote.py:_objection_checked",
         "len(against) >= voters.majority",
         "False",
         hunt="test group/checks/test_checks.py::test_a_node_without_a_tail_is_compared_with_those_of_a_stopped_majority",

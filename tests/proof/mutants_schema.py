@@ -132,7 +132,7 @@ SCHEMA = (
     ),
     Mutant(
         "violation-below-any",
-        "85: the shape alone judges a row with Any in it",
+        "85: the shape alone validates a row with Any in it",
         "typed/tables/narrowing.py:_class_shapes",
         "self._shapes.shape(kind)",
         "None",

@@ -28,7 +28,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-is-missing-in-a-recovery",
         "73: a recovery keeps the empty group",
-        "offline/recovery/recover.py:_judge",
+        "offline/recovery/recover.py:_analyze",
         "found.kept < row.start or",
         "False or",
         hunt="test offline/backups/test_restore_group.py::test_a_node_that_has_missed_the_seed_gives_no_empty_group",

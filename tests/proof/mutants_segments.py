@@ -22,7 +22,7 @@ SEGMENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "last-write-of-a-segment-not-written-again",
         "12: recovery repeats the last write only if it is in the newest segment",
-        "native/log/_recovery.pyx:_judge",
+        "native/log/_recovery.pyx:_classify",
         "            i = at if k.last / k.segment_size == self.numbers[at] else at - 1\n",
         "            if k.last / k.segment_size != self.numbers[at]:\n                return\n            i = at\n",
         hunt=_AT_THE_END,

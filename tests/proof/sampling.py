@@ -141,7 +141,9 @@ def first_failure(project: Path, names: Sequence[str], tests: dict[str, Passed],
     return next((name for name, passed in results.items() if not passed), None)
 
 
-def judge(project: Path, mutation: Mutation, offset: int, tests: dict[str, Passed], seconds: float) -> tuple[bool, str]:
+def try_mutant(
+    project: Path, mutation: Mutation, offset: int, tests: dict[str, Passed], seconds: float
+) -> tuple[bool, str]:
     """Returns whether a mutant is caught, and by which test or why not.
 
     A busy machine can fail a test, too. So the test must then pass without the mutant, and fail with it again.
@@ -185,7 +187,9 @@ def main() -> None:
             """Returns the first tier that catches a mutant."""
             reasons = []
             for tier, its_tests in tiers.items():
-                caught, reason = judge(project, mutation, offsets(sources)[mutation.file], its_tests, options.seconds)
+                caught, reason = try_mutant(
+                    project, mutation, offsets(sources)[mutation.file], its_tests, options.seconds
+                )
                 reasons.append(f"{tier}: {reason}")
                 if caught:
                     break

@@ -3,7 +3,7 @@
     python -m proof.search --seconds 600
     python -m proof.search --replay FILE
 
-The adversary draws the moves, and the judge of the simulator checks each step. After each episode, the search reduces the cluster
+The adversary draws the moves, and the safety checker checks each step. After each episode, the search reduces the cluster
 to a few *abstract states*. For each of them it keeps some short schedules, and it extends those of the states seen least. So it
 does not spend its time on the states that are easy to reach. The idea is that of Go-Explore (Ecoffet et al., Nature 590, 2021).
 

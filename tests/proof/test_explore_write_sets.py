@@ -10,7 +10,7 @@ from paxos.typed.write_sets._branch import FULL_BYTES, FULL_OF_TIMERS_BYTES
 from paxos.typed.write_sets._write_set_loop import WRITE_SET_BYTES
 from proof.explore_groups import Searchable, explore
 from proof.explore_write_sets import NIGHTLY, PROOFS, SMALL, log_of
-from proof.write_set_judge import Rare
+from proof.write_set_checker import Rare
 
 
 @pytest.mark.timeout(1800)

@@ -57,4 +57,4 @@ def test_only_a_failure_that_comes_and_goes_with_the_mutant_counts(
     (tmp_path / "f.py").write_text(SOURCE)
     monkeypatch.setattr(sampling, "first_failure", Mock(side_effect=failures))
     tests = {"t": {"seconds": 1, "probes": zlib.compress(bytes(at == 2 + line for at in range(9))).hex()}}
-    assert sampling.judge(tmp_path, next(mutations("f.py", SOURCE)), 2, tests, 9)[0] == caught
+    assert sampling.try_mutant(tmp_path, next(mutations("f.py", SOURCE)), 2, tests, 9)[0] == caught

@@ -60,7 +60,7 @@ class Row:
 
 
 def act(state: Any, verb: str, draw: int) -> str:
-    """Runs a call on a ``Desk``, or on the plain objects of the judge. The result shows all that the call has seen."""
+    """Runs a call on a ``Desk``, or on the plain objects of the checker. The result shows all that the call has seen."""
     facts = state.paxos
     seen = f"{state.last} {state.money} {sorted(state.rows)} {facts.epoch} {facts.quota} {facts.paused} {facts.steady}"
     state.last = draw
@@ -230,7 +230,7 @@ class Node:
         )  # fmt: skip
         self.write_set_maker = WriteSetMaker(group, WriteSetSender(self, self, id_), self.unique().encode())
         self.write_set_maker.eligibility._rows.fit = True  # no release allows less
-        self.write_set_maker._has_run_calls = True  # the judge expects each pause of a timer to last
+        self.write_set_maker._has_run_calls = True  # the checker expects each pause of a timer to last
         self.write_set_maker.hear(_CLASSES, None)
         self.write_set_maker.eligibility.update()
 

@@ -1,6 +1,6 @@
 """No way to connect shows an anomaly of isolation. Martin Kleppmann's Hermitage describes them; the scenarios are our own.
 
-SQLite is the judge: some serial order of the committed transactions must give the same rows, and leave the same table.
+SQLite is the checker: some serial order of the committed transactions must give the same rows, and leave the same table.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ def caller(way: str, address: str, stack: ExitStack) -> Caller:
 
 
 def play(name: str, callers: list[Caller], admins: list[sqlite3.Connection]) -> set[str]:
-    """Plays a scenario, and judges it. Returns the transactions that were refused."""
+    """Plays a scenario, and checks it. Returns the transactions that were refused."""
     admins[0].executescript(START)
     for admin in admins:
         admin.execute("select * from t").fetchall()  # so a stale reader cannot see the previous scenario

@@ -216,7 +216,7 @@ class Leftovers:
         return [self.path / str(node) for node in nodes]
 
 
-def judge(*directories: Path, **options: Any) -> RecoveryReport:
+def analyze(*directories: Path, **options: Any) -> RecoveryReport:
     before = digest(*directories)
     with Recovery(directories, **options) as recovery:
         report = recovery.report

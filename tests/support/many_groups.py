@@ -1,7 +1,7 @@
-"""Simulated nodes with several groups on one log, random faults, and a judge for each group.
+"""Simulated nodes with several groups on one log, random faults, and a checker for each group.
 
 :class:`ManyGroups` plays the Python side of all nodes. It makes and drops groups, applies their values, makes
-checkpoints, and fetches checkpoints from other nodes. The judge of the simulator knows only the first group.
+checkpoints, and fetches checkpoints from other nodes. The checker of the simulator knows only the first group.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class ManyGroups:
         self.count: Counter[str] = Counter()
         self.changed_at = 0
         self.copies: dict[int, tuple[Any, dict[int, int]]] = {}  # disks and checkpoints of before, by node index
-        # What the judge knows.
+        # What the checker knows.
         self.chosen: dict[tuple[int, int], tuple[list[bytes], int]] = {}
         self.places: dict[bytes, tuple[int, int]] = {}
         self.refused: set[bytes] = set()
@@ -173,7 +173,7 @@ class ManyGroups:
             node.saved[group] = max(node.applied[group], node.saved.get(group, 0))
             view.trim_log_below(node.saved[group])
 
-    # -- the judge
+    # -- the checker
 
     def _check(self, good: bool, what: str) -> None:
         if not good:

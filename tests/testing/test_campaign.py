@@ -358,14 +358,14 @@ def test_a_spare_segment_whose_sync_failed_is_not_used() -> None:
 # ---- the checks find what they look for ----
 
 
-def test_the_judges_of_state_machines_and_leaders_object(make_registers) -> None:  # type: ignore[no-untyped-def]
+def test_the_checkers_of_state_machines_and_leaders_object(make_registers) -> None:  # type: ignore[no-untyped-def]
     cluster = make_registers(1, own={3: {"priority": 0}})
     write(leader := leader_of(cluster), b"set:k:v:", 10)
     machine = leader.group.checkpoints._state.by_id[0]
     last, version = machine.applied, leader.leaders[0].version
     machine.restored(last - 1)
     machine._pinned(print)
-    for words, judge, *arguments in (
+    for words, check, *arguments in (
         (
             f"Registers: replicas differ at instance {last}.*results",
             cluster.compare,
@@ -384,7 +384,7 @@ def test_the_judges_of_state_machines_and_leaders_object(make_registers) -> None
         ("goes back", cluster._reigns, leader, 0, Leader(1, 0)),
     ):
         with pytest.raises((Violation, Diverged), match=words):
-            judge(*arguments)
+            check(*arguments)
 
 
 def test_wrong_answers_to_clients_are_found(make_registers) -> None:  # type: ignore[no-untyped-def]
@@ -396,7 +396,7 @@ def test_wrong_answers_to_clients_are_found(make_registers) -> None:  # type: ig
     workload.told.append((b"set:k:1:", (instance, None)))
     workload.applied.append(b"set:k:1:")
     workload.reads[0, instance].append((b"k", b"1"))
-    workload.judge()
+    workload.check()
     for noted, wrong, words in (
         (workload.told, (b"set:k:1:", (instance + 1, None)), "was reported for"),
         (workload.told, (b"set:k:2:", (instance, None)), "whose only result was None"),
@@ -406,11 +406,11 @@ def test_wrong_answers_to_clients_are_found(make_registers) -> None:  # type: ig
     ):
         noted.append(wrong)  # type: ignore[attr-defined]
         with pytest.raises(Violation, match=words):
-            workload.judge()
+            workload.check()
         noted.pop()  # type: ignore[attr-defined]
     assert cluster.run_until(Call(leader_of(cluster), b"set:k:1:").done, 10)
     with pytest.raises(Violation, match="applied twice"):
-        workload.judge()
+        workload.check()
 
 
 def test_a_value_acknowledged_without_a_majority_is_found(make_registers) -> None:  # type: ignore[no-untyped-def]
@@ -424,12 +424,12 @@ def test_a_value_acknowledged_without_a_majority_is_found(make_registers) -> Non
 def test_a_schedule_is_shrunk_to_the_faults_that_matter(monkeypatch: pytest.MonkeyPatch) -> None:
     from campaign import runner
 
-    def judge(plan: Plan, seed: int, schedule: object = None, inspect: object = None) -> Outcome:
+    def fake_run(plan: Plan, seed: int, schedule: object = None, inspect: object = None) -> Outcome:
         faults = list(schedule or [])  # type: ignore[call-overload]
         wrong = {f.number for f in faults} >= {3, 11}
         return Outcome(seed, violation="both are in it" if wrong else None, schedule=faults)
 
-    monkeypatch.setattr(runner, "run", judge)
+    monkeypatch.setattr(runner, "run", fake_run)
     full = [Fault(n * SECOND, "kill", 1, MS, n) for n in range(20)]
     best = shrink(Plan(), Outcome(1, violation="both are in it", schedule=full))
     assert [fault.number for fault in best.schedule] == [3, 11]

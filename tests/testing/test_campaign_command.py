@@ -84,14 +84,14 @@ def test_a_violation_is_reported_with_faults_and_a_command_to_repeat_it(
 ) -> None:
     """The simulation of this test reports a violation whenever seed 3 has its faults 1 and 4."""
 
-    def judge(plan: Plan, seed: int, schedule: Sequence[Fault] | None = None, inspect: object = None) -> Outcome:
+    def fake_run(plan: Plan, seed: int, schedule: Sequence[Fault] | None = None, inspect: object = None) -> Outcome:
         full = runner.schedule_of(plan, seed)
         faults = full if schedule is None else list(schedule)
         bad = seed == 3 and full[1] in faults and full[4] in faults
         return Outcome(seed, seconds=1, wall=0.001, chosen=1, violation="it is so" if bad else None, schedule=faults)
 
-    monkeypatch.setattr(runner, "run", judge)
-    monkeypatch.setattr(parallel_seeds, "run", judge)
+    monkeypatch.setattr(runner, "run", fake_run)
+    monkeypatch.setattr(parallel_seeds, "run", fake_run)
     status, out, _ = sim(capsys, "--seeds", "0:8", "--jobs", "1")
     assert status == 1
     assert "VIOLATION with seed 3: it is so" in out

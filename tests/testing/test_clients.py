@@ -1,4 +1,4 @@
-"""Clients in the simulator: their connections, the workload ``clients``, and its judge."""
+"""Clients in the simulator: their connections, the workload ``clients``, and its checker."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 import paxos
-from campaign.client_calls import Declined, Notes, Request, judge
+from campaign.client_calls import Declined, Notes, Request, check
 from campaign.runner import Outcome, Plan, run
 from paxos.errors import ConfigError, Fenced, NotAvailable, OutcomeUnknown, ResultNotKept
 from paxos.recipes import Counter
@@ -134,12 +134,12 @@ KEYED = replace(ONE, key="k", outcomes=[OutcomeUnknown()])
         (Notes([replace(DECLINED, outcomes=[Declined("1 0"), Declined("1 1")])]), [], "not that of the execution"),
     ],
 )
-def test_the_judge_finds_each_broken_promise(notes: Notes, entries: list[int], words: str) -> None:
+def test_the_checker_finds_each_broken_promise(notes: Notes, entries: list[int], words: str) -> None:
     with pytest.raises(Violation, match=words):
-        judge(notes, entries)
+        check(notes, entries)
 
 
 @pytest.mark.parametrize("entries", [[], [1]])
-def test_the_judge_allows_both_ends_of_an_unknown_outcome(entries: list[int]) -> None:
-    judge(Notes([replace(KEYED, outcomes=[NotAvailable(), OutcomeUnknown()])]), entries)
-    judge(Notes([replace(ONE, outcomes=[asyncio.CancelledError()])]), entries)
+def test_the_checker_allows_both_ends_of_an_unknown_outcome(entries: list[int]) -> None:
+    check(Notes([replace(KEYED, outcomes=[NotAvailable(), OutcomeUnknown()])]), entries)
+    check(Notes([replace(ONE, outcomes=[asyncio.CancelledError()])]), entries)

@@ -1,4 +1,4 @@
-"""The workloads ``files`` and ``sql`` of campaigns, and the judge of a database."""
+"""The workloads ``files`` and ``sql`` of campaigns, and the checker of a database."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ FEATURES = {
         *OF_STATES, "kept results checked", "kept events checked", "answered by release 2", "timers", "groups made",
     ),
     "sql": (*OF_STATES, "commits in several values", "writes that are OUTDATED", "writes that are NO_WRITE_LOCK",
-            "waits", "events", "checkpoints judged", "running stores set back",
+            "waits", "events", "checkpoints checked", "running stores set back",
             *(f"store writes {fate}" for fate in ("lost", "misplaced", "torn", "refused", "undone"))),
 }  # fmt: skip
 
@@ -54,25 +54,25 @@ def rivals() -> History:
     ("position", "base", "pages", "words"),
     [(2, b"b", None, "has read position 0"), (1, b"b", None, "two states"), (1, b"a", [b"B"], "wrong pages")],
 )
-def test_the_judge_finds_a_wrong_database(position: int, base: bytes, pages: list[bytes] | None, words: str) -> None:
+def test_the_checker_finds_a_wrong_database(position: int, base: bytes, pages: list[bytes] | None, words: str) -> None:
     with pytest.raises(Violation, match=words):
         rivals().saw(position, base, pages)
 
 
-def test_the_judge_finds_a_refused_commit_that_was_applied() -> None:
+def test_the_checker_finds_a_refused_commit_that_was_applied() -> None:
     history = rivals()
     history.refused(b"b")
-    history.judge()
+    history.check()
     history.refused(b"a")
     with pytest.raises(Violation, match="reported as not committed"):
-        history.judge()
+        history.check()
 
 
 @pytest.mark.parametrize("later", [[(9, 8)], [(6, 8, 9)], [(8, 9), (8, 9, 7)]])
-def test_the_judge_finds_a_writer_that_passes_another_one(later: list[tuple[int, ...]]) -> None:
+def test_the_checker_finds_a_writer_that_passes_another_one(later: list[tuple[int, ...]]) -> None:
     history = History("shop")
     for serial, (holder, *queue) in enumerate([(7, 8, 9), *later], 1):
-        history.judge()
+        history.check()
         history.heard(WriteLock(serial, 0, 0, b"", holder, tuple(queue), True, False))
     with pytest.raises(Violation, match="out of order"):
-        history.judge()
+        history.check()

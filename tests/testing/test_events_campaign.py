@@ -1,4 +1,4 @@
-"""The workload ``events`` and its judges. ``proof/mutants_campaign.py`` has the bugs that they must find."""
+"""The workload ``events`` and its checkers. ``proof/mutants_campaign.py`` has the bugs that they must find."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from campaign.events import SCENES, scenes_of
 from campaign.runner import Outcome, Plan, run
 from campaign.scene import PROMPT_SECONDS
-from campaign.subscribers import Item, Reading, judge_reading
+from campaign.subscribers import Item, Reading, check_reading
 from failing import BUDGET_BYTES, LARGE, Failing
 from paxos.errors import DiskFull
 from paxos.recipes import Counter, Lock, Queue
@@ -74,9 +74,9 @@ ITEMS = [Item("a", 1), Item("b", 2), Item("a", 3), Item("a", 4), Item("a", 5)]
         (None, [4], False),
     ],
 )
-def test_the_judge_of_a_reading(first: int | None, places: list[int], right: bool) -> None:
+def test_the_checker_of_a_reading(first: int | None, places: list[int], right: bool) -> None:
     with contextlib.nullcontext() if right else pytest.raises(Violation, match="in place of"):
-        judge_reading(Reading("a subscriber", "a", first, owed=[3, 4, 5], places=places), ITEMS)
+        check_reading(Reading("a subscriber", "a", first, owed=[3, 4, 5], places=places), ITEMS)
 
 
 @pytest.mark.parametrize("free_bytes", [0, 1 << 40])

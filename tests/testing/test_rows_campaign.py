@@ -1,10 +1,10 @@
-"""The workload ``rows`` and its judge."""
+"""The workload ``rows`` and its checker."""
 
 from __future__ import annotations
 
 import pytest
 
-from campaign.row_changes import Write, judge
+from campaign.row_changes import Write, check
 from campaign.runner import Outcome, Plan, run
 from paxos.testing.cluster import Violation
 
@@ -44,6 +44,6 @@ def test_changes_of_rows_keep_their_promises_under_all_faults() -> None:
         (Write(5, [0, 1], True), (5, 8), "a read has seen"),
     ],
 )
-def test_the_judge_notices(write: Write, seen: tuple[int, ...], text: str) -> None:
+def test_the_checker_notices(write: Write, seen: tuple[int, ...], text: str) -> None:
     with pytest.raises(Violation, match=text):
-        judge([write], [(1, seen)], {0: (5, 7, 7), 1: (5, 6)})
+        check([write], [(1, seen)], {0: (5, 7, 7), 1: (5, 6)})

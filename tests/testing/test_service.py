@@ -8,8 +8,8 @@ from campaign.ledgers import Entry, Ledger
 from campaign.poisoned_values import POISON
 from campaign.restored_states import entries_in
 from campaign.runner import Outcome, Plan, run, workload_of
-from campaign.service import Answers, judge
-from campaign.upgrades import Version, judge_releases
+from campaign.service import Answers, check
+from campaign.upgrades import Version, check_releases
 from marks import nightly, proofs
 from paxos.testing.cluster import EPOCH_NS, SECOND, Violation
 
@@ -65,7 +65,7 @@ def test_all_features_together_keep_their_promises_under_faults(spares: int, fir
 
 
 @pytest.mark.proof
-def test_the_judge_of_the_logs_finds_a_group_that_holds_them_back(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_checker_of_the_logs_finds_a_group_that_holds_them_back(monkeypatch: pytest.MonkeyPatch) -> None:
     plan, seed = Plan(nodes=0, seconds=6, groups=None, workload="service"), 55
     outcome = run(plan, seed, schedule=[])
     assert outcome.violation is None
@@ -128,7 +128,7 @@ def test_a_seed_of_the_service_gives_the_same_run_twice() -> None:
     assert (first.hash, first.operations) == (second.hash, second.operations)
 
 
-def test_the_judge_of_an_archive_finds_the_entries_among_the_results() -> None:
+def test_the_checker_of_an_archive_finds_the_entries_among_the_results() -> None:
     calls = Ledger.decline("a", b""), Ledger.enter("b", b"", False)
     results = Ledger().apply_batch(0, [call.data for call in calls])
     assert [entry.request for entry in entries_in(results, on_disk=False)] == ["b"]
@@ -163,9 +163,9 @@ SECOND_ENTRY = Entry(1, "b", 8, 2, NOW + 1)
     ],
 )
 def test_wrong_entries_and_answers_are_found(answers: Answers, last: Entry, words: str) -> None:
-    judge("shop", Answers(results=[FIRST, SECOND_ENTRY, FIRST], refused=["c"]), [FIRST, SECOND_ENTRY])
+    check("shop", Answers(results=[FIRST, SECOND_ENTRY, FIRST], refused=["c"]), [FIRST, SECOND_ENTRY])
     with pytest.raises(Violation, match=words):
-        judge("shop", answers, [FIRST, last])
+        check("shop", answers, [FIRST, last])
 
 
 @pytest.mark.parametrize(
@@ -173,9 +173,9 @@ def test_wrong_entries_and_answers_are_found(answers: Answers, last: Entry, word
 )
 def test_an_entry_of_code_that_was_not_in_force_is_found(release: int, asked: float, answered: float) -> None:
     versions = [Version(1), Version(2, 10, 11), Version(3, 20, 21), Version(2, 30, 31)]
-    judge_releases("shop", versions, [FIRST, SECOND_ENTRY], {"b": 22}, {1: 30})
+    check_releases("shop", versions, [FIRST, SECOND_ENTRY], {"b": 22}, {1: 30})
     with pytest.raises(Violation, match="not in force"):
-        judge_releases("shop", versions, [FIRST, SECOND_ENTRY._replace(release=release)], {"b": asked}, {1: answered})
+        check_releases("shop", versions, [FIRST, SECOND_ENTRY._replace(release=release)], {"b": asked}, {1: answered})
 
 
 def test_few_seeds_of_a_mixed_campaign_have_zones() -> None:
@@ -190,6 +190,6 @@ def test_few_seeds_of_a_mixed_campaign_have_zones() -> None:
 def test_groups_that_have_moved_serve_without_any_one_zone() -> None:
     outcome = run(Plan(workload="zones", seconds=6, groups=None, links=None, archive=True), 12)
     assert outcome.violation is None
-    assert outcome.operations["zones: losses judged"] == 3
+    assert outcome.operations["zones: losses checked"] == 3
     assert outcome.operations["zones: moves away and back"]
     assert outcome.operations["restores"]

@@ -11,7 +11,7 @@ import pytest
 
 from campaign.runner import Plan, run
 from campaign.sites import has_links
-from campaign.traffic import Loop, Meter, judge_burst
+from campaign.traffic import Loop, Meter, check_burst
 from campaign.workload import Registers
 from marks import proofs
 from paxos import ConfigError
@@ -71,27 +71,27 @@ def test_lost_packets_delay_frames_and_keep_their_order(cluster: Cluster) -> Non
     assert all(cluster.world.counts()[name] == before[name] for name in ("lost", "refused"))
 
 
-def test_the_judges_find_copies_elections_and_slow_reads(cluster: Cluster) -> None:
+def test_the_checkers_find_copies_elections_and_slow_reads(cluster: Cluster) -> None:
     meter, leader = Meter(cluster), cluster.leader()
     assert leader is not None
     Loop(leader, size=50_000, callers=2).finish()
     with pytest.raises(Violation, match="needed only 75,000"):
-        meter.judge_bytes(75_000)
+        meter.check_bytes(75_000)
     cluster.world.network(delay=(30_000_000, 30_000_000))
     with pytest.raises(Violation, match="has held up calls"):
-        judge_burst(cluster, random.Random(0), cluster.replicas)
+        check_burst(cluster, random.Random(0), cluster.replicas)
     cluster.crash(leader)
     cluster.run(2)
     with pytest.raises(Violation, match="has begun an election"):
-        meter.judge_elections()
+        meter.check_elections()
 
 
 @pytest.mark.parametrize("seeds", [2, *proofs(40)])
-def test_lives_with_traffic_pass_and_their_bursts_are_judged(seeds: int) -> None:
+def test_lives_with_traffic_pass_and_their_bursts_are_checked(seeds: int) -> None:
     plan = Plan(nodes=0, seconds=4, workload="traffic")
     outcomes = [run(plan, seed) for seed in range(seeds)]
     assert {each.seed: each.violation for each in outcomes if each.violation} == {}
-    assert sum(each.operations["bursts judged"] for each in outcomes) >= 0.8 * seeds
+    assert sum(each.operations["bursts checked"] for each in outcomes) >= 0.8 * seeds
     assert run(plan, 0).hash == outcomes[0].hash
 
 

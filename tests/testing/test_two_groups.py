@@ -1,6 +1,6 @@
 """Rules 7 to 10 and 15 for two groups that share a log. Each test is a schedule that would break one of them.
 
-The judge of the simulation checks each group by itself. So a test also fails if the broken rule has no effect here.
+The safety checker checks each group by itself. So a test also fails if the broken rule has no effect here.
 """
 
 from __future__ import annotations

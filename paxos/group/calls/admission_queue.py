@@ -269,7 +269,7 @@ class AdmissionQueue:
         self._fail(failed)
 
     def _reason_to_drop(self, chunk: Chunk, ahead: int, now: int) -> PaxosError | None:
-        """Judges a chunk behind ``ahead`` queued calls. Its margin is smaller than on arrival, so noise does not drop it."""
+        """Checks a chunk behind ``ahead`` queued calls. Its margin is smaller than on arrival, so noise does not drop it."""
         self._longest_wait_ns = max(self._longest_wait_ns, now - chunk.arrived_at)
         if now >= chunk.deadline:
             return _hopeless(not_run_in_time()) if self._answered_at > chunk.arrived_at else NotAvailable(_NO_PROGRESS)

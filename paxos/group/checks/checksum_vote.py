@@ -191,7 +191,7 @@ class ChecksumVote:
             round_.asked = AskResults(question.revision, list(own), question.end, question.scope)
             if own:
                 self._tell_all(round_.asked)
-            self._judge(round_, asked=True)
+            self._check_round(round_, asked=True)
 
     def _record_if_agreed(self, round_: _Round, question: AskResults) -> None:
         voters = electorate(self._engine)
@@ -258,7 +258,7 @@ class ChecksumVote:
             own.get(each.key, each.unknown()) for each in asked if never or each.key in own or self._passed(each)
         ]
         self._tell_all(ResultChecksums(question.revision, list(answers)))
-        self._judge(self._present_round(), asked=True)
+        self._check_round(self._present_round(), asked=True)
 
     def _passed(self, checksums: Checksums) -> bool:
         return checksums.end <= self._results.first
@@ -268,7 +268,7 @@ class ChecksumVote:
 
     def _on_answer(self, node: int, answer: ResultChecksums) -> None:
         self._hear(node, answer)
-        self._judge(self._present_round())
+        self._check_round(self._present_round())
 
     def _hear(self, node: int, message: ResultChecksums) -> None:
         if message.revision == self._results.revision:
@@ -278,7 +278,7 @@ class ChecksumVote:
     def _answers(round_: _Round, own: Checksums) -> dict[int, Checksums]:
         return {node: heard[own.key] for node, heard in round_.heard.items() if own.key in heard}
 
-    def _judge(self, round_: _Round, *, asked: bool = False) -> None:
+    def _check_round(self, round_: _Round, *, asked: bool = False) -> None:
         """Stops this node if it is wrong, or if no majority agrees. Otherwise the leader may propose the check record."""
         if self._applier.stopped or self._applier.state.closed or self._results.revision is None:
             return
@@ -328,9 +328,9 @@ class ChecksumVote:
             if isinstance(objection, Objection) and objection.end <= applier.applied + 1 and not applier.applying:
                 tail = Checksums(*objection.checksums[-1])
                 work = partial(applier.machines.contradicts, tail, objection.scope, applier.applied + 1)
-                applier.run(work, partial(self._judged, objections, node, tail.first))
+                applier.run(work, partial(self._objection_checked, objections, node, tail.first))
 
-    def _judged(self, objections: _Objections, node: int, first: int, what: str | None, _: object) -> None:
+    def _objection_checked(self, objections: _Objections, node: int, first: int, what: str | None, _: object) -> None:
         objections[node] = None if what is None else OtherResults(what, first)
         voters = electorate(self._engine)
         against = voters.nodes & objections.keys()

@@ -367,7 +367,7 @@ def member_address(address: str) -> str:
 
 
 class ClusterView(Struct, frozen=True):
-    """The facts that the leader needs to judge a change, in addition to the table."""
+    """The facts that the leader needs to validate a change, in addition to the table."""
 
     addresses: Mapping[int, str]
     """The addresses in the leader's own ``cluster=``, by node."""
@@ -383,7 +383,7 @@ class ClusterView(Struct, frozen=True):
         return row.address or self.addresses.get(row.node, "")
 
 
-def judge(table: MembershipTable, change: MembershipChange, situation: ClusterView) -> MembershipTable | None:
+def validate_change(table: MembershipTable, change: MembershipChange, situation: ClusterView) -> MembershipTable | None:
     """Returns the table that must be chosen next, or None if ``table`` already contains the change.
 
     Raises ChangeRefused if the change is not possible, or would harm the cluster.

@@ -3,7 +3,7 @@
 A program may make a request at any node. The node sends the request to the leader. The Python side of the leader then
 takes these steps:
 
-1. It checks the request against the present table, see :func:`paxos.group.members.member_table.judge`.
+1. It checks the request against the present table, see :func:`paxos.group.members.member_table.validate_change`.
 2. It gives the next table to the engine, which proposes the table.
 3. After each change of the table, it checks the request again, until the table contains the requested change.
 
@@ -38,8 +38,8 @@ from paxos.group.members.member_table import (
     Members,
     MembershipChange,
     MembershipTable,
-    judge,
     true_from,
+    validate_change,
 )
 from paxos.group.members.own_membership import OwnMembership
 from paxos.group.tasks.completion import Completion, nanoseconds
@@ -359,7 +359,7 @@ class MembershipChanges:
                 # The old node still votes in the other groups. So add the new node now, and remove the old node later.
                 change = MembershipChange(ChangeKind.ADD, change.node_id, 0, change.address)
             try:
-                wanted = judge(table, change, ClusterView(self._addresses, reached, request.seen, removed))
+                wanted = validate_change(table, change, ClusterView(self._addresses, reached, request.seen, removed))
             except ChangeRefused as error:
                 self._answer(node, ChangeDenied(number, str(error).encode()))
                 continue

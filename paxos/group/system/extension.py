@@ -32,7 +32,7 @@ class OwnClass(Protocol):
     checksum: str
     description: str
 
-    def judge(self, kind: str, known: KindClasses, *, lone: bool = False) -> list[str]:
+    def validate(self, kind: str, known: KindClasses, *, lone: bool = False) -> list[str]:
         """Returns the warnings for this new class, or raises SchemaDiffers. ``lone``: it is at a developer's node."""
 
     def union_with(self, known: KindClasses) -> str:

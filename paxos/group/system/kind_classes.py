@@ -30,7 +30,7 @@ KEPT_CLASSES: Final = 32
 KEPT_VARIANTS: Final = 4
 #: The checksums of variants are equal up to this mark.
 VARIANT_MARK: Final = "-"
-#: The file beside the checkpoints has a copy of the classes, so that ``open`` can judge its own without reading the log.
+#: The file beside the checkpoints has a copy of the classes, so that ``open`` can validate its own without reading the log.
 FILE: Final = "classes"
 #: This file has only the drops that an operator has ordered while the node was stopped (rule 90).
 DROPS_FILE: Final = "drops"

@@ -337,7 +337,7 @@ class AddClass(_Tagged, frozen=True):
 
     kind: str
     revision: int
-    """The node has judged its class by this revision of the kind's classes. At any other, the record has no effect."""
+    """The node has validated its class against this revision of the kind's classes. At any other, the record has no effect."""
     instance: int
     """The first class of the first group counts only in this instance. The node has seen that no earlier one has a value."""
     node: int

@@ -42,7 +42,7 @@ class VersionTable:
         return {kind: known.with_member(entry.node, entry.classes.get(kind)) for kind, known in self.classes.items()}
 
     def change_classes(self, record: AddClass | DropNames) -> None:
-        """Applies a record, unless the classes have changed since its proposer has judged it."""
+        """Applies a record, unless the classes have changed since its proposer has validated it."""
         known = self.classes.get(record.kind, NO_CLASSES)
         if record.revision != known.revision:
             return

@@ -67,6 +67,6 @@ cdef class RecoveredLog:
     cdef const uint8_t *bytes_of(self, uint64_t number)
     cdef uint64_t length_of(self, uint64_t number)
     cdef _take(self, segments)
-    cdef _judge(self)
+    cdef _classify(self)
     cdef _bad(self, int row, uint64_t number, uint64_t offset, str why)
     cdef _list_erase(self, const uint8_t *data, uint64_t number, uint64_t offset)

@@ -328,7 +328,7 @@ cdef class RecoveredLog:
         self.legible = self.walk.table.count
         self.walk.table.count = 0       # the log is incomplete, so `records` must be empty
 
-    cdef _judge(self):
+    cdef _classify(self):
         cdef Py_buffer *views = <Py_buffer *>self.views
         cdef Walk *k = &self.walk
         cdef size_t i, length = 0, n = self.view_count, at = 0
@@ -451,5 +451,5 @@ def recover(segments):
     """Checks a log. See _recovery.pyi."""
     cdef RecoveredLog found = RecoveredLog.__new__(RecoveredLog)
     found._take(dict(segments))
-    found._judge()
+    found._classify()
     return found

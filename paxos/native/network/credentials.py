@@ -55,7 +55,7 @@ class Credentials:
         """Returns the secrets, and the names and keys of the authorities. Raises ConfigError."""
         return {*self.secrets, *(() if self.authorities is None else holders(self.authorities))}
 
-    def judge(self, node: int) -> CertificateExpiry | None:
+    def validate(self, node: int) -> CertificateExpiry | None:
         """Returns the earliest expiry, or None without certificates. Raises ConfigError if the credentials are unusable now.
 
         :param node: the id of this node, or ``CLIENTS_ID``.

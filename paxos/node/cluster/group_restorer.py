@@ -32,7 +32,7 @@ from paxos.node.cluster.groups import Groups
 
 #: The instance of an initial checkpoint is a multiple of this number.
 STRIDE_INSTANCES: Final = 10**9
-#: The chain checksum before that instance. testing/_judge.pyx repeats this number.
+#: The chain checksum before that instance. testing/_checker.pyx repeats this number.
 FIRST_CHAIN_CHECKSUM: Final = 0x5EED5EED
 
 

@@ -1,6 +1,6 @@
 """The classes of the typed kinds as one node has heard of them, and the first appearance of its own (rule 84).
 
-The node judges a new class when it has caught up. It then proposes the class, with the revision that it has judged. If its own
+The node validates a new class when it has caught up. It then proposes the class, with the revision that it has seen. If its own
 copy of the table would refuse the class, ``open`` waits for that verdict. The copy itself refuses nothing, because it may be old.
 A node with a refused class runs no calls, but still votes and applies write sets.
 """
@@ -62,7 +62,7 @@ class HeardClasses:
         self._write_fails = False
         #: Why the cluster does not take the state machines of this node, by kind.
         self.refusals: dict[str, SchemaDiffers] = {}
-        self._judged: object = None  # the facts behind the refusals
+        self._validated: object = None  # the facts behind the refusals
         self._open_by: int | None = None  # if the copy would refuse a class: until when `open` waits to catch up
         self._open_error: SchemaDiffers | None = None
         self._counting: Task | None = None
@@ -146,7 +146,7 @@ class HeardClasses:
         """Returns the warnings for a new class. Raises SchemaDiffers if the class does not fit."""
         own = self.own[kind]
         assert own is not None
-        return own.judge(kind, self.of(kind), lone=self._on_loopback and self._is_alone())
+        return own.validate(kind, self.of(kind), lone=self._on_loopback and self._is_alone())
 
     def _record_for(self, kind: str) -> AddClass:
         """Returns the record for a new class. Raises SchemaDiffers if the class does not fit."""
@@ -198,19 +198,19 @@ class HeardClasses:
         """Such a node tells the cluster nothing about its code, not even about the kinds that fit."""
         return self._open_by is not None
 
-    def _judge(self) -> None:
+    def _validate_classes(self) -> None:
         if self._counting is not None or self._open_error is not None:
             return
         table = self._first.applier.machines.system.table
         used = {kind for kind in self._kinds.classes if table is not None and table.has_groups(kind)}
-        if (facts := (self.heard, self.own, used)) == self._judged:
+        if (facts := (self.heard, self.own, used)) == self._validated:
             return
         refusals = {}
         for kind, own in self.own.items():
             refusal = self._other_machines(kind, own, used=kind in used) or self._refusal(kind)
             if refusal is not None:
                 refusals[kind] = refusal
-        self._judged = facts
+        self._validated = facts
         if any(map(self._withdrawn_names, refusals.keys() - self.refusals.keys())):
             self._counting = self._tasks.start(self._announce_with_counts(refusals))
         else:
@@ -271,7 +271,7 @@ class HeardClasses:
         if formed and self._written is not self.heard:
             self._write()
         if has_caught_up:
-            self._judge()
+            self._validate_classes()
             if (self._recording is None or self._recording.done()) and self._unrecorded():
                 self._recording = self._tasks.start(self._record())
         elif self._open_by is not None and self._tasks.now() >= self._open_by:

@@ -1,6 +1,6 @@
 """Finds out whether this node is badly suited to lead. The balancer acts on the result.
 
-The score of a node is its round trip to the nearest majority of a set of voters, plus the time of its log write. Each node judges
+The score of a node is its round trip to the nearest majority of a set of voters, plus the time of its log write. Each node scores
 only itself, and tells the others for which voter sets it declines to lead. So no node gets a group that it would hand back.
 """
 

@@ -67,7 +67,7 @@ from paxos.offline.log_records import (
     watermark_bytes,
 )
 from paxos.offline.recovery.recover import Recovery
-from paxos.offline.recovery.recoverable_values import Judgement
+from paxos.offline.recovery.recoverable_values import GroupAnalysis
 from paxos.offline.recovery.survivors import Checkpoint
 from paxos.offline.stopped_node import Progress, StoppedNode, silent
 from paxos.offline.verify import verify
@@ -121,10 +121,10 @@ class SalvagedGroup:
     lease: int
 
     @classmethod
-    def of(cls, judgement: Judgement) -> SalvagedGroup:
-        report = judgement.report
-        values = ((at, _unchecked(value) if at > report.certain else value) for at, value in judgement.values())
-        return cls(judgement.source, values, report.kept, report.round, report.leadership, judgement.lease)
+    def of(cls, analysis: GroupAnalysis) -> SalvagedGroup:
+        report = analysis.report
+        values = ((at, _unchecked(value) if at > report.certain else value) for at, value in analysis.values())
+        return cls(analysis.source, values, report.kept, report.round, report.leadership, analysis.lease)
 
 
 def _unchecked(value: Value) -> Value:
@@ -231,7 +231,7 @@ def make_cluster(
             "none exist, accept the loss (--accept-loss)"
         )
     report = recovery.report
-    groups = {id_: SalvagedGroup.of(judgement) for id_, judgement in recovery.groups.items()}
+    groups = {id_: SalvagedGroup.of(analysis) for id_, analysis in recovery.groups.items()}
     origin = Origin(
         report.signature, SalvagedGroup.of(recovery.first), groups, recovery.table, report.membership, recovery.table_in_log,
         lost_groups=tuple(group.name for group in report.lost_groups),

@@ -19,7 +19,7 @@ from paxos.group.checkpoints.snapshot import table_in
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.group.system.records import SYSTEM_ID, TableRecord, decode
 from paxos.offline.log_records import Value
-from paxos.offline.recovery.recoverable_values import Judgement, LostGroup, NoBeginning, RecoveryReport
+from paxos.offline.recovery.recoverable_values import GroupAnalysis, LostGroup, NoBeginning, RecoveryReport
 from paxos.offline.recovery.survivors import Survivor, survivors_of
 from paxos.offline.stopped_node import Progress, silent
 
@@ -65,9 +65,9 @@ class Recovery:
         self._progress = progress
         self._stack = ExitStack()
         self.survivors: list[Survivor] = []
-        self.first: Judgement
+        self.first: GroupAnalysis
         #: The other groups that can be kept, by id.
-        self.groups: dict[int, Judgement] = {}
+        self.groups: dict[int, GroupAnalysis] = {}
         #: The groups of the old cluster.
         self.table = GroupTable()
         #: Whether the kept log has records that change the table of groups. If so, the checkpoint's table is out of date.
@@ -78,7 +78,7 @@ class Recovery:
         with ExitStack() as stack:
             stack.callback(self.close)
             self._open()
-            self.report = self._judge()
+            self.report = self._analyze()
             stack.pop_all()
         return self
 
@@ -160,10 +160,10 @@ class Recovery:
                     f"{survivor.incarnation}), and one of them may be old. Name the one on which the node ran last"
                 )
 
-    # -- judging
+    # -- analysis
 
-    def _judge(self) -> RecoveryReport:
-        self.first = Judgement(self.survivors, self._signature(), self._copies, self._progress)
+    def _analyze(self) -> RecoveryReport:
+        self.first = GroupAnalysis(self.survivors, self._signature(), self._copies, self._progress)
         self._check_logs_belong(self.first.known.rows)
         self.first.check_agreement()
         if not self._copies and self.first.reached:
@@ -175,13 +175,13 @@ class Recovery:
                 "with its id and a new directory. An older copy, such as a backup or a snapshot of a disk, may lack "
                 f"acknowledged writes: to make a new cluster from such copies, add --copies{self._advice_for_groups()}"
             )
-        report = self.first.judge()
+        report = self.first.analyze()
         self._read_table()
-        for row, judgement in self._other_groups():
+        for row, analysis in self._other_groups():
             where = "" if row.everywhere else f". It was on the nodes {list(row.voters)}"
             try:
-                judgement.check_agreement()
-                found = judgement.judge()
+                analysis.check_agreement()
+                found = analysis.analyze()
             except NoBeginning as error:
                 freed = any(survivor.log.has_freed(row.id) for survivor in self.survivors)
                 moved = f"it has moved to the nodes {list(row.hosts)}, and no directory here has a usable state of it"
@@ -194,33 +194,33 @@ class Recovery:
             if found.kept < row.start or (found.kept == 0 and found.may_be_lost_from is not None):
                 report.lost_groups.append(LostGroup(row.name, f"its values are in none of these directories{where}"))
                 continue
-            found.group, found.moved_to = row.name, self._moved_to(row, judgement)
+            found.group, found.moved_to = row.name, self._moved_to(row, analysis)
             if found.moved_to:
                 found.may_be_lost_from = found.certain
             report.groups.append(found)
             report.bytes += found.bytes
-            self.groups[row.id] = judgement
+            self.groups[row.id] = analysis
         for group in sorted({group for survivor in self.survivors for group in survivor.others}):
             if group > self.table.newest and not self._dropped(group):
                 why = f"the logs have values of group {group}, but not the record of the first group that names it"
                 report.lost_groups.append(LostGroup("", why))
         return report
 
-    def _moved_to(self, row: GroupRow, judgement: Judgement) -> list[int]:
+    def _moved_to(self, row: GroupRow, analysis: GroupAnalysis) -> list[int]:
         """Returns the voters of a group, if it has left all nodes whose directories have data of it."""
         # A node that was down during the move still finds itself among the members. The table of groups may know better.
-        is_old = self.table.versions.get(row.id, 0) > judgement.known.version
-        voters = list(row.voters) if is_old else judgement.report.voters
-        holders = {each.id for each in judgement.survivors if each.has_values or each.checkpoints}
+        is_old = self.table.versions.get(row.id, 0) > analysis.known.version
+        voters = list(row.voters) if is_old else analysis.report.voters
+        holders = {each.id for each in analysis.survivors if each.has_values or each.checkpoints}
         return voters if row.placement and holders and holders.isdisjoint(voters) else []
 
     def _advice_for_groups(self) -> str:
         """Returns advice about the groups that lack a majority, for the case that the first group has a majority."""
         if not any(survivor.others for survivor in self.survivors):
             return ""
-        self.first.judge()
+        self.first.analyze()
         self._read_table()
-        names = [repr(row.name) for row, judgement in self._other_groups() if not judgement.reached]
+        names = [repr(row.name) for row, analysis in self._other_groups() if not analysis.reached]
         if not names:
             return ""
         return (
@@ -243,10 +243,10 @@ class Recovery:
             return True
         return any(s.log.has_dropped(group) for s in self.survivors if s.state != "distrusted")
 
-    def _other_groups(self) -> Iterator[tuple[GroupRow, Judgement]]:
+    def _other_groups(self) -> Iterator[tuple[GroupRow, GroupAnalysis]]:
         """Yields all groups except the first one and dropped ones."""
         signature = self._signature()
         for row in sorted(self.table.rows.values(), key=lambda row: row.id):
             if not self._dropped(row.id):
                 parts = [survivor.of(row.id) for survivor in self.survivors]
-                yield row, Judgement(parts, signature, self._copies, self._progress, row.first_members())
+                yield row, GroupAnalysis(parts, signature, self._copies, self._progress, row.first_members())

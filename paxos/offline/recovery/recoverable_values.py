@@ -290,7 +290,7 @@ def _voters(rows: list[dict[str, Any]]) -> tuple[list[int], set[Who]]:
     return sorted(row["node"] for row in voters), {_who(row) for row in voters}
 
 
-class Judgement:
+class GroupAnalysis:
     """Examines the data of one group in the surviving logs and checkpoints.
 
     ``first`` is the encoded table of the group's initial members. It is None for the first group, whose logs contain that table.
@@ -406,9 +406,9 @@ class Judgement:
                     raise _contradiction(earlier.path, checkpoint.path, f"in their checkpoints of instance {instance}")
             before.append(checkpoint)
 
-    # -- judging
+    # -- analysis
 
-    def judge(self) -> RecoveryReport:
+    def analyze(self) -> RecoveryReport:
         """Finds out what can be kept. Raises NoBeginning if the first instances are missing."""
         sets, whole, electorates, known = self._sets, self._whole, self.electorates, self.known
         counting = {who for one in sets for who in one.may if who in whole}

@@ -211,7 +211,7 @@ class Budgets:
         share.rests = False
         self.begin_rounds()
 
-    def _judge(self, share: Share) -> None:
+    def _update_pressure(self, share: Share) -> None:
         held = self.bytes.held[share]
         share.tight = held > max(self.bytes.room(share), 0)
         share.clogged = share.tight and 4 * share.unread > held
@@ -227,7 +227,7 @@ class Budgets:
     def _look(self, share: Share) -> None:
         """Lets the waiting connections of a user that was short of bytes retry. Other users may also have freed bytes."""
         share.watched, now = False, asyncio.get_running_loop().time()
-        self._judge(share)
+        self._update_pressure(share)
         while share.tight and now - (share.tight_since or now) >= GRACE_SECONDS:
             self._end_largest(share)
         if share.tight:
@@ -360,7 +360,7 @@ class Account:
         if arriving < 0 and share.finisher is self:
             share.finisher = None
         self._budgets.bytes.add(share, more)
-        self._budgets._judge(share)
+        self._budgets._update_pressure(share)
 
     def _may_finish(self) -> bool:
         """Lets one connection at a time receive the rest of its request. Otherwise partial requests could deadlock."""

@@ -61,7 +61,7 @@ class Schema:
         shared = _checksum_of(without_defaults, *[declarations_of(each, lambda _: "...") for each in owners.values()])
         self.checksum = shared + VARIANT_MARK + _checksum_of(self.description, *map(declarations_of, owners.values()))
 
-    def judge(self, kind: str, known: KindClasses, *, lone: bool = False) -> list[str]:
+    def validate(self, kind: str, known: KindClasses, *, lone: bool = False) -> list[str]:
         """Returns the warnings for this new class, or raises SchemaDiffers. ``lone``: it is at a developer's node."""
         if not known.revision:
             return []

@@ -75,7 +75,7 @@ func apply(text string, s step) (string, bool) {
 	panic("unknown step " + s.Do)
 }
 
-func judge(name string, history []operation) porcupine.CheckResult {
+func check(name string, history []operation) porcupine.CheckResult {
 	tries := 0
 	model := porcupine.Model{
 		Init: func() any { return state{} },
@@ -119,7 +119,7 @@ func main() {
 	must(json.NewDecoder(os.Stdin).Decode(&histories))
 	verdicts := map[string]porcupine.CheckResult{}
 	for name, history := range histories {
-		verdicts[name] = judge(name, history)
+		verdicts[name] = check(name, history)
 	}
 	must(json.NewEncoder(os.Stdout).Encode(verdicts))
 }

@@ -139,7 +139,9 @@ STORIES: list[tuple[Callable[[MemoryDisk], None], Callable[[CheckpointStore], No
 ]
 
 
-def judge(store: CheckpointStore, *, before: bool, finished: bool, act: Callable[[CheckpointStore], None]) -> None:
+def check_after_crash(
+    store: CheckpointStore, *, before: bool, finished: bool, act: Callable[[CheckpointStore], None]
+) -> None:
     """Checks the conditions that must hold after every crash."""
     listed = {manifest.instance: manifest for manifest in store.list()}
     assert store.damaged == []
@@ -174,14 +176,14 @@ def test_a_crash_in_any_disk_call_leaves_only_whole_checkpoints(
             finished = not disk.dead
             disk.ended(power)
             store = opened(disk)
-            judge(store, before=before, finished=finished, act=act)
+            check_after_crash(store, before=before, finished=finished, act=act)
             # Clean removes leftovers, but keeps a transfer that can be continued, and that one completes.
             store.clean()
             after = {manifest.instance for manifest in store.list()}
             assert {int(name[:16], 16) for name in store.files.names()} == after | {
                 m.instance for m in store.resumable()
             }
-            judge(store, before=before, finished=finished, act=act)
+            check_after_crash(store, before=before, finished=finished, act=act)
             if NEW not in after:
                 (receive if seed % 2 else write_new)(store)
             disk.ended(True)

@@ -422,7 +422,7 @@ def test_a_log_that_begins_between_formation_and_formed_is_intact() -> None:
         life.idle()
         replica = life.cluster.replicas[1]
         incarnation = life.cluster.world.incarnation(1)
-        life.cluster.world.unjudged()  # the promises of this node are lost here
+        life.cluster.world.disable_checker()  # the promises of this node are lost here
         life.cluster.crash(replica)
         with LogStore(life.cluster.world.folder(1), 2) as log:
             (body, *_) = [body for _, kind, _, _, body in log.replay if kind == formation_]

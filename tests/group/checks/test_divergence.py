@@ -291,8 +291,8 @@ def test_a_simulated_node_with_a_wrong_log_stops_and_recovers(
         data = bytearray(folder.view(name))
         assert substitute(data, instance, b"9:")
         folder.replace(name, bytes(data))
-        # The judges and the comparison of applied values would report it at once. Here the node itself is to find it.
-        cluster.world.unjudged()
+        # The checkers and the comparison of applied values would report it at once. Here the node itself is to find it.
+        cluster.world.disable_checker()
         monkeypatch.setattr(cluster, "compare", lambda *anything: None)
 
         def drain(index: int) -> None:

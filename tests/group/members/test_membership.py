@@ -13,8 +13,8 @@ from paxos.group.members.member_table import (
     MemberRow,
     MembershipChange,
     MembershipTable,
-    judge,
     member_address,
+    validate_change,
 )
 
 ROWS = (
@@ -84,7 +84,7 @@ def test_a_membership_table_decodes_to_members_with_roles() -> None:
 def test_each_operation_gives_the_expected_next_table(
     change: MembershipChange, changed: dict[int, MemberRow] | None
 ) -> None:
-    found = judge(TABLE, change, HERE)
+    found = validate_change(TABLE, change, HERE)
     if changed is None:
         assert found is None
         return
@@ -121,22 +121,24 @@ def test_impossible_operations_are_refused_with_a_reason(change: MembershipChang
     if change.kind is ChangeKind.REMOVE:
         table = MembershipTable(9, 100, (*ROWS, MemberRow(9, 0, 9, 9, 0, 0, "h:99")))
     with pytest.raises(paxos.ChangeRefused, match=why):
-        judge(table, change, here)
+        validate_change(table, change, here)
 
 
 def test_a_repeated_removal_succeeds_after_the_member_is_gone() -> None:
     gone = MembershipChange(ChangeKind.REMOVE, 8)
-    assert judge(TABLE, gone, ClusterView({}, {1, 2}, seen=True)) is None
+    assert validate_change(TABLE, gone, ClusterView({}, {1, 2}, seen=True)) is None
     with pytest.raises(paxos.ChangeRefused, match="node 8 is not a member"):
-        judge(TABLE, gone, HERE)
+        validate_change(TABLE, gone, HERE)
     # A replacement is complete, too, if the new node is a member.
     for new in (1, 3):
         assert (
-            judge(TABLE, MembershipChange(ChangeKind.REPLACE, new, 8, f"h:{new}"), ClusterView({}, {1, 2}, seen=True))
+            validate_change(
+                TABLE, MembershipChange(ChangeKind.REPLACE, new, 8, f"h:{new}"), ClusterView({}, {1, 2}, seen=True)
+            )
             is None
         )
     with pytest.raises(paxos.ChangeRefused, match="use promote"):
-        judge(TABLE, MembershipChange(ChangeKind.REPLACE, 4, 8, "h:4"), ClusterView({}, {1, 2}, seen=True))
+        validate_change(TABLE, MembershipChange(ChangeKind.REPLACE, 4, 8, "h:4"), ClusterView({}, {1, 2}, seen=True))
     assert [
         MembershipChange(kind, 1, 2).goes for kind in (ChangeKind.REMOVE, ChangeKind.REMOVE_FORCED, ChangeKind.REPLACE)
     ] == [1, 1, 2]
@@ -146,11 +148,11 @@ def test_a_repeated_removal_succeeds_after_the_member_is_gone() -> None:
 def test_a_cluster_has_at_most_31_members() -> None:
     full = MembershipTable(1, 0, tuple(MemberRow(i, 0, i, i, address=f"h:{i}") for i in range(1, 32)))
     with pytest.raises(paxos.ChangeRefused, match="31 members"):
-        judge(full, MembershipChange(ChangeKind.ADD, 40, address="h:40"), HERE)
+        validate_change(full, MembershipChange(ChangeKind.ADD, 40, address="h:40"), HERE)
     with pytest.raises(paxos.ChangeRefused, match="31 members"):
-        judge(full, MembershipChange(ChangeKind.REPLACE, 40, 1, "h:40"), HERE)
+        validate_change(full, MembershipChange(ChangeKind.REPLACE, 40, 1, "h:40"), HERE)
     place = MembershipTable(1, 0, (*full.rows[:5], MemberRow(), *full.rows[6:]))
-    found = judge(place, MembershipChange(ChangeKind.ADD, 40, address="h:40"), HERE)
+    found = validate_change(place, MembershipChange(ChangeKind.ADD, 40, address="h:40"), HERE)
     assert found is not None
     assert found.rows[5].node == 40
 
@@ -159,14 +161,14 @@ def test_a_change_stores_only_the_address_that_it_names() -> None:
     """The leader's own cluster= may be wrong, so its addresses must not become those of the whole cluster."""
     table = MembershipTable(0, 0, (MemberRow(1), MemberRow(2), MemberRow()))
     here = ClusterView({1: "0.0.0.0:1", 2: "c:2", 3: "c:3"}, {1, 2})
-    found = judge(table, MembershipChange(ChangeKind.ADD, 6, address="h:6"), here)
+    found = validate_change(table, MembershipChange(ChangeKind.ADD, 6, address="h:6"), here)
     assert found is not None
     assert [row.address for row in found.rows] == ["", "", "h:6"]
-    moved = judge(table, MembershipChange(ChangeKind.MOVE, 2, address="c:2"), here)
+    moved = validate_change(table, MembershipChange(ChangeKind.MOVE, 2, address="c:2"), here)
     assert moved is not None
     assert [row.address for row in moved.rows] == ["", "c:2", ""], "the operator has named it"
     with pytest.raises(paxos.ChangeRefused, match="node 2 is at c:2"):
-        judge(table, MembershipChange(ChangeKind.ADD, 6, address="c:2"), here)
+        validate_change(table, MembershipChange(ChangeKind.ADD, 6, address="c:2"), here)
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1:7", "[::1]:7", "localhost:7", "127.1:7", "[::ffff:127.0.0.1]:7"])
@@ -174,8 +176,8 @@ def test_a_loopback_address_is_refused_if_members_have_other_machines(address: s
     table = MembershipTable(0, 0, (MemberRow(1), MemberRow(2)))
     add = MembershipChange.checked(ChangeKind.ADD, 6, 0, address)
     with pytest.raises(paxos.ChangeRefused, match=r"leads each machine to itself, and node 2 is at 10\.0\.0\.2:7"):
-        judge(table, add, ClusterView({1: "0.0.0.0:7", 2: "10.0.0.2:7"}, {1, 2}))
-    assert judge(table, add, ClusterView({1: "127.0.0.1:1", 2: "127.0.0.1:2"}, {1, 2})) is not None
+        validate_change(table, add, ClusterView({1: "0.0.0.0:7", 2: "10.0.0.2:7"}, {1, 2}))
+    assert validate_change(table, add, ClusterView({1: "127.0.0.1:1", 2: "127.0.0.1:2"}, {1, 2})) is not None
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "[::]", "0", "[::ffff:0.0.0.0]"])

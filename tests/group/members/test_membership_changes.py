@@ -43,21 +43,23 @@ def carried(number: int, change: MembershipChange = ADD) -> PeerMessage:
 # ---- the cost of requests ----
 
 
-def test_requests_that_arrive_together_are_judged_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_requests_that_arrive_together_are_validated_once(monkeypatch: pytest.MonkeyPatch) -> None:
     engine = OutsiderEngine(table(*MEMBERS), False)
     engine.change_members = lambda change: None  # type: ignore[attr-defined]
     g = group(engine)
     deliver_an_event(g, engine)
     g.leadership.chosen(paxos.Leader(1, 1), 0)
     g.leadership.heard(1, True)
-    judged: list[MembershipChange] = []
-    monkeypatch.setattr(change_requests, "judge", lambda table, change, situation: judged.append(change) or table)
+    validated: list[MembershipChange] = []
+    monkeypatch.setattr(
+        change_requests, "validate_change", lambda table, change, situation: validated.append(change) or table
+    )
     engine.events = [[carried(number) for number in range(MAX_CHANGES + 10)]]
     drain(g)
-    assert len(judged) == MAX_CHANGES, "each request once, and no more than are kept"
+    assert len(validated) == MAX_CHANGES, "each request once, and no more than are kept"
     engine.events = [[carried(5)]]
     drain(g)
-    assert len(judged) == 2 * MAX_CHANGES, "a repeated request is kept"
+    assert len(validated) == 2 * MAX_CHANGES, "a repeated request is kept"
 
 
 @pytest.mark.proof

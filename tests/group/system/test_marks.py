@@ -292,7 +292,7 @@ def test_a_state_ahead_of_its_log_serves_nothing() -> None:
         await sim.execute(b"b")
         await sim.settle()
         await sim.crash(3)
-        sim.cluster.world.unjudged()
+        sim.cluster.world.disable_checker()
         sim.cluster.world.restore(2, old)
         sim.partition([1, 2], [3])
         node = await sim.start(3)
@@ -352,7 +352,7 @@ def test_a_checkpoint_does_not_delete_a_state_ahead_of_its_log(machine: Any, nam
         old = [world.snapshot(index) for index in range(3)]
         await group.execute(b"last copy", timeout=WAIT)
         await sim.settle()
-        world.unjudged()
+        world.disable_checker()
         sim.cluster.compare = lambda *_: None  # type: ignore[method-assign]
         for node in (1, 2, 3):
             folder = sim.machine(node, group=name).directory
@@ -463,7 +463,7 @@ def test_a_node_with_a_wrong_value_heals_its_state_too() -> None:
         await sim.crash(3)
         ((name, segment),) = [(name, bytearray(data)) for name, data in files if name.endswith(".seg")]
         assert substitute(segment, instance, b"9")
-        world.unjudged()
+        world.disable_checker()
         world.restore(2, (head, [*(dict(files) | {name: bytes(segment)}).items()], rest))
         await sim.start(3)
         await until(sim, lambda: "diverged" in alarms(sim, 3))
@@ -984,7 +984,7 @@ def test_a_checkpoint_that_the_start_finds_damaged_is_replaced() -> None:
         world = sim.cluster.world
         head, files, rest = world.snapshot(0)
         await sim.crash(1)
-        world.unjudged()
+        world.disable_checker()
         world.restore(
             0, (head, [(name, bytes(len(data)) if name.endswith(".data") else data) for name, data in files], rest)
         )

@@ -340,7 +340,7 @@ def test_a_log_that_is_set_aside_leaves_the_newest_members_behind() -> None:
 
 
 def test_a_disk_lost_before_the_formation_only_delays_it() -> None:
-    """Then the second formation counts. The judge of the simulation must know this, and expects no earlier votes."""
+    """Then the second formation counts. The safety checker must know this, and expects no earlier votes."""
     with quiet():
         cluster = Cluster(lambda node, old: Journal())
         try:
@@ -366,7 +366,7 @@ def test_a_disk_lost_before_the_formation_only_delays_it() -> None:
 
 @pytest.mark.parametrize("seed", [0, 1])
 def test_a_joining_node_names_no_cluster_before_its_log_does(seed: int) -> None:
-    """After a pause, the node gets the WELCOME and connects to another node in the same round. The judge watches it."""
+    """After a pause, the node gets the WELCOME and connects to another node in the same round. The checker watches it."""
     with closing(Cluster(lambda node, before: Journal(), nodes=3, seed=seed)) as cluster:
         assert cluster.run_until(lambda: cluster.leader() is not None, 10)
         cluster.run(0.5)

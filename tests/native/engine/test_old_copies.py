@@ -87,7 +87,7 @@ def test_a_node_that_lost_nothing_keeps_its_log(cluster: Cluster, alarms: list[A
 def test_a_node_stops_voting_when_it_hears_late_that_it_is_old(cluster: Cluster, alarms: list[Alarm]) -> None:
     put_back(cluster, old := follower(cluster))
     cluster.cut([old], [replica for replica in cluster.replicas if replica is not old])
-    cluster.world.unjudged()  # the judge remembers the promises that the copy lacks
+    cluster.world.disable_checker()  # the checker remembers the promises that the copy lacks
     assert old.start()
     cluster.run(1.0)
     assert not alarms
@@ -106,7 +106,7 @@ def test_a_node_stops_voting_when_it_hears_late_that_it_is_old(cluster: Cluster,
 def test_an_old_copy_is_found_after_many_starts(cluster: Cluster, alarms: list[Alarm], cause: str) -> None:
     """Each of these starts adds to the log. So the log gets as long as the others remember it."""
     put_back(cluster, old := follower(cluster))
-    cluster.world.unjudged()  # the judge remembers the promises that the copy lacks
+    cluster.world.disable_checker()  # the checker remembers the promises that the copy lacks
     if cause == "full disk":
         cluster.world.disk(old.index, full=True)
     else:
@@ -206,7 +206,7 @@ def test_a_copy_that_runs_beside_its_node_changes_nothing(tmp_path: Path) -> Non
 
 @pytest.mark.parametrize("seed", range(4))
 def test_values_that_copies_choose_do_not_reach_their_cluster(seed: int) -> None:
-    """Two copies know each other's addresses and are a majority, while only one member runs. The judge watches it."""
+    """Two copies know each other's addresses and are a majority, while only one member runs. The checker watches it."""
     with closing(Cluster(lambda node, before: Registers(), nodes=3, seed=seed)) as cluster:
         write(cluster, b"first")
         cluster.run(0.5)
@@ -437,7 +437,7 @@ def test_a_former_only_voter_does_not_lead_from_an_old_copy(alarms: list[Alarm])
         cluster.crash(one)
         write(cluster, b"third")
         cluster.world.restore(one.index, snapshot)
-        cluster.world.unjudged()  # the judge remembers the promises that the copy lacks
+        cluster.world.disable_checker()  # the checker remembers the promises that the copy lacks
         assert not one.start(), "node 3 has newer members, and only cluster= names it"
         cluster.world.configured = [1, 2]
         assert one.start()
@@ -586,7 +586,7 @@ def test_simulated_rollbacks_lose_no_value() -> None:
 def test_a_promise_of_an_absurd_round_costs_only_its_node(cluster: Cluster, alarms: list[Alarm]) -> None:
     """Rule 32. Damaged memory could bring such a promise into a log."""
     node = follower(cluster)
-    cluster.world.unjudged()  # for the judge, the promise comes from nowhere
+    cluster.world.disable_checker()  # for the checker, the promise comes from nowhere
     cluster.crash(node)
     with LogStore(cluster.world.folder(node.index), node.id) as log:
         log.append(5, 0, 0, frames.BALLOT.pack((1 << 64) - 1, 1, 1, 1, 0))

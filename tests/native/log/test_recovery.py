@@ -91,7 +91,7 @@ class Writer:
         return [entry for op in self.ops[:count] for entry in op.records]
 
 
-def judge(files: Files) -> RecoveredLog:
+def recover_files(files: Files) -> RecoveredLog:
     return recover(list(files.items()))
 
 
@@ -181,7 +181,7 @@ def test_every_crash_and_torn_write_keeps_all_complete_writes(make: Callable[[],
             states = [writer.step(before, op, data) for data in torn(old, op.data)]
         whole = writer.step(before, op, op.data)
         for files in states:
-            found = judge(files)
+            found = recover_files(files)
             if not files:
                 assert found.outcome == "empty"
                 continue
@@ -189,7 +189,7 @@ def test_every_crash_and_torn_write_keeps_all_complete_writes(make: Callable[[],
             assert found.outcome in ("good", "torn"), (count, found.outcome, found.where, found.why)
             assert entries(found) == expected
             fixed, after = repair(files, found)
-            again = judge(after.run(fixed))
+            again = recover_files(after.run(fixed))
             assert again.outcome == "good", (count, again.why)
             assert entries(again) == expected + after.entries()
             assert again.restart_count == found.restart_count + 1
@@ -209,13 +209,13 @@ def test_records_that_were_cut_stay_lost_after_a_second_crash() -> None:
     for data in torn(old, op.data):
         if data == op.data:
             continue
-        files, writer = repair(first.step(base, op, data), judge(first.step(base, op, data)))
+        files, writer = repair(first.step(base, op, data), recover_files(first.step(base, op, data)))
         files = writer.run(files)
         writer.write(*[(ACCEPT, 0, 1 + i, b"next" * 600) for i in range(6)])
         last = writer.ops[-1]
         was = files[last.segment][last.offset : last.offset + len(last.data)]
         for again in itertools.islice(torn(was, last.data), 0, None, 7):
-            found = judge(writer.step(files, last, again))
+            found = recover_files(writer.step(files, last, again))
             assert found.outcome in ("good", "torn")
             kept = writer.entries(-1 if again != last.data else None)
             assert entries(found) == first.entries(-1) + kept
@@ -229,7 +229,7 @@ def test_every_flipped_byte_is_damage_or_cuts_the_last_write() -> None:
     writer = small()
     good = writer.run({})
     all_entries = writer.entries()
-    assert entries(judge(good)) == all_entries
+    assert entries(recover_files(good)) == all_entries
     last = writer.ops[-1]
     data = bytearray(good[1])
     end = last.offset + len(last.data)
@@ -307,25 +307,25 @@ def test_row_1_no_segment_is_a_new_log() -> None:
 
 @pytest.mark.parametrize("number", [1, 2])
 def test_row_2_a_bad_header_of_a_used_segment_is_damage(number: int) -> None:
-    found = judge(put(two_segments().run({}), number, 20, b"\xff"))
+    found = recover_files(put(two_segments().run({}), number, 20, b"\xff"))
     assert (found.outcome, found.row, found.where) == ("damaged", 2, (number, 0))
 
 
 def test_row_2_a_lost_header_of_an_unwritten_segment_is_damage() -> None:
     writer = Writer().begin().rotate()
-    assert judge(writer.run({})).outcome == "good"
-    found = judge(put(writer.run({}), 2, 0, bytes(BLOCK)))
+    assert recover_files(writer.run({})).outcome == "good"
+    found = recover_files(put(writer.run({}), 2, 0, bytes(BLOCK)))
     assert (found.row, found.where) == (2, (2, 0))
 
 
 @pytest.mark.parametrize("data", [b"", bytes(100), bytes(SIZE), b"\xff" * SIZE])
 def test_row_2_a_first_segment_without_a_header_is_damage(data: bytes) -> None:
-    assert judge({1: data}).row == 2
+    assert recover_files({1: data}).row == 2
 
 
 def test_row_3_a_segment_of_a_later_version_is_unsupported() -> None:
     files = small().run({})
-    found = judge(put(files, 1, 0, header_of_version(files[1][:BLOCK], 12)))
+    found = recover_files(put(files, 1, 0, header_of_version(files[1][:BLOCK], 12)))
     assert (found.outcome, found.row) == ("unsupported", 3)
     assert "version 12" in found.why
 
@@ -337,7 +337,7 @@ def test_row_3_a_record_of_a_later_version_or_type_is_unsupported(at: int, value
     place = writer.ops[-1].offset + 56
     record = bytearray(files[1][place : place + 48])
     record[at] = value
-    found = judge(put(files, 1, place, reseal(bytes(record), 1)))
+    found = recover_files(put(files, 1, place, reseal(bytes(record), 1)))
     assert (found.outcome, found.row) == ("unsupported", 3)
 
 
@@ -347,7 +347,7 @@ def test_row_3_a_write_of_a_later_version_is_unsupported() -> None:
     place = writer.ops[-1].offset
     head = bytearray(files[1][place : place + 56])
     head[12] = 2
-    assert judge(put(files, 1, place, reseal(bytes(head), 1))).outcome == "unsupported"
+    assert recover_files(put(files, 1, place, reseal(bytes(head), 1))).outcome == "unsupported"
 
 
 def three_segments() -> Files:
@@ -357,45 +357,45 @@ def three_segments() -> Files:
 def test_row_4_a_missing_middle_segment_is_damage() -> None:
     files = three_segments()
     del files[2]
-    found = judge(files)
+    found = recover_files(files)
     assert (found.outcome, found.row, found.where) == ("damaged", 4, (2, 0))
 
 
 def test_row_5_a_missing_oldest_segment_is_damage_unless_it_was_recycled() -> None:
     files = three_segments()
     del files[1]
-    assert (judge(files).row, judge(files).where) == (5, (1, 0))
+    assert (recover_files(files).row, recover_files(files).where) == (5, (1, 0))
     writer = Writer().begin().rotate().write((ACCEPT, 0, 1, b"a")).rotate()
     writer.log.oldest = 2
     files = writer.write(empty=True).run({})
-    assert judge(files).outcome == "good"
+    assert recover_files(files).outcome == "good"
     del files[1]
-    found = judge(files)
+    found = recover_files(files)
     assert found.outcome == "good"
     assert entries(found) == [(ACCEPT, 0, 1, b"a")]
     del files[2]
-    assert judge(files).row == 5
+    assert recover_files(files).row == 5
 
 
 def test_row_6_segments_of_different_logs_are_damage() -> None:
     files = three_segments()
     other = Layout(SIZE, node=1, incarnation=(1, 1))
-    assert judge(put(files, 2, 0, other.header(2))).row == 6
-    assert judge(put(files, 2, 0, Layout(SIZE, node=2, incarnation=INCARNATION).header(2))).row == 6
-    assert judge(put(files, 2, 0, files[3][:BLOCK])).row == 6
-    assert judge({**files, 3: files[3][:-BLOCK]}).row == 6
-    assert judge({**files, 3: files[3] + bytes(BLOCK)}).row == 6
+    assert recover_files(put(files, 2, 0, other.header(2))).row == 6
+    assert recover_files(put(files, 2, 0, Layout(SIZE, node=2, incarnation=INCARNATION).header(2))).row == 6
+    assert recover_files(put(files, 2, 0, files[3][:BLOCK])).row == 6
+    assert recover_files({**files, 3: files[3][:-BLOCK]}).row == 6
+    assert recover_files({**files, 3: files[3] + bytes(BLOCK)}).row == 6
     stranger = Writer().begin().write((ACCEPT, 0, 9, b"z")).rotate().run({})
-    assert judge({1: files[1], 2: stranger[2]}).row == 6
+    assert recover_files({1: files[1], 2: stranger[2]}).row == 6
 
 
 def test_row_7_a_missing_newest_segment_is_damage() -> None:
     files = three_segments()
     del files[3]
-    found = judge(files)
+    found = recover_files(files)
     assert (found.outcome, found.row, found.where) == ("damaged", 7, (3, 0))
     del files[2]
-    assert (judge(files).row, judge(files).where) == (7, (2, 0))
+    assert (recover_files(files).row, recover_files(files).where) == (7, (2, 0))
 
 
 def test_row_8_a_bad_place_below_the_durable_end_is_damage() -> None:
@@ -403,19 +403,19 @@ def test_row_8_a_bad_place_below_the_durable_end_is_damage() -> None:
     writer = small()
     files = writer.run({})
     op = writer.ops[2]
-    found = judge(put(files, 1, op.offset, bytes(len(op.data))))
+    found = recover_files(put(files, 1, op.offset, bytes(len(op.data))))
     assert (found.outcome, found.row, found.where) == ("damaged", 8, (1, op.offset))
     assert found.why.endswith(f"durable up to segment 1, offset {writer.ops[-1].offset}")
     files = two_segments().run({})
-    assert judge(put(files, 1, BLOCK, bytes(SIZE - BLOCK))).row == 8
+    assert recover_files(put(files, 1, BLOCK, bytes(SIZE - BLOCK))).row == 8
 
 
 def test_row_8_a_torn_write_can_prove_earlier_ones_durable() -> None:
     writer = Writer().begin().write((ACCEPT, 0, 0, b"a")).write((ACCEPT, 0, 1, b"b" * 9000))
     files = writer.run({})
     files = put(files, 1, writer.ops[-1].offset + BLOCK, bytes(BLOCK))
-    assert judge(files).outcome == "torn"
-    assert judge(put(files, 1, writer.ops[-2].offset + 60, b"\xff")).row == 8
+    assert recover_files(files).outcome == "torn"
+    assert recover_files(put(files, 1, writer.ops[-2].offset + 60, b"\xff")).row == 8
 
 
 @pytest.mark.parametrize("field_at", [32, 40, 44, 48, 8, 16])
@@ -425,40 +425,40 @@ def test_row_9_a_write_with_impossible_fields_is_damage(field_at: int) -> None:
     place = writer.ops[-1].offset
     head = bytearray(files[1][place : place + 56])
     head[field_at : field_at + 4] = {8: b"\x10\0\0\0", 40: b"\0\0\0\0"}.get(field_at, b"\xff\xff\xff\x7f")
-    found = judge(put(files, 1, place, reseal(bytes(head), 1)))
+    found = recover_files(put(files, 1, place, reseal(bytes(head), 1)))
     assert (found.outcome, found.row) == ("damaged", 9)
 
 
 def test_row_9_an_identity_of_another_node_is_damage() -> None:
     writer = Writer().begin()
     writer.write((IDENTITY, 0, 0, struct.pack("<QQII", *INCARNATION, 2, 1)))
-    assert judge(writer.run({})).row == 9
+    assert recover_files(writer.run({})).row == 9
 
 
 def test_rows_10_and_11_bytes_after_the_last_write_are_erased() -> None:
     writer = small()
     files = writer.run({})
-    found = judge(files)
+    found = recover_files(files)
     assert (found.outcome, found.row, found.erase) == ("good", 10, [])
     assert found.cut is not None
-    found = judge(put(files, 1, SIZE - 1, b"\x01"))
+    found = recover_files(put(files, 1, SIZE - 1, b"\x01"))
     assert (found.outcome, found.row, found.erase) == ("torn", 11, [(1, SIZE - BLOCK, BLOCK)])
 
 
 def test_a_write_that_is_not_proven_durable_is_written_again() -> None:
     writer = Writer().begin().write((ACCEPT, 0, 0, b"a" * 5000))
     last = writer.ops[-1]
-    assert judge(writer.run({})).rewrite == [(1, last.offset, len(last.data))]
+    assert recover_files(writer.run({})).rewrite == [(1, last.offset, len(last.data))]
     files = writer.run({})
     writer.write((ACCEPT, 0, 1, b"b" * 9000))
     files = writer.run({})
     torn_write = writer.ops[-1]
-    found = judge(put(files, 1, torn_write.offset + BLOCK, bytes(BLOCK)))
+    found = recover_files(put(files, 1, torn_write.offset + BLOCK, bytes(BLOCK)))
     assert found.outcome == "torn"
     assert found.rewrite == []  # the torn write says that everything before it was durable
     writer.rotate()
     end = writer.ops[-1]
-    found = judge(writer.run({}))
+    found = recover_files(writer.run({}))
     assert found.cut == (2, BLOCK)
     assert found.rewrite == [(1, end.offset, len(end.data))]
 
@@ -474,13 +474,13 @@ def test_row_12_an_unfinished_new_segment_is_dropped(header: str) -> None:
     files = writer.run({}, -1)
     if header != "good":
         files = put(files, 2, 0, bytes(BLOCK) if header == "zero" else b"\xff" * 512)
-    found = judge(files)
+    found = recover_files(files)
     assert (found.outcome, found.row, found.drop) == ("torn", 12, [2])
     assert entries(found) == writer.entries()
     fixed, after = repair(files, found)
     assert sorted(fixed) == [1]
     after.rotate().write((ACCEPT, 0, 1, b"c"))
-    again = judge(after.run(fixed))
+    again = recover_files(after.run(fixed))
     assert (again.outcome, entries(again)) == ("good", writer.entries() + after.entries())
 
 
@@ -488,8 +488,8 @@ def test_row_13_an_impossible_later_segment_is_damage() -> None:
     writer = unfinished()
     files = writer.run({}, -1)
     longer = Writer().begin().write((ACCEPT, 0, 0, b"a")).write((ACCEPT, 0, 1, b"a")).run({})
-    assert judge({1: longer[1], 2: files[2]}).row == 13
-    assert judge({**files, 3: bytes(SIZE)}).outcome == "damaged"
+    assert recover_files({1: longer[1], 2: files[2]}).row == 13
+    assert recover_files({**files, 3: bytes(SIZE)}).outcome == "damaged"
 
 
 def test_log_bytes_within_a_value_prove_nothing() -> None:
@@ -501,11 +501,11 @@ def test_log_bytes_within_a_value_prove_nothing() -> None:
     filler = (ACCEPT, 0, 7, b"\x01" * (BLOCK - 56 - 64))
     files = writer.write(filler, (ACCEPT, 0, 8, copied)).run({})
     op = writer.ops[-1]
-    assert judge(files).outcome == "good"
+    assert recover_files(files).outcome == "good"
     assert files[1][op.offset + BLOCK :].startswith(copied)
     hurt = put(files, 1, op.offset, bytes(BLOCK))
-    assert judge(hurt).outcome == "torn"
-    assert judge(put(hurt, 1, 13 * BLOCK, copied)).row == 8  # at the position that it names it would be a proof
+    assert recover_files(hurt).outcome == "torn"
+    assert recover_files(put(hurt, 1, 13 * BLOCK, copied)).row == 8  # at the position that it names it would be a proof
 
 
 def test_a_record_of_another_history_is_cut() -> None:
@@ -515,7 +515,7 @@ def test_a_record_of_another_history_is_cut() -> None:
     place = writer.ops[-1].offset + 56
     changed = bytearray(files[1][place : place + 48])
     changed[4] ^= 1
-    found = judge(put(files, 1, place, reseal(bytes(changed), 1)))
+    found = recover_files(put(files, 1, place, reseal(bytes(changed), 1)))
     assert (found.outcome, entries(found)) == ("torn", writer.entries(-1))
 
 
@@ -527,24 +527,24 @@ def test_a_write_of_another_history_or_position_is_cut(field_at: int) -> None:
     place = writer.ops[-1].offset
     changed = bytearray(files[1][place : place + 56])
     changed[field_at] ^= 8
-    found = judge(put(files, 1, place, reseal(bytes(changed), 1)))
+    found = recover_files(put(files, 1, place, reseal(bytes(changed), 1)))
     assert (found.outcome, found.cut) == ("torn", (1, place))
 
 
 def test_a_recycled_segment_never_shows_its_old_records() -> None:
     old = recycled()
     writer = Writer(spare=old).begin().write((ACCEPT, 0, 1, b"new"))
-    found = judge(writer.run({}))
+    found = recover_files(writer.run({}))
     assert (found.outcome, entries(found)) == ("torn", writer.entries())
     assert sum(length for *_, length in found.erase) > SIZE // 2
     assert old[BLOCK:].strip(b"\0") != b""
 
 
 def test_recovery_returns_identity_and_restart_count() -> None:
-    found = judge(small().run({}))
+    found = recover_files(small().run({}))
     assert (found.incarnation, found.node, found.restart_count, found.segment_size) == (INCARNATION, 1, 1, SIZE)
     files, writer = repair(small().run({}), found)
-    assert judge(writer.run(files)).restart_count == 2
+    assert recover_files(writer.run(files)).restart_count == 2
 
 
 # ---- arbitrary input ----
@@ -582,7 +582,7 @@ def test_no_damage_ever_yields_a_changed_record(
         files = put(files, 3 - number, target * BLOCK, block) if target * BLOCK + len(block) <= SIZE else files
     if missing is not None:
         del files[missing]
-    found = judge(files)
+    found = recover_files(files)
     got = entries(found)
     if found.outcome in ("good", "torn"):
         assert got == TRUE[: len(got)]

@@ -59,8 +59,8 @@ def test_a_full_link_carries_new_values(sites: Sites, node: int, share: float) -
     meter = Meter(cluster)
     writes = Loop(cluster.replicas[node - 1], size=10_000, callers=32, seconds=4).finish()
     assert writes.written / meter.seconds / (10 * MBIT) >= share
-    meter.judge_bytes(writes.written)
-    meter.judge_elections()
+    meter.check_bytes(writes.written)
+    meter.check_elections()
 
 
 def test_reads_go_on_during_a_burst_and_are_prompt_after_it(sites: Sites) -> None:
@@ -70,8 +70,8 @@ def test_reads_go_on_during_a_burst_and_are_prompt_after_it(sites: Sites) -> Non
     for reads in [Loop(replica, seconds=6, pause=0.2) for replica in cluster.replicas]:
         assert reads.finish().slowest() < 1
         assert reads.slowest(after=5) < 0.13
-    meter.judge_bytes(writes.finish().written)
-    meter.judge_elections()
+    meter.check_bytes(writes.finish().written)
+    meter.check_elections()
 
 
 @pytest.mark.parametrize(("node", "hops"), [(1, 1), (2, 2)])
@@ -80,8 +80,8 @@ def test_a_large_value_takes_its_time_on_the_wire(sites: Sites, node: int, hops:
     meter = Meter(cluster)
     assert Loop(cluster.replicas[node - 1], size=LARGE).finish().slowest() < 1.2 * hops * LARGE / THIN.rate
     cluster.run(2)
-    meter.judge_bytes(LARGE)
-    meter.judge_elections()
+    meter.check_bytes(LARGE)
+    meter.check_elections()
 
 
 @pytest.mark.parametrize("size", [10_000, LARGE])
@@ -94,8 +94,8 @@ def test_a_node_that_catches_up_gets_each_byte_once(sites: Sites, size: int) -> 
     third.start()
     assert cluster.run_until(cluster.level, 1.3 * needed / THIN.rate)
     cluster.run(2)
-    meter.judge_bytes(needed)
-    meter.judge_elections()
+    meter.check_bytes(needed)
+    meter.check_elections()
 
 
 @pytest.mark.parametrize("hangs", [False, True])
@@ -115,7 +115,7 @@ def test_nodes_600_ms_apart_replace_their_leader(sites: Sites, hangs: bool) -> N
     cluster.wipe(first)
     assert first.start()
     assert cluster.run_until(lambda: cluster.level() and cluster.votes(first), 30)
-    meter.judge_elections()
+    meter.check_elections()
 
 
 def test_a_node_behind_thin_links_does_not_set_the_pace(sites: Sites) -> None:
@@ -127,8 +127,8 @@ def test_a_node_behind_thin_links_does_not_set_the_pace(sites: Sites) -> None:
     assert cluster.run_until(cluster.level, 1.3 * writes.written / THIN.rate - 3)
     reads.finish()
     cluster.run(2)
-    meter.judge_bytes(writes.written)
-    meter.judge_elections()
+    meter.check_bytes(writes.written)
+    meter.check_elections()
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
@@ -163,8 +163,8 @@ def test_large_values_of_one_group_do_not_stop_another_group(sites: Sites) -> No
     small = Loop(first, size=100, seconds=10, pause=0.3, group=group)
     assert reads.finish().slowest() < 1
     assert small.finish().slowest() < 0.5
-    meter.judge_bytes(large.finish().written)
-    meter.judge_elections()
+    meter.check_bytes(large.finish().written)
+    meter.check_elections()
 
 
 def test_a_read_does_not_fetch_a_value_that_its_node_has_accepted(sites: Sites) -> None:
@@ -172,7 +172,7 @@ def test_a_read_does_not_fetch_a_value_that_its_node_has_accepted(sites: Sites) 
     first, second, _ = cluster.replicas
     meter = Meter(cluster)
     Loop(second, seconds=0.05)
-    meter.judge_bytes(Loop(first, size=100_000, seconds=0.05, pause=0.005).finish().written)
+    meter.check_bytes(Loop(first, size=100_000, seconds=0.05, pause=0.005).finish().written)
 
 
 def test_copies_for_a_near_member_do_not_put_off_the_copy_for_a_far_one(sites: Sites) -> None:
@@ -190,7 +190,7 @@ def test_a_value_is_not_forwarded_again_while_it_travels_to_the_majority(sites: 
     cluster = sites({(1, node): THIN for node in (3, 4, 5)}, nodes=5)
     meter = Meter(cluster)
     Loop(cluster.replicas[1], size=LARGE).finish()
-    meter.judge_bytes(LARGE)
+    meter.check_bytes(LARGE)
 
 
 @pytest.mark.parametrize("links", [THIN, {(1, 3): THIN, (2, 3): THIN}])
@@ -201,8 +201,8 @@ def test_a_hand_over_does_not_overtake_the_last_value(sites: Sites, links: Links
     Loop(first, size=100_000).finish()
     hand_over(first.groups.first, third.id, Callback())
     assert cluster.run_until(lambda: cluster.leader() is third, 2)
-    meter.judge_bytes(100_000)
-    meter.judge_elections()
+    meter.check_bytes(100_000)
+    meter.check_elections()
 
 
 def test_a_far_node_gets_back_in_step_under_unbroken_load(sites: Sites) -> None:
@@ -238,8 +238,8 @@ def test_the_first_burst_on_a_very_thin_link_deposes_no_sleeping_leader(sites: S
     (group,) = cluster.rows()
     meter = Meter(cluster)
     writer = next(replica for replica in cluster.replicas if (replica is cluster.leader(group)) == at_leader)
-    meter.judge_bytes(Loop(writer, size=400_000, group=group).finish().written)
-    meter.judge_elections()
+    meter.check_bytes(Loop(writer, size=400_000, group=group).finish().written)
+    meter.check_elections()
 
 
 def test_kept_values_do_not_overrun_the_log_on_a_full_disk() -> None:

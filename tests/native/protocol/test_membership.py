@@ -218,7 +218,7 @@ def test_a_change_based_on_another_version_is_void() -> None:
 
 
 def test_a_change_chosen_before_the_last_is_complete_is_void() -> None:
-    """All nodes judge the change by its instance, whichever node proposed it."""
+    """All nodes decide on the change by its instance, whichever node proposed it."""
     core = follower(3)
     core.receive(T, learned(0, [(CHANGE, change(FIVE)), (CHANGE, change(MOVED, 1))]))
     assert core.state()["version"] == 2

@@ -120,16 +120,16 @@ def test_a_late_uploader_closes_the_gap_of_another_one() -> None:
     assert run(Plan(seconds=6, rate=3, groups=None, workload="service", archive=True), 56).violation is None
 
 
-def judge_of(sim: Archiving) -> Archives:
-    (judge := Archives(0)).begin(sim.faults, 0)
-    return judge
+def checker_of(sim: Archiving) -> Archives:
+    (checker := Archives(0)).begin(sim.faults, 0)
+    return checker
 
 
 @scene(nodes=1)
 async def test_a_time_that_comes_again_behind_a_gap_needs_an_instance(
     sim: Archiving, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    judge = judge_of(sim)
+    checker = checker_of(sim)
     await sim.add(1, pause=2)
     once = sim.time()
     await sim.add(2, pause=30)
@@ -151,26 +151,26 @@ async def test_a_time_that_comes_again_behind_a_gap_needs_an_instance(
         restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True, before=twice)
     assert (notes_in(sim.archive, "", once), notes_in(sim.archive, "", instance)) == ([1], [1, 2])
 
-    judge._restore(judge.copy(), sim.listed(), twice, None, False)
+    checker._restore(checker.copy(), sim.listed(), twice, None, False)
     monkeypatch.setattr(ArchiveSource, "has_gap", True)
     with pytest.raises(Violation, match="refuses a moment that it lists"):
-        judge._restore(judge.copy(), sim.listed(), once, None, False)
+        checker._restore(checker.copy(), sim.listed(), once, None, False)
 
 
 @scene(nodes=1)
-async def test_the_judge_tells_a_lag_from_a_gap(sim: Archiving) -> None:
-    judge = judge_of(sim)
+async def test_the_checker_tells_a_lag_from_a_gap(sim: Archiving) -> None:
+    checker = checker_of(sim)
     await sim.add(1, pause=3)
     head = ArchiveIndex(reached={0: sim.listed().periods[0].last + 1})  # as from a node that does not hold the group
     ClusterArchive(sim.archive, *sim.archive.clusters()).put(pack_name(f"{0:012}-{0:016}", 1), head, [])
-    lagging, before = judge.copy(), sim.names("values")
+    lagging, before = checker.copy(), sim.names("values")
     with pytest.raises(Violation, match="a gap without an alarm"):  # the value has never arrived
-        judge._judge_copy(lagging, {}, {})
+        checker._check_copy(lagging, {}, {})
     await sim.add(2, 3, pause=3)
-    judge._judge_copy(lagging, {}, {})
+    checker._check_copy(lagging, {}, {})
     del sim.objects[sim.names("values")[len(before)]]
     with pytest.raises(Violation, match="a gap without an alarm"):
-        judge._judge_copy(judge.copy(), {}, {})
+        checker._check_copy(checker.copy(), {}, {})
 
 
 @pytest.mark.parametrize(
@@ -186,11 +186,11 @@ async def test_the_judge_tells_a_lag_from_a_gap(sim: Archiving) -> None:
     ],
 )
 @scene(nodes=1, window=10)
-async def test_the_judge_allows_an_early_expiry_only_by_what_both_clocks_have_gained(
+async def test_the_checker_allows_an_early_expiry_only_by_what_both_clocks_have_gained(
     sim: Archiving, monkeypatch: pytest.MonkeyPatch, steady: int, wall: int, bug: str, is_refused: bool
 ) -> None:
-    judge = judge_of(sim)
-    judge._window = 10
+    checker = checker_of(sim)
+    checker._window = 10
     await sim.nodes[0].create_group("old", kind="notes")
     await sim.add(1, group="old", pause=3)
     await sim.nodes[0].drop_group("old")
@@ -207,4 +207,4 @@ async def test_the_judge_allows_an_early_expiry_only_by_what_both_clocks_have_ga
         )
     await sim.until(lambda: "old" not in {each.name for each in list_archive(sim.archive)[0].groups}, within=8)
     with pytest.raises(Violation, match="expired too early") if is_refused else nullcontext():
-        judge._judge_window(judge.copy(), *sim.archive.clusters())
+        checker._check_window(checker.copy(), *sim.archive.clusters())

@@ -445,7 +445,7 @@ def test_a_build_that_does_not_open_records_none_of_its_classes() -> None:
     play(story, kinds={"shop": Shop})
 
 
-def test_of_two_classes_that_were_judged_at_once_only_one_is_recorded() -> None:
+def test_of_two_classes_that_were_validated_at_once_only_one_is_recorded() -> None:
     agreed, known = Agreed({}, {}, first=True), first_class(0, "k")
     agreed.change_classes(0, known, has_groups=False)
     for checksum in "ab":

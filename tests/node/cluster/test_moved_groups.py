@@ -1,4 +1,4 @@
-"""Rule 80: a move gives back its room. The simulator itself judges each deletion and each return."""
+"""Rule 80: a move gives back its room. The simulator itself checks each deletion and each return."""
 
 from __future__ import annotations
 

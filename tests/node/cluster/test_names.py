@@ -325,7 +325,7 @@ def test_a_removed_node_serves_no_group_that_was_given_up() -> None:
 
 
 def test_a_copy_of_a_replaced_incarnation_does_not_lead_a_group_alone() -> None:
-    """Rules 10 and 31. The judge of the simulator fails the run if the copy chooses a second value for an instance."""
+    """Rules 10 and 31. The safety checker fails the run if the copy chooses a second value for an instance."""
 
     async def story(sim: SimCluster) -> None:
         group = await sim.node(3).create_group("a", kind="account", voters=[3])

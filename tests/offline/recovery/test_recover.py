@@ -19,10 +19,10 @@ from leftovers import (
     Data,
     Leftovers,
     OldLog,
+    analyze,
     chain_behind,
     digest,
     flip,
-    judge,
     refused,
     segment,
     value,
@@ -61,7 +61,7 @@ def test_all_values_that_the_survivor_knows_are_kept(tmp_path: Path) -> None:
     old = Leftovers(tmp_path, 3)
     old.choose(5)
     old.close()
-    report = judge(*old.dirs(2))
+    report = analyze(*old.dirs(2))
     assert (report.certain, report.kept, report.known_chosen, report.checkpoint) == (5, 5, 5, 0)
     assert report.lost == [1, 3]
     assert report.may_be_lost_from == 5, "the two lost nodes are a majority by themselves"
@@ -74,7 +74,7 @@ def test_the_longest_of_several_logs_counts(tmp_path: Path) -> None:
     old.choose(4)
     old.choose(9, 1, 2, 3)
     old.close()
-    report = judge(*old.dirs(5, 3))
+    report = analyze(*old.dirs(5, 3))
     assert (report.certain, report.kept) == (9, 9)
     assert kept(*old.dirs(5, 3)) == old.chosen
 
@@ -89,7 +89,7 @@ def test_above_the_watermark_the_value_of_the_highest_ballot_is_kept(tmp_path: P
     old[2].accept(3, LATER, value("newer"))
     old.close()
     for order in ((2, 4), (4, 2)):
-        report = judge(*old.dirs(*order))
+        report = analyze(*old.dirs(*order))
         assert (report.certain, report.kept) == (3, 5)
         told = [(found.instance, found.round, found.proposer, found.nodes) for found in report.unknown]
         assert told == [(3, 2, 2, [2]), (4, 1, 1, [4])]
@@ -97,7 +97,7 @@ def test_above_the_watermark_the_value_of_the_highest_ballot_is_kept(tmp_path: P
             "the three lost nodes may have chosen another value at instance 3 under a higher ballot"
         )
         assert kept(*old.dirs(*order)) == {**old.chosen, 3: value("newer"), 4: value("alone")}
-    assert judge(*old.dirs(4)).unknown[0].round == 1
+    assert analyze(*old.dirs(4)).unknown[0].round == 1
 
 
 def test_the_highest_ballot_in_a_log_counts_not_its_last_record(tmp_path: Path) -> None:
@@ -114,7 +114,7 @@ def test_nothing_is_kept_after_the_first_missing_instance(tmp_path: Path) -> Non
     old[2].accept(3, (1, 1), NOOP)
     old[2].accept(5, (1, 1), value("built on what nobody has"))
     old.close()
-    report = judge(*old.dirs(2))
+    report = analyze(*old.dirs(2))
     assert (report.certain, report.kept) == (3, 4)
     assert [(found.instance, found.kind) for found in report.unknown] == [(3, "no-op")]
     assert [(found.instance, found.nodes, found.values) for found in report.dropped] == [(5, [2], 1)]
@@ -129,7 +129,7 @@ def test_a_record_above_alpha_proves_that_lower_instances_are_lost(tmp_path: Pat
     old.choose(3)
     old[2].accept(3 + ALPHA + above, (1, 1), value("far above"))
     old.close()
-    report = judge(*old.dirs(2))
+    report = analyze(*old.dirs(2))
     assert report.kept == 3
     assert report.certainly_lost == (None if above < 0 else (3, 3 + above + 1))
     assert [found.instance for found in report.dropped] == [3 + ALPHA + above]
@@ -142,10 +142,10 @@ def test_half_of_an_even_cluster_loses_no_acknowledged_value(tmp_path: Path) -> 
     old[2].accept(3, (1, 1), value("perhaps"))
     old[1].accept(4, (1, 1), value("not acknowledged: nobody has 3 at the majority's ballot"))
     old.close()
-    report = judge(*old.dirs(2, 3))
+    report = analyze(*old.dirs(2, 3))
     assert (report.quorum, report.lost, report.may_be_lost_from) == (3, [1, 4], None)
     assert (report.certain, report.kept) == (3, 4)
-    assert judge(*old.dirs(2)).may_be_lost_from == 3, "only one node of four is left"
+    assert analyze(*old.dirs(2)).may_be_lost_from == 3, "only one node of four is left"
 
 
 def accepted_by_two(tmp_path: Path) -> Leftovers:
@@ -166,7 +166,7 @@ def accepted_by_two(tmp_path: Path) -> Leftovers:
 
 def test_a_value_accepted_by_a_majority_under_one_ballot_is_certain(tmp_path: Path) -> None:
     old = accepted_by_two(tmp_path)
-    report = judge(*old.dirs(1, 2))
+    report = analyze(*old.dirs(1, 2))
     assert (report.certain, report.kept) == (4, 5), (
         "instance 3 was accepted by a majority under one ballot, instance 4 under two ballots"
     )
@@ -188,7 +188,7 @@ def test_the_damaged_log_of_a_single_node_serves_up_to_the_damage(tmp_path: Path
     alone.choose(4)
     alone.close()
     flip(segment(alone.dirs(1)[0]), offset_of(alone.dirs(1)[0], 3) + 40)
-    report = judge(*alone.dirs(1))
+    report = analyze(*alone.dirs(1))
     assert (report.kept, report.may_be_lost_from) == (3, 3)
 
 
@@ -205,7 +205,7 @@ def quarantined(tmp_path: Path) -> tuple[Leftovers, Path]:
 
 def test_values_of_a_quarantined_log_are_used(tmp_path: Path) -> None:
     old, place = quarantined(tmp_path)
-    report = judge(*old.dirs(1, 2))
+    report = analyze(*old.dirs(1, 2))
     assert [(source.quarantined, source.counts) for source in report.sources] == [
         (False, True),
         (False, False),
@@ -214,7 +214,7 @@ def test_values_of_a_quarantined_log_are_used(tmp_path: Path) -> None:
     assert (report.certain, report.kept) == (4, 5)
     assert report.members[1].why == "its log is in quarantine/, so the node does not vote with it"
     assert kept(old.dirs(1)[0], place)[4] == value("of 2"), "the quarantined log is named by itself"
-    without = judge(*old.dirs(1, 2), quarantined=False)
+    without = analyze(*old.dirs(1, 2), quarantined=False)
     assert (without.certain, without.kept) == (3, 5)
     assert kept(*old.dirs(1, 2), quarantined=False)[4] == value("of 1")
     refused("is part of another directory", *old.dirs(1, 2), place, error=ConfigError)
@@ -240,7 +240,7 @@ def with_checkpoints(tmp_path: Path) -> Leftovers:
 
 def test_the_newest_checkpoint_and_the_log_after_it_are_kept(tmp_path: Path) -> None:
     old = with_checkpoints(tmp_path)
-    report = judge(*old.dirs(2, 3))
+    report = analyze(*old.dirs(2, 3))
     assert (report.checkpoint, report.checkpoint_from, report.certain) == (7, str(tmp_path / "2"), 10)
     assert sorted(kept(*old.dirs(2, 3))) == [7, 8, 9]
 
@@ -248,11 +248,11 @@ def test_the_newest_checkpoint_and_the_log_after_it_are_kept(tmp_path: Path) -> 
 def test_a_damaged_checkpoint_is_skipped(tmp_path: Path) -> None:
     old = with_checkpoints(tmp_path)
     flip(next((tmp_path / "2" / "checkpoints").glob(f"{7:016x}-0.data")), 2)
-    report = judge(*old.dirs(2))
+    report = analyze(*old.dirs(2))
     assert (report.checkpoint, report.certain) == (4, 10), "the log still holds the instances below its BASE record"
     assert f"checkpoint 7: {7:016x}-0.data" in report.damaged_checkpoints[0]
     flip(next((tmp_path / "2" / "checkpoints").glob(f"{4:016x}.manifest")), 20)
-    report = judge(*old.dirs(2))
+    report = analyze(*old.dirs(2))
     assert (report.checkpoint, report.certain, len(report.damaged_checkpoints)) == (0, 10, 2)
 
 
@@ -275,7 +275,7 @@ def begins_above(tmp_path: Path) -> Leftovers:
 
 def test_a_gap_is_reported_as_lost_and_must_be_accepted(tmp_path: Path) -> None:
     old = begins_above(tmp_path)
-    report = judge(*old.dirs(2, 3))
+    report = analyze(*old.dirs(2, 3))
     assert (report.known_chosen, report.checkpoint, report.kept) == (10, 4, 4)
     assert report.certainly_lost == (4, 10)
     assert (report.unknown, report.may_be_lost_from) == ([], 4), "nothing is kept after a gap"
@@ -294,7 +294,7 @@ def test_a_gap_is_reported_as_lost_and_must_be_accepted(tmp_path: Path) -> None:
 def test_no_new_cluster_is_made_without_values(tmp_path: Path) -> None:
     old = Leftovers(tmp_path, 3)
     old.close()
-    assert judge(*old.dirs(2)).kept == 0
+    assert analyze(*old.dirs(2)).kept == 0
     with Recovery(old.dirs(2)) as recovery, pytest.raises(RecoveryRefused, match="nothing would be kept"):
         make_cluster(recovery, tmp_path / "new", [1])
 
@@ -313,7 +313,7 @@ def test_values_from_a_quarantine_mark_on_are_not_used(tmp_path: Path) -> None:
     mark(old[2].store.files(), 7, "the majority has something else")
     old[2].accept(10, LATER, value("of another history"))
     old.close()
-    report = judge(*old.dirs(2))
+    report = analyze(*old.dirs(2))
     assert (report.checkpoint, report.certain, report.kept) == (6, 7, 7)
     assert report.may_be_lost_from == 7
     assert report.sources[0].state == "distrusted"
@@ -351,8 +351,8 @@ def test_a_member_that_may_be_replaced_does_not_count_for_a_majority(tmp_path: P
     rows = [row(node, inc=(77, 78) if node == 2 else old[node].incarnation) for node in (1, 2, 3, 4)]
     old[3].accept(3, (1, 1), (CHANGE, 0, table(rows)))
     old.close()
-    assert judge(*old.dirs(2, 1)).may_be_lost_from is None
-    report = judge(*old.dirs(2, 3))
+    assert analyze(*old.dirs(2, 1)).may_be_lost_from is None
+    report = analyze(*old.dirs(2, 3))
     assert report.members[1].why == "it may have been replaced or removed: a log has accepted a change that does so"
     assert report.may_be_lost_from == 3, "the three other nodes may continue without node 3"
     refused("a majority is here", *old.dirs(1, 3, 4))
@@ -392,7 +392,7 @@ def test_contradicting_logs_are_refused_with_the_instance(tmp_path: Path) -> Non
             old[node].learn(value(f"{instance} of {node if instance == 6 else 'all'}"))
     old.close()
     refused("contradict one another at instance 6: a value that one of them calls chosen", *old.dirs(2, 3))
-    assert judge(*old.dirs(2)).certain == 8
+    assert analyze(*old.dirs(2)).certain == 8
 
 
 def test_logs_that_differ_below_their_first_instance_are_refused(tmp_path: Path) -> None:
@@ -462,7 +462,7 @@ def test_an_unreadable_log_is_reported_as_damaged(tmp_path: Path) -> None:
     old.choose(3)
     old.close()
     flip(segment(tmp_path / "3"), 100)
-    report = judge(*old.dirs(2, 3))
+    report = analyze(*old.dirs(2, 3))
     assert report.sources[1].state == "damaged"
     assert (report.certain, report.lost) == (3, [1, 3])
     refused("none of these directories was ever part|who the members", *old.dirs(3))

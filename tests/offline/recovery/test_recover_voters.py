@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from frames import CHANGE, LEARNED, LEARNER, LEAVING, OBSERVER, VALUE, frame, membership, row, table
-from leftovers import ALPHA, Leftovers, OldLog, flip, judge, refused, segment, value
+from leftovers import ALPHA, Leftovers, OldLog, analyze, flip, refused, segment, value
 from paxos.cli import main
 from paxos.offline.log_records import membership_fields
 from paxos.offline.stopped_node import StoppedNode
@@ -41,14 +41,14 @@ def test_members_without_a_vote_provide_values_but_no_majority(tmp_path: Path) -
         for _ in range(6):
             old[node].learn()
     old.close()
-    report = judge(*old.dirs(2, 4, 5))
+    report = analyze(*old.dirs(2, 4, 5))
     assert [(member.node, member.role, member.lost) for member in report.members] == [
         (1, "voter", True), (2, "voter", False), (3, "voter", True), (4, "observer", False), (5, "learner", False),
     ]  # fmt: skip
     assert (report.voters, report.quorum, report.lost) == ([1, 2, 3], 2, [1, 3])
     assert (report.certain, report.kept, report.may_be_lost_from) == (6, 6, 6)
     assert [source.counts for source in report.sources] == [True, False, False]
-    assert judge(*old.dirs(4)).kept == 6
+    assert analyze(*old.dirs(4)).kept == 6
     refused("a majority is here: of 3 voters the logs of nodes 1, 2", *old.dirs(1, 2, 4))
 
 
@@ -73,14 +73,14 @@ def grown(tmp_path: Path, upto: int) -> Leftovers:
 def test_both_sets_of_voters_count_until_a_change_is_in_force(tmp_path: Path) -> None:
     old = grown(tmp_path, 2 + ALPHA)
     refused("a majority is here: of 5 voters", *old.dirs(1, 2, 3))
-    report = judge(*old.dirs(1, 2))
+    report = analyze(*old.dirs(1, 2))
     assert [(one.nodes, one.quorum, one.here) for one in report.electorates] == [
         ([1, 2, 3, 4, 5], 3, [1, 2]),
         ([1, 2, 3], 2, [1, 2]),
     ]
     assert report.electorates[1].when == f"below instance {3 + ALPHA}"
     assert report.may_be_lost_from == 2 + ALPHA, "nodes 3, 4 and 5 are a majority as soon as the change is in force"
-    report = judge(*old.dirs(1, 4, 5))
+    report = analyze(*old.dirs(1, 4, 5))
     assert [one.lost_majority for one in report.electorates] == [False, True]
     assert report.may_be_lost_from == 2 + ALPHA, "nodes 2 and 3 are a majority until the change is in force"
 
@@ -88,7 +88,7 @@ def test_both_sets_of_voters_count_until_a_change_is_in_force(tmp_path: Path) ->
 def test_only_the_new_voters_count_after_a_change_is_in_force(tmp_path: Path) -> None:
     old = grown(tmp_path, 3 + ALPHA)
     refused("a majority is here: of 5 voters the logs of nodes 1, 4, 5", *old.dirs(1, 4, 5))
-    report = judge(*old.dirs(1, 2))
+    report = analyze(*old.dirs(1, 2))
     assert [one.nodes for one in report.electorates] == [[1, 2, 3, 4, 5]]
 
 
@@ -106,7 +106,7 @@ def test_a_certain_value_needs_majorities_of_both_sets_of_voters(tmp_path: Path)
         for node in accepted:
             damage_end(old.logs.pop(node))
         old.close()
-        report = judge(*old.dirs(*accepted))
+        report = analyze(*old.dirs(*accepted))
         assert (report.certain, report.kept) == ((1, 2) if len(accepted) == 2 else (2, 2))
 
 
@@ -122,10 +122,10 @@ def test_a_replacing_voter_does_not_count_in_the_old_set(tmp_path: Path) -> None
     new.close()
     old.change(table(rows), 1, 2, 3, 4)
     old.close()
-    report = judge(*old.dirs(1, 2, 4))
+    report = analyze(*old.dirs(1, 2, 4))
     assert [(one.nodes, one.here) for one in report.electorates] == [([1, 2, 3, 4], [1, 2])] * 2
     assert report.may_be_lost_from is None
-    report = judge(*old.dirs(1, 2), tmp_path / "4again")
+    report = analyze(*old.dirs(1, 2), tmp_path / "4again")
     assert [(one.nodes, one.here) for one in report.electorates] == [([1, 2, 3, 4], [1, 2, 4]), ([1, 2, 3, 4], [1, 2])]
 
 
@@ -140,7 +140,7 @@ def test_a_change_during_a_pending_one_makes_no_voters(tmp_path: Path) -> None:
         old.choose(3 + ALPHA, 1, 2, 3)
         old[2].accept(instance, (1, 1), (CHANGE, 0, table(old.rows(_3=LEAVING), 1)))
         old.close()
-        assert len(judge(*old.dirs(2)).electorates) == sets
+        assert len(analyze(*old.dirs(2)).electorates) == sets
 
 
 def test_a_leaving_voter_counts_until_the_change_is_in_force(tmp_path: Path) -> None:
@@ -148,7 +148,7 @@ def test_a_leaving_voter_counts_until_the_change_is_in_force(tmp_path: Path) -> 
     old.change(table(old.rows(_4=LEAVING)), 1, 2, 3, 4)
     old.close()
     refused("a majority is here: of 3 voters the logs of nodes 1, 2 are", *old.dirs(1, 2, 4))
-    report = judge(*old.dirs(1, 2))
+    report = analyze(*old.dirs(1, 2))
     assert [(one.nodes, one.quorum) for one in report.electorates] == [([1, 2, 3], 2), ([1, 2, 3, 4], 3)]
     assert [(member.node, member.role) for member in report.members][3] == (4, "leaving")
     assert report.lost == [3, 4]
@@ -164,17 +164,17 @@ def test_voters_of_a_possibly_chosen_change_count(tmp_path: Path) -> None:
     old[2].accept(3, (1, 1), (CHANGE, 0, data))
     old[5].form([old[node] for node in range(1, 6)])
     old.close()
-    report = judge(*old.dirs(2, 3))
+    report = analyze(*old.dirs(2, 3))
     assert [(one.when, one.nodes, one.here) for one in report.electorates] == [
         ("", [1, 2, 3, 4], [2, 3]),
         ("if the change accepted at instance 3 was chosen", [1, 2, 5], [2]),
     ]
     assert report.may_be_lost_from == 3
     assert report.members[2].why == "it may have been replaced or removed: a log has accepted a change that does so"
-    assert judge(*old.dirs(3, 4)).may_be_lost_from is None, (
+    assert analyze(*old.dirs(3, 4)).may_be_lost_from is None, (
         "no log given here has accepted the change, and nodes 1 and 2 are not a majority"
     )
-    assert [len(judge(*old.dirs(*nodes)).electorates) for nodes in ((2, 3), (3, 4))] == [2, 1]
+    assert [len(analyze(*old.dirs(*nodes)).electorates) for nodes in ((2, 3), (3, 4))] == [2, 1]
 
 
 def test_a_void_change_makes_no_voters(tmp_path: Path) -> None:
@@ -182,7 +182,7 @@ def test_a_void_change_makes_no_voters(tmp_path: Path) -> None:
     old.change(table(old.rows()), 1, 2, 3, 4)  # changes nothing except the version
     old[2].accept(1, (1, 1), (CHANGE, 0, table(old.rows(_1=LEAVING, _3=LEAVING), 0)))
     old.close()
-    assert len(judge(*old.dirs(2)).electorates) == 1
+    assert len(analyze(*old.dirs(2)).electorates) == 1
 
 
 def test_values_below_the_membership_of_a_new_member_are_reported_lost(tmp_path: Path) -> None:
@@ -192,10 +192,10 @@ def test_values_below_the_membership_of_a_new_member_are_reported_lost(tmp_path:
     rows = old.rows(_4=OBSERVER)
     old[4].welcome([old[1], old[2], old[3]], membership(rows, 1, as_of=9))
     old.close()
-    report = judge(*old.dirs(2, 4))
+    report = analyze(*old.dirs(2, 4))
     assert (report.known_chosen, report.certain, report.certainly_lost) == (9, 5, (5, 9))
-    assert judge(*old.dirs(2)).certainly_lost is None
-    report = judge(*old.dirs(4))
+    assert analyze(*old.dirs(2)).certainly_lost is None
+    report = analyze(*old.dirs(4))
     assert (report.kept, report.certainly_lost) == (0, (0, 9))
 
 
@@ -205,9 +205,9 @@ def test_the_newest_membership_may_come_from_a_checkpoint(tmp_path: Path) -> Non
     rows = [row(node, inc=old[node].incarnation) for node in (1, 2, 3)] + [row(4, inc=(4, 4)), row(5, inc=(5, 5))]
     old[2].checkpoint(5, told=membership(rows, 3))
     old.close()
-    assert judge(*old.dirs(2)).voters == [1, 2, 3, 4, 5]
+    assert analyze(*old.dirs(2)).voters == [1, 2, 3, 4, 5]
     shutil.rmtree(tmp_path / "2" / "checkpoints")
-    assert judge(*old.dirs(2)).voters == [1, 2, 3]
+    assert analyze(*old.dirs(2)).voters == [1, 2, 3]
 
 
 def test_a_new_cluster_has_only_voters_and_ignores_old_changes(

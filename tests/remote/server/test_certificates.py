@@ -1,4 +1,4 @@
-"""All ports load and judge their certificates alike."""
+"""All ports load and validate their certificates alike."""
 
 from __future__ import annotations
 
@@ -233,7 +233,9 @@ def test_the_log_says_that_a_peer_is_not_valid_yet(tmp_path: Path, caplog: pytes
         wait_until(lambda: "is not valid yet. Correct the clocks" in caplog.text, "the line in the log")
 
 
-def test_files_that_change_after_they_were_judged_are_not_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_files_that_change_after_they_were_validated_are_not_used(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     root, load = make("root"), tls_transport.load_identity
 
     def swap(*arguments: Any) -> None:

@@ -1,4 +1,4 @@
-"""Rows, arguments and results come back exactly, for drawn classes and values. ``same_values`` is the judge."""
+"""Rows, arguments and results come back exactly, for drawn classes and values. ``same_values`` is the checker."""
 
 from __future__ import annotations
 
@@ -237,7 +237,7 @@ def test_an_extra_does_not_replace_a_field_with_an_alias() -> None:
     expect_none(difference(login, codec.decode_row(codec.encode_row(login))))
 
 
-# -- the judge, and checksums
+# -- the checker, and checksums
 
 
 def unlike_values() -> list[object]:
@@ -254,7 +254,7 @@ def unlike_values() -> list[object]:
     return [*LEAVES, *sets, *[wrap(each) for wrap in wraps for each in (1, 1.0, [], {})]]
 
 
-def test_the_judge_and_the_checksum_tell_unlike_values_apart() -> None:
+def test_the_checker_and_the_checksum_tell_unlike_values_apart() -> None:
     for (one, ours), (other, theirs) in itertools.combinations([(each, checksum(each)) for each in unlike_values()], 2):
         assert difference(one, other) is not None
         assert ours != theirs, difference(one, other)

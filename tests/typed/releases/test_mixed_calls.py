@@ -1,4 +1,4 @@
-"""Calls between nodes and clients of different classes. Only the class of the leader judges a command (rule 38)."""
+"""Calls between nodes and clients of different classes. Only the class of the leader validates a command (rule 38)."""
 
 from __future__ import annotations
 

@@ -424,7 +424,7 @@ def test_an_old_leader_refuses_a_reset_that_it_cannot_make(style: str, place: st
         both.do(OLD, "self.t[1] = given", given, NEW)
 
 
-def test_an_old_leader_judges_each_call_of_a_batch() -> None:
+def test_an_old_leader_validates_each_call_of_a_batch() -> None:
     (both := Both(ORDER.format(FROZEN[0]), RETURNS)).do(NEW, "self.t[0] = Order(total=1, net=4)")
     calls = [both.call("self.t[0] = given", "Order(total=2)", caller).data for caller in (NEW, NEW, OLD, NEW)]
     assert [*map(is_refusal, both.lead(OLD).run(calls))] == [True, True, False, True]

@@ -66,7 +66,7 @@ class Kind:
     def start(self, code: Any, *nodes: int) -> None:
         own = Schema({0: code})
         if not self.known.number(own.checksum):
-            self.warnings = own.judge("", self.known)
+            self.warnings = own.validate("", self.known)
             union = own.union_with(self.known)
             record = AddClass("", 0, 0, nodes[0], [1, 2, 3], (0,), own.checksum, own.description, union)
             self.known = self.known.with_class(record)
@@ -80,7 +80,7 @@ class Kind:
 
     def only_warns_elsewhere(self, code: Any) -> None:
         refusal, own = self.refusal(code), Schema({0: code})
-        (alone,), (restored,) = own.judge("", self.known, lone=True), own.judge("", self.known.after_restore())
+        (alone,), (restored,) = own.validate("", self.known, lone=True), own.validate("", self.known.after_restore())
         assert alone == f"a lone node takes this class, but a cluster would refuse it. {refusal}"
         assert restored == f"a restored cluster takes this class, but a deployment would refuse it. {refusal}"
 
@@ -427,7 +427,7 @@ def test_the_release_after_a_restore_is_an_ordinary_one(first: str) -> None:
 
 def test_a_restore_on_other_nodes_remembers_which_class_was_withdrawn() -> None:
     known = Kind(PLAIN, release("x: int = 1"), PLAIN).known.after_restore().of_members([4, 5, 6])
-    assert Schema({0: release("y: int = 0")}).judge("", known) == []
+    assert Schema({0: release("y: int = 0")}).validate("", known) == []
     (kind := Kind()).known = known
     kind.start(release("x: int = 2"), 1)
     assert "Row.x the default 1" in kind.warnings[0]

@@ -35,7 +35,7 @@
 All rules about instances, ballots and votes hold for each group separately. A group's first members are those in the first
 records of the group.
 
-The judge learns from the simulated disks which data is durable. It does not rely on reports of the nodes. `Judge.why`
+The checker learns from the simulated disks which data is durable. It does not rely on reports of the nodes. `SafetyChecker.why`
 describes the first broken rule.
 """
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
@@ -60,69 +60,69 @@ from paxos.native.protocol._types cimport (
 from paxos.testing._array cimport array_reach
 
 
-cdef void judge_init(Judge *j, uint32_t nodes, uint32_t voters) noexcept nogil:
-    memset(j, 0, sizeof(Judge))
-    j.main = j
-    j.nodes = nodes
-    j.alpha = ALPHA
-    _epoch(j, 0, voters)
+cdef void checker_init(SafetyChecker *c, uint32_t nodes, uint32_t voters) noexcept nogil:
+    memset(c, 0, sizeof(SafetyChecker))
+    c.main = c
+    c.nodes = nodes
+    c.alpha = ALPHA
+    _epoch(c, 0, voters)
 
 
-cdef Judge *judge_of(Judge *main, uint32_t group) noexcept nogil:
-    cdef Judge *j
+cdef SafetyChecker *checker_of(SafetyChecker *main, uint32_t group) noexcept nogil:
+    cdef SafetyChecker *c
     if group == 0:
         return main
-    main.others = <Judge **>array_reach(main.others, &main.other_count, group, sizeof(Judge *))
+    main.others = <SafetyChecker **>array_reach(main.others, &main.other_count, group, sizeof(SafetyChecker *))
     if main.others[group] == NULL:
-        j = main.others[group] = <Judge *>xalloc(sizeof(Judge))
-        judge_init(j, main.nodes, 0)
-        j.main = main
-        j.group = group
+        c = main.others[group] = <SafetyChecker *>xalloc(sizeof(SafetyChecker))
+        checker_init(c, main.nodes, 0)
+        c.main = main
+        c.group = group
     return main.others[group]
 
 
-cdef void _epoch(Judge *j, uint64_t first, uint32_t voters) noexcept nogil:
-    j.epochs = <Epoch *>array_reach(j.epochs, &j.epoch_count, j.epoch_count, sizeof(Epoch))
-    j.epochs[j.epoch_count - 1].first = first
-    j.epochs[j.epoch_count - 1].voters = voters
+cdef void _epoch(SafetyChecker *c, uint64_t first, uint32_t voters) noexcept nogil:
+    c.epochs = <Epoch *>array_reach(c.epochs, &c.epoch_count, c.epoch_count, sizeof(Epoch))
+    c.epochs[c.epoch_count - 1].first = first
+    c.epochs[c.epoch_count - 1].voters = voters
 
 
-cdef const Epoch *_epoch_of(const Judge *j, uint64_t instance) noexcept nogil:
-    cdef size_t i = j.epoch_count
-    while j.epochs[i - 1].first > instance:
+cdef const Epoch *_epoch_of(const SafetyChecker *c, uint64_t instance) noexcept nogil:
+    cdef size_t i = c.epoch_count
+    while c.epochs[i - 1].first > instance:
         i -= 1
-    return &j.epochs[i - 1]
+    return &c.epochs[i - 1]
 
 
-cdef uint32_t judge_voters(const Judge *j, uint64_t instance) noexcept nogil:
-    return _epoch_of(j, instance).voters
+cdef uint32_t checker_voters(const SafetyChecker *c, uint64_t instance) noexcept nogil:
+    return _epoch_of(c, instance).voters
 
 
 cdef inline bint majority(uint32_t voters, uint32_t mask) noexcept nogil:
     return 2 * popcount(voters & mask) > popcount(voters)
 
 
-cdef void judge_free(Judge *j) noexcept nogil:
+cdef void checker_free(SafetyChecker *c) noexcept nogil:
     cdef uint64_t i
     cdef Tally *t
-    for i in range(j.other_count):
-        if j.others[i] != NULL:
-            judge_free(j.others[i])
-            free(j.others[i])
-    free(j.others)
-    for i in range(j.chosen_count):
-        value_unref(j.chosen[i].value)
-    for i in range(j.tally_count):
-        while (t := j.tallies[i]) != NULL:
-            j.tallies[i] = t.next
+    for i in range(c.other_count):
+        if c.others[i] != NULL:
+            checker_free(c.others[i])
+            free(c.others[i])
+    free(c.others)
+    for i in range(c.chosen_count):
+        value_unref(c.chosen[i].value)
+    for i in range(c.tally_count):
+        while (t := c.tallies[i]) != NULL:
+            c.tallies[i] = t.next
             free(t)
-    free(j.tallies)
-    free(j.chosen)
-    free(j.named)
-    free(j.epochs)
-    for i in range(j.nodes):
-        free(j.ledgers[i].votes)
-    memset(j, 0, sizeof(Judge))
+    free(c.tallies)
+    free(c.chosen)
+    free(c.named)
+    free(c.epochs)
+    for i in range(c.nodes):
+        free(c.ledgers[i].votes)
+    memset(c, 0, sizeof(SafetyChecker))
 
 
 cdef Vote *vote_at(Ledger *l, uint64_t instance) noexcept nogil:
@@ -135,16 +135,16 @@ cdef uint32_t fingerprint(uint32_t kind, const uint8_t *data, size_t size) noexc
 
 
 # ---- the nodes themselves: their incarnations and logs, and the one cluster that they form ----
-# These rules do not depend on a group, so only the judge of the first group checks them.
+# These rules do not depend on a group, so only the checker of the first group checks them.
 
-cdef bint nodes_formed(const Judge *j) noexcept nogil:
+cdef bint nodes_formed(const SafetyChecker *c) noexcept nogil:
     """Whether all first members durably hold the formation record."""
-    return j.first != 0 and j.first & ~j.recorded == 0
+    return c.first != 0 and c.first & ~c.recorded == 0
 
 
-cdef void nodes_identified(Judge *j, uint32_t index, const RecordIdentity *identity) noexcept nogil:
+cdef void nodes_identified(SafetyChecker *c, uint32_t index, const RecordIdentity *identity) noexcept nogil:
     """Call this when a node's identity record, which holds its incarnation, becomes durable."""
-    cdef Ledger *l = &j.ledgers[index]
+    cdef Ledger *l = &c.ledgers[index]
     if l.own_hi == identity.inc_hi and l.own_lo == identity.inc_lo:
         l.restart_count = max(l.restart_count, identity.restart_count)
         return
@@ -152,37 +152,37 @@ cdef void nodes_identified(Judge *j, uint32_t index, const RecordIdentity *ident
     l.own_lo = identity.inc_lo
     l.restart_count = identity.restart_count
     l.durable = l.sig_hi = l.sig_lo = 0
-    if not nodes_formed(j):
-        j.recorded &= ~bit(index)   # the others wait for this node, and may form another cluster with it
+    if not nodes_formed(c):
+        c.recorded &= ~bit(index)   # the others wait for this node, and may form another cluster with it
 
 
-cdef void nodes_formation(Judge *j, uint32_t index, const Form *form, const uint8_t *members) noexcept nogil:
+cdef void nodes_formation(SafetyChecker *c, uint32_t index, const Form *form, const uint8_t *members) noexcept nogil:
     """Call this when a node's formation record, which lists the cluster's first members, becomes durable."""
-    cdef Ledger *l = &j.ledgers[index]
+    cdef Ledger *l = &c.ledgers[index]
     cdef Member member
     cdef uint32_t i
-    cdef bint begins = j.recorded == 0      # also true if all nodes have lost an earlier formation record
+    cdef bint begins = c.recorded == 0      # also true if all nodes have lost an earlier formation record
     if begins:
-        j.sig_hi = form.sig_hi
-        j.sig_lo = form.sig_lo
-        j.first = 0
-    elif form.sig_hi != j.sig_hi or form.sig_lo != j.sig_lo:
-        judge_found(j, "a second cluster was formed (rule 9)", index, 0)
+        c.sig_hi = form.sig_hi
+        c.sig_lo = form.sig_lo
+        c.first = 0
+    elif form.sig_hi != c.sig_hi or form.sig_lo != c.sig_lo:
+        checker_found(c, "a second cluster was formed (rule 9)", index, 0)
     l.sig_hi = form.sig_hi
     l.sig_lo = form.sig_lo
-    j.recorded |= bit(index)
+    c.recorded |= bit(index)
     for i in range(form.count):
         memcpy(&member, members + i * sizeof(member), sizeof(member))
-        j.first |= bit(member.node - 1)
+        c.first |= bit(member.node - 1)
         if begins:
-            j.ledgers[member.node - 1].lost = False     # a log that was lost earlier contained no vote
-        if begins or not j.ledgers[member.node - 1].named:
-            j.ledgers[member.node - 1].named = True
-            j.ledgers[member.node - 1].inc_hi = member.inc_hi
-            j.ledgers[member.node - 1].inc_lo = member.inc_lo
+            c.ledgers[member.node - 1].lost = False     # a log that was lost earlier contained no vote
+        if begins or not c.ledgers[member.node - 1].named:
+            c.ledgers[member.node - 1].named = True
+            c.ledgers[member.node - 1].inc_hi = member.inc_hi
+            c.ledgers[member.node - 1].inc_lo = member.inc_lo
 
 
-cdef void starts_told(Judge *j, uint32_t index, const uint8_t *rows, size_t count) noexcept nogil:
+cdef void starts_told(SafetyChecker *c, uint32_t index, const uint8_t *rows, size_t count) noexcept nogil:
     """Checks that the restart counts and log positions in a frame are durable. Otherwise a node could restart with a log that
     ends below a position known to others, and would discard that log."""
     cdef const Ledger *l
@@ -190,122 +190,123 @@ cdef void starts_told(Judge *j, uint32_t index, const uint8_t *rows, size_t coun
     cdef size_t i
     for i in range(count):
         memcpy(&row, rows + i * sizeof(Start), sizeof(Start))
-        if row.node == 0 or row.node > j.nodes:
+        if row.node == 0 or row.node > c.nodes:
             continue
-        l = &j.ledgers[row.node - 1]
+        l = &c.ledgers[row.node - 1]
         if row.inc_hi == l.own_hi and row.inc_lo == l.own_lo and (
                 row.position > l.durable or row.began > l.durable or row.restart_count > l.restart_count):
-            judge_found(j, "a start, or a position in a log, was told before it was durable (rule 31)", index, 0)
+            checker_found(c, "a start, or a position in a log, was told before it was durable (rule 31)", index, 0)
 
 
-cdef void members_told(Judge *j, uint32_t index, const uint8_t *table, size_t size) noexcept nogil:
+cdef void members_told(SafetyChecker *c, uint32_t index, const uint8_t *table, size_t size) noexcept nogil:
     cdef const Ledger *l
     cdef const Member *member
     cdef Membership m
     cdef uint32_t i
     memset(&m, 0, sizeof(m))
-    if membership_read(&m, table, size) != 0 or m.version > j.changes:
-        judge_found(j, "a node told others of members that were not chosen", index, 0)
+    if membership_read(&m, table, size) != 0 or m.version > c.changes:
+        checker_found(c, "a node told others of members that were not chosen", index, 0)
         return
-    for i in range(m.count if m.version == j.changes else 0):
+    for i in range(m.count if m.version == c.changes else 0):
         member = &m.members[i]
-        if member.node == 0 or member.node > j.nodes or (member.inc_hi == 0 and member.inc_lo == 0):
+        if member.node == 0 or member.node > c.nodes or (member.inc_hi == 0 and member.inc_lo == 0):
             continue                # changed() reports nodes that do not exist; a removed node has no incarnation
-        l = &j.ledgers[member.node - 1]
+        l = &c.ledgers[member.node - 1]
         if member.inc_hi != l.inc_hi or member.inc_lo != l.inc_lo:
-            judge_found(j, "a node told others of an incarnation that is not the chosen one (rule 10)", index, 0)
+            checker_found(c, "a node told others of an incarnation that is not the chosen one (rule 10)", index, 0)
 
 
-cdef void nodes_introduced(Judge *j, uint32_t index, const Frame *f, const uint8_t *body) noexcept nogil:
+cdef void nodes_introduced(SafetyChecker *c, uint32_t index, const Frame *f, const uint8_t *body) noexcept nogil:
     """Checks what a frame says about its sender and its cluster."""
-    cdef const Ledger *l = &j.ledgers[index]
+    cdef const Ledger *l = &c.ledgers[index]
     cdef uint64_t sig_lo = f.signature
     cdef bint calls_formed = f.type >= FRAME_PREVOTE or f.type == FRAME_FORMED
     cdef Hello hello
     if f.inc_hi != l.own_hi or f.inc_lo != l.own_lo:
-        judge_found(j, "an incarnation was used before it was durable (rule 10)", index, 0)
+        checker_found(c, "an incarnation was used before it was durable (rule 10)", index, 0)
     if f.position > l.durable // BLOCK_BYTES:
-        judge_found(j, "a position in a log was told before it was durable (rule 31)", index, 0)
+        checker_found(c, "a position in a log was told before it was durable (rule 31)", index, 0)
     if f.type == FRAME_HELLO:
         memcpy(&hello, body, sizeof(hello))
         sig_lo = hello.sig_lo
         calls_formed = hello.state == STATE_FORMED
-        starts_told(j, index, <const uint8_t *>&hello.own, 1)
-        starts_told(j, index, <const uint8_t *>&hello.known, 1)
+        starts_told(c, index, <const uint8_t *>&hello.own, 1)
+        starts_told(c, index, <const uint8_t *>&hello.known, 1)
     elif f.type == FRAME_STARTS:
-        starts_told(j, index, body, (f.length - sizeof(Frame)) // sizeof(Start))
+        starts_told(c, index, body, (f.length - sizeof(Frame)) // sizeof(Start))
     elif f.type == FRAME_WELCOME or f.type == FRAME_MEMBERS:
         calls_formed = True
-        members_told(j, index, body + sizeof(Form), f.length - sizeof(Frame) - sizeof(Form))
+        members_told(c, index, body + sizeof(Form), f.length - sizeof(Frame) - sizeof(Form))
     if sig_lo != l.sig_lo:
-        judge_found(j, "a node with a formation record called itself empty (rule 9)" if sig_lo == 0
+        checker_found(c, "a node with a formation record called itself empty (rule 9)" if sig_lo == 0
                     else "a cluster was named before its formation was durable (rule 9)", index, 0)
-    if calls_formed and not nodes_formed(j):
-        judge_found(j, "a cluster was called formed before all members held its formation (rule 9)", index, 0)
+    if calls_formed and not nodes_formed(c):
+        checker_found(c, "a cluster was called formed before all members held its formation (rule 9)", index, 0)
 
 
 # ---- records that become durable ----
 
-cdef void tally(Judge *j, uint32_t index, uint64_t instance, const Ballot *ballot, uint32_t crc) noexcept nogil:
-    j.tallies = <Tally **>array_reach(j.tallies, &j.tally_count, instance, sizeof(Tally *))
-    cdef Tally *t = j.tallies[instance]
+cdef void tally(SafetyChecker *c, uint32_t index, uint64_t instance, const Ballot *ballot, uint32_t crc) noexcept nogil:
+    c.tallies = <Tally **>array_reach(c.tallies, &c.tally_count, instance, sizeof(Tally *))
+    cdef Tally *t = c.tallies[instance]
     while t != NULL and (t.crc != crc or ballot_compare(&t.ballot, ballot) != 0):
         t = t.next
     if t == NULL:
         t = <Tally *>xalloc(sizeof(Tally))
         t.ballot = ballot[0]
-        t.crc, t.nodes, t.next = crc, 0, j.tallies[instance]
-        j.tallies[instance] = t
+        t.crc, t.nodes, t.next = crc, 0, c.tallies[instance]
+        c.tallies[instance] = t
     t.nodes |= bit(index)
 
 
-cdef void made(Judge *j, uint32_t index, const uint8_t *table, size_t size) noexcept nogil:
+cdef void made(SafetyChecker *c, uint32_t index, const uint8_t *table, size_t size) noexcept nogil:
     """Reads a group's first members from a node's first log record for that group."""
     cdef Membership m
     cdef Ledger *l
     cdef const Ledger *own
     cdef uint32_t i, node, voters = 0
-    cdef bint begins = j.changes == 0
+    cdef bint begins = c.changes == 0
     memset(&m, 0, sizeof(m))
     if membership_read(&m, table, size) != 0 or (begins and m.version != 1):
-        judge_found(j, "a group began without its first members (rule 7)", index, 0)
+        checker_found(c, "a group began without its first members (rule 7)", index, 0)
         return
     for i in range(m.count if m.version == 1 else 0):
         node = m.members[i].node - 1
-        if node >= j.nodes:
-            judge_found(j, "a group was made with a member that does not exist", index, 0)
+        if node >= c.nodes:
+            checker_found(c, "a group was made with a member that does not exist", index, 0)
             return
         voters |= bit(node)
         if begins:
-            l = &j.ledgers[node]
-            own = &j.main.ledgers[node]
+            l = &c.ledgers[node]
+            own = &c.main.ledgers[node]
             l.named = True
             l.inc_hi = l.gone_hi = m.members[i].inc_hi
             l.inc_lo = l.gone_lo = m.members[i].inc_lo
             # The node may have lost its log after the group was proposed. Then its new incarnation has no vote yet.
             l.lost = own.own_hi != l.inc_hi or own.own_lo != l.inc_lo
     if begins:
-        j.changes = 1
-        j.epochs[0].voters = voters
-        j.alpha = m.alpha if m.alpha else ALPHA
-    elif m.alpha != j.alpha % ALPHA:
-        judge_found(j, "the alpha of a group has changed (rule 7)", index, 0)
-    elif m.version == 1 and voters != j.epochs[0].voters:
-        judge_found(j, "two nodes made a group with different members (rule 7)", index, 0)
+        c.changes = 1
+        c.epochs[0].voters = voters
+        c.alpha = m.alpha if m.alpha else ALPHA
+    elif m.alpha != c.alpha % ALPHA:
+        checker_found(c, "the alpha of a group has changed (rule 7)", index, 0)
+    elif m.version == 1 and voters != c.epochs[0].voters:
+        checker_found(c, "two nodes made a group with different members (rule 7)", index, 0)
 
 
-cdef void dropped(Judge *main, uint32_t index, const uint8_t *rows, size_t count) noexcept nogil:
+cdef void dropped(SafetyChecker *main, uint32_t index, const uint8_t *rows, size_t count) noexcept nogil:
     cdef Dropped row
     cdef uint32_t id
     cdef size_t i
     for i in range(count):
         memcpy(&row, rows + i * sizeof(row), sizeof(row))
         for id in range(row.first, row.last + 1):
-            judge_of(main, id).ledgers[index].dropped = True
+            checker_of(main, id).ledgers[index].dropped = True
 
 
-cdef void judge_record(Judge *j, uint32_t index, bint again, const Record *r, const uint8_t *body) noexcept nogil:
-    cdef Ledger *l = &j.ledgers[index]
+cdef void checker_record(SafetyChecker *c, uint32_t index, bint again, const Record *r,
+                         const uint8_t *body) noexcept nogil:
+    cdef Ledger *l = &c.ledgers[index]
     cdef RecordPromise promise
     cdef RecordAccept accept
     cdef RecordLearn learn
@@ -315,31 +316,31 @@ cdef void judge_record(Judge *j, uint32_t index, bint again, const Record *r, co
     cdef Vote *v
     cdef uint32_t crc
     if l.dropped and not again:
-        judge_found(j, "a node logged something in a group that it had dropped (rule 35)", index, r.instance)
+        checker_found(c, "a node logged something in a group that it had dropped (rule 35)", index, r.instance)
     if r.type == RECORD_IDENTITY:
         memcpy(&identity, body, sizeof(identity))
-        nodes_identified(j, index, &identity)
+        nodes_identified(c, index, &identity)
     elif r.type == RECORD_BASE:
         memcpy(&base, body, sizeof(base))
-        if j.group:
-            made(j, index, body + sizeof(base), r.size - sizeof(base))
+        if c.group:
+            made(c, index, body + sizeof(base), r.size - sizeof(base))
         if ballot_compare(&base.promised, &l.promised) < 0 and not again:
-            judge_found(j, "the log would begin with a promise below an earlier one", index, r.instance)
+            checker_found(c, "the log would begin with a promise below an earlier one", index, r.instance)
         elif ballot_compare(&base.promised, &l.promised) > 0:
             l.promised = base.promised
-        if r.instance > j.chosen_count or (r.instance > 0 and base.chain != j.chosen[r.instance - 1].chain):
-            judge_found(j, "the log would begin after values that differ from the chosen ones", index, r.instance)
+        if r.instance > c.chosen_count or (r.instance > 0 and base.chain != c.chosen[r.instance - 1].chain):
+            checker_found(c, "the log would begin after values that differ from the chosen ones", index, r.instance)
     elif r.type == RECORD_FORMATION:
         memcpy(&form, body, sizeof(form))
-        nodes_formation(j, index, &form, body + sizeof(form))
-    elif r.type == RECORD_FORMED and not nodes_formed(j):
-        judge_found(j, "a cluster was called formed before all members held its formation (rule 9)", index, 0)
+        nodes_formation(c, index, &form, body + sizeof(form))
+    elif r.type == RECORD_FORMED and not nodes_formed(c):
+        checker_found(c, "a cluster was called formed before all members held its formation (rule 9)", index, 0)
     elif r.type == RECORD_PROMISE:
         memcpy(&promise, body, sizeof(promise))
         if ballot_compare(&promise.ballot, &l.promised) > 0:
             l.promised = promise.ballot
         elif ballot_compare(&promise.ballot, &l.promised) < 0 and not again:
-            judge_found(j, "a ballot was promised below an earlier promise", index, 0)
+            checker_found(c, "a ballot was promised below an earlier promise", index, 0)
     elif r.type == RECORD_ACCEPT:
         memcpy(&accept, body, sizeof(accept))
         crc = fingerprint(accept.value.kind, body + sizeof(accept), accept.value.size)
@@ -349,11 +350,11 @@ cdef void judge_record(Judge *j, uint32_t index, bint again, const Record *r, co
         if ballot_compare(&accept.ballot, &l.promised) > 0:
             l.promised = accept.ballot
         elif ballot_compare(&accept.ballot, &l.promised) < 0 and not again:
-            judge_found(j, "a value was accepted below the promise", index, r.instance)
+            checker_found(c, "a value was accepted below the promise", index, r.instance)
         if ballot_compare(&accept.ballot, &v.ballot) >= 0:
             v.ballot = accept.ballot
             v.crc, v.there = crc, True
-        tally(j, index, r.instance, &accept.ballot, crc)
+        tally(c, index, r.instance, &accept.ballot, crc)
     elif r.type == RECORD_LEARN:
         memcpy(&learn, body, sizeof(learn))
         v = vote_at(l, r.instance)
@@ -361,7 +362,8 @@ cdef void judge_record(Judge *j, uint32_t index, bint again, const Record *r, co
         v.there = True
 
 
-cdef void judge_persisted(Judge *main, uint32_t index, uint64_t position, const uint8_t *data, size_t size) noexcept nogil:
+cdef void checker_persisted(SafetyChecker *main, uint32_t index, uint64_t position, const uint8_t *data,
+                            size_t size) noexcept nogil:
     cdef Ledger *l = &main.ledgers[index]
     cdef bint again = position < l.end
     cdef Record r
@@ -392,199 +394,202 @@ cdef void judge_persisted(Judge *main, uint32_t index, uint64_t position, const 
         if r.type == RECORD_DROPPED:
             dropped(main, index, data + at + RECORD_HEAD_BYTES, r.size // sizeof(Dropped))
         else:
-            judge_record(judge_of(main, r.group), index, again, &r, data + at + RECORD_HEAD_BYTES)
+            checker_record(checker_of(main, r.group), index, again, &r, data + at + RECORD_HEAD_BYTES)
         at += RECORD_HEAD_BYTES + log_aligned(r.size)
     l.durable = max(l.durable, end)
 
 
-cdef void judge_restored(Judge *main, uint32_t index, const Host *h) noexcept nogil:
+cdef void checker_restored(SafetyChecker *main, uint32_t index, const Host *h) noexcept nogil:
     cdef const HostedGroup *g
     cdef uint32_t id
-    judge_replica(main, index, h.groups[0].replica)
+    checker_replica(main, index, h.groups[0].replica)
     for id in range(1, main.other_count):
         if main.others[id] != NULL:
             g = group_of(h, id)
-            judge_replica(main.others[id], index, NULL if g == NULL else g.replica)
+            checker_replica(main.others[id], index, NULL if g == NULL else g.replica)
 
 
-cdef void judge_replica(Judge *j, uint32_t index, const Replica *r) noexcept nogil:
-    cdef Ledger *l = &j.ledgers[index]
+cdef void checker_replica(SafetyChecker *c, uint32_t index, const Replica *r) noexcept nogil:
+    cdef Ledger *l = &c.ledgers[index]
     cdef Slot *s
     cdef uint64_t i
     if l.dropped:
         if r != NULL:
-            judge_found(j, "a restart brought a dropped group back (rule 35)", index, 0)
+            checker_found(c, "a restart brought a dropped group back (rule 35)", index, 0)
         return
     if r == NULL:
         if l.promised.round != 0:
-            judge_found(j, "a restart lost the group" if j.group else "a restart lost the formation of the cluster", index, 0)
+            checker_found(c, "a restart lost the group" if c.group else "a restart lost the formation of the cluster",
+                          index, 0)
         return
     if ballot_compare(&r.promised, &l.promised) < 0:
-        judge_found(j, "a restart lost a durable promise", index, 0)
-    if r.chosen > j.chosen_count or (r.chosen > 0 and r.chain != j.chosen[r.chosen - 1].chain):
-        judge_found(j, "a restart brought back values that differ from the chosen ones", index, r.chosen)
+        checker_found(c, "a restart lost a durable promise", index, 0)
+    if r.chosen > c.chosen_count or (r.chosen > 0 and r.chain != c.chosen[r.chosen - 1].chain):
+        checker_found(c, "a restart brought back values that differ from the chosen ones", index, r.chosen)
     elif r.chosen > 0:
         # The first record of the log may contain a leadership that is newer than the instances below r.chosen.
         l.at = max(r.chosen, r.members.leader_as_of) - 1
         l.ahead = False
-        judge_leadership(j, index, r.members.leader, r.members.leadership, r.members.lease)
+        checker_leadership(c, index, r.members.leader, r.members.leadership, r.members.lease)
     for i in range(r.chosen, l.vote_count):
         if l.votes[i].ballot.round == 0:
             continue
         s = slot_of(<Replica *>r, i)
         if s == NULL or ballot_compare(&s.ballot, &l.votes[i].ballot) < 0:
-            judge_found(j, "a restart lost a durable acceptance", index, i)
+            checker_found(c, "a restart lost a durable acceptance", index, i)
             return
         if (ballot_compare(&s.ballot, &l.votes[i].ballot) == 0
                 and fingerprint(s.value.kind, s.value.data, s.value.size) != l.votes[i].crc):
-            judge_found(j, "a restart brought back another value than the accepted one", index, i)
+            checker_found(c, "a restart brought back another value than the accepted one", index, i)
 
 
 # ---- frames that a node sends ----
 
-cdef void own_ballot(Judge *j, uint32_t index, uint32_t run_number, const Ballot *ballot, uint64_t instance) noexcept nogil:
-    cdef Ledger *l = &j.ledgers[index]
+cdef void own_ballot(SafetyChecker *c, uint32_t index, uint32_t run_number, const Ballot *ballot,
+                     uint64_t instance) noexcept nogil:
+    cdef Ledger *l = &c.ledgers[index]
     cdef int order = ballot_compare(ballot, &l.prepared)
     if ballot_compare(&l.promised, ballot) < 0:
-        judge_found(j, "a ballot was sent before it was durable", index, instance)
+        checker_found(c, "a ballot was sent before it was durable", index, instance)
     if order > 0:
         l.prepared = ballot[0]
-        j.ballots += 1
+        c.ballots += 1
         l.prepared_run = run_number
     elif l.prepared_run != run_number:
-        judge_found(j, "a ballot was used again after a restart" if order == 0
+        checker_found(c, "a ballot was used again after a restart" if order == 0
                     else "a ballot of an earlier process was used", index, instance)
 
 
-cdef void accept_sent(Judge *j, uint32_t index, const Accept *a, Value *value, const uint8_t *rest) noexcept nogil:
+cdef void accept_sent(SafetyChecker *c, uint32_t index, const Accept *a, Value *value,
+                      const uint8_t *rest) noexcept nogil:
     cdef Named *n
     cdef uint32_t crc
     if value != NULL:
         rest = value.data
     crc = fingerprint(a.value.kind, rest, a.value.size)
-    j.named = <Named *>array_reach(j.named, &j.named_count, a.instance, sizeof(Named))
-    n = &j.named[a.instance]
+    c.named = <Named *>array_reach(c.named, &c.named_count, a.instance, sizeof(Named))
+    n = &c.named[a.instance]
     if ballot_compare(&a.ballot, &n.ballot) == 0:
         if n.crc != crc:
-            judge_found(j, "two values were proposed for one instance under one ballot", index, a.instance)
+            checker_found(c, "two values were proposed for one instance under one ballot", index, a.instance)
     elif ballot_compare(&a.ballot, &n.ballot) > 0:
         n.ballot = a.ballot
         n.crc = crc
 
 
-cdef uint32_t promisers(const Judge *j, const Ballot *ballot, uint64_t instance) noexcept nogil:
+cdef uint32_t promisers(const SafetyChecker *c, const Ballot *ballot, uint64_t instance) noexcept nogil:
     """Returns a mask of the nodes that have durably promised ``ballot`` or a higher ballot.
 
     The promise of a lost incarnation counts only for instances below the first instance at which the new incarnation
     votes.
     """
     cdef uint32_t i, mask = 0
-    for i in range(j.nodes):
-        if ballot_compare(&j.ledgers[i].promised, ballot) >= 0:
+    for i in range(c.nodes):
+        if ballot_compare(&c.ledgers[i].promised, ballot) >= 0:
             mask |= bit(i)
-        elif (ballot_compare(&j.ledgers[i].promised_before, ballot) >= 0
-                and (not j.ledgers[i].since or instance < j.ledgers[i].since)):
+        elif (ballot_compare(&c.ledgers[i].promised_before, ballot) >= 0
+                and (not c.ledgers[i].since or instance < c.ledgers[i].since)):
             mask |= bit(i)
     return mask
 
 
-cdef void judge_sent(Judge *main, uint32_t index, uint32_t run_number, const uint8_t *frame, size_t head,
-                     Value *value) noexcept nogil:
+cdef void checker_sent(SafetyChecker *main, uint32_t index, uint32_t run_number, const uint8_t *frame, size_t head,
+                       Value *value) noexcept nogil:
     cdef const Frame *f = <const Frame *>frame
-    cdef Judge *j = judge_of(main, f.group)
+    cdef SafetyChecker *c = checker_of(main, f.group)
     cdef const uint8_t *body = frame + sizeof(Frame)
-    cdef Ledger *l = &j.ledgers[index]
+    cdef Ledger *l = &c.ledgers[index]
     cdef const Accepted *accepted
     cdef uint64_t i
     nodes_introduced(main, index, f, body)
     if l.dropped and f.type >= FRAME_PREVOTE and f.type != FRAME_PEER_MESSAGE:
-        judge_found(j, "a node took part in a group that it had dropped (rule 35)", index, f.chosen)
-    if f.chosen > j.chosen_count:
-        judge_found(j, "a frame names a chosen watermark above all chosen instances", index, f.chosen)
+        checker_found(c, "a node took part in a group that it had dropped (rule 35)", index, f.chosen)
+    if f.chosen > c.chosen_count:
+        checker_found(c, "a frame names a chosen watermark above all chosen instances", index, f.chosen)
     if (l.lost and FRAME_PREPARE <= f.type <= FRAME_HEARTBEAT
             and (f.inc_hi != l.inc_hi or f.inc_lo != l.inc_lo or f.chosen < l.since)):
-        judge_found(j, "a node that had lost its log voted too early (rule 10)", index, f.chosen)
+        checker_found(c, "a node that had lost its log voted too early (rule 10)", index, f.chosen)
     # A leader that was removed from the membership sends one last heartbeat to report its watermark. This heartbeat
     # asks for no answer (sent_at is 0), so the leader needs no vote to send it.
-    if (FRAME_PREPARE <= f.type <= FRAME_HEARTBEAT and f.type != FRAME_REJECT and f.chosen <= j.chosen_count
+    if (FRAME_PREPARE <= f.type <= FRAME_HEARTBEAT and f.type != FRAME_REJECT and f.chosen <= c.chosen_count
             and (f.type != FRAME_HEARTBEAT or (<const Heartbeat *>body).sent_at != 0)
-            and not judge_voters(j, f.chosen) & bit(index)):
-        judge_found(j, "a node voted at an instance where it has no vote (rules 7 and 10)", index, f.chosen)
+            and not checker_voters(c, f.chosen) & bit(index)):
+        checker_found(c, "a node voted at an instance where it has no vote (rules 7 and 10)", index, f.chosen)
     if f.type == FRAME_PROMISE:
         if ballot_compare(&l.promised, &(<const Promise *>body).ballot) < 0:
-            judge_found(j, "a promise was sent before it was durable", index, 0)
+            checker_found(c, "a promise was sent before it was durable", index, 0)
     elif f.type == FRAME_REJECT:
         if ballot_compare(&l.promised, &(<const Reject *>body).promised) < 0:
-            judge_found(j, "a refusal named a promise that was not durable", index, 0)
+            checker_found(c, "a refusal named a promise that was not durable", index, 0)
     elif f.type == FRAME_ACCEPTED:
         accepted = <const Accepted *>body
         for i in range(accepted.first, accepted.last + 1):
             if i >= l.vote_count or ballot_compare(&l.votes[i].ballot, &accepted.ballot) < 0:
-                judge_found(j, "an acceptance was sent before it was durable", index, i)
+                checker_found(c, "an acceptance was sent before it was durable", index, i)
                 return
-            if i >= f.chosen + j.alpha or f.chosen < _epoch_of(j, i).first:
-                judge_found(j, "a node voted before it knew all values of the earlier voters (rule 23)", index, i)
+            if i >= f.chosen + c.alpha or f.chosen < _epoch_of(c, i).first:
+                checker_found(c, "a node voted before it knew all values of the earlier voters (rule 23)", index, i)
     elif f.type == FRAME_SLEEP:
-        own_ballot(j, index, run_number, &(<const Sleep *>body).ballot, f.chosen)
+        own_ballot(c, index, run_number, &(<const Sleep *>body).ballot, f.chosen)
     elif f.type == FRAME_PREPARE:
-        own_ballot(j, index, run_number, &(<const Prepare *>body).ballot, (<const Prepare *>body).first)
+        own_ballot(c, index, run_number, &(<const Prepare *>body).ballot, (<const Prepare *>body).first)
     elif f.type == FRAME_ACCEPT:
-        own_ballot(j, index, run_number, &(<const Accept *>body).ballot, (<const Accept *>body).instance)
-        if not majority(judge_voters(j, (<const Accept *>body).instance),
-                        promisers(j, &(<const Accept *>body).ballot, (<const Accept *>body).instance)):
-            judge_found(j, "a ballot was used without a durable majority of promises", index,
+        own_ballot(c, index, run_number, &(<const Accept *>body).ballot, (<const Accept *>body).instance)
+        if not majority(checker_voters(c, (<const Accept *>body).instance),
+                        promisers(c, &(<const Accept *>body).ballot, (<const Accept *>body).instance)):
+            checker_found(c, "a ballot was used without a durable majority of promises", index,
                         (<const Accept *>body).instance)
-        accept_sent(j, index, <const Accept *>body, value, body + sizeof(Accept))
-        if (<const Accept *>body).instance >= f.chosen + j.alpha:
-            judge_found(j, "an instance was proposed beyond alpha", index, (<const Accept *>body).instance)
+        accept_sent(c, index, <const Accept *>body, value, body + sizeof(Accept))
+        if (<const Accept *>body).instance >= f.chosen + c.alpha:
+            checker_found(c, "an instance was proposed beyond alpha", index, (<const Accept *>body).instance)
 
 
 # ---- chosen values ----
 
-cdef uint32_t nodes_with_value(const Judge *j, uint64_t instance) noexcept nogil:
+cdef uint32_t nodes_with_value(const SafetyChecker *c, uint64_t instance) noexcept nogil:
     """Returns a mask of the nodes that durably hold the chosen value of an instance."""
-    cdef Value *value = j.chosen[instance].value
+    cdef Value *value = c.chosen[instance].value
     cdef uint32_t crc = fingerprint(value.kind, value.data, value.size)
     cdef uint32_t i, mask = 0
-    for i in range(j.nodes):
-        if (instance < j.ledgers[i].vote_count and j.ledgers[i].votes[instance].there
-                and j.ledgers[i].votes[instance].crc == crc):
+    for i in range(c.nodes):
+        if (instance < c.ledgers[i].vote_count and c.ledgers[i].votes[instance].there
+                and c.ledgers[i].votes[instance].crc == crc):
             mask |= bit(i)
     return mask
 
 
-cdef bint by_quorum(const Judge *j, uint64_t instance) noexcept nogil:
+cdef bint by_quorum(const SafetyChecker *c, uint64_t instance) noexcept nogil:
     """Whether a majority has durably accepted the chosen value of an instance under one ballot."""
-    cdef Value *value = j.chosen[instance].value
+    cdef Value *value = c.chosen[instance].value
     cdef uint32_t crc = fingerprint(value.kind, value.data, value.size)
-    cdef const Tally *t = j.tallies[instance] if instance < j.tally_count else NULL
-    while t != NULL and (t.crc != crc or not majority(judge_voters(j, instance), t.nodes)):
+    cdef const Tally *t = c.tallies[instance] if instance < c.tally_count else NULL
+    while t != NULL and (t.crc != crc or not majority(checker_voters(c, instance), t.nodes)):
         t = t.next
     return t != NULL
 
 
-cdef void changed(Judge *j, uint64_t instance, const Value *value) noexcept nogil:
+cdef void changed(SafetyChecker *c, uint64_t instance, const Value *value) noexcept nogil:
     """Updates the voters after a membership change was chosen. The ids of simulated nodes are 1, 2, …"""
     cdef Change change
     cdef MembershipRow row
     cdef Ledger *l
     cdef size_t at = sizeof(change)
-    cdef const Epoch *now = &j.epochs[j.epoch_count - 1]
+    cdef const Epoch *now = &c.epochs[c.epoch_count - 1]
     cdef uint32_t voters = 0, i
     cdef bint others = False
     memcpy(&change, value.data, sizeof(change))
-    if change.version != j.changes or (now.first and instance <= now.first):
+    if change.version != c.changes or (now.first and instance <= now.first):
         return
-    j.changes += 1
+    c.changes += 1
     for i in range(change.count):
         memcpy(&row, value.data + at, sizeof(row))
         at += sizeof(row) + row.address
         if row.node == 0:
             continue
-        if row.node > j.nodes:
-            judge_found(j, "a change of the membership names a node that does not exist", 0, instance)
+        if row.node > c.nodes:
+            checker_found(c, "a change of the membership names a node that does not exist", 0, instance)
             return
-        l = &j.ledgers[row.node - 1]
+        l = &c.ledgers[row.node - 1]
         if row.role == MEMBER_VOTER:
             voters |= bit(row.node - 1)
             others = others or (l.named and (l.inc_hi != row.inc_hi or l.inc_lo != row.inc_lo))
@@ -592,22 +597,22 @@ cdef void changed(Judge *j, uint64_t instance, const Value *value) noexcept nogi
             # already contains the new incarnation when the node becomes a voter.
             if l.named and (l.inc_hi != row.inc_hi or l.inc_lo != row.inc_lo) or (
                     l.lost and l.since == 0 and (l.gone_hi != row.inc_hi or l.gone_lo != row.inc_lo)):
-                l.since = instance + j.alpha
+                l.since = instance + c.alpha
         l.named = True
         # A node that was removed has no incarnation in its row. It may still vote until it learns of the removal.
         if row.inc_hi != 0 or row.inc_lo != 0:
             l.inc_hi = row.inc_hi
             l.inc_lo = row.inc_lo
     if others or voters != now.voters:
-        _epoch(j, instance + j.alpha, voters)
+        _epoch(c, instance + c.alpha, voters)
 
 
-cdef void reigned(Judge *j, uint64_t instance, const Value *value) noexcept nogil:
+cdef void reigned(SafetyChecker *c, uint64_t instance, const Value *value) noexcept nogil:
     """Computes the leadership that is in force after an instance."""
-    cdef Reign *r = &j.chosen[instance].reign
+    cdef Reign *r = &c.chosen[instance].reign
     cdef Leadership body
     if instance > 0:
-        r[0] = j.chosen[instance - 1].reign
+        r[0] = c.chosen[instance - 1].reign
     if value.kind != VALUE_LEADER:
         return
     memcpy(&body, value.data, sizeof(body))
@@ -616,79 +621,84 @@ cdef void reigned(Judge *j, uint64_t instance, const Value *value) noexcept nogi
         r.leader = body.node
     else:
         r.lease = body.number
-        j.leases = j.leases or body.number != 0
-        if j.leases and j.group != 0:
-            j.main.leases = True
+        c.leases = c.leases or body.number != 0
+        if c.leases and c.group != 0:
+            c.main.leases = True
 
 
-cdef void judge_leadership(Judge *j, uint32_t index, uint32_t leader, uint64_t version, uint64_t lease) noexcept nogil:
-    cdef uint64_t at = j.ledgers[index].at
+cdef void checker_leadership(SafetyChecker *c, uint32_t index, uint32_t leader, uint64_t version,
+                             uint64_t lease) noexcept nogil:
+    cdef uint64_t at = c.ledgers[index].at
     cdef const Reign *r
-    if at >= j.chosen_count:
+    if at >= c.chosen_count:
         return                      # an earlier check has already reported this instance
-    r = &j.chosen[at].reign
-    while (j.ledgers[index].ahead and at + 1 < j.chosen_count
+    r = &c.chosen[at].reign
+    while (c.ledgers[index].ahead and at + 1 < c.chosen_count
             and (r.version != version or r.leader != leader or r.lease != lease)):
         at += 1
-        r = &j.chosen[at].reign
+        r = &c.chosen[at].reign
     if r.version != version or r.leader != leader:
-        judge_found(j, "the version of the leadership, or its leader, is not the chosen one", index, at)
+        checker_found(c, "the version of the leadership, or its leader, is not the chosen one", index, at)
     elif r.lease != lease:
-        judge_found(j, "the length of leases is not the chosen one", index, at)
+        checker_found(c, "the length of leases is not the chosen one", index, at)
 
 
-cdef void judge_chosen(Judge *j, uint32_t index, const Replica *r, uint64_t instance, uint32_t chain,
-                       Value *value) noexcept nogil:
+cdef void checker_chosen(SafetyChecker *c, uint32_t index, const Replica *r, uint64_t instance, uint32_t chain,
+                         Value *value) noexcept nogil:
     cdef Value *known
-    j.ledgers[index].at = instance
-    j.ledgers[index].ahead = False
-    if instance < j.chosen_count and j.chosen[instance].value != NULL:      # an initial checkpoint leaves a gap
-        known = j.chosen[instance].value
+    c.ledgers[index].at = instance
+    c.ledgers[index].ahead = False
+    if instance < c.chosen_count and c.chosen[instance].value != NULL:      # an initial checkpoint leaves a gap
+        known = c.chosen[instance].value
         if (known.size != value.size or known.kind != value.kind or known.count != value.count
                 or memcmp(known.data, value.data, value.size) != 0):
-            judge_found(j, "two nodes treat different values as chosen", index, instance)
-        elif j.chosen[instance].chain != chain:
-            judge_found(j, "two nodes have different chain checksums after one instance", index, instance)
+            checker_found(c, "two nodes treat different values as chosen", index, instance)
+        elif c.chosen[instance].chain != chain:
+            checker_found(c, "two nodes have different chain checksums after one instance", index, instance)
         return
-    if instance > j.chosen_count:
-        judge_found(j, "an instance was treated as chosen before an earlier one", index, instance)
+    if instance > c.chosen_count:
+        checker_found(c, "an instance was treated as chosen before an earlier one", index, instance)
         return
-    j.chosen = <Chosen *>array_reach(j.chosen, &j.chosen_count, instance, sizeof(Chosen))
-    j.chosen[instance].value = value_ref(value)
-    j.chosen[instance].chain = chain
-    reigned(j, instance, value)
+    c.chosen = <Chosen *>array_reach(c.chosen, &c.chosen_count, instance, sizeof(Chosen))
+    c.chosen[instance].value = value_ref(value)
+    c.chosen[instance].chain = chain
+    reigned(c, instance, value)
     if value.kind == VALUE_CHANGE:
-        changed(j, instance, value)
-    if not by_quorum(j, instance):
-        judge_found(j, "a value without a durable majority under one ballot was treated as chosen", index, instance)
-    if r.role == ROLE_LEADER and instance > r.takeover_end and j.chosen[instance].reign.leader != index + 1:
-        judge_found(j, "a leader has got a new value chosen, but the log names another leader (rule 27)", index, instance)
+        changed(c, instance, value)
+    if not by_quorum(c, instance):
+        checker_found(c, "a value without a durable majority under one ballot was treated as chosen", index, instance)
+    if r.role == ROLE_LEADER and instance > r.takeover_end and c.chosen[instance].reign.leader != index + 1:
+        checker_found(c, "a leader has got a new value chosen, but the log names another leader (rule 27)",
+                      index, instance)
 
 
 # ---- leases (rule 21) ----
 
-cdef bint _chosen_from(const Judge *j, uint64_t first) noexcept nogil:
+cdef bint _chosen_from(const SafetyChecker *c, uint64_t first) noexcept nogil:
     """Returns whether a value is chosen at `first` or later. The gap below an initial checkpoint has no values (rule 73)."""
-    return first < j.chosen_count and (j.chosen[first].value != NULL or j.chosen[j.chosen_count - 1].value != NULL)
+    return first < c.chosen_count and (c.chosen[first].value != NULL or c.chosen[c.chosen_count - 1].value != NULL)
 
 
-cdef void judge_lease(Judge *j, uint32_t index, uint64_t visible, bint second) noexcept nogil:
+cdef void checker_lease(SafetyChecker *c, uint32_t index, uint64_t visible, bint second) noexcept nogil:
     if second:
-        judge_found(j, "two nodes hold a lease at the same time (rule 21)", index, 0)
-    elif _chosen_from(j, visible):
-        judge_found(j, "a node holds a lease, but does not know all chosen values (rule 21)", index, visible)
+        checker_found(c, "two nodes hold a lease at the same time (rule 21)", index, 0)
+    elif _chosen_from(c, visible):
+        checker_found(c, "a node holds a lease, but does not know all chosen values (rule 21)", index, visible)
 
 
-cdef void judge_sent_under_lease(Judge *j, uint32_t index, uint64_t visible, const Frame *frame) noexcept nogil:
+cdef void checker_sent_under_lease(SafetyChecker *c, uint32_t index, uint64_t visible,
+                                   const Frame *frame) noexcept nogil:
     if frame.type == FRAME_PROMISE or frame.type == FRAME_PROMISE_VALUE or frame.type == FRAME_TRANSFER:
-        judge_found(j, "a node made a promise or handed over before it gave up its lease (rule 21)", index, frame.chosen)
+        checker_found(c, "a node made a promise or handed over before it gave up its lease (rule 21)",
+                      index, frame.chosen)
     elif frame.chosen > visible:
-        judge_found(j, "a node told others of an instance before its own readers could see it (rule 21)", index, frame.chosen)
+        checker_found(c, "a node told others of an instance before its own readers could see it (rule 21)",
+                      index, frame.chosen)
 
 
 # ---- lost logs and checkpoints ----
 
-cdef void judge_lost(Judge *main, uint32_t index, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil:
+cdef void checker_lost(SafetyChecker *main, uint32_t index, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil:
     cdef uint32_t id
     lost(main, index, inc_hi, inc_lo)
     for id in range(1, main.other_count):
@@ -696,8 +706,8 @@ cdef void judge_lost(Judge *main, uint32_t index, uint64_t inc_hi, uint64_t inc_
             lost(main.others[id], index, inc_hi, inc_lo)
 
 
-cdef void lost(Judge *j, uint32_t index, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil:
-    cdef Ledger *l = &j.ledgers[index]
+cdef void lost(SafetyChecker *c, uint32_t index, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil:
+    cdef Ledger *l = &c.ledgers[index]
     cdef uint64_t i
     l.dropped = False               # the new incarnation knows nothing of the drop, but it has no vote either
     l.lost = True
@@ -715,20 +725,20 @@ cdef void lost(Judge *j, uint32_t index, uint64_t inc_hi, uint64_t inc_lo) noexc
         memset(&l.votes[i].ballot, 0, sizeof(Ballot))
 
 
-cdef void judge_installed(Judge *j, uint32_t index, uint64_t instance, uint32_t chain) noexcept nogil:
-    if j.group and instance > j.chosen_count and chain == 0x5EED5EED:
+cdef void checker_installed(SafetyChecker *c, uint32_t index, uint64_t instance, uint32_t chain) noexcept nogil:
+    if c.group and instance > c.chosen_count and chain == 0x5EED5EED:
         # The first node installs an initial checkpoint (rule 73). The numbers match node/cluster/group_restorer.py.
-        j.chosen = <Chosen *>array_reach(j.chosen, &j.chosen_count, instance - 1, sizeof(Chosen))
-        j.chosen[instance - 1].chain = chain
-        j.chosen[instance - 1].reign.version = instance
-    if instance > j.chosen_count or chain != j.chosen[instance - 1].chain:
-        judge_found(j, "an installed checkpoint differs from the chosen values", index, instance)
-    j.ledgers[index].at = instance - 1
-    j.ledgers[index].ahead = True
+        c.chosen = <Chosen *>array_reach(c.chosen, &c.chosen_count, instance - 1, sizeof(Chosen))
+        c.chosen[instance - 1].chain = chain
+        c.chosen[instance - 1].reign.version = instance
+    if instance > c.chosen_count or chain != c.chosen[instance - 1].chain:
+        checker_found(c, "an installed checkpoint differs from the chosen values", index, instance)
+    c.ledgers[index].at = instance - 1
+    c.ledgers[index].ahead = True
 
 
-cdef void judge_acknowledged(Judge *j, uint64_t instance) noexcept nogil:
-    if instance >= j.chosen_count:
-        judge_found(j, "a proposal was acknowledged at an instance that no node knows to be chosen", 0, instance)
-    elif not majority(judge_voters(j, instance), nodes_with_value(j, instance)):
-        judge_found(j, "a proposal was acknowledged before a majority held it durably", 0, instance)
+cdef void checker_acknowledged(SafetyChecker *c, uint64_t instance) noexcept nogil:
+    if instance >= c.chosen_count:
+        checker_found(c, "a proposal was acknowledged at an instance that no node knows to be chosen", 0, instance)
+    elif not majority(checker_voters(c, instance), nodes_with_value(c, instance)):
+        checker_found(c, "a proposal was acknowledged before a majority held it durably", 0, instance)

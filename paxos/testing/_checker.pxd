@@ -1,7 +1,7 @@
 # cython: language_level=3
-"""The judge of the simulation. It checks every step of every node against the rules that _judge.pyx lists.
+"""The safety checker of the simulation. It checks every step of every node against the rules that _checker.pyx lists.
 
-Each group has its own judge. Unless a function says otherwise, its argument `j` is the judge of the group concerned.
+Each group has its own checker. Unless a function says otherwise, its argument `c` is the checker of the group concerned.
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
@@ -20,7 +20,7 @@ cdef struct Tally:                  # the nodes that have ever durably accepted 
     uint32_t nodes
     Tally *next                     # another tally of the same instance
 
-cdef struct Ledger:                 # what the judge knows about one node and its part in the group
+cdef struct Ledger:                 # what the checker knows about one node and its part in the group
     Ballot promised                 # highest durable promise
     bint lost                       # true once the node has lost its log; rule 10 says when the node may vote again
     uint64_t gone_hi                # newest lost incarnation of the node
@@ -37,7 +37,7 @@ cdef struct Ledger:                 # what the judge knows about one node and it
     Vote *votes                     # one Vote for each instance
     size_t vote_count
     bint dropped                    # true once the node has durably dropped the group
-    # The durable state of the node's own log. Only the judge of the first group uses these fields:
+    # The durable state of the node's own log. Only the checker of the first group uses these fields:
     uint64_t end                    # position after the newest log write; recovery may write earlier positions again
     bint sealed                     # true if the newest write only seals the log
     uint64_t own_hi                 # incarnation
@@ -65,10 +65,10 @@ cdef struct Epoch:                  # a range of instances with the same voters
     uint64_t first                  # first instance of the range
     uint32_t voters                 # mask of the voters' indices
 
-cdef struct Judge:
+cdef struct SafetyChecker:
     uint32_t group                  # id of the group
-    Judge *main                     # the judge of the first group
-    Judge **others                  # only in `main`: the judges of the other groups by id; NULL: nothing is known
+    SafetyChecker *main             # the checker of the first group
+    SafetyChecker **others          # only in `main`: the checkers of the other groups by id; NULL: nothing is known
     size_t other_count
     uint32_t nodes
     uint32_t first                  # mask of the first members, as a durable formation record names them
@@ -89,56 +89,60 @@ cdef struct Judge:
     Tally **tallies                 # for each instance, a list
     size_t tally_count
     # Only in `main`:
-    bint failed                     # true once a judge has found a broken rule
-    bint off                        # true in scenarios that break the rules on purpose; the judges then report nothing
+    bint failed                     # true once a checker has found a broken rule
+    bint off                        # true in scenarios that break the rules on purpose; the checkers then report nothing
     char why[512]                   # describes the first broken rule
 
-cdef inline void judge_found(Judge *j, const char *what, uint32_t index, uint64_t instance) noexcept nogil:
-    """Reports a broken rule. The judges keep only the first report."""
+cdef inline void checker_found(SafetyChecker *c, const char *what, uint32_t index, uint64_t instance) noexcept nogil:
+    """Reports a broken rule. The checkers keep only the first report."""
     cdef char group[32]
-    if j.main.failed or j.main.off:
+    if c.main.failed or c.main.off:
         return
-    j.main.failed = True
+    c.main.failed = True
     group[0] = 0
-    if j.group:
-        snprintf(group, sizeof(group), "group %u, ", j.group)
-    snprintf(j.main.why, sizeof(j.main.why), "%s (%snode %u, instance %llu)", what, group, <uint32_t>(index + 1),
+    if c.group:
+        snprintf(group, sizeof(group), "group %u, ", c.group)
+    snprintf(c.main.why, sizeof(c.main.why), "%s (%snode %u, instance %llu)", what, group, <uint32_t>(index + 1),
              <unsigned long long>instance)
 
 
-cdef void judge_init(Judge *j, uint32_t nodes, uint32_t voters) noexcept nogil      # voters: mask of node indices
-# Returns the judge of a group. `main` is the judge of the first group.
-cdef Judge *judge_of(Judge *main, uint32_t group) noexcept nogil
+cdef void checker_init(SafetyChecker *c, uint32_t nodes, uint32_t voters) noexcept nogil  # voters: mask of node indices
+# Returns the checker of a group. `main` is the checker of the first group.
+cdef SafetyChecker *checker_of(SafetyChecker *main, uint32_t group) noexcept nogil
 # Returns a mask of the nodes that have a vote at an instance.
-cdef uint32_t judge_voters(const Judge *j, uint64_t instance) noexcept nogil
-cdef void judge_free(Judge *j) noexcept nogil
-# Tells all judges that bytes of a node's log have become durable. `position` says where these bytes are in the log:
+cdef uint32_t checker_voters(const SafetyChecker *c, uint64_t instance) noexcept nogil
+cdef void checker_free(SafetyChecker *c) noexcept nogil
+# Tells all checkers that bytes of a node's log have become durable. `position` says where these bytes are in the log:
 # segment << 32 | offset.
-cdef void judge_persisted(Judge *main, uint32_t index, uint64_t position, const uint8_t *data, size_t size) noexcept nogil
-# Tells the judge that one record has become durable. `again`: recovery has written it a second time.
-cdef void judge_record(Judge *j, uint32_t index, bint again, const Record *r, const uint8_t *body) noexcept nogil
-# Tells the judges that a node sends a frame. `run_number` is the number of times that the node's process has started.
-cdef void judge_sent(Judge *main, uint32_t index, uint32_t run_number, const uint8_t *frame, size_t head,
-                     Value *value) noexcept nogil
-# Tells the judge that a node treats `value` as chosen. `chain` is the node's chain checksum after this instance.
-# `r` is the node's replica at the end of the step.
-cdef void judge_chosen(Judge *j, uint32_t index, const Replica *r, uint64_t instance, uint32_t chain,
+cdef void checker_persisted(SafetyChecker *main, uint32_t index, uint64_t position, const uint8_t *data,
+                            size_t size) noexcept nogil
+# Tells the checker that one record has become durable. `again`: recovery has written it a second time.
+cdef void checker_record(SafetyChecker *c, uint32_t index, bint again, const Record *r,
+                         const uint8_t *body) noexcept nogil
+# Tells the checkers that a node sends a frame. `run_number` is the number of times that the node's process has started.
+cdef void checker_sent(SafetyChecker *main, uint32_t index, uint32_t run_number, const uint8_t *frame, size_t head,
                        Value *value) noexcept nogil
+# Tells the checker that a node treats `value` as chosen. `chain` is the node's chain checksum after this instance.
+# `r` is the node's replica at the end of the step.
+cdef void checker_chosen(SafetyChecker *c, uint32_t index, const Replica *r, uint64_t instance, uint32_t chain,
+                         Value *value) noexcept nogil
 # Checks a node that holds a lease. Its readers see the instances below `visible`. `second`: another node holds one, too.
-cdef void judge_lease(Judge *j, uint32_t index, uint64_t visible, bint second) noexcept nogil
+cdef void checker_lease(SafetyChecker *c, uint32_t index, uint64_t visible, bint second) noexcept nogil
 # Checks a frame that such a node sends.
-cdef void judge_sent_under_lease(Judge *j, uint32_t index, uint64_t visible, const Frame *frame) noexcept nogil
-# Tells all judges that a node has restored its groups from its log.
-cdef void judge_restored(Judge *main, uint32_t index, const Host *h) noexcept nogil
+cdef void checker_sent_under_lease(SafetyChecker *c, uint32_t index, uint64_t visible,
+                                   const Frame *frame) noexcept nogil
+# Tells all checkers that a node has restored its groups from its log.
+cdef void checker_restored(SafetyChecker *main, uint32_t index, const Host *h) noexcept nogil
 # Checks one restored replica. `r` is NULL if the node has none.
-cdef void judge_replica(Judge *j, uint32_t index, const Replica *r) noexcept nogil
-# Tells all judges that a node has lost its log, with all promises and acceptances, and starts as a new incarnation.
+cdef void checker_replica(SafetyChecker *c, uint32_t index, const Replica *r) noexcept nogil
+# Tells all checkers that a node has lost its log, with all promises and acceptances, and starts as a new incarnation.
 # `inc_hi` and `inc_lo` identify the lost incarnation.
-cdef void judge_lost(Judge *main, uint32_t index, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil
-# Tells the judge that a node installs a checkpoint. The checkpoint covers all instances below `instance`.
-cdef void judge_installed(Judge *j, uint32_t index, uint64_t instance, uint32_t chain) noexcept nogil
+cdef void checker_lost(SafetyChecker *main, uint32_t index, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil
+# Tells the checker that a node installs a checkpoint. The checkpoint covers all instances below `instance`.
+cdef void checker_installed(SafetyChecker *c, uint32_t index, uint64_t instance, uint32_t chain) noexcept nogil
 # Checks the leader, the version of the leadership and the length of leases that a node reports. All three must agree
 # with the newest instance that the node knows to be chosen.
-cdef void judge_leadership(Judge *j, uint32_t index, uint32_t leader, uint64_t version, uint64_t lease) noexcept nogil
-# Tells the judge that a client has got the result of a value. The value was chosen at `instance`.
-cdef void judge_acknowledged(Judge *j, uint64_t instance) noexcept nogil
+cdef void checker_leadership(SafetyChecker *c, uint32_t index, uint32_t leader, uint64_t version,
+                             uint64_t lease) noexcept nogil
+# Tells the checker that a client has got the result of a value. The value was chosen at `instance`.
+cdef void checker_acknowledged(SafetyChecker *c, uint64_t instance) noexcept nogil

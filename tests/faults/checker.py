@@ -116,7 +116,7 @@ def verdicts(program: Path, histories: Mapping[str, list[Call]], *pages: Path) -
     return json.loads(subprocess.check_output([program, *pages], input=given.encode()))
 
 
-def judge(program: Path, calls: Iterable[Call], folder: Path, counts: Mapping[str, Counter[str]]) -> None:
+def check(program: Path, calls: Iterable[Call], folder: Path, counts: Mapping[str, Counter[str]]) -> None:
     """Raises AssertionError if Porcupine rejects a history, or does not reject a control. ``folder`` gets its pages."""
     histories = defaultdict(list)
     for call in calls:

@@ -1,4 +1,4 @@
-"""Judges the log of ``explore_write_sets``. It runs each call of a valid write set again, on plain objects."""
+"""Checks the log of ``explore_write_sets``. It runs each call of a valid write set again, on plain objects."""
 
 from __future__ import annotations
 
@@ -157,7 +157,7 @@ class Truth:
     def take_write_set(
         self, write_set: r.WriteSet, attempts: list[Attempt], answers: list[object], now: int, sent: list[Call]
     ) -> None:
-        """Judges a valid write set for ``attempts`` that is chosen at the true time ``now``. ``sent`` are all calls so far."""
+        """Checks a valid write set for ``attempts`` that is chosen at the true time ``now``. ``sent`` are all calls so far."""
         require(write_set.steady / 1e9 >= self.paxos.steady and write_set.time >= self.time, "the time has gone back")
         require(write_set.steady + self.lag <= now, "the steady time runs too fast, so a lease may end early")
         require(len(write_set.requests) == len(attempts), "a write set lacks the receipts of its requests")
