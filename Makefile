@@ -38,7 +38,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Every compiled module that Python sees something of has a stub.
 STUBS   := $(subst /,.,$(patsubst %.pyi,%,$(shell find paxos -name "_*.pyi")))
-SOURCES := $(shell find paxos tests/proof -name "*.pyx" -o -name "*.pxd") setup.py
+SOURCES := $(shell find paxos tests/verification -name "*.pyx" -o -name "*.pxd") setup.py
 
 .PHONY: help build demo test test-all lint format site check nightly bench peers instructions wheel clean
 
@@ -116,9 +116,9 @@ build/.package: $(VENV)/.cython build/.directives $(filter-out tests/%,$(SOURCES
 	$(PY) setup.py --quiet build_ext --inplace
 	@touch $@
 
-# Only tests need the modules below tests/proof.
+# Only tests need the modules below tests/verification.
 build/.built: build/.package $(SOURCES)
-	PAXOS_PROOF=1 $(PY) setup.py --quiet build_ext --inplace
+	PAXOS_BUILD_TEST_MODULES=1 $(PY) setup.py --quiet build_ext --inplace
 	@touch $@
 
 build: build/.built $(VENV)/.test
@@ -177,4 +177,4 @@ wheel: $(VENV)/.dev
 	bash wheels/build.sh $(PY)
 
 clean:
-	rm -rf build dist wheelhouse *.egg-info $(shell find paxos tests/proof -name "*.so")
+	rm -rf build dist wheelhouse *.egg-info $(shell find paxos tests/verification -name "*.so")

@@ -24,7 +24,7 @@ STDERR = pytest.StashKey[int]()
 LIMIT = pytest.StashKey[float]()
 FAILED = pytest.StashKey[bool]()
 
-LONG_LIMIT_SECONDS = 3600  # for a proof, a mutant or a benchmark; pyproject.toml has the limit of all other tests
+LONG_LIMIT_SECONDS = 3600  # for a long test, a mutant or a benchmark; pyproject.toml has the limit of all other tests
 GRACE_SECONDS = 30  # seconds between the time limit of a test and the end of its process
 #: .ci/run collects the failed tests in this file. A pytest that a test starts may fail on purpose, so it must not inherit it.
 FAILURES = os.environ.pop("FAILED_TESTS", os.devnull)
@@ -58,7 +58,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     option = item.config.getoption
-    long = option("--benchmark") or item.get_closest_marker("proof") or item.get_closest_marker("mutants")
+    long = option("--benchmark") or item.get_closest_marker("long") or item.get_closest_marker("mutants")
     if long and option("--timeout") is None:
         item.add_marker(pytest.mark.timeout(LONG_LIMIT_SECONDS))
 

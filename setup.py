@@ -1,6 +1,6 @@
 """Builds the extension modules: each ``_*.pyx`` below ``paxos`` is one. All other settings are in pyproject.toml.
 
-``PAXOS_PROOF=1`` also builds those below ``tests/proof``, in place. Only the tests of a checkout need them.
+``PAXOS_BUILD_TEST_MODULES=1`` also builds those below ``tests/verification``, in place. Only the tests of a checkout need them.
 
 ``PAXOS_OPENSSL`` links OpenSSL statically, as wheels need it. It names the prefix of an installation, or is ``system``.
 Without it, the shared library of the system is used. On macOS, this is that of Homebrew or MacPorts.
@@ -267,8 +267,8 @@ def cython_declarations() -> str:
 
 def extensions() -> list[Extension]:
     sources = sorted(Path("paxos").rglob("_*.pyx"))
-    if os.environ.get("PAXOS_PROOF"):
-        sources += sorted(Path("tests/proof").glob("_*.pyx"))
+    if os.environ.get("PAXOS_BUILD_TEST_MODULES"):
+        sources += sorted(Path("tests/verification").glob("_*.pyx"))
     if not sources:
         raise SystemExit("no paxos/_*.pyx here: run setup.py from the top of the source tree")
     compile_args, link_args = flags()
@@ -309,7 +309,8 @@ def translated(modules: list[Extension]) -> list[Extension]:
     # Under pip, the worker processes cannot import a function of this file.
     translate = partial(
         cythonize,
-        include_path=[".", "tests", cython_declarations()],  # the first two hold the packages "paxos" and "proof"
+        # The first two folders hold the packages "paxos" and "verification".
+        include_path=[".", "tests", cython_declarations()],
         shared_utility_qualified_name=SHARED,
         build_dir=f"build/cython-{VARIANT}",
         compiler_directives=DIRECTIVES,
@@ -340,6 +341,6 @@ if __name__ == "__main__":
     setup(
         ext_modules=wanted_modules(),
         cmdclass={"build_ext": BuildExt, "build_py": BuildPy},
-        package_dir={"proof": "tests/proof"},
+        package_dir={"verification": "tests/verification"},
         options={"build": {"build_temp": f"build/temp-{VARIANT}"}},
     )

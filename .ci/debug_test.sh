@@ -30,7 +30,7 @@ export UBSAN_OPTIONS=print_stacktrace=1:$report
 export ASAN_OPTIONS=detect_leaks=0:malloc_context_size=10:print_legend=0:$report
 export PYTHONPATH=$tree PYTHONFAULTHANDLER=1
 status=0
-LD_PRELOAD=$runtime "$python" -m pytest "${tests[@]}" -m "not processes and not proof and not programs" -n 2 --dist worksteal \
+LD_PRELOAD=$runtime "$python" -m pytest "${tests[@]}" -m "not processes and not long and not programs" -n 2 --dist worksteal \
     --timeout 900 "$@" || status=$?
 if compgen -G "sanitizer.*" >/dev/null; then
     first=$(ls -tr sanitizer.* | head -n 1)

@@ -35,31 +35,31 @@ PROGRAMS = .dev .peers .programs-light .programs-pydantic .programs-s3 $(if $(fi
     test-lowest test-newest cross-compile compiler-hints
 
 test-long: build
-	$(call MARKED,$(TESTS),proof)
+	$(call MARKED,$(TESTS),long)
 
 test-programs: build $(addprefix $(VENV)/,$(PROGRAMS))
 	sh .ci/programs && $(call MARKED,$(TESTS),programs)
 
 mutants: build
-	$(call MARKED,tests/proof,mutants)
+	$(call MARKED,tests/verification,mutants)
 
 mutant-sample: build
-	$(TOOL) proof.sampling $(ARGS)
+	$(TOOL) verification.sampling $(ARGS)
 
 measure-tests: build
-	$(TOOL) proof.slow_tests $(ARGS)
+	$(TOOL) verification.slow_tests $(ARGS)
 
 simulate: build
 	$(TOOL) campaign $(ARGS)
 
 model-check: build
-	$(TOOL) proof.explore $(ARGS)
+	$(TOOL) verification.explore $(ARGS)
 
 model-check-changes: build
-	$(TOOL) proof.explore_changes $(ARGS)
+	$(TOOL) verification.explore_changes $(ARGS)
 
 search-schedules: build
-	$(TOOL) proof.search $(ARGS)
+	$(TOOL) verification.search $(ARGS)
 
 faults: build
 	$(TOOL) faults $(ARGS)
@@ -68,19 +68,19 @@ fuzz: build $(VENV)/.fuzz
 	$(TOOL) fuzz $(ARGS)
 
 simulate-log: build
-	$(TOOL) proof.hunt log $(or $(ARGS),0 1000)
+	$(TOOL) verification.hunt log $(or $(ARGS),0 1000)
 
 simulate-leases: build
-	$(TOOL) proof.idle_leases $(or $(ARGS),1000)
+	$(TOOL) verification.idle_leases $(or $(ARGS),1000)
 
 corrupt-bytes: build
-	$(TOOL) proof.corruption --nodes 3 $(ARGS) && $(TOOL) proof.corruption --nodes 1 $(ARGS)
+	$(TOOL) verification.corruption --nodes 3 $(ARGS) && $(TOOL) verification.corruption --nodes 1 $(ARGS)
 
 sanitizers: build
-	PAXOS_PROOF=1 bash .ci/debug_test.sh $(abspath $(PY)) $(ARGS)
+	PAXOS_BUILD_TEST_MODULES=1 bash .ci/debug_test.sh $(abspath $(PY)) $(ARGS)
 
 coverage: build
-	PAXOS_PROOF=1 $(PY) .ci/sim_coverage.py $(ARGS)
+	PAXOS_BUILD_TEST_MODULES=1 $(PY) .ci/sim_coverage.py $(ARGS)
 
 test-django: build
 	PYTHONPATH=tests/support $(PY) tests/sql/django_suite.py $(ARGS)

@@ -6,7 +6,7 @@ python=$1
 case $python in */*) python=$(cd "$(dirname "$python")" && pwd)/$(basename "$python") ;; esac
 cd "$(dirname "$0")/.."
 rm -rf build/wheel wheelhouse
-unset PAXOS_PROOF  # a wheel has the package alone
+unset PAXOS_BUILD_TEST_MODULES  # a wheel has the package alone
 export PAXOS_OPENSSL=${PAXOS_OPENSSL:-system}
 mkdir -p build/wheel wheelhouse
 # What the sources of the sdist give when they are translated, and is what was compiled before, is not compiled again (setup.py).

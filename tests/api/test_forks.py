@@ -122,7 +122,7 @@ print("fine")
 """
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_in_a_forked_child_every_method_but_close_raises(tmp_path: Path) -> None:
     """The node of the parent continues."""
     run = [sys.executable, "-W", "ignore", "-c", PROGRAM, str(tmp_path / "1"), book(1)[1]]

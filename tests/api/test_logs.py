@@ -26,7 +26,7 @@ def named(caplog: pytest.LogCaptureFixture, text: str) -> set[int]:
     return {record.__dict__["node_id"] for record in found}
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_each_record_names_its_node_if_a_process_has_several(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "paxos")
 

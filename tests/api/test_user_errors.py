@@ -184,7 +184,7 @@ def options(path: Path, code: str) -> dict[str, Any]:
     return {"node_id": 1, "cluster": book(1), "state_machine": MACHINES[code], "kinds": MACHINES, "serve": serve}
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize(("group", "new_loop"), [("", asyncio.new_event_loop), ("a", uvloop.new_event_loop)])
 @each_code
 def test_asyncio(tmp_path: Path, code: str, group: str, new_loop: Callable[[], asyncio.AbstractEventLoop]) -> None:
@@ -199,7 +199,7 @@ def test_asyncio(tmp_path: Path, code: str, group: str, new_loop: Callable[[], a
         runner.run(story(options(tmp_path, code)))
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("group", ["", "a"])
 @each_code
 def test_threads(tmp_path: Path, code: str, group: str) -> None:

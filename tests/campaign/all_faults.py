@@ -6,7 +6,7 @@ from campaign.contradictory_logs import contradict
 from campaign.forged_frames import FORGED
 from paxos.testing.cluster import SimReplica
 from paxos.testing.faults import Fault, Faults
-from proof._sim_access import forge
+from verification._sim_access import forge
 
 
 class AllFaults(Faults):

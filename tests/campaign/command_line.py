@@ -23,7 +23,7 @@ from paxos.cli.params import json_option, parsed
 from paxos.testing import trace
 from paxos.testing.faults import GROUPS, KINDS
 from paxos.testing.settings import parse_keep
-from proof._rare_states import NAMES, ONLY_WITH_SMALL_ALPHA
+from verification._rare_states import NAMES, ONLY_WITH_SMALL_ALPHA
 
 
 @dataclass(frozen=True)

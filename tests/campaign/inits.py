@@ -11,7 +11,7 @@ from campaign.workload import Registers
 from paxos.errors import ChangeRefused, NotAvailable, OutcomeUnknown
 from paxos.node.founding import form_cluster
 from paxos.testing.cluster import Cluster, SimReplica, Violation
-from proof._sim_access import ask_init
+from verification._sim_access import ask_init
 
 
 class Inits:

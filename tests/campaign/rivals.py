@@ -1,6 +1,6 @@
 """Faults that wait for a change of the members. Faults at random times almost never meet one, because it takes only milliseconds.
 
-Each scene aims at some of the states in ``proof._rare_states``. Half of the runs with spare nodes have these scenes.
+Each scene aims at some of the states in ``verification._rare_states``. Half of the runs with spare nodes have these scenes.
 """
 
 from __future__ import annotations

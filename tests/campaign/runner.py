@@ -69,8 +69,8 @@ from paxos.native.log._recovery import recover
 from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica, Violation, quiet
 from paxos.testing.faults import GROUPS, KINDS, Fault, Faults, draw, fewest
 from paxos.testing.simlinks import Links
-from proof import _rare_states
-from proof._sim_access import is_sealed, log_bytes
+from verification import _rare_states
+from verification._sim_access import is_sealed, log_bytes
 
 __all__ = ["Outcome", "Plan", "run", "schedule_of", "shrink", "workload_of"]
 

@@ -5,7 +5,7 @@
   .ci/run list            all steps, and which of them the check would run now
   .ci/run changed         only the long steps whose sources differ from .ci/base
   .ci/run slice           only the slice of the long steps that the content of paxos/ and tests/ chooses
-  .ci/run lint proofs-3   these steps. "proofs" stands for all its parts
+  .ci/run lint mutants-3  these steps. "mutants" stands for all its parts
 
 When a step with sources has passed, its line in .ci/base changes. Commit that file, so that CI need not repeat the step.
 """
@@ -92,9 +92,9 @@ def nightly(run: Run) -> None:
 def show(top: Path) -> None:
     reasons = dict.fromkeys(sliced(top), "slice") | dict.fromkeys(changed(top), "changed")
     reasons |= dict.fromkeys(steps.ALWAYS, "always")
-    print(f"{'step':<20}{'runs now':<10}{'minutes':>7}  command")
+    print(f"{'step':<24}{'runs now':<10}{'minutes':>7}  command")
     for step in steps.ALWAYS + steps.LONG:
-        print(f"{step.name:<20}{reasons.get(step, ''):<10}{step.seconds / 60:>7.1f}  {step.command}")
+        print(f"{step.name:<24}{reasons.get(step, ''):<10}{step.seconds / 60:>7.1f}  {step.command}")
 
 
 def named(top: Path, word: str) -> list[Step]:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from proof.mutants import FIRST_OF_EACH_RULE
+from verification.mutants import FIRST_OF_EACH_RULE
 
 TOP: Final = Path(__file__).resolve().parents[2]
 
@@ -39,13 +39,14 @@ def compiled(*folders: str) -> tuple[str, ...]:
 def mutated(suffix: str) -> tuple[str, ...]:
     """The files that the first mutants of the rules change, and those that define and hunt mutants."""
     files = {f"paxos/{mutant.file}" for mutant in FIRST_OF_EACH_RULE if mutant.file.endswith(suffix)}
-    return *sorted(files), *CHECKERS, "tests/proof/*mutant*.py", "tests/proof/mutating.py", "tests/proof/hunt.py"
+    tools = "tests/verification/*mutant*.py", "tests/verification/mutating.py", "tests/verification/hunt.py"
+    return *sorted(files), *CHECKERS, *tools
 
 
 INSTALL: Final = "sh .ci/programs --install"
 FAULTS: Final = f"{INSTALL} go ip && make faults"
 FUZZ: Final = f"{INSTALL} clang && make fuzz"
-PROOFS: Final = f"{INSTALL} go ip && make test-long"
+LONG_TESTS: Final = f"{INSTALL} go ip && make test-long"
 MUTANTS: Final = f"{INSTALL} go ip && make mutants"
 PROGRAMS: Final = f"{INSTALL} && make test-programs"
 BENCHMARKS: Final = f"{INSTALL} ip && make bench"
@@ -77,17 +78,17 @@ ALWAYS: Final = [*FIRST, *BACKGROUND, *FOREGROUND, WHEEL]
 
 CYTHON: Final = ("setup.py", *compiled("paxos"))
 CORE: Final = ("paxos/_core.pyx", "paxos/_core.pxd", *compiled("paxos/native/protocol"))
-CHECKERS: Final = compiled("paxos/testing", "tests/proof")
+CHECKERS: Final = compiled("paxos/testing", "tests/verification")
 #: The code that depends on the internals of Python.
 INTERNALS: Final = (
     *compiled("paxos/machine", "paxos/typed"), "paxos/machine/inspection.py", "paxos/typed/codec/hints.py",
     "paxos/group/tasks/_pending.pyx", "paxos/native/engine/_wakeups.pyx",
     "paxos/sql/connection.py",
 )  # fmt: skip
-EXPLORED_CORE: Final = "tests/proof/test_model_checker.py"
-EXPLORED_NODES: Final = "tests/proof/test_explore_groups.py"
-EXPLORED_WRITE_SETS: Final = "tests/proof/test_explore_write_sets.py"
-SEARCHED_CORE: Final = "tests/proof/test_explore_changes.py", "tests/proof/test_search.py"
+EXPLORED_CORE: Final = "tests/verification/test_model_checker.py"
+EXPLORED_NODES: Final = "tests/verification/test_explore_groups.py"
+EXPLORED_WRITE_SETS: Final = "tests/verification/test_explore_write_sets.py"
+SEARCHED_CORE: Final = "tests/verification/test_explore_changes.py", "tests/verification/test_search.py"
 EXPLORED: Final = EXPLORED_CORE, *SEARCHED_CORE, EXPLORED_NODES, EXPLORED_WRITE_SETS
 DOCS: Final = (
     "tests/project/test_bytes_page.py",
@@ -108,41 +109,42 @@ def without(*paths: str) -> str:
 # fmt: off
 #: `make nightly` runs them all. A check runs those whose sources have changed, in this order, and then a slice.
 LONG: Final = [
-    Step("explore-core", 130, f'{PROOFS} PART="not nightly" TESTS={EXPLORED_CORE}',
-         (*CORE, *compiled("tests/proof"), "tests/proof/explore.py", EXPLORED_CORE)),
-    Step("search-core", 200, f'{PROOFS} PART="not nightly" TESTS="{" ".join(SEARCHED_CORE)}"',
-         (*CORE, *CHECKERS, "tests/proof/explore.py", "tests/proof/explore_changes.py", "tests/proof/adversary.py",
-          "tests/proof/schedules.py", "tests/proof/search.py", *SEARCHED_CORE)),
-    Step("explore-nodes", 150, f'{PROOFS} PART="not nightly" TESTS={EXPLORED_NODES}',
+    Step("model-check-core", 130, f'{LONG_TESTS} PART="not nightly" TESTS={EXPLORED_CORE}',
+         (*CORE, *compiled("tests/verification"), "tests/verification/explore.py", EXPLORED_CORE)),
+    Step("search-core", 200, f'{LONG_TESTS} PART="not nightly" TESTS="{" ".join(SEARCHED_CORE)}"',
+         (*CORE, *CHECKERS, "tests/verification/explore.py", "tests/verification/explore_changes.py",
+          "tests/verification/adversary.py", "tests/verification/schedules.py", "tests/verification/search.py",
+          *SEARCHED_CORE)),
+    Step("model-check-nodes", 150, f'{LONG_TESTS} PART="not nightly" TESTS={EXPLORED_NODES}',
          (*CORE, *CHECKERS, *compiled("paxos/native/engine", "paxos/native/log"), "paxos/group/checks/*.py",
           "paxos/group/members/*.py", "paxos/group/system/**/*.py", "paxos/group/tasks/*.py",
-          "tests/proof/bare_nodes.py", "tests/proof/explore_*.py", EXPLORED_NODES)),
-    Step("explore-write-sets", 200, f'{PROOFS} PART="not nightly" TESTS={EXPLORED_WRITE_SETS}',
+          "tests/verification/bare_nodes.py", "tests/verification/explore_*.py", EXPLORED_NODES)),
+    Step("model-check-write-sets", 200, f'{LONG_TESTS} PART="not nightly" TESTS={EXPLORED_WRITE_SETS}',
          ("paxos/typed/write_sets/*.py", "paxos/typed/releases/*.py", "paxos/group/system/*.py", "paxos/typed/tentative.py",
-          *compiled("paxos/group", "paxos/typed/write_sets", "paxos/typed/tables"), "tests/proof/write_set_*.py",
-          "tests/proof/explore_write_sets.py", EXPLORED_WRITE_SETS)),
+          *compiled("paxos/group", "paxos/typed/write_sets", "paxos/typed/tables"), "tests/verification/write_set_*.py",
+          "tests/verification/explore_write_sets.py", EXPLORED_WRITE_SETS)),
     Step("known-inputs", 90, f'{FUZZ} ARGS="--runs 0"', (*CYTHON, "tests/fuzz/*.*", "tests/fuzz/corpus/*")),
     Step("cython-mutants", 150, f'{MUTANTS} PART="compiled and not nightly"', mutated(".pyx")),
     Step("python-mutants", 150, f'{MUTANTS} PART="not compiled and not nightly"', mutated(".py")),
-    Step("docs", 120, f'{PROOFS} PART="not nightly" TESTS="{" ".join(DOCS)}"',
+    Step("docs", 120, f'{LONG_TESTS} PART="not nightly" TESTS="{" ".join(DOCS)}"',
          ("README.md", "docs/**/*.md", "examples/**/*.py", *DOCS)),
     Step("cross", 80, "make cross-compile", (*CYTHON, ".ci/cross.py")),
     Step("hints", 100, "make compiler-hints", (*CYTHON, ".ci/performance_hints.py", ".ci/narrowed_numbers.py")),
     Step("newest", 300, "make test-newest", (*INTERNALS, "setup.py", "pyproject.toml", ".ci/newest")),
-    *parts(14, Step("proofs", 160,
-                    f'{PROOFS} PART="not nightly" ARGS="{{part}} {without(*EXPLORED, *DOCS)}"')),
+    *parts(14, Step("long-tests", 160,
+                    f'{LONG_TESTS} PART="not nightly" ARGS="{{part}} {without(*EXPLORED, *DOCS)}"')),
     *parts(2, Step("programs", 300, f'{PROGRAMS} PART="not nightly" ARGS={{part}}')),
     *parts(20, Step("mutants", 160, f"{MUTANTS} PART=nightly ARGS={{part}}")),
-    *parts(8, Step("longer-proofs", 160, f'{PROOFS} PART=nightly TESTS="{" ".join(MANY_CASES)}" ARGS={{part}}')),
+    *parts(8, Step("longer-tests", 160, f'{LONG_TESTS} PART=nightly TESTS="{" ".join(MANY_CASES)}" ARGS={{part}}')),
     *parts(4, Step("long-benchmarks", 160, f'{BENCHMARKS} ARGS="--benchmark-disable -m long {{part}}"')),
-    *parts(4, Step("longest-proofs", 900, f'{PROOFS} PART=nightly ARGS="{{part}} {without(*MANY_CASES)}"')),
+    *parts(4, Step("longest-tests", 900, f'{LONG_TESTS} PART=nightly ARGS="{{part}} {without(*MANY_CASES)}"')),
     Step("heavy-programs", 1200, f"{PROGRAMS} PART=nightly"),
     Step("pages", 900, "make test-pages"),
     Step("lowest", 600, "make test-lowest"),
     Step("sanitizers", 1800, "make sanitizers"),
     Step("long-faults", 960, f'{FAULTS} ARGS="--seconds 900"', random=True),
     Step("zones", 360, f'{FAULTS} ARGS="--zones --seconds 300"', random=True),
-    Step("properties", 120, "make test-all ARGS=\"-m 'hypothesis and not proof' --hypothesis-profile=paxos-random\"",
+    Step("properties", 120, "make test-all ARGS=\"-m 'hypothesis and not long' --hypothesis-profile=paxos-random\"",
          random=True),
     *parts(5, Step("campaign", 900, 'make simulate ARGS="--seeds new:200"', random=True)),
     Step("rare-states", 1500, f'make simulate ARGS="--seeds new:{RARE_STATES}"', random=True),

@@ -140,7 +140,7 @@ def test_ctrl_c_fails_no_step_and_begins_no_other(top: Path, capfd: pytest.Captu
 
 
 def test_only_the_code_chooses_the_slice(top: Path, capfd: pytest.CaptureFixture[str]) -> None:
-    steps.LONG[:] = [step(f"proofs-{number}", SLICE_SECONDS / 3) for number in range(30)]
+    steps.LONG[:] = [step(f"long-tests-{number}", SLICE_SECONDS / 3) for number in range(30)]
     drawn = ran(top)[len(ALWAYS) :]
     assert len(drawn) == 3
     assert f"to repeat the slice: .ci/run {' '.join(drawn)}\n" in capfd.readouterr().out
@@ -152,14 +152,14 @@ def test_only_the_code_chooses_the_slice(top: Path, capfd: pytest.CaptureFixture
 
 
 def test_steps_are_chosen_by_their_names(top: Path, capfd: pytest.CaptureFixture[str]) -> None:
-    steps.LONG += [step("proofs-1"), step("proofs-12"), step("proofs-large")]
-    assert ran(top, "proofs-1", "lint", "proofs") == ["proofs-1", "lint", "proofs-12"]
+    steps.LONG += [step("long-tests-1"), step("long-tests-12"), step("long-tests-large")]
+    assert ran(top, "long-tests-1", "lint", "long-tests") == ["long-tests-1", "lint", "long-tests-12"]
     assert not (top / BASE).exists()
     assert ran(top, "list") == []
     assert ["cross", "changed", "16.7"] in [line.split()[:3] for line in capfd.readouterr().out.splitlines()]
     with pytest.raises(SystemExit):
-        ran(top, "lint", "proof")
-    assert "there is no step 'proof'" in capfd.readouterr().err
+        ran(top, "lint", "long")
+    assert "there is no step 'long'" in capfd.readouterr().err
     assert (top / "ran").read_text() == ""
 
 

@@ -64,19 +64,19 @@ def test_each_check_runs_both_tiers(commands: Commands) -> None:
     ("when", "path", "markers"),
     [
         ("always", "benchmarks", ""),
-        ("changed", "tests/proof", "mutants"),
-        ("changed", "tests/proof", "mutants compiled"),
-        ("changed", EXPLORED_CORE, "proof"),
-        ("changed", EXPLORED_NODES, "proof"),
+        ("changed", "tests/verification", "mutants"),
+        ("changed", "tests/verification", "mutants compiled"),
+        ("changed", EXPLORED_CORE, "long"),
+        ("changed", EXPLORED_NODES, "long"),
         ("nightly", "tests", "programs"),
         ("nightly", "tests", "programs nightly"),
         *[
             ("nightly", path, markers)
             for path in ("tests", EXPLORED_CORE, EXPLORED_NODES, *DOCS, *MANY_CASES)
-            for markers in ("proof", "proof nightly")
+            for markers in ("long", "long nightly")
         ],
-        ("nightly", "tests/proof", "mutants nightly"),
-        ("nightly", "tests/proof", "mutants compiled nightly"),
+        ("nightly", "tests/verification", "mutants nightly"),
+        ("nightly", "tests/verification", "mutants compiled nightly"),
         ("nightly", "benchmarks", "long"),
     ],
 )
@@ -88,7 +88,7 @@ def test_each_kind_of_test_is_run_once(commands: Commands, when: str, path: str,
 
 def test_mutants_are_only_where_make_looks_for_them() -> None:
     mark = "mark" + ".mutants"  # joined from parts, so that this file does not match
-    assert {path.parent.name for path in (TOP / "tests").rglob("*.py") if mark in path.read_text()} == {"proof"}
+    assert {path.parent.name for path in (TOP / "tests").rglob("*.py") if mark in path.read_text()} == {"verification"}
 
 
 @pytest.mark.parametrize(
@@ -107,7 +107,7 @@ def test_mutants_are_only_where_make_looks_for_them() -> None:
         ("nightly", "-m faults --seconds 900$"),
         ("nightly", "-m campaign --seeds new:200$"),
         ("nightly", "-m campaign --seeds new:.* --rare-states$"),
-        ("nightly", "-m proof.search --seconds"),
+        ("nightly", "-m verification.search --seconds"),
         ("nightly", "-m pages$"),
         ("nightly", r"\.ci/lowest"),
         ("nightly", "-m fuzz$"),

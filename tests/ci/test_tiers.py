@@ -13,15 +13,15 @@ from pathlib import Path
 import pytest
 
 from ci.tiers import SLOW_TESTS, is_quick, read_slow_tests, split
-from proof import slow_tests
-from proof.sampling import Passed
 from sources import TOP
+from verification import slow_tests
+from verification.sampling import Passed
 
 TESTS = """
 import pytest
 def test_new(): pass
 def test_slow(): pass
-@pytest.mark.parametrize("case", ['"a]', "b", pytest.param("c", marks=pytest.mark.proof)])
+@pytest.mark.parametrize("case", ['"a]', "b", pytest.param("c", marks=pytest.mark.long)])
 def test_some(case): pass
 """
 QUICK, SLOW = ["test_new", 'test_some["a]]'], ["test_slow", "test_some[b]"]
@@ -29,7 +29,7 @@ QUICK, SLOW = ["test_new", 'test_some["a]]'], ["test_slow", "test_some[b]"]
 
 def chosen(folder: Path, options: str, tests: str = TESTS) -> list[str]:
     (folder / "tests").mkdir(exist_ok=True)
-    (folder / "pytest.ini").write_text("[pytest]\nmarkers = proof")
+    (folder / "pytest.ini").write_text("[pytest]\nmarkers = long")
     (folder / "tests/test_a.py").write_text(tests)
     quick, slow = ({f"tests/test_a.py::{name}" for name in names} for names in (QUICK[1:], [*SLOW, "test_deleted"]))
     (folder / SLOW_TESTS).write_text(slow_tests.listing(quick, slow))
@@ -51,7 +51,7 @@ def chosen(folder: Path, options: str, tests: str = TESTS) -> list[str]:
         ("tests --tier=quick -k test_slow", ["test_slow"]),
         ("tests --tier=quick --last-failed", QUICK + SLOW),
         ("tests --tier=quick -m 'not mutants'", QUICK + SLOW),
-        ("tests --tier=quick -m proof", ["test_some[c]"]),
+        ("tests --tier=quick -m long", ["test_some[c]"]),
     ],
 )
 def test_a_tier_hides_no_test_that_is_asked_for(tmp_path: Path, options: str, names: list[str]) -> None:

@@ -14,7 +14,7 @@ import pytest
 
 SLOW_TESTS: Final = "tests/slow_tests.toml"
 #: Tests with these markers are in no tier. Each marker has a target of its own, such as `make test-long`.
-LONG_MARKERS: Final = {"proof", "mutants", "programs"}
+LONG_MARKERS: Final = {"long", "mutants", "programs"}
 #: For each file and each of its slow tests, the cases that `make test` runs nevertheless.
 SlowTests = dict[str, dict[str, list[str]]]
 
@@ -99,6 +99,4 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
         terminalreporter.write_line("These were the quick tests. `make test-all` also runs the slow ones.")
     elif _tier(config) == "all":
         command = shlex.join(["make", "test-long", f"TESTS={' '.join(config.args)}"])
-        terminalreporter.write_line(
-            f"If there are tests with the marker proof, they have not run. They need: {command}"
-        )
+        terminalreporter.write_line(f"If there are tests with the marker long, they have not run. They need: {command}")

@@ -107,7 +107,7 @@ def test_no_command_is_forgotten() -> None:
     assert not [name for name in commands_in(cli) if not any(f"{line} ".startswith(f"{name} ") for line in lines)]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("history", ["old copy", *nightly("moved", "never here")])
 def test_each_command_works_or_names_the_nodes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], history: str

@@ -67,7 +67,7 @@ def piped(*arguments: str, data: bytes = b"") -> bytes:
     return subprocess.run([*PAXOS, *arguments], input=data, stdout=subprocess.PIPE, check=True, timeout=DEADLINE).stdout
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 @story
 async def test_the_service_is_saved_and_restored_through_pipes(tmp_path: Path) -> None:
@@ -167,7 +167,7 @@ def test_a_backup_without_progress_is_given_up(tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == ["1"]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupted_backup_leaves_no_file(tmp_path: Path, number: signal.Signals) -> None:

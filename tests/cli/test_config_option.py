@@ -54,7 +54,7 @@ def opened(more: str) -> paxos.SyncNode:
     return paxos.SyncNode.open(settings.path, node_id=1, cluster=settings.cluster, **options)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_one_file_serves_all_commands(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     def look() -> None:
         assert "green" in run(f"inspect state {CONFIG}")

@@ -86,7 +86,7 @@ def test_the_command_in_the_refusal_gets_a_killed_lone_node_going(tmp_path: Path
                 group.execute(Retyped.mark(2), timeout=DEADLINE)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("recovers", [False, True])
 def test_a_new_cluster_repeats_no_drop(tmp_path: Path, recovers: bool) -> None:
     with running(tmp_path, Shop) as node:

@@ -106,7 +106,7 @@ def test_each_source_gives_the_checkpoint_with_the_later_changes(tmp_path: Path,
         assert [*database.execute("select * from _paxos_attributes")] == [("last_id", "4", 1), ("motto", '"hi"', 0)]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_archive_gives_a_past_state(tmp_path: Path) -> None:
     archive = tmp_path / "archive"
 

@@ -165,7 +165,7 @@ def files(path: Path) -> dict[Path, tuple[int, int]]:
     return {file: (file.stat().st_size, file.stat().st_mtime_ns) for file in [path, *path.rglob("*")]}
 
 
-@pytest.mark.parametrize("name", [pytest.param("", marks=pytest.mark.proof), "europe"])
+@pytest.mark.parametrize("name", [pytest.param("", marks=pytest.mark.long), "europe"])
 def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog: pytest.LogCaptureFixture) -> None:
     at, shop, data = book(1)[1], [*app("OldShop"), "--group", name], tmp_path / "1"
     state = {"stock": {"a": 3, "b\x1b\x9b": 5, "ä": 7}, "items": [{"name": "hat", "price": "1.50"}]}
@@ -230,7 +230,7 @@ def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog
     asyncio.run(story())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_commands_and_states_of_an_older_class(tmp_path: Path, tool: Tool) -> None:
     addresses, shop = book(1), [*app("Shop"), "--path", tmp_path / "1"]
 
@@ -252,7 +252,7 @@ def test_commands_and_states_of_an_older_class(tmp_path: Path, tool: Tool) -> No
     asyncio.run(story())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_recipes_bytes_large_values_and_a_failed_group(tmp_path: Path, tool: Tool) -> None:
     at = book(1)[1]
     words, recipes = [*app("Words"), "--at", at, "--group", "w"], [*app("RECIPES"), "--at", at]
@@ -294,7 +294,7 @@ def test_recipes_bytes_large_values_and_a_failed_group(tmp_path: Path, tool: Too
     asyncio.run(story())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_key_value_service_and_its_rights(tmp_path: Path, tool: Tool, monkeypatch: pytest.MonkeyPatch) -> None:
     (acl := tmp_path / "acl").write_text("user admin on >pw ~* +backup\nuser app on >pw ~* +@all -@admin")
     monkeypatch.setenv("PAXOS_PASSWORD", "pw")
@@ -484,7 +484,7 @@ def test_objects_that_refer_to_each_other_are_printed_once() -> None:
     assert (shown["small"], shown["large"]) == ([small, small], [large, "<same as .large.0>"])
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_other_code_prints_no_state(tmp_path: Path, tool: Tool) -> None:
     at, data = book(1)[1], ["--path", tmp_path / "1"]
 

@@ -96,7 +96,7 @@ def test_only_the_printed_rows_are_decoded() -> None:
     assert to_json(shop.products, rows=1) == {"a": {"stock": 1}, "<further rows>": "<2 items>"}
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["", "europe"])
 def test_the_tools_see_the_rows(tmp_path: Path, capsys: pytest.CaptureFixture[str], name: str) -> None:
     at, data, backup = book(1)[1], tmp_path / "1", tmp_path / "backup"

@@ -49,7 +49,7 @@ def newcomer(cluster: Cluster, node_id: int) -> Node:
     return node
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_members_are_added_and_removed_by_command(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
@@ -112,7 +112,7 @@ def test_members_are_added_and_removed_by_command(make_cluster: MakeCluster) -> 
     assert six.process.poll() is None
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_refusals_take_one_line_and_ctrl_c_interrupts(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(size=2)

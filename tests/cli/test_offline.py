@@ -323,7 +323,7 @@ def test_log_prints_selected_records_and_instances() -> None:
     assert [each["instance"] for each in lines(0, "log", 1, "--records", "--from", 2)] == [2, 3, 3]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_log_ends_silently_if_nobody_reads_its_output(directory: Path) -> None:
     reader, writer = os.pipe()
     os.close(reader)

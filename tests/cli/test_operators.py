@@ -332,7 +332,7 @@ async def test_upgrade_raises_one_kind_or_all_kinds(site: Site) -> None:
         assert await fees() == [1, 1, 1, 1]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @story
 async def test_upgrade_says_what_it_has_raised_while_a_node_holds_another_kind_back(site: Site) -> None:
     async with site.running(2, bank=Sum, shop=Sum) as node:

@@ -17,7 +17,7 @@ from paxos.offline.stopped_node import StoppedNode
 from user_machines import Account
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_nothing_changes_before_the_plan_is_accepted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -57,7 +57,7 @@ def test_nothing_changes_before_the_plan_is_accepted(
         assert len(alone.groups()) == 3
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_no_group_leaves_a_machine_unless_clients_can_follow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     cluster, serves = book(3), book(1) | {2: "unix:2.sock"}

@@ -22,7 +22,7 @@ import redis
 
 import paxos
 from commands import DEADLINE, one_line, run
-from marks import proofs
+from marks import long_cases
 from nodes import book, cluster, story, until
 from paxos.cli import demo_app, main
 from paxos.cli.demo_app import Shop
@@ -84,7 +84,7 @@ def set_until_ready(client: redis.Redis, key: str, value: str) -> None:
     raise AssertionError("the node never became available")
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, *proofs(signal.SIGINT)])
+@pytest.mark.parametrize("number", [signal.SIGTERM, *long_cases(signal.SIGINT)])
 def test_run_stops_at_a_signal_and_starts_again(tmp_path: Path, number: signal.Signals) -> None:
     with Served(tmp_path / "data") as served:
         assert f"127.0.0.1:{served.resp}" in served.ready
@@ -97,7 +97,7 @@ def test_run_stops_at_a_signal_and_starts_again(tmp_path: Path, number: signal.S
         assert client.get("k") == b"v"
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_one_node_runs_a_class_a_kind_a_database_and_redis(tmp_path: Path) -> None:
     """The module is beside the file of settings, and not in the current folder."""
     (tmp_path / "beside.py").write_text(Path(demo_app.__file__).read_text())
@@ -149,7 +149,7 @@ def test_run_makes_no_folder_on_a_volume_that_is_missing(tmp_path: Path, capsys:
     assert not any(tmp_path.iterdir())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_run_refuses_a_directory_of_another_node_or_in_use(tmp_path: Path) -> None:
     data = tmp_path / "data"
     with Served(data) as served:
@@ -166,7 +166,7 @@ def test_run_refuses_a_directory_of_another_node_or_in_use(tmp_path: Path) -> No
     assert str(data) in one_line(third.stderr)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_run_waits_for_the_name_of_its_address_for_clients(tmp_path: Path) -> None:
     served = Served(tmp_path / "data")
     arguments = [*served.arguments[:-1], f"--set=redis.bind=not-yet.invalid:{served.resp}"]
@@ -177,7 +177,7 @@ def test_run_waits_for_the_name_of_its_address_for_clients(tmp_path: Path) -> No
         assert process.wait(DEADLINE) == 0
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_run_ends_without_its_directory_but_not_at_sighup(tmp_path: Path) -> None:
     with Served(tmp_path / "data") as served, served.client() as client:
         set_until_ready(client, "k", "v")
@@ -400,7 +400,7 @@ def test_run_ends_if_its_maintenance_fails(tmp_path: Path, monkeypatch: pytest.M
     asyncio.run(body())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_demo_proves_that_nothing_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PAXOS_PATH", "/dev/null/data-of-a-real-node")
     done = run("demo", "--json", "--seconds", "0.5")
@@ -414,7 +414,7 @@ def test_demo_proves_that_nothing_is_lost(monkeypatch: pytest.MonkeyPatch) -> No
     assert len(report["checksums"]) == 3
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_demo_with_keep_leaves_a_running_cluster(tmp_path: Path) -> None:
     done = run("demo", "--json", "--keep", "--seconds", "0.5", "--data", str(tmp_path))
     assert done.returncode == 0, done.stdout + done.stderr
@@ -440,7 +440,7 @@ def processes_that_name(path: Path) -> list[int]:
     return found
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("command", ["demo", "bench"])
 def test_an_interrupted_demo_or_bench_ends_its_nodes(tmp_path: Path, command: str, number: signal.Signals) -> None:
@@ -466,7 +466,7 @@ def test_an_interrupted_demo_or_bench_ends_its_nodes(tmp_path: Path, command: st
     "extra",
     [
         [],
-        *proofs(
+        *long_cases(
             ["--remote", "--batch", "5", "--clients", "4", "--loop", "uvloop"], ["--groups", "2", "--clients", "4"]
         ),
     ],
@@ -494,7 +494,7 @@ async def test_a_leader_without_leases_ends_a_lease_of_earlier_options(tmp_path:
         task.cancel()
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_node_serves_and_ends_although_nobody_reads_its_output(tmp_path: Path) -> None:
     """A hanging log collector must not stop a node. The node must also end if its log fails."""
     served = Served(tmp_path / "data")
@@ -520,7 +520,7 @@ def test_a_node_serves_and_ends_although_nobody_reads_its_output(tmp_path: Path)
     os.close(writer)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_no_file_of_a_node_takes_the_place_of_a_closed_stream(tmp_path: Path) -> None:
     served = Served(tmp_path / "data")
     command = ["sh", "-c", 'exec "$@" <&- >&- 2>&-', "-", sys.executable, "-m", "paxos", *served.arguments]

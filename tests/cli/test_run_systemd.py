@@ -15,7 +15,7 @@ import pytest
 
 import paxos
 from commands import DEADLINE
-from marks import proofs
+from marks import long_cases
 from paxos.cli.run import serve
 from paxos.cli.run_settings import load
 from paxos.cli.run_systemd import notify_started, with_level
@@ -42,7 +42,7 @@ def command(setting: str) -> list[str]:
 @pytest.mark.processes
 @pytest.mark.parametrize(
     "setting",
-    proofs("auto_init=false", "join=127.0.0.1:{other}", "bind=nowhere.invalid:1", "redis.bind=nowhere.invalid:1"),
+    long_cases("auto_init=false", "join=127.0.0.1:{other}", "bind=nowhere.invalid:1", "redis.bind=nowhere.invalid:1"),
 )
 def test_a_node_that_waits_for_others_has_started(systemd: socket.socket, setting: str) -> None:
     with subprocess.Popen(command(setting)) as node:
@@ -54,7 +54,9 @@ def test_a_node_that_waits_for_others_has_started(systemd: socket.socket, settin
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("setting", proofs("tls=missing", "databases=" + "long" * 99, "archive=s3://b?login=missing"))
+@pytest.mark.parametrize(
+    "setting", long_cases("tls=missing", "databases=" + "long" * 99, "archive=s3://b?login=missing")
+)
 def test_a_node_with_a_wrong_setting_has_not_started(systemd: socket.socket, setting: str) -> None:
     assert subprocess.run(command(setting), timeout=DEADLINE, check=False).returncode
     systemd.setblocking(False)

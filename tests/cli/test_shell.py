@@ -150,7 +150,7 @@ def test_exit_statuses_and_refusals() -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("has_ipython", [False, True])
 def test_at_a_terminal(tmp_path: Path, has_ipython: bool) -> None:
     def answers(line: str, pattern: str) -> None:

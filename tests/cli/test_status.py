@@ -190,7 +190,7 @@ def test_the_whole_screen(monkeypatch: pytest.MonkeyPatch) -> None:
     assert [line[0] for line in short if line not in whole] == ["…"] * 3
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_node_whose_applying_thread_hangs_says_so(capsys: pytest.CaptureFixture[str]) -> None:
     def propose() -> None:
         with contextlib.suppress(paxos.PaxosError):

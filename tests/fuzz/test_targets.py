@@ -12,7 +12,7 @@ from fuzz import backups, connections, costs, typed
 from fuzz.targets import TARGETS
 from paxos.remote.server.server import _Connection
 from paxos.typed.tables.row_codec import RowCodec
-from proof.mutating import PACKAGE, extent, without_comments
+from verification.mutating import PACKAGE, extent, without_comments
 
 
 @pytest.mark.parametrize("name", TARGETS)
@@ -24,7 +24,7 @@ def test_the_planted_bug_of_a_target_fits_the_sources(name: str) -> None:
     assert all(any(PACKAGE.glob(f"{pattern}.py*")) for pattern in TARGETS[name].modules), "a module was renamed"
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "reply"),
     [("serve", b"signature"), ("redis", b"+QUEUED"), ("metrics", b"200 OK"), ("peers", b"127.0.0.1:")],
@@ -35,13 +35,13 @@ def test_the_seeds_of_a_port_get_past_its_door(name: str, reply: bytes) -> None:
         assert reply in b"".join(map(port, TARGETS[name].seeds()[:20]))
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_seeds_of_backups_are_valid() -> None:
     for data in TARGETS["backups"].seeds():
         backups.load(backups.sealed(data) if backups.GROUP in data else data)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_seeds_of_typed_classes_reach_hidden_values(monkeypatch: pytest.MonkeyPatch) -> None:
     kept, keep = [], RowCodec.keep_hidden
     monkeypatch.setattr(RowCodec, "keep_hidden", lambda *given: kept.append(keep(*given)) or kept[-1])
@@ -62,7 +62,7 @@ def test_only_a_large_input_may_be_expensive(
         run(b"short")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_pipeline_is_not_counted_again_for_each_reply(monkeypatch: pytest.MonkeyPatch) -> None:
     """The target ``serve`` has found this. A megabyte of short calls kept the applying thread busy for seconds."""
     counted, count = [], _Connection._count

@@ -8,8 +8,8 @@ import paxos
 from fuzz.app import CUT
 from paxos.group.system.records import WRITE_SETS_ID
 from paxos.typed.tables.applied_state import AppliedState
-from proof.explore_write_sets import STORIES, World, log_of, variants
-from proof.write_set_nodes import machines_of, restore, saved
+from verification.explore_write_sets import STORIES, World, log_of, variants
+from verification.write_set_nodes import machines_of, restore, saved
 
 
 @cache

@@ -260,12 +260,12 @@ def check(path: Path, wanted: Callable[[CodeType], bool], play: Callable[[Path, 
         shutil.rmtree(path / "node")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_thread_switch_during_close_leaves_no_call_behind(tmp_path: Path) -> None:
     check(tmp_path, lambda code: code.co_qualname in MISSING)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.nightly
 @pytest.mark.parametrize("modules", MODULES, ids=lambda modules: modules[0])
 def test_a_thread_switch_at_any_line_harms_no_call(modules: list[str], tmp_path: Path) -> None:
@@ -273,7 +273,7 @@ def test_a_thread_switch_at_any_line_harms_no_call(modules: list[str], tmp_path:
     check(tmp_path, lambda code: code.co_filename in files)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.nightly
 def test_a_thread_switch_at_any_line_harms_no_task(tmp_path: Path) -> None:
     modules = (

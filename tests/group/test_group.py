@@ -32,8 +32,8 @@ from paxos.native.engine.engine_status import Recovered
 from paxos.native.log._segments import LogStore
 from paxos.native.network._engine import Engine
 from paxos.testing import SimCluster
-from proof._large_frames import SendQueue
 from scripted_engine import Script, chosen, drain, group
+from verification._large_frames import SendQueue
 
 # ---- what a group does with the engine's events: the engine follows a script ----
 
@@ -310,7 +310,7 @@ def test_a_timeout_may_be_infinite() -> None:
 # ---- the APIs ----
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_status_is_never_older_than_the_events(make_engines: MakeEngines) -> None:
     """The engine of a new leader handed over the news of its leadership, and the instances before it, before it updated
     the status. The node concluded that its own state machine was ahead of the cluster, and stopped it for good."""

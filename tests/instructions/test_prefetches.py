@@ -9,7 +9,7 @@ import re
 import subprocess
 from pathlib import Path
 
-from proof.mutating import PACKAGE, SUFFIX, extent, without_comments
+from verification.mutating import PACKAGE, SUFFIX, extent, without_comments
 
 INSTRUCTION = re.compile(r"\t(prefetch\w*|prfu?m)\s")  # x86 and ARM
 

@@ -135,7 +135,7 @@ def test_snapshots_keep_the_addresses_of_the_nodes() -> None:
 # -- real nodes
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_cluster_client_goes_on_at_another_node(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()

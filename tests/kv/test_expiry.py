@@ -14,7 +14,7 @@ import pytest
 import paxos
 from kv_fakes import FakeNode
 from kv_wire import Connect, Wire, served, with_server
-from marks import proofs
+from marks import long_cases
 from paxos.kv import KvServer, KvStateMachine
 from paxos.kv import machine as machines
 from paxos.kv import values as v
@@ -345,7 +345,7 @@ def test_an_idle_group_expires_keys_and_follows_the_date(sim_cluster: Any) -> No
     world.run(story())
 
 
-@pytest.mark.parametrize("seed", [1, *proofs(*range(2, 20))])
+@pytest.mark.parametrize("seed", [1, *long_cases(*range(2, 20))])
 def test_keys_expire_in_time_and_for_good_while_leaders_change(sim_cluster: Any, seed: int) -> None:
     service = Service(sim_cluster, seed=seed, tuning=paxos.Tuning(checkpoint_instances=20))
     world, ask = service.world, service.ask

@@ -397,7 +397,7 @@ def test_a_result_that_cannot_be_encoded_keeps_the_connection_open() -> None:
 # -- leases
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_reads_under_a_lease_need_no_round_of_messages(make_cluster: MakeCluster) -> None:
     """The leader sets the length of leases. After that a GET there needs no round of messages, and still returns the

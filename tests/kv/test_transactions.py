@@ -151,7 +151,7 @@ async def test_pipelines_of_redis_py_are_transactions(kv: KvServer) -> None:
         assert await client.get("a") == b"5"
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_watched_counters_lose_no_increment_at_any_node(tmp_path: Path) -> None:
     async def count(port: int) -> None:
         async with redis.asyncio.Redis(port=port) as client:

@@ -114,7 +114,7 @@ def test_a_restored_state_has_the_digest_of_the_live_one() -> None:
         assert compared(copy) == compared(machine)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_another_process_has_the_same_digests() -> None:
     program = "import sys; sys.path += sys.argv[1:]; from test_digests import *; print(*map(compared, different()))"
     expected = [str(compared(each)) for each in different()]

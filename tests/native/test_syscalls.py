@@ -17,8 +17,8 @@ import pytest
 from paxos import syscalls
 from paxos.cli.run_process import raise_file_limit
 from ports import free_port
-from proof.mutating import without_comments
 from sources import TOP
+from verification.mutating import without_comments
 
 LINUX_ONLY = re.compile(
     r"\b(epoll_|EPOLL|eventfd|accept4|pipe2|prctl|adjtimex|sched_[gs]etaffinity|madvise|syscall\(|SYS_|posix_fa|condattr_set"
@@ -101,7 +101,7 @@ print(CRC_BY, [checksum(data[size % 8 : size], size) for size in (*range(70), 50
 """
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.parametrize("files", [(), ("_crc32c.so",)], ids=["pure Python", "unusable library"])
 def test_checksums_need_no_compiled_google_crc32c(tmp_path: Path, files: tuple[str, ...]) -> None:
@@ -157,7 +157,7 @@ def setup(platform: str, cflags: str = "") -> str:
     return python("import warnings; warnings.simplefilter('ignore')" + SETUP, platform, CFLAGS=cflags, PAXOS_DEBUG="0")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_cflags_of_the_user_come_last() -> None:
     flags = setup("linux", "-O3 -g -D_FORTIFY_SOURCE=3")
     assert flags.endswith(" -O3 -g -D_FORTIFY_SOURCE=3")
@@ -165,14 +165,14 @@ def test_the_cflags_of_the_user_come_last() -> None:
     assert "_FORTIFY_SOURCE=2" not in flags
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_macos_gets_no_flags_of_linux() -> None:
     flags = setup("darwin")
     assert "-O2" in flags
     assert not re.search("-Wl,-z|stack-clash", flags)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_windows_is_told_of_wsl() -> None:
     assert re.fullmatch(r"[^.]*install it in WSL \S*\.", setup("win32"))
 

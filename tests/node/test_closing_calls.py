@@ -14,7 +14,7 @@ import pytest
 
 import paxos
 from failing import Failing
-from marks import proofs
+from marks import long_cases
 from nodes import DEADLINE, book
 
 
@@ -46,7 +46,7 @@ def play(story: Callable[[Failing], Awaitable[None]], code: Any = Till, nodes: i
         c.run(story(c))
 
 
-@pytest.mark.parametrize("seed", [0, *proofs(*range(1, 10))])
+@pytest.mark.parametrize("seed", [0, *long_cases(*range(1, 10))])
 @pytest.mark.parametrize(("name", "code"), [("", Till), ("a", Till)])
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_the_calls_that_were_under_way_get_their_outcomes(nodes: int, name: str, code: Any, seed: int) -> None:

@@ -11,7 +11,7 @@ import pytest
 
 import paxos
 from banks import Bank, FeeBank
-from marks import proofs
+from marks import long_cases
 from paxos.config import DEFAULTS, NodeOptions
 from paxos.node.status.overview import take_overview
 from paxos.recipes import Effect, Lock, Outbox, run_on_leader, run_outbox
@@ -213,8 +213,8 @@ STORIES: dict[Story, type[paxos.StateMachine]] = {
 LONG = (groups, members, new_node)
 
 
-@pytest.mark.parametrize("link", [FAR, pytest.param(THIN, marks=pytest.mark.proof)], ids=["far", "thin"])
-@pytest.mark.parametrize("story", [*(story for story in STORIES if story not in LONG), *proofs(*LONG)])
+@pytest.mark.parametrize("link", [FAR, pytest.param(THIN, marks=pytest.mark.long)], ids=["far", "thin"])
+@pytest.mark.parametrize("story", [*(story for story in STORIES if story not in LONG), *long_cases(*LONG)])
 def test_no_call_needs_a_lan(story: Story, link: Link) -> None:
     async def run() -> None:
         await sites.begin()

@@ -21,7 +21,7 @@ from paxos.cli import main
 from paxos.node.status.overview import take_overview
 from paxos.testing.cluster import Cluster, quiet
 from process_cluster import wait_until
-from proof._sim_access import ask_init
+from verification._sim_access import ask_init
 
 SECRET = bytes(32)
 
@@ -96,7 +96,7 @@ def test_the_command_takes_the_certificate_of_any_node(site: Site, capsys: pytes
     nodes[0].wait_ready(DEADLINE)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_first_node_does_not_form_anew_after_its_cluster_has_grown(
     site: Site, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -136,7 +136,7 @@ def test_a_directory_one_level_off_is_refused(site: Site) -> None:
         site.open(1, "waited")
 
 
-@pytest.mark.parametrize("seeds", [3, pytest.param(60, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("seeds", [3, pytest.param(60, marks=pytest.mark.long)])
 def test_faults_during_init_form_no_cluster_later(seeds: int) -> None:
     with quiet():
         hits = sum((Inits(seed).run() for seed in range(seeds)), Counter())

@@ -88,7 +88,7 @@ def test_a_node_joins_and_restarts_without_the_address(site: Site) -> None:
     assert first.members().voters == (1, 2)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_any_member_answers_with_certificates_and_the_node_gets_the_groups(
     site: Site, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -112,7 +112,7 @@ def test_any_member_answers_with_certificates_and_the_node_gets_the_groups(
         site.open(4, join=1, tls=site.path / "other/node-4")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_name_may_lead_to_the_node_itself_and_to_strangers(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     site.first()
     site.open(3, secret=b"x" * 32)
@@ -149,7 +149,7 @@ def test_without_tls_the_cluster_needs_insecure(site: Site) -> None:
     wait_until(lambda: site.asks(2, 1, insecure=True, **SECRET), "the node has a place")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_node_takes_neither_the_id_nor_the_address_of_a_member(site: Site) -> None:
     first = site.first()
     with pytest.raises(paxos.ChangeRefused, match=r"node 1 is a member already.*another id"):
@@ -161,7 +161,7 @@ def test_a_node_takes_neither_the_id_nor_the_address_of_a_member(site: Site) -> 
     assert first.members().version == 0
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_node_with_join_forms_no_cluster(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whatever an earlier answer was: all members that it has named may be empty by now."""
     monkeypatch.setattr("paxos.node.open_node.has_joined", lambda *arguments, **more: True)
@@ -170,7 +170,7 @@ def test_a_node_with_join_forms_no_cluster(site: Site, monkeypatch: pytest.Monke
     assert not site.open(1, join=5).status().formed
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("away", [False, True])
 def test_a_removed_node_joins_with_its_old_volume_after_add(site: Site, away: bool) -> None:
     first = site.first()
@@ -206,7 +206,7 @@ def copied(directory: Path) -> MembershipTable:
     return MembershipTable.decode((directory / "checkpoints/members").read_bytes()[4:])
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_data_of_one_cluster_never_joins_another_one(site: Site) -> None:
     first = site.first()
     second = site.open(2, join=1)
@@ -235,7 +235,7 @@ def test_the_directory_of_another_node_stays_as_it_is(site: Site) -> None:
     assert first.members().ids == (1, 2)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_first_node_that_names_only_itself(site: Site, caplog: pytest.LogCaptureFixture) -> None:
     site.first(cluster={1: site.at[1].replace("127.0.0.1", "0.0.0.0")}, bind=site.at[1], auto_init=True, **SECRET)
     wait_until(lambda: site.asks(2, 1, **SECRET), "the node has a place")
@@ -243,7 +243,7 @@ def test_a_first_node_that_names_only_itself(site: Site, caplog: pytest.LogCaptu
     assert "would form a second cluster" in caplog.text
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_node_without_a_state_machine_asks_for_no_place(site: Site) -> None:
     first = site.first()
     given: dict[str, Any] = {"node_id": 2, "cluster": {2: site.at[2]}, "join": site.at[1], **SECRET}
@@ -280,7 +280,7 @@ def test_a_cancelled_open_frees_the_directory(site: Site, monkeypatch: pytest.Mo
         asyncio.run(main(silent))
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("protected", "threads"), [(False, True), (True, False)], ids=["threads", "asyncio, TLS and a password"]
 )
@@ -368,7 +368,7 @@ def test_a_checkpoint_has_the_removed_ids() -> None:
     assert restored.removed == {7}
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_pod_waits_after_its_removal_and_returns_with_its_volume(site: Site) -> None:
     """The arguments are those of the example for Kubernetes: the list names the first node, and then the pod itself."""

@@ -28,7 +28,6 @@ from process_cluster import wait_until
 
 SECRET: dict[str, Any] = {"secret": b"a" * 32}
 WRONG = {"secret": b"b" * 32}
-proof = pytest.mark.proof
 
 
 class Site:
@@ -116,7 +115,7 @@ def test_another_secret_or_none(site: Site, wrong: dict[str, Any], at_good: str,
     site.heals(2, **SECRET)
 
 
-@proof
+@pytest.mark.long
 def test_another_authority(site: Site) -> None:
     ours = Authority(Path("ours"))
     site.start(1, tls=(own := ours.issue(1, 100)))
@@ -130,7 +129,7 @@ def test_another_authority(site: Site) -> None:
     assert site.doctor(tls=own).startswith("ok")
 
 
-@proof
+@pytest.mark.long
 def test_another_cluster(site: Site) -> None:
     site.heals(1, 2, **SECRET)
     alone: Any = {"path": "other", "cluster": {2: site.cluster[2]}, **SECRET}  # so it dials nobody
@@ -144,7 +143,7 @@ def test_another_cluster(site: Site) -> None:
     site.heals(2, **SECRET)
 
 
-@proof
+@pytest.mark.long
 def test_other_nodes_in_the_configuration(site: Site) -> None:
     site.start(1)
     site.start(2, cluster=book(3) | site.cluster)
@@ -153,7 +152,7 @@ def test_other_nodes_in_the_configuration(site: Site) -> None:
     site.heals(2)
 
 
-@proof
+@pytest.mark.long
 def test_another_id_at_the_address(site: Site) -> None:
     site.heals(1, 2)
     site.start(2, path="other", node_id=3, cluster={1: site.cluster[1], 3: site.cluster[2]})
@@ -163,7 +162,7 @@ def test_another_id_at_the_address(site: Site) -> None:
     site.heals(2)
 
 
-@proof
+@pytest.mark.long
 def test_a_node_that_listens_elsewhere(site: Site) -> None:
     site.heals(1, 2)
     site.start(2, bind=book(1)[1])
@@ -171,7 +170,7 @@ def test_a_node_that_listens_elsewhere(site: Site) -> None:
     site.heals(2)
 
 
-@proof
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("answer", "cause", "advice"),
     [(frames.frame(frames.REFUSE, 2, reason=6), "its release", "same release"),
@@ -186,7 +185,7 @@ def test_something_else_answers(site: Site, answer: bytes, cause: str, advice: s
     site.heals(2)
 
 
-@proof
+@pytest.mark.long
 def test_a_stopped_node_behind_a_proxy_is_down(site: Site, caplog: pytest.LogCaptureFixture) -> None:
     site.heals(1, 2, **SECRET)
     site.stop(1, 2)
@@ -214,7 +213,7 @@ def test_a_stranger_cannot_forge_a_cause(site: Site) -> None:
     assert site.look(1).problems == []
 
 
-@proof
+@pytest.mark.long
 def test_the_doctor_disturbs_no_node(site: Site) -> None:
     site.heals(1, 2, **SECRET)
     before = site.nodes[2].status().frames_refused
@@ -223,7 +222,7 @@ def test_the_doctor_disturbs_no_node(site: Site) -> None:
     assert site.nodes[2].status().frames_refused == before
 
 
-@proof
+@pytest.mark.long
 def test_an_old_copy_is_named_by_the_others(site: Site, caplog: pytest.LogCaptureFixture) -> None:
     site.cluster = book(3)
     site.heals(1, 2, 3)
@@ -246,7 +245,7 @@ def test_an_old_copy_is_named_by_the_others(site: Site, caplog: pytest.LogCaptur
     assert "empty data directory, but" not in caplog.text
 
 
-@proof
+@pytest.mark.long
 def test_a_second_process_is_not_told_to_init(site: Site, caplog: pytest.LogCaptureFixture) -> None:
     site.heals(1, 2)
     site.start(3, node_id=2, bind=book(1)[1], auto_init=False)
@@ -258,7 +257,7 @@ def test_a_second_process_is_not_told_to_init(site: Site, caplog: pytest.LogCapt
     assert "paxos init" not in caplog.text + site.look(3).problems[0].advice
 
 
-@proof
+@pytest.mark.long
 def test_a_first_node_without_its_disk_is_told_to_join(site: Site, caplog: pytest.LogCaptureFixture) -> None:
     places = book(3)
     site.heals(1, cluster={1: places[1]}, **SECRET)
@@ -277,7 +276,7 @@ def test_a_first_node_without_its_disk_is_told_to_join(site: Site, caplog: pytes
     site.heals(1, join=places[2], **empty)
 
 
-@proof
+@pytest.mark.long
 def test_an_expired_certificate_is_called_so_on_both_sides(site: Site, caplog: pytest.LogCaptureFixture) -> None:
     authority, seconds = Authority(Path("certs")), 1
     while 2 not in site.nodes:  # on a slow machine, the certificate may end before the node has started
@@ -295,7 +294,7 @@ def test_an_expired_certificate_is_called_so_on_both_sides(site: Site, caplog: p
     site.heals()
 
 
-@proof
+@pytest.mark.long
 def test_two_damaged_logs_need_a_recovery(site: Site, caplog: pytest.LogCaptureFixture) -> None:
     site.cluster = book(3)
     site.heals(1, 2, 3)

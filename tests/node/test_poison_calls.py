@@ -26,7 +26,7 @@ from paxos.native.engine._running import CallSlots
 from poison_calls import Risky
 from process_cluster import DEADLINE, MakeCluster, Node, wait_until
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.long
 
 
 @pytest.fixture(autouse=True)

@@ -13,7 +13,7 @@ from process_cluster import MakeCluster, wait_until
 pytestmark = pytest.mark.processes
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_writes_without_a_quorum_fail_until_it_is_back(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(arguments=["--set=redis.timeout=1"])
     leader = cluster.wait_ready()
@@ -37,7 +37,7 @@ def test_writes_without_a_quorum_fail_until_it_is_back(make_cluster: MakeCluster
     cluster.wait_level()
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_reads_return_acknowledged_values_without_a_log_write(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
     cluster.wait_ready()
@@ -67,7 +67,7 @@ def test_reads_return_acknowledged_values_without_a_log_write(make_cluster: Make
     assert rounds >= 90, "each of these reads needed a round of its own"
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_node_without_a_majority_serves_only_stale_reads(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(start=False, arguments=["--set=redis.timeout=1"])
     cluster.start()

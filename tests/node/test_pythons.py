@@ -18,7 +18,7 @@ import pytest
 from nodes import book
 from other_pythons import OTHERS, command_for, environment_for
 
-pytestmark = [pytest.mark.proof, pytest.mark.processes]
+pytestmark = [pytest.mark.long, pytest.mark.processes]
 
 PROGRAM = "import sys, mixed_node; mixed_node.main(*sys.argv[1:])"
 IDS = (1, 2, 3)

@@ -110,7 +110,7 @@ def bucket() -> Iterator[Proxy]:
         yield proxy
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.nightly
 @pytest.mark.processes
 def test_the_pods_get_their_data_back_after_the_loss_of_all_volumes(tmp_path: Path, bucket: Proxy) -> None:
@@ -136,7 +136,7 @@ def test_the_pods_get_their_data_back_after_the_loss_of_all_volumes(tmp_path: Pa
         assert "4711" in in_pod(f"{sql} 'select x from t'")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.parametrize("section", ["systemd", "Kubernetes"])
 def test_the_example_forms_a_cluster_that_needs_the_password(tmp_path: Path, section: str, bucket: Proxy) -> None:

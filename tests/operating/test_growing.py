@@ -33,7 +33,7 @@ def test_the_template_has_the_settings_of_the_single_unit() -> None:
     assert f'path = "/var/lib/{folder}/' in blocks("grow.md", "toml")[1]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.nightly
 @pytest.mark.processes
 def test_a_client_of_three_nodes_reaches_the_groups_on_six(tmp_path: Path) -> None:

@@ -135,7 +135,7 @@ class Balancer:
         self.wait_for(lambda: self.checks[node] == [answer] * self.FALL, f"node {node.id} says: {answer}")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_rolling_restart_behind_a_load_balancer_fails_no_request(tmp_path: Path) -> None:
     options = ["--set", f"stop_delay={HOUR}", "--set", "mirror=no", f"--set=redis.timeout={DEADLINE}"]
@@ -166,7 +166,7 @@ def test_a_rolling_restart_behind_a_load_balancer_fails_no_request(tmp_path: Pat
     assert balancer.answers == list(range(1, len(balancer.answers) + 1))
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.parametrize("delay", [0.2, HOUR])
 def test_a_sql_node_stops_after_its_delay_or_at_the_second_signal(tmp_path: Path, delay: float) -> None:

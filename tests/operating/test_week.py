@@ -76,7 +76,7 @@ SECOND_RELEASE = """
 THIRD_RELEASE = SECOND_RELEASE.replace("PRICES[coupon]", "PRICES.get(coupon, 10)")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.nightly
 @pytest.mark.mounts
 @pytest.mark.processes

@@ -23,7 +23,7 @@ from msgspec import msgpack
 
 import paxos
 from fences import parse
-from marks import proofs
+from marks import long_cases
 from nodes import DEADLINE, book
 from paxos.machine.statemachine import restore_whole
 from paxos.testing import simulate
@@ -85,7 +85,7 @@ def service(tmp_path: Path) -> Iterator[Service]:
     made.kill(*made.running)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_the_service_keeps_each_acknowledged_write(service: Service, example: Any) -> None:
     acknowledged: dict[bytes, tuple[bytes, int]] = {}
@@ -134,7 +134,7 @@ def test_the_service_keeps_each_acknowledged_write(service: Service, example: An
     )
 
 
-@pytest.mark.parametrize("seeds", [1, *proofs(10)])
+@pytest.mark.parametrize("seeds", [1, *long_cases(10)])
 def test_the_store_survives_losses_of_power(example: Any, seeds: int) -> None:
     @simulate(example.Store, seeds=seeds, faults="power-all", seconds=2, tuning=paxos.Tuning(checkpoint_instances=10))
     async def story(cluster: Any) -> None:
@@ -226,7 +226,7 @@ stop.append(True)
 """
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_the_class_in_cython_compiles_and_releases_the_gil(tmp_path: Path) -> None:
     (tmp_path / "histogram.pyx").write_text(block("class Histogram"))

@@ -27,7 +27,7 @@ import pytest
 
 import paxos
 from fences import Block, parse
-from marks import proofs
+from marks import long_cases
 from paxos.cli.app import cli
 from paxos.remote.metrics import catalog
 from sources import TOP
@@ -106,7 +106,7 @@ def test_the_readme_has_python_examples() -> None:
 
 @pytest.mark.processes
 @pytest.mark.parametrize(
-    "block", [block if block.file in FIRST_PAGES else proofs(block)[0] for block in examples()], ids=str
+    "block", [block if block.file in FIRST_PAGES else long_cases(block)[0] for block in examples()], ids=str
 )
 def test_each_documented_example_works(block: Block, tmp_path: Path) -> None:
     with (TOP / block.file).open() as page:

@@ -24,7 +24,7 @@ from typing import Any, Self
 import pytest
 
 import paxos
-from marks import proofs
+from marks import long_cases
 from nodes import until
 from paxos.machine.statemachine import has_snapshot, restore_whole
 from sources import TOP
@@ -41,7 +41,7 @@ def test_the_example_programs_exist() -> None:
 
 @pytest.mark.processes
 @pytest.mark.parametrize(
-    "path", [path if path.name == "echo.py" else proofs(path)[0] for path in DEMOS], ids=lambda path: path.name
+    "path", [path if path.name == "echo.py" else long_cases(path)[0] for path in DEMOS], ids=lambda path: path.name
 )
 def test_each_example_program_works(path: Path, tmp_path: Path) -> None:
     environment = dict(os.environ, PYTHONWARNINGS="error")
@@ -118,7 +118,7 @@ class Machines:
 
 
 @pytest.mark.processes
-@pytest.mark.proof
+@pytest.mark.long
 def test_wsgi_workers_use_the_node_of_their_machine(tmp_path: Path) -> None:
     with Machines(tmp_path, 27190, "-m", "gunicorn", "-c", "python:wsgi", "wsgi:app").all_running() as machines:
         for me in (1, 2, 3):

@@ -97,7 +97,7 @@ def test_the_page_shows_the_files_of_the_example() -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_tests_of_the_page_pass(tmp_path: Path) -> None:
     project = Project(tmp_path)
     (tmp_path / "app.py").write_text(APP)
@@ -105,7 +105,7 @@ def test_the_tests_of_the_page_pass(tmp_path: Path) -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_reload_keeps_the_data_and_the_keys(tmp_path: Path) -> None:
     project = Project(tmp_path)
     with project.running(DEVELOP):
@@ -121,7 +121,7 @@ def test_a_reload_keeps_the_data_and_the_keys(tmp_path: Path) -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_job_moves_to_another_worker_and_survives_an_outage(tmp_path: Path) -> None:
     project, address = Project(tmp_path), f"127.0.0.1:{free_port()}"
     project.run("paxos certs certs --nodes 1 --host 127.0.0.1; umask 077; echo 0123456789abcdef0123456789 > password")

@@ -72,14 +72,14 @@ def test_a_client_loads_no_engine_and_no_server() -> None:
     assert not {"zstandard", "google_crc32c", "multiprocessing", *UNUSED} & loaded
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_sql_and_recipes_load_no_engine_and_no_server() -> None:
     loaded = loaded_by("import paxos.recipes, paxos.sql; paxos.connect_sync")
     assert below("paxos.native.engine", loaded) == {"_wakeups"}
     assert not {"paxos._core", "paxos.native.log", "paxos.native.network", "paxos.node", "paxos.remote.server"} & loaded
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_node_loads_no_client_and_no_server() -> None:
     loaded = loaded_by("import paxos; paxos.Replicated, paxos.Node, paxos.SyncNode")
     assert not {"paxos.remote.rpc", "paxos.remote.client", "paxos.remote.server"} & loaded
@@ -111,7 +111,7 @@ with paxos.SyncNode.open("data", node_id=1, cluster={1: "127.0.0.1:%d"}, state_m
 """
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_calls_and_the_end_of_a_node_import_nothing(tmp_path: Path) -> None:
     """A late import would fail if the process had no free descriptor."""
     assert loaded_by(SERVED % (str(tmp_path), free_port())) == set()
@@ -143,7 +143,7 @@ def test_a_node_of_bytes_loads_only_the_kernel(tmp_path: Path) -> None:
     assert len(loaded - folders) <= 231, "load a feature only if it is set"
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("name", [names[0] for names in paxos._MODULES.values()])
 def test_a_public_name_needs_no_other_before_it(name: str) -> None:
     assert loaded_by(f"from paxos import {name}")
@@ -234,7 +234,7 @@ def python_in(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, *words], cwd=folder, env=env, capture_output=True, text=True, check=False)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.parametrize(
     "command",
@@ -250,7 +250,7 @@ def test_commands_start_processes_of_their_own_package(broken: Path, command: st
     assert json.loads(run.stdout)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.parametrize(("code", "said"), [(DETERMINISM, "same"), (MIRROR, "made 2")])
 def test_calls_start_processes_of_their_own_package(broken: Path, code: str, said: str) -> None:

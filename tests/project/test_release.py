@@ -61,7 +61,7 @@ with paxos.SyncNode.open("data", serve="unix:s", stop_delay=0.01, **same), paxos
 """
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_the_library_works_without_the_extras_and_names_the_one_that_an_option_needs(tmp_path: Path) -> None:
     extras = [each for name in ("cli", "metrics") for each in PROJECT["optional-dependencies"][name]]

@@ -75,7 +75,7 @@ def test_every_rule_is_cited_by_code_and_by_a_test() -> None:
 
 def test_all_names_on_the_page_exist() -> None:
     """Files, functions, tests and mutants. This fails after a rename that forgets the page."""
-    from proof.mutants import MUTANTS
+    from verification.mutants import MUTANTS
 
     code = {
         path.relative_to(TOP / "paxos").as_posix(): path

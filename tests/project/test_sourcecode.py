@@ -86,7 +86,7 @@ def test_the_check_for_swallowed_errors_finds_them(code: str) -> None:
 ABSOLUTE = re.compile("(?<![\\w.:/$}])/(" + "|".join(["home", "root", "work", "Users", "tmp/[a-z]"]) + ")[/\\w]")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_no_source_names_a_path_of_one_machine() -> None:
     found = [
         f"{name_of(path)}:{number}: {line.strip()}"
@@ -152,7 +152,7 @@ def messages(path: Path) -> Iterator[str]:
             only = False
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_no_message_advises_to_give_up_old_data() -> None:
     """A directory may hold the last copy of the data, whatever its own node knows."""
     wrong = [

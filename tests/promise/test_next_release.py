@@ -120,7 +120,7 @@ class Load:
             self.acknowledged = number
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_the_next_release_rolls_in_and_out_under_load(nodes: Nodes, tmp_path: Path) -> None:
     newer, new_counter, stop = next_release.build(tmp_path), next_release.next_counter(), threading.Event()

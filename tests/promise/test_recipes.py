@@ -93,7 +93,7 @@ def test_a_recipe_answers_the_calls_of_each_release_alike(name: str) -> None:
     assert [*differences(name, RECIPES[name])] == []
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_calls_reach_each_statement() -> None:
     """Otherwise a new branch could escape. Let promise/recipes.py draw calls that reach it."""
     seen = reached_lines()

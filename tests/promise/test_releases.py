@@ -86,7 +86,7 @@ def test_a_node_opens_the_directory(directory: Path, shop: Any, noted: dict[str,
     assert verify(directory).good
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_new_node_joins_the_directory(directory: Path, shop: Any, noted: dict[str, Any]) -> None:
     cluster = {1: address(), 2: address()}
     with running(directory, 1, {1: cluster[1]}, shop) as (old, _):
@@ -121,7 +121,7 @@ def test_the_archive_is_restored(release: Path, shop: Any, noted: dict[str, Any]
         check(node, serve, shop, noted, restored=True)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_node_continues_the_archive(
     release: Path, directory: Path, shop: Any, noted: dict[str, Any], tmp_path: Path
 ) -> None:

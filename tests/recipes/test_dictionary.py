@@ -379,7 +379,7 @@ async def follow(shared: AsyncDict, world: SimCluster, seen: dict[str, Any]) -> 
             watch = shared.watch(after=watch.cursor)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.usefixtures("small_pieces")
 @first_seeds(1)
 @simulate(Dict, seeds=5, faults="network,partition,pause,leadership", seconds=4)

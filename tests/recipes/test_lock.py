@@ -21,7 +21,7 @@ from hypothesis import strategies as st
 
 import paxos
 from cancelling import at_every_await, cancel_at
-from marks import proofs
+from marks import long_cases
 from nodes import DEADLINE, book
 from paxos.group.events.cursors import cursor_text, parse_cursor
 from paxos.recipes import Counter, Lock, LockBusy, LockLost
@@ -181,8 +181,8 @@ async def test_odd_names_work_and_a_wrong_group_is_refused(world: SimCluster) ->
 # -- cancelling
 
 
-@pytest.mark.parametrize("twice", [False, *proofs(True)])
-@pytest.mark.parametrize("busy", [0, 0.1, *proofs(1.5)])
+@pytest.mark.parametrize("twice", [False, *long_cases(True)])
+@pytest.mark.parametrize("busy", [0, 0.1, *long_cases(1.5)])
 @pytest.mark.parametrize("where", ["node", "client"])
 def test_cancelling_at_every_await_leaves_nothing(sim_cluster: Any, where: str, busy: float, twice: bool) -> None:
     """The lock is free, or is handed over without a confirmation, or with one."""
@@ -486,7 +486,7 @@ PLANS = st.lists(
 )
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @settings(max_examples=60, deadline=None)
 @given(PLANS)
 def test_callers_behave_as_in_a_queue(plans: list[tuple[float, float, float, list[int], bool]]) -> None:
@@ -527,7 +527,7 @@ def test_callers_behave_as_in_a_queue(plans: list[tuple[float, float, float, lis
         world.run(story())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @simulate(
     Lock,
     seeds=12,

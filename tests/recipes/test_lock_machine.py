@@ -119,7 +119,7 @@ STEPS = st.lists(
 )
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @settings(max_examples=60, deadline=None, derandomize=True, phases=[Phase.generate])  # shrinking takes minutes
 @given(STEPS)
 def test_the_state_machine_follows_the_model(steps: list[tuple[Any, ...]]) -> None:

@@ -162,7 +162,7 @@ async def test_pauses_grow_and_the_id_stays_until_the_dead_letter(world: SimClus
         assert (len({effect.id for effect in receiver.got[:5]}), receiver.got[5].item) == (1, MailV1("reminder"))
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @simulate(**QUIET)
 async def test_hanging_effects_and_groups_hold_up_no_others(world: SimCluster) -> None:
     node = world.node(1)
@@ -231,7 +231,7 @@ async def test_a_cancelled_call_leaves_no_effect_hidden(world: SimCluster) -> No
 STEPS = st.tuples(st.sampled_from(["book", "book", "create", "drop", "restart", "crash", "wait"]), st.integers(1, 3))
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @settings(max_examples=15, deadline=None, derandomize=True)
 @given(st.lists(STEPS, min_size=10, max_size=25))
 def test_the_effects_follow_a_model(steps: list[tuple[str, int]]) -> None:

@@ -20,7 +20,7 @@ from hypothesis import strategies as st
 
 import paxos
 from cancelling import at_every_await, cancel_at
-from marks import proofs
+from marks import long_cases
 from nodes import book
 from paxos.recipes import Counts, DeadLetter, Dict, Lock, Queue
 from paxos.recipes.jobs import MOST_WAKES, TICKET_SECONDS
@@ -96,7 +96,7 @@ STEPS = st.tuples(
 )
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(st.lists(STEPS, min_size=30, max_size=80))
 def test_the_state_machine_follows_a_model(steps: list[tuple[str, str, int, int, bool]]) -> None:
@@ -237,7 +237,7 @@ async def test_a_block_keeps_its_job_and_ends_the_attempt(world: SimCluster) -> 
 
 
 @pytest.mark.parametrize("at_client", [False, True])
-@pytest.mark.parametrize("delay", [0, *proofs(0.5)])
+@pytest.mark.parametrize("delay", [0, *long_cases(0.5)])
 def test_a_cancelled_get_hides_no_job_and_uses_no_attempt(at_client: bool, delay: float) -> None:
     async def main(world: SimCluster) -> None:
         queue = Queue.on(await world.connect(2) if at_client else world.node(2), "q", attempts=1)
@@ -344,7 +344,7 @@ async def test_a_worker_that_is_cut_off_moves_or_gets_an_error(world: SimCluster
             await at_node
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @simulate(Queue, seeds=6, seconds=6, tuning=paxos.Tuning(checkpoint_instances=30))
 async def test_each_item_is_done_under_all_faults(world: SimCluster) -> None:
     done: dict[int, int] = {}

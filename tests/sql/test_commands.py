@@ -20,7 +20,7 @@ import pytest
 
 import paxos
 from commands import DEADLINE, complaint, one_line, printed
-from marks import proofs
+from marks import long_cases
 from paxos.cli import main, sql_files, sql_shell
 from paxos.cli.sql import command
 from paxos.sql import session
@@ -137,7 +137,7 @@ def test_a_dialogue_with_the_shell(sql: Sql, tmp_path: Path, monkeypatch: pytest
 
 
 @pytest.mark.parametrize(
-    ("size", "mode"), [(4096, "wal"), (512, "wal"), *proofs((4096, "delete"), (65536, "delete"), (65536, "wal"))]
+    ("size", "mode"), [(4096, "wal"), (512, "wal"), *long_cases((4096, "delete"), (65536, "delete"), (65536, "wal"))]
 )
 def test_a_file_is_imported_and_exported(site: Site, sql: Sql, tmp_path: Path, size: int, mode: str) -> None:
     file = tmp_path / "a ?#%.db"
@@ -230,7 +230,7 @@ def test_each_subcommand_has_an_example(name: str) -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_interactive_shell_survives_errors_and_ctrl_c(site: Site, tmp_path: Path) -> None:
     ours, theirs = pty.openpty()
     site.stack.callback(os.close, ours)
@@ -270,7 +270,7 @@ def disconnecting() -> Iterator[None]:
 
 
 @pytest.mark.processes
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.usefixtures("disconnecting")
 def test_nodes_without_code_are_replaced_backed_up_and_restored(tmp_path: Path) -> None:
     def rows(address: str) -> list[Any]:
@@ -309,7 +309,7 @@ def test_nodes_without_code_are_replaced_backed_up_and_restored(tmp_path: Path) 
 
 
 @pytest.mark.processes
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.usefixtures("disconnecting")
 def test_a_node_at_a_port_has_users(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "password").write_text("a&b =c")

@@ -27,7 +27,7 @@ import pytest
 
 import paxos
 import paxos.sql
-from marks import proofs
+from marks import long_cases
 from nodes import DEADLINE, book
 from paxos.offline import restore
 from paxos.sql import Database, MayBeCommitted, NotCommitted, Unavailable, file, session, write_lock
@@ -200,7 +200,7 @@ def test_a_plain_connection_has_its_reason_in_last_error(site: Site) -> None:
     assert other_thread.submit(paxos.sql.last_error).result() is None
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_an_attached_file_that_fails_after_the_commit_is_named(site: Site, tmp_path: Path) -> None:
     db, commit = table(site), SqlSession.commit
 
@@ -233,7 +233,7 @@ def test_an_error_of_the_library_gets_advice_for_sql(error: Exception, advice: s
     assert advice in str(file._sql_error("cannot open", error, "unix:/"))
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_cluster_that_has_not_formed_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(session, "_NODE_WAIT_SECONDS", 0)
     address = f"unix:{tmp_path}/s"
@@ -304,7 +304,7 @@ def test_a_stale_reader_never_goes_back_in_time(site: Site, tmp_path: Path) -> N
         values(db)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_writer_with_an_open_cursor_cannot_commit_equal_bytes_to_an_old_state(site: Site) -> None:
     db, other = table(site, 1, 1, 1), site.connect(1)
     cursor = db.execute("select v from t")
@@ -345,7 +345,7 @@ def test_a_stale_reader_notices_a_closed_node(site: Site) -> None:
     assert values(db) == [1]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_stale_reader_lets_go_of_a_dropped_database(site: Site) -> None:
     site.patch.setattr(file, "_TRUST_SECONDS", 1e6)
     db, path = table(site, 1, reads="stale"), store(site)
@@ -516,7 +516,7 @@ def during_commits(site: Site, work: Callable[[], object]) -> list[object]:
     return commits
 
 
-@pytest.mark.parametrize("kind", ["plain", *proofs("ours", "attached")])
+@pytest.mark.parametrize("kind", ["plain", *long_cases("ours", "attached")])
 def test_a_cursor_that_dies_during_a_commit_does_not_repeat_it(site: Site, tmp_path: Path, kind: str) -> None:
     other = table(site, 1, 1, 1)
     db = site.connect() if kind == "ours" else plain(site)
@@ -552,7 +552,7 @@ def test_a_connection_ends_if_a_cursor_dies_during_a_commit_that_fails(site: Sit
     assert "make a new one" in str(paxos.sql.last_error())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_commit_does_not_get_the_error_of_another_connection(site: Site) -> None:
     def fail() -> None:
         with pytest.raises(sqlite3.OperationalError):
@@ -564,7 +564,7 @@ def test_a_commit_does_not_get_the_error_of_another_connection(site: Site) -> No
     assert values(db) == [2]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("ours", [False, True])
 def test_a_write_during_a_commit_is_refused(site: Site, ours: bool) -> None:
     def write() -> None:
@@ -578,7 +578,7 @@ def test_a_write_during_a_commit_is_refused(site: Site, ours: bool) -> None:
     assert values(db) == values(other) == [1, 2]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("end", ["commit", "rollback"])
 def test_ctrl_c_at_any_point_leaves_the_database_usable(site: Site, end: str) -> None:
     db, neighbour, other = table(site), site.connect(), site.connect(1)
@@ -740,7 +740,7 @@ assert not [name for name in sys.modules if name.startswith(("paxos._core", "pax
 """
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("first", ["", "import gevent.monkey; gevent.monkey.patch_all()"])
 def test_a_program_shares_a_connection_and_ends_quietly_with_an_open_transaction(site: Site, first: str) -> None:
     db = table(site, 0, timeout=1000)

@@ -125,7 +125,7 @@ class Model(RuleBasedStateMachine):
         assert one.snapshot() == other.snapshot()
 
 
-@pytest.mark.parametrize("examples", [2, pytest.param(15, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("examples", [2, pytest.param(15, marks=pytest.mark.long)])
 def test_the_database_is_like_a_list_of_pages(examples: int) -> None:
     run_state_machine_as_test(Model, settings=settings(max_examples=examples, stateful_step_count=30, derandomize=True))  # type: ignore[no-untyped-call]
 
@@ -464,7 +464,7 @@ def test_a_restore_that_is_broken_off_leaves_no_state(bare: Bare) -> None:
 
 
 @pytest.mark.parametrize("seed", range(2))
-@pytest.mark.proof
+@pytest.mark.long
 def test_writers_without_a_turn_lose_no_update_under_faults(seed: int) -> None:
     """Each commit adds one to a counter in all three pages, in two parts. All writers use one owner, so turns do not help."""
     acknowledged: list[int] = []

@@ -72,7 +72,7 @@ def test_the_pins_of_the_node_outlast_all_others(bare: Bare) -> None:
     assert written.getvalue() == expected
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_one_reader_keeps_a_large_database_that_shrinks_and_changes(bare: Bare) -> None:
     size = 60 * SIZE
     rewrite(bare, 1, size)
@@ -105,7 +105,7 @@ def test_a_flood_of_locks_costs_a_commit_few_calls(bare: Bare, monkeypatch: pyte
             assert reader.pins(10_000) == [*range(9999, 7999, -2)]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_reader_that_has_lost_its_pages_is_told_so_and_causes_no_repair(site: Site) -> None:
     writer, reader = site.connect(), site.connect(1)
     writer.executescript("create table t (data); insert into t values (zeroblob(2000000))")

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import paxos.sql
-from marks import proofs
+from marks import long_cases
 from sql_site import Site
 
 Step = Callable[[sqlite3.Connection], object]
@@ -71,7 +71,7 @@ def content(db: sqlite3.Connection) -> object:
     )
 
 
-@pytest.mark.parametrize(("seed", "count"), [(0, 200), *proofs(*((seed, 600) for seed in range(1, 4)))])
+@pytest.mark.parametrize(("seed", "count"), [(0, 200), *long_cases(*((seed, 600) for seed in range(1, 4)))])
 def test_random_statements(site: Site, tmp_path: Path, seed: int, count: int) -> None:
     plain = site.closing(sqlite3.connect(tmp_path / "plain", isolation_level=None))
     plain.execute("pragma synchronous = off")
@@ -114,7 +114,7 @@ def test_a_rollback_proposes_nothing(site: Site) -> None:
     assert letters(db) == [("a", 50)]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_changes_and_journal_beyond_the_memory_go_to_files(site: Site) -> None:
     fill(db := site.connect(), 1500)
     db.execute("begin")
@@ -186,7 +186,7 @@ def test_copies_to_and_from_plain_files(site: Site, tmp_path: Path) -> None:
     assert letters(site.closing(sqlite3.connect(tmp_path / "vacuumed"))) == [("b", 25)]
 
 
-@pytest.mark.parametrize(("size", "rows"), [(1024, 0), (8192, 2), *proofs((1024, 2), (65536, 0))])
+@pytest.mark.parametrize(("size", "rows"), [(1024, 0), (8192, 2), *long_cases((1024, 2), (65536, 0))])
 def test_a_source_with_another_page_size_is_refused(site: Site, size: int, rows: int) -> None:
     source = site.closing(sqlite3.connect(":memory:", factory=paxos.sql.Connection, isolation_level=None))
     source.execute(f"pragma page_size = {size}")

@@ -104,7 +104,7 @@ def test_a_moment_in_the_future_is_refused(tool: Tool, tmp_path: Path) -> None:
         pass
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_each_place_begins_at_the_right_checkpoint(site: Site, tool: Tool, tmp_path: Path) -> None:
     mistake(site, checkpoints=True).close()
     writes = tool.writes("--at", site.address)
@@ -152,7 +152,7 @@ def small(tmp_path: Path) -> Iterator[Site]:
         session.disconnect()
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_node_says_how_far_back_it_reaches(small: Site, tool: Tool) -> None:
     db, at = mistake(small), ("--at", small.address)
     wrong = tool.writes(*at)[2]
@@ -167,7 +167,7 @@ def test_a_node_says_how_far_back_it_reaches(small: Site, tool: Tool) -> None:
     assert "no longer has" in tool.err
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_archive_has_what_the_node_lacks(small: Site, tool: Tool, tmp_path: Path) -> None:
     def archived() -> None:
         end = small.node.group("shop").status().applied

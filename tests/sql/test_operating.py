@@ -21,7 +21,7 @@ from ports import free_port
 from process_cluster import wait_until
 from scraping import figure
 
-pytestmark = pytest.mark.proof
+pytestmark = pytest.mark.long
 
 
 class Fleet:

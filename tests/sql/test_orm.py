@@ -18,7 +18,7 @@ import pytest
 
 import paxos.sql
 from commands import DEADLINE
-from marks import proofs
+from marks import long_cases
 from ports import free_port
 from process_cluster import TOP, wait_until
 from sql_nodes import SqlNodes, environment
@@ -99,7 +99,7 @@ def test_a_write_after_an_outdated_read_is_refused(site: Site, between: str) -> 
         ("select a from t; select wrong", "fetchall", "insert into u values (7)", True),
     ],
 )
-@pytest.mark.parametrize("write", ["insert into u (a) values (0)", *proofs("begin immediate")])
+@pytest.mark.parametrize("write", ["insert into u (a) values (0)", *long_cases("begin immediate")])
 def test_a_write_is_refused_only_if_a_result_has_changed(
     site: Site, before: str, fetch: str, change: str, refused: bool, write: str
 ) -> None:
@@ -236,7 +236,7 @@ INCOMPARABLE = {
 }  # fmt: skip
 
 
-@pytest.mark.parametrize("level", ["SERIALIZABLE", *proofs("IMMEDIATE")])
+@pytest.mark.parametrize("level", ["SERIALIZABLE", *long_cases("IMMEDIATE")])
 @pytest.mark.parametrize("before", ["", "select * from t", "create table u (a)", "insert into t values (1)"])
 def test_a_pragma_works_as_with_a_plain_file_or_raises(site: Site, tmp_path: Path, before: str, level: str) -> None:
     import sqlalchemy
@@ -365,7 +365,7 @@ for child in children: child.join()
 
 
 @pytest.mark.processes
-@pytest.mark.proof
+@pytest.mark.long
 def test_forked_sessions_use_the_pool_of_their_parent_and_lose_no_update(site: Site, tmp_path: Path) -> None:
     succeeds("-c", FORKING, site.address, cwd=tmp_path)
     assert site.connect().execute("select value from counter").fetchall() == [(40,)]
@@ -479,7 +479,7 @@ assert not connection.is_usable()
 
 
 @pytest.mark.processes
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_commands_and_errors_of_django(tmp_path: Path) -> None:
     (tmp_path / "password").write_text("a&b =c")
     address = f"127.0.0.1:{free_port()}"
@@ -505,7 +505,7 @@ if "RECKLESS" in os.environ:
 
 
 @pytest.mark.processes
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_shop_under_gunicorn_sells_each_seat_once_although_a_node_is_killed(tmp_path: Path) -> None:
     ports = {me: free_port() for me in (1, 2, 3)}
 

@@ -109,7 +109,7 @@ def test_parts_need_a_holder_and_go_on_in_ascending_order(bare: Bare) -> None:
     assert bare.pages() == [ZEROS, ZEROS]
 
 
-@pytest.mark.parametrize("full", [256, pytest.param(65_536, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("full", [256, pytest.param(65_536, marks=pytest.mark.long)])
 def test_the_hash_of_a_tree_depends_only_on_its_pages(bare: Bare, full: int) -> None:
     slots, root, found = bare.machine._store._slots, page_store.EMPTY, {}
     for size in (0, 1, full, full + 1, full + 300, full + 600, full + 300, full + 1, full, full + 1, 1, 0):

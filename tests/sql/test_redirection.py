@@ -202,7 +202,7 @@ def start(site: Site, *words: str, **more: Any) -> subprocess.Popen[bytes]:
 
 
 @pytest.mark.processes
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_children_of_a_program_get_the_database_and_its_own_sitecustomize_runs(site: Site) -> None:
     site.connect().execute("create table t (who)")
     (site.path / "sitecustomize.py").write_text("NAME = 'its own'")
@@ -212,7 +212,7 @@ def test_the_children_of_a_program_get_the_database_and_its_own_sitecustomize_ru
 
 
 @pytest.mark.processes
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGPIPE])
 def test_the_program_gets_the_signals(site: Site, number: int) -> None:
     with start(site, "sh", "-c", "echo; read line", stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
@@ -240,7 +240,7 @@ LATE = {
 
 
 @pytest.mark.processes
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("case", LATE)
 def test_a_program_may_use_its_database_late(site: Site, case: str) -> None:
     site.connect().execute("create table t (a)")
@@ -251,7 +251,7 @@ def test_a_program_may_use_its_database_late(site: Site, case: str) -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_missing_program_has_the_status_of_a_shell(site: Site) -> None:
     assert start(site, "no such program").wait(DEADLINE) == 127
 

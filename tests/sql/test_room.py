@@ -48,7 +48,7 @@ def test_a_full_database_refuses_to_grow_but_can_shrink(site: Site, limit: str) 
     assert foreign.execute("pragma integrity_check").fetchall() == [("ok",)]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_an_alarm_comes_before_the_refusal_which_names_the_size(site: Site) -> None:
     site.patch.setattr("paxos.node.status.room_to_grow.largest_states", lambda *_: 5 * MIB // 2)
     (db := site.connect()).execute("create table t as select zeroblob(2100000) x")

@@ -192,7 +192,7 @@ def test_a_start_ends_the_lease_of_the_last_process(site: Site) -> None:
         assert old.read() == bytes(24)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_lease_file_that_takes_no_store_ends_local_queries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A full copy-on-write file system refuses a store like a truncated file, but it keeps the old bytes."""
@@ -218,7 +218,7 @@ def test_a_lease_file_that_takes_no_store_ends_local_queries(tmp_path: Path, mon
         assert nodes.running[1].poll() is None
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_the_lease_of_a_paused_or_killed_node_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def lease(seconds: float) -> None:

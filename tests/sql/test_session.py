@@ -91,7 +91,7 @@ def test_writers_of_several_processes_and_threads_lose_nothing(site: Site) -> No
     wait_until(lambda: not (lock := site.write_lock()).queue and not lock.asked, "an idle database")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_connections_of_a_process_get_their_turns_in_order(site: Site) -> None:
     first, *others = [site.session() for _ in range(4)]
     base, _ = begin(first)
@@ -143,7 +143,7 @@ def test_the_lock_stays_with_a_busy_interpreter_and_ends_with_it_although_its_ch
         wait_until(lambda: site.write_lock().holder == 7, "the hand-over")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_transaction_may_be_larger_than_a_value_and_have_holes(site: Site) -> None:
     each = site.session()
     pages = [os.urandom(PAGE_BYTES) if number % 7 else ZEROS for number in range(2 * MOST_PAGES)] + [ZEROS]
@@ -154,7 +154,7 @@ def test_a_transaction_may_be_larger_than_a_value_and_have_holes(site: Site) -> 
     assert view(each) == (base, pages[::-1])
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_size_of_the_store_is_a_metric(site: Site) -> None:
     collector = Collector(site.node)
     increase(site.session())
@@ -214,7 +214,7 @@ def test_a_commit_without_a_difference_needs_the_newest_state(site: Site) -> Non
         each.commit(base, 1, [(0, page, page)])
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_commit_outlasts_a_restart_of_the_node(site: Site) -> None:
     each = site.session()
     base, _ = begin(each)
@@ -271,7 +271,7 @@ def write():
     ("before", "run"),
     [
         ("", "write()"),
-        pytest.param("from gevent import monkey; monkey.patch_all()", "write()", marks=pytest.mark.proof),
+        pytest.param("from gevent import monkey; monkey.patch_all()", "write()", marks=pytest.mark.long),
     ],
     ids=["plain", "gevent"],
 )
@@ -285,7 +285,7 @@ def test_the_end_of_a_process_gives_the_turn_back(site: Site, before: str, run: 
     assert (site.write_lock().position, site.write_lock().holder) == (1, 0)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_session_needs_a_node_that_holds_its_group(tmp_path: Path) -> None:
     addresses = book(2)
     with contextlib.ExitStack() as stack:
@@ -348,7 +348,7 @@ def test_a_process_keeps_its_turns_if_its_node_has_not_heard_of_the_group(site: 
     wait_until(lambda: site.write_lock().holder == 7, "the hand-over")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_only_new_sessions_reach_a_new_group_with_the_same_name(site: Site) -> None:
     old, reader = site.session(), site.session(1)
     increase(old)
@@ -362,7 +362,7 @@ def test_only_new_sessions_reach_a_new_group_with_the_same_name(site: Site) -> N
     wait_until(lambda: not os.path.exists(path), "the end of the old store")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_node_repairs_the_damage_that_a_reader_reports(site: Site) -> None:
     each = site.session()
     increase(each)

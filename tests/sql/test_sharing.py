@@ -377,7 +377,7 @@ def test_another_user_reaches_the_database_and_nothing_else(site: Site) -> None:
 
 
 @pytest.mark.mounts
-@pytest.mark.proof
+@pytest.mark.long
 def test_another_user_is_told_which_right_it_lacks(site: Site) -> None:
     folder = folder_of(site)
     as_other([], refused(folder, f"user {USER}, groups .* may not enter {folder}, .* 0710, .* the group {GROUP}"))
@@ -386,7 +386,7 @@ def test_another_user_is_told_which_right_it_lacks(site: Site) -> None:
 
 
 @pytest.mark.mounts
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_container_is_told_which_mount_it_lacks(site: Site) -> None:
     site.patch.setattr(session.SqlSession, "pause", lambda *_: False)
     hide = f"mount -t tmpfs tmpfs {site.path}"
@@ -410,7 +410,7 @@ def test_a_container_with_the_whole_volume_ignores_an_old_copy_at_the_path_of_th
 
 
 @pytest.mark.mounts
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_container_with_its_own_boot_id_uses_the_database_and_the_node_sees_its_presence(site: Site) -> None:
     (site.path / "id").write_text(f"{uuid.uuid4()}\n")
     script = """if 1:
@@ -442,7 +442,7 @@ def test_a_store_of_a_stranger_beside_the_socket_is_ignored(site: Site) -> None:
 
 
 @pytest.mark.mounts
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_container_with_a_read_only_mount_outlasts_a_killed_node(top: Path) -> None:
     folder = top / "1.share" / "shop"

@@ -68,7 +68,7 @@ def box(shim_library: Path, tmp_path: Path) -> Box:
     return Box(shim_library, tmp_path)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_an_unsynced_write_is_lost(box: Box) -> None:
     (box.data / "a").write_bytes(b"old old old")
     loss = box.lose("put('a', b'new')")

@@ -1,4 +1,4 @@
-"""Whole nodes in the simulated world: campaigns, single schedules, and proof that a seed determines everything."""
+"""Whole nodes in the simulated world: campaigns, single schedules, and a check that a seed determines everything."""
 
 from __future__ import annotations
 
@@ -10,21 +10,21 @@ from contextlib import closing
 from random import Random
 
 import pytest
-from proof._memory_disk import MemoryDisk
+from verification._memory_disk import MemoryDisk
 
 from calls import Call, leader_of
 from campaign.runner import Outcome, Plan, run, schedule_of, shrink
 from campaign.workload import Probe, Registers, Workload
-from marks import nightly, proofs
+from marks import long_cases, nightly
 from paxos import Leader
 from paxos.errors import ConfigError, StorageError
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.testing._sim import World
 from paxos.testing.cluster import MS, SECOND, Cluster, Diverged, SimReplica, Violation
 from paxos.testing.faults import ENDS, GROUPS, KINDS, Fault, Faults
-from proof import logs
-from proof._sim_access import is_sealed
 from sources import TOP
+from verification import logs
+from verification._sim_access import is_sealed
 
 # The checked build is many times slower.
 CHECKED = bool(os.environ.get("PAXOS_DEBUG"))
@@ -33,7 +33,7 @@ CHECKED = bool(os.environ.get("PAXOS_DEBUG"))
 # ---- campaigns ----
 
 
-@pytest.mark.parametrize(("first", "seeds"), [(0, 1), *proofs((1, 9), (10, 100)), *nightly((110, 100), (210, 100))])
+@pytest.mark.parametrize(("first", "seeds"), [(0, 1), *long_cases((1, 9), (10, 100)), *nightly((110, 100), (210, 100))])
 def test_random_faults_violate_no_guarantee(first: int, seeds: int) -> None:
     """Runs clusters under random faults. ``make simulate`` runs more of them."""
     plan = Plan(nodes=0)
@@ -57,7 +57,7 @@ def test_random_faults_violate_no_guarantee(first: int, seeds: int) -> None:
         )
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [18, 31, 36])
 def test_a_checkpoint_that_hangs_holds_up_no_writes(seed: int) -> None:
     """The leader's log has reached its budget in these seeds."""
@@ -66,14 +66,14 @@ def test_a_checkpoint_that_hangs_holds_up_no_writes(seed: int) -> None:
     assert outcome.faults["checkpoint-hangs"]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_campaign_makes_no_group_without_a_majority_of_logs() -> None:
     """With this seed, one of three voters loses its log, and then another one begins to leave."""
     plan = Plan(nodes=0, seconds=9, spares=3, groups=None, workload="mixed", links=None, archive=None)
     assert run(plan, 140832036).violation is None
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("kind", GROUPS["configuration"])
 def test_a_wrong_configuration_of_some_nodes_violates_no_guarantee(kind: str) -> None:
     outcome = run(Plan(nodes=0, seconds=10, kinds=(kind,)), 3)
@@ -82,9 +82,9 @@ def test_a_wrong_configuration_of_some_nodes_violates_no_guarantee(kind: str) ->
     assert outcome.world["astray"] or kind == "clone"
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize(
-    ("first", "seeds"), [(0, 20 if CHECKED else 50), pytest.param(50, 550, marks=pytest.mark.proof)]
+    ("first", "seeds"), [(0, 20 if CHECKED else 50), pytest.param(50, 550, marks=pytest.mark.long)]
 )
 def test_simulated_logs_survive_crashes_and_damage(first: int, seeds: int) -> None:
     happened: Counter[str] = Counter()
@@ -118,7 +118,7 @@ for seed in (3, 4):
 """
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_seed_gives_the_same_run_under_any_hash_seed() -> None:
     seen = set()
     for hash_seed in ("0", "1", "4242"):
@@ -277,7 +277,7 @@ def test_a_follower_ahead_of_the_cluster_stops_when_its_proposal_is_chosen() -> 
 # ---- regressions ----
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_log_opens_after_a_crash_while_its_torn_end_was_erased() -> None:
     """The write that ends a segment is torn: its records are on disk, but its padding is what the recycled file held
     before. Recovery returns the next segment and erases the torn write, but the power fails after only the padding is

@@ -37,7 +37,7 @@ def as_json(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, d
     return status, report
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize(("seeds", "values"), [(2, 20), *nightly((12, 600))])
 def test_a_campaign_reports_its_figures(capsys: pytest.CaptureFixture[str], seeds: int, values: int) -> None:
     status, report = as_json(capsys, "--seeds", f"0:{seeds}", "--minutes", "0.1", "--jobs", "2", "--nodes", "mixed")
@@ -54,7 +54,7 @@ def test_a_campaign_reports_its_figures(capsys: pytest.CaptureFixture[str], seed
         assert again[figure] == report[figure], "the same seeds give the same figures, whatever the number of processes"
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_without_json_the_report_is_text(capsys: pytest.CaptureFixture[str]) -> None:
     status, out, _ = sim(capsys, "--seeds", "0:8", "--minutes", "0.05", "--jobs", "1", "--faults", "crash")
     assert status == 0
@@ -62,7 +62,7 @@ def test_without_json_the_report_is_text(capsys: pytest.CaptureFixture[str]) -> 
     assert "faults that had an effect" in out
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_one_seed_writes_a_timeline_that_perfetto_reads(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     path = tmp_path / "timeline.json"
     status, out, _ = sim(capsys, "--seeds", "5", "--minutes", "0.1", "--trace", str(path))
@@ -137,7 +137,7 @@ def test_seeds_and_faults_are_parsed() -> None:
     assert parse_keep("9,2,2") == (2, 9)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_ctrl_c_stops_a_campaign_with_a_partial_report() -> None:
     command = [

@@ -35,10 +35,10 @@ FEATURES = (
 )  # fmt: skip
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("spares", "first", "seeds"),
-    [(0, 0, 2), pytest.param(0, 100, 150, marks=pytest.mark.proof), pytest.param(2, 300, 20, marks=pytest.mark.proof)],
+    [(0, 0, 2), pytest.param(0, 100, 150, marks=pytest.mark.long), pytest.param(2, 300, 20, marks=pytest.mark.long)],
 )
 def test_every_call_keeps_its_promises_while_connections_break(spares: int, first: int, seeds: int) -> None:
     total = Outcome()
@@ -52,7 +52,7 @@ def test_every_call_keeps_its_promises_while_connections_break(spares: int, firs
         assert [name for name in FEATURES if not total.operations[name]] == []
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_seed_with_clients_gives_the_same_run_twice() -> None:
     plan = Plan(seconds=1, groups=1, workload="clients")
     first, second = run(plan, 1), run(plan, 1)

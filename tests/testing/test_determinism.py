@@ -14,7 +14,7 @@ from unittest.mock import ANY
 import pytest
 
 import paxos
-from marks import proofs
+from marks import long_cases
 from paxos.errors import ConfigError, StateMachineFailed
 from paxos.group.tasks.children import environment
 from paxos.testing import Nondeterministic, SimCluster, UnsupportedResult, check_determinism
@@ -99,7 +99,7 @@ def made() -> Names:
     return Names()
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.parametrize("factory", [Names, Outer.Inner, made])
 def test_another_process_can_import_the_factory(factory: Callable[[], Names]) -> None:
@@ -110,7 +110,7 @@ def test_another_process_can_import_the_factory(factory: Callable[[], Names]) ->
 @pytest.mark.parametrize(
     ("machine", "hash_seeds", "instance", "index"),
     [(Dice, (), 3, 0), (Dice, (0,), 3, 0), (Address, (), 2, 1), (Process, (5,), 0, 0),
-     *proofs((Unordered, (0, 1, 2), 2, ANY), (Silent, (0, 1, 2), 2, None))],
+     *long_cases((Unordered, (0, 1, 2), 2, ANY), (Silent, (0, 1, 2), 2, None))],
 )  # fmt: skip
 def test_the_first_difference_is_named(machine: type, hash_seeds: tuple[int, ...], instance: int, index: Any) -> None:
     what = r"the state \(digest\(\)\)" if index is None else r"the result of value \d"
@@ -122,7 +122,7 @@ def test_the_first_difference_is_named(machine: type, hash_seeds: tuple[int, ...
     assert any(f"PYTHONHASHSEED={seed}" in str(error) for seed in hash_seeds) == (machine not in (Dice, Address))
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_an_equal_exception_on_all_replicas_is_not_a_difference() -> None:
     with pytest.raises(StateMachineFailed, match=r"Raises raised KeyError: .*\(at instance 2, on all replicas alike\)"):
@@ -141,7 +141,7 @@ def test_results_have_a_unique_text_or_are_refused() -> None:
             canonical(value)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_the_history_of_a_simulation_can_be_checked(sim_cluster: Callable[..., SimCluster]) -> None:
     cluster = sim_cluster(Unordered)

@@ -21,7 +21,7 @@ FEATURES = {
 }  # fmt: skip
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("workload", FEATURES)
 def test_a_state_on_disk_keeps_its_promises_under_faults(workload: str) -> None:
     total = Outcome()
@@ -33,7 +33,7 @@ def test_a_state_on_disk_keeps_its_promises_under_faults(workload: str) -> None:
     assert [feature for feature in FEATURES[workload] if not total.operations[feature]] == []
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("workload", FEATURES)
 def test_a_seed_with_real_files_gives_the_same_run_twice(workload: str) -> None:
     first, second = (run(Plan(seconds=1, groups=0, workload=workload), 1) for _ in range(2))

@@ -1,4 +1,4 @@
-"""The workload ``events`` and its checkers. ``proof/mutants_campaign.py`` has the bugs that they must find."""
+"""The workload ``events`` and its checkers. ``verification/mutants_campaign.py`` has the bugs that they must find."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_one_seed_of_each_feature(scene: type) -> None:
     play(next(seed for seed in range(100) if scenes_of(seed) == [scene]))
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize(("spares", "first", "seeds"), [(0, 100, 100), (2, 300, 10)])
 def test_subscriptions_and_recipes_keep_their_promises_under_all_faults(spares: int, first: int, seeds: int) -> None:
     total = Outcome()
@@ -48,7 +48,7 @@ def test_subscriptions_and_recipes_keep_their_promises_under_all_faults(spares: 
         assert [name for name in FEATURES if not total.operations[name]] == []
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_seed_with_all_features_gives_the_same_run_twice() -> None:
     seed = next(seed for seed in range(200) if scenes_of(seed) == list(SCENES))
     first, second = play(seed), play(seed)

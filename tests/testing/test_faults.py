@@ -18,7 +18,7 @@ from paxos.errors import ConfigError
 from paxos.testing.cluster import MS, SECOND, Cluster
 from paxos.testing.faults import CAMPAIGN_ONLY, GROUPS, KINDS, LENGTHS, MAX_RUNS, Fault, Faults, draw, fewest
 from paxos.testing.simcluster import fault_kinds, schedule_for
-from proof import _sim_access
+from verification import _sim_access
 
 #: A kind and a number: the calls to the world or the nodes that end, at the beginning | at the end. Node 2 has the index 1.
 EFFECTS = {

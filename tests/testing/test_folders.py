@@ -164,7 +164,7 @@ def test_a_crash_keeps_the_commits_a_loss_of_power_takes_some_and_a_lost_disk_ta
     assert not cluster.cluster.files.path.exists()
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_simulator_finds_a_commit_without_its_mark() -> None:
     with pytest.raises(SimulationFailed, match="power"):
         simulate(Hasty, seeds=20, faults="power", seconds=1.5)(deliveries)()

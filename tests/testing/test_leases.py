@@ -39,7 +39,7 @@ def test_a_third_of_all_runs_use_leases_with_allowed_clock_drift() -> None:
     )
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_runs_with_leases_read_under_them_without_violations() -> None:
     seed = next(seed for seed in range(7_000_000, 7_000_100) if lease_of(seed) is not None)
     total: Counter[str] = Counter()

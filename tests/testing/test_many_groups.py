@@ -27,7 +27,7 @@ def test_groups_lose_no_value_whatever_happens_to_their_nodes() -> None:
     assert all(total[what] for what in ("acknowledged", "crashes", "dropped", "fetched checkpoints", "lost disks"))
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_groups_lose_no_value_in_many_runs() -> None:
     total = play(range(1000, 1150), 15)
     assert all(total[what] for what in ("leases", "reads", "changes of voters", "old copies"))

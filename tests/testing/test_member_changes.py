@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from campaign.runner import Outcome, Plan, run
-from marks import proofs
+from marks import long_cases
 from paxos.testing.faults import GROUPS
 
 
@@ -18,7 +18,7 @@ def lives(plan: Plan, first: int, count: int) -> Outcome:
     return total
 
 
-@pytest.mark.parametrize("count", [3, *proofs(20)])
+@pytest.mark.parametrize("count", [3, *long_cases(20)])
 def test_membership_changes_survive_all_faults(count: int) -> None:
     """Each step is checked for the voters and for what they have promised and accepted. At the end no acknowledged
     value may be lost."""
@@ -32,25 +32,25 @@ def test_membership_changes_survive_all_faults(count: int) -> None:
         assert min(total.faults[kind] for kind in ("kill", "power", "isolate", "wipe", "transfer")) > 0
 
 
-FEW = [1, *proofs(20)]
+FEW = [1, *long_cases(20)]
 
 
 @pytest.mark.parametrize("count", FEW)
-@pytest.mark.parametrize(("nodes", "spares"), [(1, 3), *proofs((2, 2), (5, 5))])
+@pytest.mark.parametrize(("nodes", "spares"), [(1, 3), *long_cases((2, 2), (5, 5))])
 def test_clusters_of_other_sizes_change_their_members(nodes: int, spares: int, count: int) -> None:
     """A cluster of one node is its own quorum, and in a cluster of two both nodes are needed. In the largest one,
     hardly any of the first nodes remains."""
     lives(Plan(nodes=nodes, spares=spares, seconds=15), 100, count)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_many_changes_complete_without_faults() -> None:
     total = lives(Plan(nodes=3, spares=3, kinds=(), seconds=15), 200, 2)
     assert total.operations["memberships"] > 40
     assert not total.faults
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("count", FEW)
 def test_membership_changes_survive_partitions(count: int) -> None:
     lives(Plan(nodes=0, spares=3, kinds=GROUPS["partition"] + GROUPS["election"], seconds=15), 300, count)

@@ -26,7 +26,7 @@ def test_a_seed_gives_the_same_run_twice() -> None:
     assert (first.hash, first.operations) == (second.hash, second.operations)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_changes_of_rows_keep_their_promises_under_all_faults() -> None:
     total = Outcome()
     for seed in range(30):

@@ -10,7 +10,7 @@ from campaign.restored_states import entries_in
 from campaign.runner import Outcome, Plan, run, workload_of
 from campaign.service import Answers, check
 from campaign.upgrades import Version, check_releases
-from marks import nightly, proofs
+from marks import long_cases, nightly
 from paxos.testing.cluster import EPOCH_NS, SECOND, Violation
 
 NOW = EPOCH_NS / SECOND
@@ -42,7 +42,7 @@ RARE_FEATURES = (
     ("spares", "first", "seeds"),
     [
         (0, 0, 1),
-        *proofs((0, 0, 6), (2, 6, 3), (2, 300, 50)),
+        *long_cases((0, 0, 6), (2, 6, 3), (2, 300, 50)),
         *nightly((0, 100, 120)),
     ],
 )
@@ -64,7 +64,7 @@ def test_all_features_together_keep_their_promises_under_faults(spares: int, fir
         assert [name for name in RARE_FEATURES if not total.operations[name]] == []
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_checker_of_the_logs_finds_a_group_that_holds_them_back(monkeypatch: pytest.MonkeyPatch) -> None:
     plan, seed = Plan(nodes=0, seconds=6, groups=None, workload="service"), 55
     outcome = run(plan, seed, schedule=[])
@@ -74,7 +74,7 @@ def test_the_checker_of_the_logs_finds_a_group_that_holds_them_back(monkeypatch:
     assert "needs its oldest part" in str(run(plan, seed, schedule=[]).violation)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_model_of_the_tables_finds_lost_and_unfit_values(monkeypatch: pytest.MonkeyPatch) -> None:
     plan, seed = Plan(seconds=1, rate=10, groups=1, workload="service"), 13
     outcome = run(plan, seed, schedule=[])
@@ -92,7 +92,7 @@ def test_the_model_of_the_tables_finds_lost_and_unfit_values(monkeypatch: pytest
             assert f"a ledger has the {finding}" in str(run(plan, seed, schedule=[]).violation)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_names_are_used_again_during_partitions() -> None:
     total = Outcome()
     for seed in range(30):
@@ -103,7 +103,7 @@ def test_names_are_used_again_during_partitions() -> None:
     assert total.operations["drops left to the cluster"]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("workload", "seed", "feature"),
     [
@@ -119,7 +119,7 @@ def test_the_operator_follows_a_procedure_slowly(workload: str, seed: int, featu
     assert outcome.operations[feature]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_seed_of_the_service_gives_the_same_run_twice() -> None:
     plan = Plan(seconds=2, groups=2, workload="service")
     assert run(plan, 1).hash == run(plan, 1).hash != run(plan, 2).hash
@@ -185,7 +185,7 @@ def test_few_seeds_of_a_mixed_campaign_have_zones() -> None:
     ]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.nightly
 def test_groups_that_have_moved_serve_without_any_one_zone() -> None:
     outcome = run(Plan(workload="zones", seconds=6, groups=None, links=None, archive=True), 12)

@@ -19,8 +19,8 @@ from paxos.testing import NotEnded, NotSimulated, SimCluster, simcluster
 from paxos.testing.simbackground import hang_while
 from paxos.testing.simcluster import schedule_for
 from ports import free_ports
-from proof._sim_access import log_bytes
 from user_machines import Counter
+from verification._sim_access import log_bytes
 
 MakeSimCluster = Callable[..., SimCluster]
 
@@ -276,7 +276,7 @@ def test_a_closed_cluster_frees_its_disks_and_keeps_its_hash() -> None:
 # -- the loop
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_sleeps_and_timeouts_take_simulated_time(sim_cluster: MakeSimCluster) -> None:
     cluster = sim_cluster(Counter, limit=100_000)
 

@@ -13,7 +13,7 @@ from campaign.runner import Plan, run
 from campaign.sites import has_links
 from campaign.traffic import Loop, Meter, check_burst
 from campaign.workload import Registers
-from marks import proofs
+from marks import long_cases
 from paxos import ConfigError
 from paxos.testing import Link, SimCluster, Violation, simulate
 from paxos.testing.cluster import Cluster
@@ -86,7 +86,7 @@ def test_the_checkers_find_copies_elections_and_slow_reads(cluster: Cluster) -> 
         meter.check_elections()
 
 
-@pytest.mark.parametrize("seeds", [2, *proofs(40)])
+@pytest.mark.parametrize("seeds", [2, *long_cases(40)])
 def test_lives_with_traffic_pass_and_their_bursts_are_checked(seeds: int) -> None:
     plan = Plan(nodes=0, seconds=4, workload="traffic")
     outcomes = [run(plan, seed) for seed in range(seeds)]
@@ -95,7 +95,7 @@ def test_lives_with_traffic_pass_and_their_bursts_are_checked(seeds: int) -> Non
     assert run(plan, 0).hash == outcomes[0].hash
 
 
-@pytest.mark.parametrize("workload", ["registers", *proofs("service", "clients", "events", "files", "sql")])
+@pytest.mark.parametrize("workload", ["registers", *long_cases("service", "clients", "events", "files", "sql")])
 def test_each_workload_has_links_in_a_part_of_its_seeds(workload: str) -> None:
     outcome = run(Plan(seconds=2, workload=workload, links=None), next(filter(has_links, range(20))))
     assert outcome.violation is None

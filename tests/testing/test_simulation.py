@@ -41,7 +41,7 @@ print([simulation.run(seed).hashes[seed] for seed in range(5)])
 """
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_seed_gives_the_same_run_in_every_process() -> None:
     simulation = simulate(Counter, seeds=5, seconds=5)(clients)
@@ -78,7 +78,7 @@ def test_random_follows_the_seed_and_is_restored_afterwards() -> None:
 # -- @simulate
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_correct_state_machine_passes() -> None:
     seen: set[int] = set()
 
@@ -119,7 +119,7 @@ def planted(seeds: int = 40) -> Any:
     return pays_twice
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_planted_bug_is_found_shrunk_and_repeated() -> None:
     pays_twice = planted()
     with pytest.raises(SimulationFailed, match="paid twice") as caught:
@@ -312,7 +312,7 @@ def test_other_misuse_of_the_simulation_is_refused(sim_cluster: MakeSimCluster) 
             cluster.partition(*groups)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_simulator_is_imported_only_on_demand() -> None:
     code = (
         "import sys, paxos\n"

@@ -11,8 +11,8 @@ import pytest
 from msgspec.structs import replace
 
 from paxos.group.members.member_table import LEAVING, MembershipTable
-from proof._sim_access import is_sealed
-from proof.bare_nodes import Nodes
+from verification._sim_access import is_sealed
+from verification.bare_nodes import Nodes
 
 PREPARE = 18
 

@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from marks import proofs
+from marks import long_cases
 from ports import free_port
 from sources import TOP
 
 
 @pytest.mark.processes
 @pytest.mark.parametrize(
-    "case", ["import 2001", *proofs("class 2101", "import 2101", "class 2001", "calls 2001", "calls 2101")]
+    "case", ["import 2001", *long_cases("class 2101", "import 2101", "class 2001", "calls 2001", "calls 2101")]
 )
 def test_a_node_works_and_stores_plain_dates_while_the_time_is_frozen(case: str, tmp_path: Path) -> None:
     environment = os.environ | {"PYTHONPATH": os.pathsep.join([str(TOP), os.environ.get("PYTHONPATH", "")])}

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import paxos
-from marks import proofs
+from marks import long_cases
 from paxos.typed import _call_limit
 from paxos.typed._call_limit import CallClock
 from paxos.typed.replicated import limit_calls
@@ -148,7 +148,7 @@ def nested(forms: list[str]) -> str:
 
 # From Python 3.13 on, a generator of the endless loop may be closed by the interruption, in place of GeneratorExit.
 @pytest.mark.filterwarnings("ignore:Exception ignored.*generator object holding")
-@pytest.mark.parametrize("seeds", [range(150), *proofs(range(150, 1150))], ids=["150 programs", "1,000 programs"])
+@pytest.mark.parametrize("seeds", [range(150), *long_cases(range(150, 1150))], ids=["150 programs", "1,000 programs"])
 def test_each_cleanup_has_run_after_an_interruption(world: World, seeds: range) -> None:
     for seed in seeds:
         rng = random.Random(seed)

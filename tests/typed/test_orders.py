@@ -105,7 +105,7 @@ class Replica:
         assert self.leader.events == [*self.steps], story
 
 
-@pytest.mark.parametrize("count", [2, pytest.param(4, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("count", [2, pytest.param(4, marks=pytest.mark.long)])
 def test_the_state_and_its_events_are_right_after_any_steps(count: int) -> None:
     (neighbour := Replica()).add()  # another group with the same class, which stays in the first version
     for steps in product(["add", "wake", "upgrade", "go_back", "restart", "fetch"], repeat=count):

@@ -234,7 +234,7 @@ def test_a_pause_does_not_count(monkeypatch: pytest.MonkeyPatch, work: int, late
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # an error while a generator closes
 @pytest.mark.parametrize("releases", [False, True])
-@pytest.mark.parametrize("stride", [199, pytest.param(1, marks=[pytest.mark.proof, pytest.mark.nightly])])
+@pytest.mark.parametrize("stride", [199, pytest.param(1, marks=[pytest.mark.long, pytest.mark.nightly])])
 def test_an_error_at_any_bytecode_leaves_no_trace(releases: bool, stride: int) -> None:
     call, left, undone = Shop.order().data, 0, 0
 
@@ -342,7 +342,7 @@ def test_a_simulated_node_has_its_own_speed() -> None:
         simulated.run(main())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @story
 async def test_a_real_node_interrupts_queries(tmp_path: Path) -> None:
     address = f"127.0.0.1:{free_port()}"

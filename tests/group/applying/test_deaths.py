@@ -14,7 +14,7 @@ import pytest
 
 import paxos
 from disk_machines import Table
-from marks import proofs
+from marks import long_cases
 from paxos.group.applying.deaths import Deaths
 from paxos.group.system.machines import ValueHeld
 from paxos.native.engine._running import SIZE, TIMER, VALUE, CallSlots, RunningCall
@@ -104,8 +104,8 @@ class Lone:
             self.sim.run(whole())
 
 
-@pytest.mark.parametrize(("name", "beside", "keyed"), [("", 2, False), *proofs(("a", 0, False), ("a", 2, True))])
-@pytest.mark.parametrize("kind", [Plain, *proofs(Apart, Stored)])
+@pytest.mark.parametrize(("name", "beside", "keyed"), [("", 2, False), *long_cases(("a", 0, False), ("a", 2, True))])
+@pytest.mark.parametrize("kind", [Plain, *long_cases(Apart, Stored)])
 def test_after_two_deaths_the_call_can_be_skipped(kind: Any, name: str, beside: int, keyed: bool) -> None:
     async def story(node: Lone) -> None:
         node.poison = [b"bad"] * 3

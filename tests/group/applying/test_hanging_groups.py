@@ -17,7 +17,7 @@ from paxos.testing.simbackground import hang_while
 
 #: The methods that hang now, each with the class of its state machine.
 HANGING: set[tuple[type, str]] = set()
-PROOF = pytest.mark.proof
+LONG = pytest.mark.long
 
 
 class Hanging(Sum):
@@ -89,10 +89,10 @@ async def hang(sim: Failing, name: str, method: str, code: type = Hanging, nodes
     [
         ("shop", "apply", True),
         ("shop", "restore", False),
-        pytest.param("shop", "apply", False, marks=PROOF),
-        pytest.param("shop", "snapshot", False, marks=PROOF),
-        pytest.param("", "apply", False, marks=PROOF),
-        pytest.param("", "snapshot", False, marks=PROOF),
+        pytest.param("shop", "apply", False, marks=LONG),
+        pytest.param("shop", "snapshot", False, marks=LONG),
+        pytest.param("", "apply", False, marks=LONG),
+        pytest.param("", "snapshot", False, marks=LONG),
     ],
 )
 def test_a_group_that_hangs_on_all_nodes_holds_no_log(name: str, method: str, restart: bool) -> None:
@@ -120,7 +120,7 @@ def test_a_group_that_hangs_on_all_nodes_holds_no_log(name: str, method: str, re
     play(story)
 
 
-@pytest.mark.parametrize("method", ["apply", *(pytest.param(each, marks=PROOF) for each in ("snapshot", "restore"))])
+@pytest.mark.parametrize("method", ["apply", *(pytest.param(each, marks=LONG) for each in ("snapshot", "restore"))])
 def test_a_node_that_hangs_alone_takes_the_checkpoints_of_others(method: str) -> None:
     async def story(sim: Failing) -> None:
         await sim.make("shop")
@@ -137,7 +137,7 @@ def test_a_node_that_hangs_alone_takes_the_checkpoints_of_others(method: str) ->
     play(story)
 
 
-@PROOF
+@LONG
 @pytest.mark.parametrize("name", ["", "shop"])
 def test_a_group_that_hangs_stays_within_its_share(name: str) -> None:
     async def story(sim: Failing) -> None:
@@ -159,8 +159,8 @@ def test_a_group_that_hangs_stays_within_its_share(name: str) -> None:
     play(story)
 
 
-@pytest.mark.proof
-@pytest.mark.parametrize("method", ["apply", pytest.param("restore", marks=PROOF)])
+@pytest.mark.long
+@pytest.mark.parametrize("method", ["apply", pytest.param("restore", marks=LONG)])
 def test_a_group_that_hangs_follows_a_replacement_and_can_be_dropped(method: str) -> None:
     """Rule 17. No log and no checkpoint has the values that the new node needs."""
 
@@ -184,7 +184,7 @@ def test_a_group_that_hangs_follows_a_replacement_and_can_be_dropped(method: str
     play(story, nodes=4)
 
 
-@PROOF
+@LONG
 def test_a_method_that_raises_after_a_hang_fails_as_usual() -> None:
     class Raising(Hanging):
         def apply(self, instance: int, value: bytes) -> int:
@@ -207,7 +207,7 @@ def test_a_method_that_raises_after_a_hang_fails_as_usual() -> None:
     play(story, Raising)
 
 
-@pytest.mark.parametrize("name", ["shop", pytest.param("", marks=PROOF)])
+@pytest.mark.parametrize("name", ["shop", pytest.param("", marks=LONG)])
 def test_a_group_that_differs_keeps_its_values_within_its_share(name: str) -> None:
     """Rule 19. The node takes no checkpoint of the others, although they go on writing."""
 

@@ -130,7 +130,7 @@ def test_no_row_is_loaded_from_a_checkpoint_whose_damage_is_found_late(tmp_path:
     run(tmp_path, story, **ALONE)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_fetched_checkpoint_replaces_the_tables_on_another_thread(tmp_path: Path, gate: Gate) -> None:
     async def story(c: Cluster) -> None:
         away, leader = await c.other_than_leader(), c.nodes[await c.wait_leader()]

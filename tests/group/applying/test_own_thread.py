@@ -137,7 +137,7 @@ def test_a_slow_snapshot_delays_only_its_own_group(tmp_path: Path) -> None:
     run(tmp_path, story, kinds={"slow": gated(gate), "plain": Plain})
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_methods_of_one_group_never_run_at_the_same_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Values, reads and checkpoints of a busy group take turns."""
     monkeypatch.setattr(_reads, "READS_AT_ONCE", 1)  # so that reads often wait for their turn
@@ -222,7 +222,7 @@ def test_small_values_also_pause_the_delivery_to_a_slow_group(
     pause.assert_called_once()
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_slow_group_gets_its_values_when_it_takes_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The values of a slow state machine stay in the log, so that they do not fill the memory."""
     monkeypatch.setattr(own_thread, "DEFERRED_BYTES", 50_000)
@@ -283,7 +283,7 @@ def test_a_node_gives_up_a_group_whose_apply_hangs(tmp_path: Path) -> None:
     run(tmp_path, story, kinds={"hanging": Hanging}, stuck_limit=0.2)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_group_that_hangs_on_all_nodes_is_dropped_without_force(tmp_path: Path) -> None:
     gate = Gate()
 

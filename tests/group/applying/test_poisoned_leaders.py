@@ -12,7 +12,7 @@ from typing_extensions import override
 
 import paxos
 from failing import Failing
-from marks import proofs
+from marks import long_cases
 from paxos.node.status.overview import take_overview
 from paxos.recipes import Dict
 
@@ -147,7 +147,7 @@ def test_a_poison_command_ends_with_its_timeout_and_its_neighbour_succeeds(remot
     sim.play(story)
 
 
-@pytest.mark.parametrize("name", ["", *proofs("shop")])
+@pytest.mark.parametrize("name", ["", *long_cases("shop")])
 @pytest.mark.parametrize("place", ["wake", "wake_at", "wake_at after wake"])
 def test_a_poison_timer_pauses_until_it_is_resumed(place: str, name: str) -> None:
     sim = Supervised(name)

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import paxos
-from marks import proofs
+from marks import long_cases
 from mirror_machines import Bare, Journal
 from nodes import DEADLINE, SMALL, VALUE, Cluster, book, flip, other_than, run, until
 from paxos.errors import DamagedLog, WrongDirectory
@@ -28,7 +28,7 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos.group.applying.fetcher.FETCH_AGAIN_SECONDS", 0.1)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_log_is_deleted_and_a_restart_begins_at_the_checkpoint(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         # 20 MB of values are five times the budget. How much log there is at most depends on timing, so a benchmark
@@ -85,7 +85,7 @@ def test_a_node_that_missed_little_needs_no_checkpoint(tmp_path: Path) -> None:
     run(tmp_path, story, tuning=paxos.Tuning(log_hold=100_000))
 
 
-@pytest.mark.parametrize("was", ["leader", *proofs("follower")])
+@pytest.mark.parametrize("was", ["leader", *long_cases("follower")])
 def test_a_node_with_an_empty_disk_recovers_while_clients_write(tmp_path: Path, was: str) -> None:
     """No operator acts. No acknowledged value is lost, and the new incarnation has a vote that counts."""
 
@@ -110,7 +110,7 @@ def test_a_node_with_an_empty_disk_recovers_while_clients_write(tmp_path: Path, 
     run(tmp_path, story)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_all_disks_can_be_replaced_one_by_one(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         await c.write(250)
@@ -309,7 +309,7 @@ def test_a_checkpoint_of_another_cluster_is_refused(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_an_interrupted_transfer_continues_after_a_restart(tmp_path: Path) -> None:
     """The state has 8 MB and is sent at 2 MB a second. The node is closed meanwhile."""
 

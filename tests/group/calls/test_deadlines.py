@@ -13,7 +13,7 @@ from unittest.mock import MagicMock
 import pytest
 
 import paxos
-from marks import proofs
+from marks import long_cases
 from paxos.testing import SimCluster
 
 
@@ -137,7 +137,7 @@ def test_without_room_the_hasty_calls_are_refused(scene: Scene) -> None:
     scene.world.run(main())
 
 
-@pytest.mark.parametrize("seed", [0, *proofs(1, 2, 3)])
+@pytest.mark.parametrize("seed", [0, *long_cases(1, 2, 3)])
 def test_random_timeouts_meet_random_partitions(scene: Scene, seed: int) -> None:
     async def main() -> None:
         chance, calls = random.Random(seed), []

@@ -335,12 +335,12 @@ def test_more_parts_travel_together_only_if_the_time_is_short(timeout: float, tr
     assert count in trips
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_simulated_nodes_agree_on_waiting_parts() -> None:
     assert run(Plan(nodes=3, kinds=("kill", "wipe", "checkpoint-hangs", "transfer")), 15).violation is None
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @settings(deadline=None, max_examples=300, derandomize=True)
 @given(
     st.binary(max_size=2), st.lists(st.tuples(st.integers(0, 3), st.binary(max_size=2)), min_size=1), st.integers(0, 5)

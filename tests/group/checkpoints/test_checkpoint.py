@@ -16,7 +16,7 @@ import zstandard
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
-from proof._memory_disk import MemoryDisk
+from verification._memory_disk import MemoryDisk
 
 from checkpoint_parts import LARGE, MEMBERSHIP, MIB, SIGNATURE, SMALL, check, kinds, noise, read, words, write
 from paxos.errors import DamagedCheckpoint, StorageError

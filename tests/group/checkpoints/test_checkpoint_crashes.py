@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterator
 
 import pytest
 from msgspec.structs import replace
-from proof._memory_disk import MemoryDisk
+from verification._memory_disk import MemoryDisk
 
 from checkpoint_parts import LARGE, MEMBERSHIP, MIB, SIGNATURE, SMALL, Content, FailingFiles, check, kinds, noise, write
-from marks import proofs
+from marks import long_cases
 from paxos.errors import DamagedCheckpoint, StorageError
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.manifest import Manifest
@@ -153,7 +153,7 @@ def check_after_crash(
         check(store, manifest, SMALL if instance == OLD else LARGE)
 
 
-@pytest.mark.parametrize("seed", [0, *proofs(1, 2, 3, 4, 5)])
+@pytest.mark.parametrize("seed", [0, *long_cases(1, 2, 3, 4, 5)])
 @pytest.mark.parametrize(("prepare", "act", "least"), STORIES, ids=lambda part: getattr(part, "__name__", ""))
 def test_a_crash_in_any_disk_call_leaves_only_whole_checkpoints(
     prepare: Callable[[MemoryDisk], None], act: Callable[[CheckpointStore], None], least: int, seed: int

@@ -222,7 +222,7 @@ def test_a_close_ends_the_copy(tmp_path: Path, machine: Any) -> None:
     play(tmp_path, story, machine)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_close_says_what_it_waits_for(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     gate = Gate()
 
@@ -241,7 +241,7 @@ def test_a_close_says_what_it_waits_for(tmp_path: Path, caplog: pytest.LogCaptur
     run(tmp_path, story, count=1, kinds={"pinning": partial(Pinning, gate)}, mirror=False)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_close_names_the_function_that_it_leaves_behind(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     gate = Gate()
     node = paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=partial(Pinning, gate), mirror=False)
@@ -255,7 +255,7 @@ def test_a_close_names_the_function_that_it_leaves_behind(tmp_path: Path, caplog
     assert "the node closes, but the function that snapshot()" in caplog.text
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_files_of_several_groups_are_closed_at_the_same_time(tmp_path: Path) -> None:
     """A close mostly waits for the disk. It must not do so on the event loop either."""
     both, met = threading.Barrier(2), []
@@ -715,7 +715,7 @@ def damage_newest(tmp_path: Path) -> None:
     file.write_bytes(file.read_bytes()[:-1] + bytes([file.read_bytes()[-1] ^ 1]))
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_restore_at_the_start_does_not_stop_the_event_loop(tmp_path: Path) -> None:
     async def story(c: Cluster, gate: Gate) -> None:
         shutil.rmtree(next(tmp_path.glob("1/group-*/state")))

@@ -97,7 +97,7 @@ def stuck(tmp_path: Path) -> functools.partial[machines.Stuck]:
     return functools.partial(machines.Stuck, str(tmp_path / "stuck"), os.getpid())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.usefixtures("large_states")
 def test_the_leadership_moves_while_the_leaders_checkpoint_hangs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -25,7 +25,7 @@ import pytest
 import mirror_machines as machines
 import paxos
 from descriptors import no_free_descriptors, use_up
-from marks import proofs
+from marks import long_cases
 from nodes import Cluster, cluster, until
 from paxos.errors import CheckpointFailed, ConfigError, StorageError
 from paxos.group.checkpoints import chosen, mirror
@@ -142,7 +142,7 @@ def run(story: Any) -> None:
     asyncio.run(story)
 
 
-@pytest.mark.parametrize("part", [slice(2, 3), *proofs(slice(2))], ids=["one node", "the others"])
+@pytest.mark.parametrize("part", [slice(2, 3), *long_cases(slice(2))], ids=["one node", "the others"])
 def test_a_mirror_makes_a_checkpoint_of_the_nodes_state(tmp_path: Path, part: slice) -> None:
     """On every node, while new values are chosen. The second checkpoint starts from the first."""
 
@@ -181,7 +181,7 @@ def test_a_mirror_makes_a_checkpoint_of_the_nodes_state(tmp_path: Path, part: sl
     run(story())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_large_group_has_one_mirror_at_a_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a mirror, a checkpoint of a large group would stop all groups of the node."""
     monkeypatch.setattr("paxos.group.checkpoints.maker.SMALL_IN_MEMORY_BYTES", 0)
@@ -235,7 +235,7 @@ def test_a_large_group_has_one_mirror_at_a_time(tmp_path: Path, monkeypatch: pyt
     run(story())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.usefixtures("large_states")
 def test_a_mirror_that_has_stalled_continues_although_its_log_is_deleted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -352,7 +352,7 @@ def test_a_mirror_ignores_the_values_of_other_groups(tmp_path: Path) -> None:
     run(story())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.usefixtures("large_states")
 def test_a_checkpoint_needs_no_free_descriptors(tmp_path: Path) -> None:
     """The program that the node runs in has used them up, for example for its clients."""
@@ -370,7 +370,7 @@ def test_a_checkpoint_needs_no_free_descriptors(tmp_path: Path) -> None:
     run(story())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_checkpoint_holds_several_state_machines(tmp_path: Path) -> None:
     factory = {
         0: machines.Journal,
@@ -399,7 +399,7 @@ def test_a_checkpoint_holds_several_state_machines(tmp_path: Path) -> None:
     run(story())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_mirror_starts_from_the_newest_checkpoint_that_verifies(tmp_path: Path) -> None:
     """Damaged checkpoints are skipped, and so are those of another cluster or above the wanted instance. Without a
     usable one the mirror starts at the beginning of the log."""
@@ -440,7 +440,7 @@ def test_a_mirror_starts_from_the_newest_checkpoint_that_verifies(tmp_path: Path
     ("factory", "message"),
     [
         (machines.Poisoned, "ValueError: that was the poison"),
-        *proofs(
+        *long_cases(
             ({1: machines.Journal}, "has values for state machine 0"),
             (machines.Durable, "has already applied the instances up to 3.*in the node's own process"),
             (machines.Bare, "Bare cannot be put into a checkpoint"),
@@ -598,7 +598,7 @@ def serve(tmp_path: Path, guard: str, factory: str) -> str:
 GUARD = 'if __name__ == "__main__": '
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_mirror_prints_nothing_again(tmp_path: Path) -> None:
     loud = """machines.Journal):
         def apply_batch(self, instance, values):
@@ -610,13 +610,13 @@ def test_a_mirror_prints_nothing_again(tmp_path: Path) -> None:
     assert [said.count(each) for each in (b"made ", b"printed")] == [1, 5], said
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_state_machine_defined_in_a_script_can_be_mirrored(tmp_path: Path) -> None:
     assert serve(tmp_path, GUARD, "Mine").startswith("made ")
     assert (tmp_path / "data" / "checkpoints").exists()
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_script_without_a_main_guard_gets_a_clear_error(tmp_path: Path) -> None:
     """The error says what to do. A state machine from another module gives no error, because the script is not imported
     then."""
@@ -627,7 +627,7 @@ def test_a_script_without_a_main_guard_gets_a_clear_error(tmp_path: Path) -> Non
     assert serve(tmp_path, "", "machines.Journal").startswith("made ")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_script_that_ends_or_hangs_on_import_fails_the_checkpoint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -653,7 +653,7 @@ def test_a_script_that_ends_or_hangs_on_import_fails_the_checkpoint(
         nothing_left(tmp_path / "data")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_child_dies_with_its_parent(tmp_path: Path) -> None:
     """This also holds if the parent is killed while the child is busy."""
     factory = 'functools.partial(machines.Stuck, "stuck", os.getpid())'

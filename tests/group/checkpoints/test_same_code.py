@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from marks import proofs
+from marks import long_cases
 from nodes import book
 
 RULES = """
@@ -46,9 +46,11 @@ COPY = "shutil.copy2('new/rules.py', 'old')"
 @pytest.mark.parametrize(
     ("before", "after"),
     [
-        *proofs(("", "")),
+        *long_cases(("", "")),
         ("", COPY),
-        *proofs((COPY, ""), ("", "os.remove('current'); os.symlink('new', 'current')"), ("", "shutil.rmtree('old')")),
+        *long_cases(
+            (COPY, ""), ("", "os.remove('current'); os.symlink('new', 'current')"), ("", "shutil.rmtree('old')")
+        ),
     ],
     ids=["unchanged", "overwritten", "before-open", "link", "deleted"],
 )

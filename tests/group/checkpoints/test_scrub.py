@@ -11,7 +11,7 @@ from typing import Any
 from unittest.mock import AsyncMock, patch
 
 import pytest
-from proof._memory_disk import MemoryDisk
+from verification._memory_disk import MemoryDisk
 
 import paxos
 from calls import Call, leader_of
@@ -27,8 +27,8 @@ from paxos.native.log._scrub import SegmentScrub
 from paxos.native.log._segments import LogStore
 from paxos.testing._simdisk import SimDataDir
 from paxos.testing.cluster import Cluster, SimReplica
-from proof._sim_access import log_bytes
 from recycled import SEGMENT_BYTES, Recycled
+from verification._sim_access import log_bytes
 from virtual_time import VirtualTime
 
 ACCEPT = 6
@@ -223,7 +223,7 @@ def test_without_a_scrub_damage_is_found_at_the_next_start() -> None:
         life.cluster.close()
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_segments_recycled_during_a_scrub_are_no_damage() -> None:
     life = Life(budget=1 << 19, rate=1 << 17)
     try:

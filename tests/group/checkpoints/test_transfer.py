@@ -371,7 +371,7 @@ def parts(monkeypatch: pytest.MonkeyPatch) -> int:
     return 7
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_manifest_of_several_parts_is_fetched_and_encoded_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

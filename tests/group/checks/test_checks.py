@@ -19,7 +19,7 @@ import paxos
 from failing import Failing, Sum
 from handles import leads
 from leftovers import Leftovers, value
-from marks import proofs
+from marks import long_cases
 from mirror_machines import Rounding
 from nodes import DEADLINE, Cluster, book
 from paxos.group.checkpoints import maker
@@ -114,13 +114,13 @@ class Checked(Failing):
         return {alarm.node_id: alarm.text for alarm in self.alarms if alarm.kind == "diverged"}
 
 
-groups = pytest.mark.parametrize("group", ["", *proofs("a")])
+groups = pytest.mark.parametrize("group", ["", *long_cases("a")])
 
 
 @pytest.mark.parametrize("group", ["", "a"])
-@pytest.mark.parametrize("busy", [True, *proofs(False)])
+@pytest.mark.parametrize("busy", [True, *long_cases(False)])
 @pytest.mark.parametrize("leads", [False, True])
-@pytest.mark.parametrize("what", ["results", "state", *proofs("state on its own thread")])
+@pytest.mark.parametrize("what", ["results", "state", *long_cases("state on its own thread")])
 def test_a_node_that_differs_stops_alone(group: str, busy: bool, leads: bool, what: str) -> None:
     right, wrong = (Sum, Fee) if what == "results" else (silent(code, what != "state") for code in (Sum, Fee))
     c = Checked(right, group=group)
@@ -272,7 +272,7 @@ def test_a_replay_with_other_rules_serves_nothing(group: str, nodes: int, end: s
 
 
 @groups
-@pytest.mark.parametrize("what", ["results", *proofs("state", "results on their own thread")])
+@pytest.mark.parametrize("what", ["results", *long_cases("state", "results on their own thread")])
 @pytest.mark.parametrize("end", ["behind", "crash", "two behind"])
 @pytest.mark.parametrize("changed", [False, True])
 def test_a_node_without_a_tail_is_compared_with_those_of_a_stopped_majority(
@@ -325,7 +325,7 @@ class ThreadDeposits(Deposits):
 
 
 @pytest.mark.parametrize(
-    ("group", "nodes", "code"), [("", 1, Deposits), ("a", 1, ThreadDeposits), *proofs(("a", 3, Deposits))]
+    ("group", "nodes", "code"), [("", 1, Deposits), ("a", 1, ThreadDeposits), *long_cases(("a", 3, Deposits))]
 )
 @pytest.mark.parametrize("end", ["failure and kill", "failure and close"])
 def test_a_hidden_change_undoes_no_acknowledged_write(
@@ -476,7 +476,7 @@ def test_values_of_other_nodes_are_checked_although_no_record_can_ride() -> None
     c.play(story)
 
 
-@pytest.mark.parametrize("hidden", [False, *proofs(True)])
+@pytest.mark.parametrize("hidden", [False, *long_cases(True)])
 def test_the_checkpoint_of_a_mirror_that_differs_is_discarded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hidden: bool
 ) -> None:

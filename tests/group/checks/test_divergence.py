@@ -7,7 +7,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from proof._memory_disk import MemoryDisk
+from verification._memory_disk import MemoryDisk
 
 import paxos
 from campaign.callback import Callback
@@ -20,7 +20,7 @@ from paxos.group.checks.divergence import Agreement, decide
 from paxos.group.members.known_members import Voters
 from paxos.native.log.quarantine_mark import NO_WRONG_INSTANCE, distrusted, mark, set_aside
 from paxos.testing.cluster import Cluster
-from proof.wrongwriter import substitute
+from verification.wrongwriter import substitute
 from virtual_time import raise_it
 
 

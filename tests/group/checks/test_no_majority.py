@@ -44,7 +44,7 @@ class CorrectedStamps(Timestamps):
         return self.paxos.instance
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_new_cluster_from_all_directories_agrees_again(tmp_path: Path) -> None:
     async def restart(c: Cluster) -> None:
         for node in (1, 2, 3):

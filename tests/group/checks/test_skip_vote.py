@@ -124,7 +124,7 @@ def test_all_nodes_skip_a_value_that_none_can_apply(tmp_path: Path, count: int) 
     run(tmp_path, story, count)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.usefixtures("silent_witnesses")
 def test_a_node_without_the_necessary_log_fetches_a_state_without_the_value(tmp_path: Path) -> None:
     """It has applied the value, and has deleted all log below a later checkpoint (rule 34)."""

@@ -12,7 +12,7 @@ import pytest
 import paxos
 from campaign.callback import Callback
 from failing import Failing, Fussy, ThreadFussy, fill
-from marks import proofs
+from marks import long_cases
 from paxos.errors import DamagedCheckpoint
 from paxos.group.checks.skip_vote import SkipVote
 from paxos.testing.cluster import Cluster, SimReplica
@@ -130,7 +130,7 @@ class Operator:
 
 
 @pytest.mark.parametrize("fickle", [False, True])
-@pytest.mark.parametrize("seed", [*range(2), *proofs(*range(2, 12))])
+@pytest.mark.parametrize("seed", [*range(2), *long_cases(*range(2, 12))])
 def test_skipping_loses_no_acknowledged_value_and_no_node_differs(seed: int, fickle: bool) -> None:
     """Rules 33 and 34."""
     operator = Operator(seed, fickle)

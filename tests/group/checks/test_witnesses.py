@@ -12,7 +12,7 @@ import pytest
 
 import paxos
 from failing import POISON, Failing, Sum
-from marks import proofs
+from marks import long_cases
 
 
 class Bytes(Sum):
@@ -102,7 +102,7 @@ class Hosts(Failing):
         assert {await self[node].read(None, timeout=20) for node in nodes} == {total}
 
 
-KINDS = pytest.mark.parametrize(("code", "name"), [(Bytes, ""), (Bytes, "shop"), *proofs((ThreadBytes, "shop"))])
+KINDS = pytest.mark.parametrize(("code", "name"), [(Bytes, ""), (Bytes, "shop"), *long_cases((ThreadBytes, "shop"))])
 
 
 @KINDS
@@ -123,7 +123,7 @@ def test_the_refusal_names_two_ways_that_keep_the_write(code: Any, name: str, wa
 
 
 @KINDS
-@pytest.mark.parametrize("fate", ["is down", *proofs("fails in its replay")])
+@pytest.mark.parametrize("fate", ["is down", *long_cases("fails in its replay")])
 def test_a_skip_waits_for_the_removal_of_a_lost_witness(code: Any, name: str, fate: str) -> None:
     sim = Hosts(code, name)
 

@@ -28,7 +28,7 @@ from emitting import (
     simulated,
     taken,
 )
-from marks import proofs
+from marks import long_cases
 from nodes import until
 from paxos.group.events.feed import FEED_BYTES, Feed, size_of
 from paxos.group.events.publisher import Publisher
@@ -506,7 +506,7 @@ def test_a_client_without_any_node_gets_an_error_and_can_go_on() -> None:
     simulated(story)
 
 
-@pytest.mark.parametrize("seed", [*range(2), *proofs(*range(2, 30))])
+@pytest.mark.parametrize("seed", [*range(2), *long_cases(*range(2, 30))])
 def test_no_fault_loses_or_repeats_an_event(seed: int) -> None:
     async def insist(call: Callable[[], Awaitable[Any]]) -> Any:
         while True:

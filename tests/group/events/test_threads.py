@@ -45,7 +45,7 @@ def group(node: paxos.SyncNode, address: str, where: str) -> Iterator[paxos.Sync
         yield first.group("g") if "named" in where else first
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @everywhere
 def test_threads_subscribe_again_and_again_while_others_write(group: paxos.SyncGroup, where: str) -> None:
     board: Any = ThreadBoard if "named" in where else Board
@@ -141,7 +141,7 @@ with paxos.connect_sync(ADDRESS, timeout=30) as client, client.events(timeout=30
 
 
 @pytest.mark.processes
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("program", [GEVENT, FORK], ids=["gevent", "fork"])
 @pytest.mark.usefixtures("node")
 def test_the_workers_of_a_web_server_subscribe(program: str, address: str) -> None:

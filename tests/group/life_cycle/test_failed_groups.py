@@ -55,7 +55,7 @@ def test_the_leader_of_a_group_that_has_failed_everywhere_can_be_removed(name: s
         sim.run(story())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("code", [Fussy, ThreadFussy])
 def test_a_first_group_that_has_failed_everywhere_holds_up_no_other_group(code: Any) -> None:
     """Rule 17. The table of groups is state of the first group, but it depends on no state machine of the user."""
@@ -156,9 +156,9 @@ def test_a_failed_node_leads_only_while_no_other_node_can(name: str) -> None:
     ("name", "code", "wiped", "checkpoint"),
     [
         ("g", Fussy, False, True),
-        pytest.param("g", ThreadFussy, True, False, marks=pytest.mark.proof),
-        pytest.param("", Fussy, True, False, marks=pytest.mark.proof),
-        pytest.param("", ThreadFussy, True, True, marks=pytest.mark.proof),
+        pytest.param("g", ThreadFussy, True, False, marks=pytest.mark.long),
+        pytest.param("", Fussy, True, False, marks=pytest.mark.long),
+        pytest.param("", ThreadFussy, True, True, marks=pytest.mark.long),
     ],
 )
 def test_a_new_node_joins_a_group_that_has_failed_everywhere_after_its_log_was_cut(

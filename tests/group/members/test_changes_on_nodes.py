@@ -14,7 +14,7 @@ import pytest
 
 import paxos
 from fleets import Fleet, Kept, run
-from marks import proofs
+from marks import long_cases
 from nodes import DEADLINE, book, leader_of, until
 from paxos.group.tasks.messages import ChangeDenied, ChangeDone, Message, RequestChange, decode, encode
 from paxos.kv import KvStateMachine
@@ -27,7 +27,7 @@ def story(test: Any) -> Any:
     return functools.wraps(test)(lambda **fixtures: run(lambda: test(**fixtures)))
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @story
 async def test_a_cluster_grows_to_five_and_shrinks_while_clients_write(tmp_path: Path) -> None:
     async with Fleet(tmp_path) as f, f.written():
@@ -50,7 +50,7 @@ async def test_a_cluster_grows_to_five_and_shrinks_while_clients_write(tmp_path:
         )
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @story
 async def test_all_nodes_are_replaced_while_clients_write(tmp_path: Path) -> None:
     async with Fleet(tmp_path) as f, f.written():
@@ -515,7 +515,7 @@ def test_a_sync_node_has_the_same_membership_calls(tmp_path: Path) -> None:
             node.close()
 
 
-@pytest.mark.parametrize("named_group", [False, *proofs(True)])
+@pytest.mark.parametrize("named_group", [False, *long_cases(True)])
 def test_a_finished_replacement_or_removal_may_be_repeated(tmp_path: Path, named_group: bool) -> None:
     addresses = book(2)
     options = {"kinds": {"keys": KvStateMachine}, "mirror": False}

@@ -62,7 +62,7 @@ def test_requests_that_arrive_together_are_validated_once(monkeypatch: pytest.Mo
     assert len(validated) == 2 * MAX_CHANGES, "a repeated request is kept"
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_requests_above_the_limit_are_refused() -> None:
     engine = OutsiderEngine(table(*MEMBERS), False)
     g = group(engine)

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import paxos
-from marks import proofs
+from marks import long_cases
 from nodes import DEADLINE, book
 from paxos.group.checkpoints import maker
 from paxos.testing import check_determinism
@@ -28,7 +28,7 @@ class Diary(paxos.Replicated):
 
 
 @pytest.mark.parametrize(
-    ("machine", "mirror"), [(Numbered, False), *proofs((Numbered, True)), (NumberedOnThread, False)]
+    ("machine", "mirror"), [(Numbered, False), *long_cases((Numbered, True)), (NumberedOnThread, False)]
 )
 def test_apply_read_and_restore_see_the_instance(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, machine: type[Numbered], mirror: bool
@@ -59,7 +59,7 @@ def test_a_command_has_no_instance(tmp_path: Path) -> None:
     asyncio.run(story())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_check_determinism_sets_the_instance() -> None:
     history: Sequence[Sequence[bytes]] = [[b"a"], [], [b"b", b"c"]]
     check_determinism(Numbered, history, hash_seeds=(1,))

@@ -21,7 +21,7 @@ import pytest
 import paxos
 from disk_machines import Notes, Table, ThreadNotes, ThreadTable
 from failing import Sum
-from marks import proofs
+from marks import long_cases
 from nodes import DEADLINE, book
 from paxos.errors import DamagedCheckpoint
 from paxos.group.checkpoints import maker, retention
@@ -31,8 +31,8 @@ from paxos.native.protocol._codec import checksum
 from paxos.offline import verify
 from paxos.testing import SimCluster, cluster
 from process_cluster import wait_until
-from proof.wrongwriter import substitute
 from support.alarm_causes import causes
+from verification.wrongwriter import substitute
 
 WAIT = 60.0
 
@@ -219,7 +219,7 @@ class OneThread(Table):
     [
         (Forgets, "does not return the mark"),
         (OneThread, "check_same_thread=False"),
-        *proofs((KeepsOne, "does not return the mark"), (GivesText, "pairs of an int and bytes")),
+        *long_cases((KeepsOne, "does not return the mark"), (GivesText, "pairs of an int and bytes")),
     ],
 )
 def test_wrong_marks_do_not_wait_for_a_restart(machine: Any, words: str) -> None:
@@ -253,7 +253,7 @@ def test_marks_may_be_buffers_in_any_order(tmp_path: Path, monkeypatch: pytest.M
     [
         ({"chain": 1}, "are not those in the log"),
         ({"incarnation": bytes(16)}, "another log"),
-        *proofs(
+        *long_cases(
             ({"signature": b"x" * 16}, "another cluster"), ({"group": 7}, "group with id 7"), ({}, "wrong checksum")
         ),
     ],
@@ -339,7 +339,7 @@ class ThreadBrief(Brief):
 
 
 @pytest.mark.parametrize(
-    ("machine", "name", "restarts"), proofs((Brief, "", False), (Brief, "", True), (ThreadBrief, "g", False))
+    ("machine", "name", "restarts"), long_cases((Brief, "", False), (Brief, "", True), (ThreadBrief, "g", False))
 )
 def test_a_checkpoint_does_not_delete_a_state_ahead_of_its_log(machine: Any, name: str, restarts: bool) -> None:
     """All disks have lost an acknowledged write. Only the state of node 3 has it."""
@@ -381,7 +381,7 @@ def test_a_checkpoint_does_not_delete_a_state_ahead_of_its_log(machine: Any, nam
     simulate(story, machine, kinds={"brief": machine}, check_results=False)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_node_that_only_lags_keeps_no_copy() -> None:
     """After a kill, the log has the last applied value, but does not say that it was chosen."""
 
@@ -449,7 +449,7 @@ def test_a_state_without_marks_that_was_found_to_differ_does_not_go_on() -> None
     simulate(story, kept)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_node_with_a_wrong_value_heals_its_state_too() -> None:
     async def story(sim: SimCluster) -> None:
         sim.cluster.may_raise = (paxos.Diverged,)
@@ -475,7 +475,7 @@ def test_a_node_with_a_wrong_value_heals_its_state_too() -> None:
     simulate(story, Table)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.usefixtures("silent_witnesses")
 def test_a_state_with_a_skipped_value_is_built_again() -> None:
     class Poisoned(Table):
@@ -505,7 +505,7 @@ def test_a_state_with_a_skipped_value_is_built_again() -> None:
     [
         (Notes, "", "log"),
         (ThreadNotes, "g", "mark"),
-        *proofs(
+        *long_cases(
             (Notes, "", "mark"), (Notes, "g", "checkpoint"), (ThreadNotes, "", "checkpoint"), (Notes, "g", "too large")
         ),
     ],
@@ -548,7 +548,7 @@ def test_results_and_events_survive_a_restart(
     simulate(story, machine, kinds={"notes": machine})
 
 
-@pytest.mark.parametrize("machine", proofs(Notes, ThreadNotes))
+@pytest.mark.parametrize("machine", long_cases(Notes, ThreadNotes))
 def test_a_fetched_checkpoint_replaces_an_older_state(machine: Any) -> None:
     async def story(sim: SimCluster) -> None:
         await sim.execute(b"old")
@@ -583,7 +583,7 @@ def test_a_state_behind_the_last_checkpoint_needs_only_the_log() -> None:
     simulate(story, Table, nodes=1, check_results=False)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_checksum_of_an_orderly_close_covers_the_last_event(tmp_path: Path) -> None:
     for row in (1, 2):
         with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Notes) as node:
@@ -625,7 +625,7 @@ def test_the_checksums_of_results_survive_a_restart() -> None:
     simulate(story, Varied, nodes=1)
 
 
-@pytest.mark.parametrize("seed", [0, *proofs(1, 2, 3, 4, 5)])
+@pytest.mark.parametrize("seed", [0, *long_cases(1, 2, 3, 4, 5)])
 def test_several_state_machines_lose_different_instances(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     monkeypatch.setattr(cluster, "WHOLE_AFTER_BYTES", [4000])
 
@@ -685,7 +685,7 @@ def test_restarts_and_repairs_keep_the_version_of_each_value() -> None:
         (Notes, "insert", 1, False),
         (ThreadNotes, "commit_instance", 1, True),
         (Notes, "select", 1, True),
-        *proofs(
+        *long_cases(
             (ThreadNotes, "snapshot", 1, False),
             (Notes, "commit_instance", 3, True),
             (ThreadNotes, "select", 3, False),
@@ -724,7 +724,7 @@ def test_a_damaged_state_is_built_again(machine: Any, method: str, nodes: int, c
 
 
 @pytest.mark.parametrize(
-    ("machine", "name", "times"), [(Table, "", 1), *proofs((ThreadTable, "g", 2), (Table, "g", 3), (Table, "", 9))]
+    ("machine", "name", "times"), [(Table, "", 1), *long_cases((ThreadTable, "g", 2), (Table, "g", 3), (Table, "", 9))]
 )
 def test_damage_during_the_restore_of_a_fetched_checkpoint(machine: Any, name: str, times: int) -> None:
     class Unlucky(machine):  # type: ignore[misc]
@@ -862,7 +862,7 @@ def test_the_fast_path_leaves_whole_marks_and_repairs_to_the_general_one(monkeyp
     simulate(story, Notes, nodes=1, check_results=False)
 
 
-@pytest.mark.parametrize("machine", [Table, *proofs(ThreadTable)])
+@pytest.mark.parametrize("machine", [Table, *long_cases(ThreadTable)])
 def test_repairs_have_an_end(machine: Any) -> None:
     class Hopeless(machine):  # type: ignore[misc]
         def apply(self, instance: int, value: bytes) -> object:
@@ -947,7 +947,7 @@ class Lazy(Careless):
         return Later(self.read, queries)
 
 
-@pytest.mark.parametrize("machine", [Careless, *proofs(Lazy)])
+@pytest.mark.parametrize("machine", [Careless, *long_cases(Lazy)])
 @pytest.mark.parametrize(("method", "key"), [("insert", None), ("insert", "takes the general path"), ("select", None)])
 def test_damage_that_the_state_machine_catches_is_no_result(machine: Any, method: str, key: str | None) -> None:
     async def story(sim: SimCluster) -> None:
@@ -963,7 +963,7 @@ def test_damage_that_the_state_machine_catches_is_no_result(machine: Any, method
     simulate(story, machine, nodes=1)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_damage_that_a_lazy_answer_catches_is_no_answer(tmp_path: Path) -> None:
     machine = Lazy()
     with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=lambda: machine) as node:
@@ -973,7 +973,7 @@ def test_damage_that_a_lazy_answer_catches_is_no_answer(tmp_path: Path) -> None:
             node.read(None, timeout=DEADLINE)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_checkpoint_that_the_start_finds_damaged_is_replaced() -> None:
     """The state needs no checkpoint for its start. But it needs one for its next repair."""
 
@@ -1027,7 +1027,7 @@ def test_a_failed_commit_stops_the_group_and_loses_nothing() -> None:
     ("machine", "method", "nodes", "checkpoint", "whole_after"),
     [
         (Notes, "commit_instance", 1, False, 1),
-        *proofs(
+        *long_cases(
             (ThreadNotes, "insert", 1, True, 1 << 20),
             (Notes, "commit_instance", 3, True, 1 << 20),
             (ThreadNotes, "commit_instance", 3, False, 1 << 20),
@@ -1201,7 +1201,7 @@ def test_a_first_group_that_starts_on_a_full_disk_waits_for_room(monkeypatch: py
     simulate(story, Full, nodes=last, kinds={"table": Table})
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_cluster_that_is_founded_on_a_full_disk_gets_its_schema(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

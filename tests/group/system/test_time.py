@@ -131,7 +131,7 @@ async def test_the_fast_path_wakes_a_state_machine_of_bytes(world: SimCluster) -
     assert rings == 1
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("ahead", [3600, -3600])
 def test_one_wrong_clock_neither_moves_nor_stops_the_time(sim_cluster: Any, ahead: int) -> None:
     world = sim_cluster(Timer)
@@ -314,7 +314,7 @@ async def test_a_restarted_node_does_not_guess_the_expiry_of_a_call(world: SimCl
     await (await world.start(2)).execute(Timer.note(), timeout=3)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.usefixtures("large_states")
 def test_real_nodes_keep_the_times_in_groups_and_in_checkpoints_of_a_mirror(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:

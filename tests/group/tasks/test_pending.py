@@ -157,7 +157,7 @@ def test_an_exit_after_a_call_leaves_the_loop(tmp_path: Path, new_loop: Any, at_
         runner.run(story())
 
 
-@pytest.mark.proof  # some distributions install _testcapi only with the tests of Python
+@pytest.mark.long  # some distributions install _testcapi only with the tests of Python
 @pytest.mark.parametrize("at_client", [False, True])
 @pytest.mark.parametrize("has_keys", [False, True])
 def test_a_call_that_lacks_memory_leaves_its_neighbours_their_results(at_client: bool, has_keys: bool) -> None:

@@ -16,7 +16,7 @@ import pytest
 from typing_extensions import override
 
 import paxos
-from marks import proofs
+from marks import long_cases
 from nodes import book
 from paxos.errors import NotAvailable, OutcomeUnknown
 from paxos.group.members.busy_leaders import BusyLeaders
@@ -205,8 +205,8 @@ def test_a_command_that_hangs_beyond_its_limit_costs_the_leadership(
             ends.set()
 
 
-@pytest.mark.parametrize("name", ["", *proofs("shop")])
-@pytest.mark.parametrize("method", ["wake", *proofs("wake_at")])
+@pytest.mark.parametrize("name", ["", *long_cases("shop")])
+@pytest.mark.parametrize("method", ["wake", *long_cases("wake_at")])
 def test_a_timer_that_hangs_keeps_its_leader_and_is_named(tmp_path: Path, method: str, name: str) -> None:
     ends = threading.Event()
     alarms: list[paxos.Alarm] = []

@@ -38,7 +38,7 @@ def elections(all_of: list[Worker]) -> int:
     return sum(worker.call("status")["elections"] for worker in all_of)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_follower_with_a_blocked_gil_still_votes(tmp_path: Path) -> None:
     with workers(tmp_path) as (leader, others):
         hogged, stopped = others
@@ -57,7 +57,7 @@ def test_a_follower_with_a_blocked_gil_still_votes(tmp_path: Path) -> None:
         assert elections([leader, hogged]) == before
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_leader_with_a_blocked_gil_stays_leader_below_stuck_limit(tmp_path: Path) -> None:
     with workers(tmp_path) as (leader, others):
         before = elections([leader, *others])
@@ -69,7 +69,7 @@ def test_a_leader_with_a_blocked_gil_stays_leader_below_stuck_limit(tmp_path: Pa
         assert leader.call("status")["role"] == "leader"
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_leader_blocked_beyond_stuck_limit_loses_the_leadership(tmp_path: Path) -> None:
     with workers(tmp_path, stuck_limit=1.0) as (leader, others):
         old = leader.call("status")["node_id"]

@@ -33,7 +33,7 @@ def in_order(told: list[str], *wanted: str) -> bool:
     return all(any(re.fullmatch(pattern, line) for line in rest) for pattern in wanted)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_the_survivors_tell_of_the_election_in_order(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(arguments=["--set=log_level=debug", "--set=redis.reads=lease", "--set=redis.lease=0.2"])

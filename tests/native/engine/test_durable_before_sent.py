@@ -1,7 +1,7 @@
 """The order of writes and sends, traced on real nodes: a message leaves after the records that it depends on are
 durable (rule 2).
 
-The tests also prove the checker itself (``order.py``): one event of a real trace is moved, and the checker must find
+The tests also test the checker itself (``order.py``): one event of a real trace is moved, and the checker must find
 it.
 """
 
@@ -16,7 +16,7 @@ import pytest
 
 import order
 import shim
-from marks import proofs
+from marks import long_cases
 
 pytestmark = pytest.mark.processes
 
@@ -24,7 +24,7 @@ WRITES = 40
 Trace = dict[int, list[shim.Event]]
 
 
-@pytest.fixture(scope="module", params=[True, *proofs(False)], ids=["direct", "fdatasync"])
+@pytest.fixture(scope="module", params=[True, *long_cases(False)], ids=["direct", "fdatasync"])
 def run(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, shim_library: Path
 ) -> tuple[Trace, int]:

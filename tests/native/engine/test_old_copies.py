@@ -10,7 +10,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from proof._known_starts import KnownStarts
+from verification._known_starts import KnownStarts
 
 import frames
 from calls import ask, change, finish, leader_of
@@ -573,7 +573,7 @@ def test_a_copy_of_an_earlier_incarnation_cannot_join_in_place_of_its_node(clust
     assert member.incarnation == newest
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_simulated_rollbacks_lose_no_value() -> None:
     hits = 0
     for seed in Random(31).sample(range(10_000), 6):

@@ -14,7 +14,7 @@ import pytest
 import paxos
 from archives import Notes
 from campaign.workload import Registers
-from marks import proofs
+from marks import long_cases
 from paxos import Tuning
 from paxos.errors import NotAvailable
 from paxos.testing import SimCluster
@@ -125,7 +125,7 @@ def cut_off(load: Load) -> tuple[float, int]:
     return rate, int(load.leader.status().pending_chunks)
 
 
-@pytest.mark.parametrize("times", [2, *proofs(10)])
+@pytest.mark.parametrize("times", [2, *long_cases(10)])
 def test_an_overloaded_leader_refuses_the_excess_and_keeps_its_throughput(load: Load, times: int) -> None:
     rate = peak(load)
     load.at_rate(rate * times, 6.0)
@@ -139,7 +139,7 @@ def test_an_overloaded_leader_refuses_the_excess_and_keeps_its_throughput(load: 
 
 
 @pytest.mark.parametrize("at_leader", [True, False])
-@pytest.mark.parametrize("thin", [False, *proofs(True)])
+@pytest.mark.parametrize("thin", [False, *long_cases(True)])
 def test_distance_is_no_overload_but_a_full_link_is(at_leader: bool, thin: bool) -> None:
     link = Link(round_trip=0.04, rate=250_000) if thin else Link(round_trip=0.6)
     with closing(Cluster(lambda node, before: Registers(), seed=1, links=link, max_wait_ns=SECOND)) as cluster:

@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 
 import pytest
-from proof._memory_disk import MemoryDisk
+from verification._memory_disk import MemoryDisk
 
 from paxos.errors import StorageError
 from paxos.native.log._segments import LogStore

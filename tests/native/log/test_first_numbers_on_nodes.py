@@ -33,7 +33,7 @@ def begin(path: Path, instance: int) -> None:
     old.close()
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_nodes_work_at_instances_above_32_bits(tmp_path: Path) -> None:
     instance = (1 << 32) - 2
     begin(tmp_path, instance)

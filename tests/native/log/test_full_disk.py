@@ -12,7 +12,7 @@ import pytest
 
 import mounts
 import shim
-from marks import proofs
+from marks import long_cases
 from ports import free_port
 from process_cluster import wait_until
 from worker import Worker
@@ -135,7 +135,7 @@ def check_full_disk(nodes: Trio, full: int, fill: Callable[[], None], free: Call
     wait_until(nodes.level, "all nodes have caught up")
 
 
-@pytest.mark.parametrize("restart", [False, *proofs(True)])
+@pytest.mark.parametrize("restart", [False, *long_cases(True)])
 def test_a_node_recovers_when_its_full_disk_has_room_again(tmp_path: Path, shim_library: Path, restart: bool) -> None:
     def environment(node: int) -> Mapping[str, str]:
         return shim.environment(shim_library, tmp_path / "data" / str(node), full=tmp_path / f"full{node}")
@@ -146,7 +146,7 @@ def test_a_node_recovers_when_its_full_disk_has_room_again(tmp_path: Path, shim_
         check_full_disk(nodes, full, mood.touch, mood.unlink, restart)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.mounts
 def test_a_node_recovers_from_a_full_file_system(tmp_path: Path) -> None:
     """Works without the shim: each node has a file system of 8 MiB in a mount namespace of its own, and another file
@@ -166,7 +166,7 @@ def test_a_node_recovers_from_a_full_file_system(tmp_path: Path) -> None:
         check_full_disk(nodes, full, fill, ballast.unlink, restart=False)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_leader_whose_disk_hangs_is_replaced_and_recovers(tmp_path: Path, shim_library: Path) -> None:
     def environment(node: int) -> Mapping[str, str]:
         return shim.environment(shim_library, tmp_path / "data" / str(node), hang=tmp_path / f"hang{node}")

@@ -6,8 +6,8 @@ import errno
 from collections.abc import Callable, Iterator
 
 import pytest
-from proof._memory_disk import MemoryDisk
-from proof._waiting_records import GroupWriter
+from verification._memory_disk import MemoryDisk
+from verification._waiting_records import GroupWriter
 
 from calls import Call, leader_of
 from campaign.workload import Registers

@@ -12,13 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from marks import proofs
+from marks import long_cases
 from process_cluster import Load, MakeCluster
 
 pytestmark = pytest.mark.processes
 
 
-@pytest.mark.parametrize("lie", [False, *proofs(True)])
+@pytest.mark.parametrize("lie", [False, *long_cases(True)])
 def test_acknowledged_writes_survive_a_power_loss(make_cluster: MakeCluster, shim_library: Path, lie: bool) -> None:
     """The counter-check: if the disks only pretend to sync, the same check must fail."""
     cluster = make_cluster(library=shim_library, lie=lie)

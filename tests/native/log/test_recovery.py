@@ -505,7 +505,8 @@ def test_log_bytes_within_a_value_prove_nothing() -> None:
     assert files[1][op.offset + BLOCK :].startswith(copied)
     hurt = put(files, 1, op.offset, bytes(BLOCK))
     assert recover_files(hurt).outcome == "torn"
-    assert recover_files(put(hurt, 1, 13 * BLOCK, copied)).row == 8  # at the position that it names it would be a proof
+    # At the position that it names, it would be a proof.
+    assert recover_files(put(hurt, 1, 13 * BLOCK, copied)).row == 8
 
 
 def test_a_record_of_another_history_is_cut() -> None:

@@ -7,11 +7,11 @@ import itertools
 import os
 
 import pytest
-from proof._memory_disk import MemoryDisk
+from verification._memory_disk import MemoryDisk
 
 from paxos.errors import DamagedLog, StorageError
 from paxos.native.log._segments import LogStore
-from proof.logs import ENDS, End, play
+from verification.logs import ENDS, End, play
 
 ACCEPT = 6
 BLOCK = 4096
@@ -162,14 +162,14 @@ def crashes(number: int, case: End) -> int:
     raise AssertionError("unreachable")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_crashes_at_the_end_of_a_segment_lose_no_record() -> None:
     """Each case in ``ENDS`` is tested. None of them depends on chance."""
     found = [crashes(number, case) for number, case in enumerate(ENDS[::9] if CHECKED else ENDS)]
     assert sum(found) > 12 * len(found)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.nightly
 def test_two_crashes_at_the_end_of_a_segment_lose_no_record() -> None:
     """Here the next start is interrupted at each place, too."""

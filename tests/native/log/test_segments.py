@@ -22,8 +22,8 @@ from paxos.errors import DamagedLog, DirectoryInUse, StorageError, WrongDirector
 from paxos.native.log._data_dir import segment_number
 from paxos.native.log._recovery import recover
 from paxos.native.log._segments import LogStore
-from proof._position_index import PositionIndex
 from spares import wait_for_spares
+from verification._position_index import PositionIndex
 
 BLOCK = 4096
 SIZE = 65536

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.processes
 MIB = 1 << 20
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_large_values_on_slow_disks_cost_no_election(tmp_path: Path, shim_library: Path) -> None:
     """Each log write takes twice as long as an election timeout."""
     addresses = {i + 1: f"127.0.0.1:{port}" for i, port in enumerate(free_ports(3))}

@@ -20,7 +20,6 @@ from descriptors import no_free_descriptors
 from engines import PATIENCE_SECONDS, Engines
 from paxos.native.engine.engine_events import LogMessage
 from paxos.native.protocol._codec import checksum
-from proof._bare_core import check_frame
 from raw_peer import (
     ACCEPT,
     ANSWER_BYTES,
@@ -39,6 +38,7 @@ from raw_peer import (
     still_works,
     until_closed,
 )
+from verification._bare_core import check_frame
 
 
 @pytest.fixture(scope="module")

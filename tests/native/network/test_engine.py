@@ -150,7 +150,7 @@ def test_a_state_machine_ahead_of_the_log_waits_for_it(make_engines: MakeEngines
     assert all(c.chosen(n)[0][0] > last for n in c.running)
 
 
-@pytest.mark.proof  # writes most of a gigabyte
+@pytest.mark.long  # writes most of a gigabyte
 def test_slow_python_code_gets_all_values_from_the_log(make_engines: MakeEngines) -> None:
     """More than the queue to Python holds (64 MiB) is chosen before the slow node takes any of it."""
     c = make_engines(segment_size=5 << 18, max_value=1 << 20)

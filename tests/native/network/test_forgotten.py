@@ -29,7 +29,7 @@ def formed(c: Engines) -> int:
     return c.wait_leader()
 
 
-@pytest.mark.parametrize("priority", [1, pytest.param(0, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("priority", [1, pytest.param(0, marks=pytest.mark.long)])
 @pytest.mark.linux_calls
 @pytest.mark.tcp_filters
 def test_an_election_replaces_forgotten_connections(make_engines: MakeEngines, priority: int) -> None:
@@ -50,7 +50,7 @@ def test_an_election_replaces_forgotten_connections(make_engines: MakeEngines, p
     assert [c.values(node) for node in others] == [[b"before", b"after"]] * 2
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_peer_that_lives_but_does_not_answer_keeps_its_connection(make_engines: MakeEngines) -> None:
     """The other nodes lack the groups. So they answer no election, like nodes that are too busy."""
     c = make_engines()

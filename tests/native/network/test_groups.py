@@ -201,7 +201,7 @@ def test_sleeping_groups_replace_a_lost_leader(make_engines: MakeEngines) -> Non
         assert c.values(3, group) == [b"before", b"after"]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_node_without_its_log_votes_again_in_all_groups(make_engines: MakeEngines) -> None:
     groups = range(1, 71)  # the node asks only a few of them at a time, and the others sleep
     c = started(make_engines, *groups)

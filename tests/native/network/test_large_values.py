@@ -20,9 +20,9 @@ from frames import ACCEPT, FORWARD, HEARTBEAT, HEARTBEAT_REPLY, HELLO, PIECE, PR
 from nodes import Journal, book, cluster, leader_of, until
 from paxos.errors import ValueTooLarge
 from paxos.testing import cluster as simulated
-from proof._bare_core import check_frame
-from proof._large_frames import Assembly, SendQueue, deaf
 from raw_peer import connect, hello, incarnation, refused, signature, still_works, until_closed
+from verification._bare_core import check_frame
+from verification._large_frames import Assembly, SendQueue, deaf
 
 MIB = 1 << 20
 SIZE = 4 * MIB
@@ -303,7 +303,7 @@ def test_a_transfer_that_ends_halfway_does_no_harm(engines: Engines) -> None:
 # ---- nodes ----
 
 
-@pytest.mark.proof  # writes most of a gigabyte
+@pytest.mark.long  # writes most of a gigabyte
 def test_small_values_are_chosen_while_large_ones_are_sent(tmp_path: Path) -> None:
     """One value of 40 MiB is proposed at the leader, and one is forwarded. A node that was down fetches both."""
 
@@ -373,7 +373,7 @@ def test_a_value_may_have_at_most_64_mib() -> None:
         paxos.Options.make(max_value=64 * MIB + 1)
 
 
-@pytest.mark.proof  # takes much memory and disk
+@pytest.mark.long  # takes much memory and disk
 def test_a_value_of_64_mib_is_chosen(tmp_path: Path) -> None:
     async def body() -> None:
         async with cluster(tmp_path, 1, max_value=64 * MIB) as nodes:

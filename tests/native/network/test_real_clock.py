@@ -81,12 +81,12 @@ def run(program: str, directory: Path, library: Path) -> None:
     assert ran.returncode == 0, ran.stderr
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_lease_ends_while_the_machine_sleeps(tmp_path: Path, shim_library: Path) -> None:
     run("lease", tmp_path, shim_library)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_nodes_go_on_after_a_suspend_and_wake_only_for_timers(tmp_path: Path, shim_library: Path) -> None:
     run("sleep", tmp_path, shim_library)
 

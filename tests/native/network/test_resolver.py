@@ -24,8 +24,8 @@ from paxos.errors import ConfigError
 from paxos.native.engine.engine_events import LogMessage
 from paxos.native.network._engine import Engine
 from ports import free_ports
-from proof._names import use_python
 from raw_peer import ANSWER_BYTES, HELLO, REFUSE, answering, connect, frame, hello, incarnation
+from verification._names import use_python
 
 LEARNER, OBSERVER, LEAVING = 1, 2, 3
 UNKNOWN = socket.gaierror(socket.EAI_NONAME, "Name or service not known")

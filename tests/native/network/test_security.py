@@ -127,7 +127,7 @@ def test_a_running_node_warns_of_its_certificate_and_takes_a_new_one() -> None:
     asyncio.run(story())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_program_may_end_while_its_nodes_use_tls() -> None:
     program = f"""

@@ -16,7 +16,7 @@ import pytest
 from cryptography import x509
 
 from engines import HOUR_NS, PATIENCE_SECONDS, Engines
-from marks import proofs
+from marks import long_cases
 from paxos import Options
 from paxos.group.members.member_table import HEAD, ROW, VOTER
 from paxos.native.network.credentials import Credentials, Sources
@@ -134,7 +134,7 @@ def test_a_wrong_secret_keeps_a_node_out_until_it_gets_the_right_one(c: Engines,
     still_works(c)
 
 
-@pytest.mark.parametrize("change", ["secret", *proofs("authority", "secret to certificates")])
+@pytest.mark.parametrize("change", ["secret", *long_cases("authority", "secret to certificates")])
 def test_credentials_change_without_a_restart_and_the_old_ones_stop_working(
     c: Engines, authority: Authority, tmp_path: Path, change: str
 ) -> None:
@@ -191,7 +191,7 @@ def test_a_running_cluster_changes_to_tls(c: Engines) -> None:
             still_works(c)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_many_large_values_pass_a_slow_link_encrypted(c: Engines) -> None:
     """The socket is often full, and the key of the connection is replaced on the way."""
     del c.addresses[3]
@@ -292,7 +292,7 @@ def test_costly_certificates_are_not_decoded(c: Engines, authority: Authority, t
     assert "more than 4 certificates, or a curve without a name" in c.logs(1)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_lonely_node_believes_only_certificates_that_its_configuration_names(
     c: Engines, authority: Authority
 ) -> None:

@@ -46,8 +46,8 @@ from frames import (
     table,
 )
 from paxos.native.protocol._codec import checksum
-from proof._bare_core import Core, FormationCore, check_frame, highest_common_version
 from sources import TOP
+from verification._bare_core import Core, FormationCore, check_frame, highest_common_version
 
 OK, SHORT, MAGIC, VERSION, LENGTH, CRC, TYPE, BODY = range(8)
 
@@ -393,7 +393,7 @@ def test_the_checksum_is_crc32c(data: bytes, before: int) -> None:
 GUARDED = """
 import ctypes, mmap, sys
 sys.path.append("tests")
-from proof._bare_core import check_frame
+from verification._bare_core import check_frame
 page = mmap.PAGESIZE
 area = mmap.mmap(-1, 5 * page)
 start = ctypes.addressof(ctypes.c_char.from_buffer(area))
@@ -480,7 +480,7 @@ def memberships(draw: st.DrawFn) -> bytes:
     return mangled(draw, membership(rows, **head, before=draw(st.one_of(st.integers(0, 31), numbers))))
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @given(st.lists(change_values(), min_size=1, max_size=3))
 def test_a_core_survives_any_chosen_member_table(values: list[bytes]) -> None:
     core = Core(1, frames.members(3))
@@ -512,7 +512,7 @@ def test_a_core_survives_any_chosen_member_table(values: list[bytes]) -> None:
             assert again.state()["members"] == state["members"]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @given(memberships(), st.sampled_from([WELCOME, MEMBERS]))
 def test_a_joining_node_survives_any_membership_it_receives(data: bytes, kind: int) -> None:
     core = FormationCore(2, [1, 2], (7, 7), (3, 4))

@@ -9,7 +9,7 @@ import struct
 import pytest
 
 from frames import resealed
-from proof._bare_core import FormationCore
+from verification._bare_core import FormationCore
 
 EMPTY, FORMING, FORMED = 0, 1, 2
 NONE, NOT_FOR_ME, OTHER_CLUSTER, NOT_MEMBER, OTHER_INCARNATION, OTHER_CONFIG, NO_VERSION = range(7)

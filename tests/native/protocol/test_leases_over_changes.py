@@ -215,7 +215,7 @@ def after(r: Reign, change: Callable[[Reign], None]) -> None:
     change(r)
 
 
-@pytest.mark.parametrize("restarts", [False, pytest.param(True, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("restarts", [False, pytest.param(True, marks=pytest.mark.long)])
 @pytest.mark.parametrize("when", [before, during, after])
 @pytest.mark.parametrize("change", CHANGES)
 def test_nobody_reads_old_data_under_a_lease_after_a_change(

@@ -15,7 +15,7 @@ from itertools import pairwise
 import pytest
 
 from campaign.workload import Registers
-from marks import proofs
+from marks import long_cases
 from paxos.errors import PaxosError
 from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica
 
@@ -132,8 +132,8 @@ CUTS = [
 
 # With seed 15 and five nodes in a row, a leader loses its ballot to a candidate that it does not reach. If this leader
 # stood again at once, both could take the ballot from each other for more than ten seconds.
-@pytest.mark.parametrize("seed", [15, *proofs(1, 2)])
-@pytest.mark.parametrize("nodes", [5, *proofs(3)])
+@pytest.mark.parametrize("seed", [15, *long_cases(1, 2)])
+@pytest.mark.parametrize("nodes", [5, *long_cases(3)])
 @pytest.mark.parametrize("cut", CUTS, ids=lambda cut: str(cut.__name__))
 def test_progress_resumes_within_four_election_timeouts_and_elections_stop(cut: Cut, nodes: int, seed: int) -> None:
     run = Run(nodes, seed)

@@ -16,7 +16,7 @@ from campaign.brought_back import call, newest_checkpoint
 from campaign.callback import Callback
 from campaign.runner import Outcome, Plan, run
 from campaign.workload import Registers
-from marks import nightly, proofs
+from marks import long_cases, nightly
 from paxos.group.system.records import Tombstone
 from paxos.node.archive.archive_format import ArchiveIndex, ClusterArchive, Date, pack_name
 from paxos.node.archive.archiver import Archiver
@@ -32,7 +32,7 @@ from paxos.testing.cluster import SECOND, Violation
     ("workload", "spares", "seeds"),
     [
         ("archives", 0, 2),
-        *proofs(("archives", 0, 25), ("archives", 2, 5), ("sql", 0, 4)),
+        *long_cases(("archives", 0, 25), ("archives", 2, 5), ("sql", 0, 4)),
         *nightly(("service", 0, 4), ("mixed", 0, 40)),
     ],
 )
@@ -46,7 +46,7 @@ def test_restores_equal_the_history_under_all_faults(workload: str, spares: int,
     assert run(plan, 0).hash == outcome.hash
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("seed", "groups", "spares"),
     [(8907, 1, 0), (9798, 2, 2), (8282, 1, 0)],
@@ -56,7 +56,7 @@ def test_seeds_that_have_failed(seed: int, groups: int, spares: int) -> None:
     assert run(Plan(seconds=3, rate=3, spares=spares, groups=groups, workload="archives"), seed).violation is None
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_node_that_a_checkpoint_makes_a_voter_promises_nothing_without_room() -> None:
     """With this seed, node 2 stores a Prepare while it has no vote. Its log is full when the checkpoint arrives."""
     assert run(Plan(seconds=3, groups=None, workload="archives"), 7548).violation is None
@@ -109,12 +109,12 @@ async def test_a_group_that_was_dropped_without_a_write_has_an_empty_state(sim: 
         assert source.dropped
 
 
-@pytest.mark.parametrize("seed", [1283, *proofs(1486, 4732)])
+@pytest.mark.parametrize("seed", [1283, *long_cases(1486, 4732)])
 def test_an_uploader_that_cannot_read_its_newest_segment_holds_up_nobody(seed: int) -> None:
     assert run(Plan(seconds=3, rate=3, workload="archives"), seed).violation is None
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.nightly
 def test_a_late_uploader_closes_the_gap_of_another_one() -> None:
     assert run(Plan(seconds=6, rate=3, groups=None, workload="service", archive=True), 56).violation is None

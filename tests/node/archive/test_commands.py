@@ -151,7 +151,7 @@ def refuse(*_: object) -> None:
     raise paxos.StorageError("the login has expired")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("group", ["", "here", "elsewhere"])
 def test_verify_fails_while_the_archive_lacks_chosen_writes(
     tool: Tool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, group: str
@@ -211,7 +211,7 @@ def test_an_archive_of_an_older_cluster_fails_to_verify_but_gives_groups(
         assert tool("inspect history --group c").endswith("add -> null; items[1] = 9\n")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_copy_stays_marked_after_its_values_have_expired(tool: Tool, tmp_path: Path) -> None:
     tool("backup restore --copy --to new")
     with opened(tmp_path, "new", archive=f"{tmp_path}/brief?days=0.0001"):
@@ -220,7 +220,7 @@ def test_a_copy_stays_marked_after_its_values_have_expired(tool: Tool, tmp_path:
     assert "as a COPY" in tool("backup list brief")
 
 
-@pytest.mark.parametrize("mode", ["--copy", pytest.param("--replace", marks=pytest.mark.proof)])
+@pytest.mark.parametrize("mode", ["--copy", pytest.param("--replace", marks=pytest.mark.long)])
 def test_two_clusters_share_an_archive(tool: Tool, tmp_path: Path, mode: str) -> None:
     (old,) = (each.cluster_id for each in list_archive("archive"))
     wait_until(lambda: age_of(old) > 1, "a later second for the next id")
@@ -247,7 +247,7 @@ def test_a_group_comes_back_with_the_class_that_the_command_names(tool: Tool, tm
         assert node.group("back").read(Notes.all()) == [2, 3]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_dropped_group_comes_back_without_an_alarm(tool: Tool, tmp_path: Path) -> None:
     tool("backup restore --replace --to new")
     shutil.rmtree("archive")

@@ -38,7 +38,7 @@ def test_a_cluster_is_listed_until_its_last_object_is_deleted(tmp_path: Path, la
     assert (choose_cluster(archive, None), has_cluster(archive, OLD)) == (NEW, False)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @scene(window=28, nodes=1)
 async def test_the_prefixes_of_pruned_objects_are_no_groups_and_no_gaps(
     sim: Archiving, monkeypatch: pytest.MonkeyPatch

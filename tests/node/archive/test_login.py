@@ -122,7 +122,7 @@ def test_the_other_clouds_take_the_variables_of_the_page(
     assert set(variables.values()) <= set(Bucket(location, login(tmp_path, variables))._store.config.values())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_store_may_have_a_private_authority(tmp_path: Path, proxy: Proxy) -> None:
     assert main(["certs", str(tmp_path / "certs"), "--nodes=1", "--host=127.0.0.1"]) == 0
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

@@ -10,7 +10,7 @@ import pytest
 
 import paxos
 from archives import Archiving, Notes, notes_in, scene
-from marks import proofs
+from marks import long_cases
 from paxos.node.archive.uploaders import DECLINED_NS
 from paxos.node.status.overview import take_overview
 from paxos.offline import restore
@@ -34,7 +34,7 @@ async def problems(sim: Archiving) -> list[str]:
     return [each.text for each in take_overview(runtime, 0).problems]
 
 
-@pytest.mark.parametrize("how", ["no archive", *proofs("own folder", "down meanwhile")])
+@pytest.mark.parametrize("how", ["no archive", *long_cases("own folder", "down meanwhile")])
 @scene()
 async def test_no_restore_gives_the_state_from_before_a_move(sim: Archiving, tmp_path: Path, how: str) -> None:
     await separate(sim, 2, 3, archive=how != "no archive")
@@ -67,7 +67,9 @@ async def test_no_restore_gives_the_state_from_before_a_move(sim: Archiving, tmp
     assert [*restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True, accept_loss=True).cut_short] == ["far"]
 
 
-@pytest.mark.parametrize(("old", "new", "outage"), [(2, 1, False), *proofs((2, 1, True), (1, 3, True), (3, 2, True))])
+@pytest.mark.parametrize(
+    ("old", "new", "outage"), [(2, 1, False), *long_cases((2, 1, True), (1, 3, True), (3, 2, True))]
+)
 @scene()
 async def test_a_shared_archive_has_no_gap_after_moves(
     sim: Archiving, tmp_path: Path, old: int, new: int, outage: bool

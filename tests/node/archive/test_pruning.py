@@ -92,7 +92,7 @@ async def test_a_node_that_has_not_reached_the_archive_ages_nothing(sim: Archivi
     assert second.date().steady - before < (sim.now - since + 1) * 1000
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @scene(window=WINDOW, nodes=1)
 async def test_nothing_expires_below_a_damaged_checkpoint(sim: Archiving) -> None:
     await sim.add(1, pause=20)
@@ -106,7 +106,7 @@ async def test_nothing_expires_below_a_damaged_checkpoint(sim: Archiving) -> Non
     assert sim.objects.keys().isdisjoint(values)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @scene(window=WINDOW, nodes=1)
 async def test_a_dropped_group_stays_for_a_window_after_its_drop(sim: Archiving) -> None:
     await sim.nodes[0].create_group("old", kind="notes")
@@ -184,7 +184,7 @@ class NoSnapshots(paxos.StateMachine):
         return self.items
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @scene(window=WINDOW, nodes=1, kinds={"plain": NoSnapshots})
 async def test_a_group_without_snapshots_keeps_only_its_own_values(sim: Archiving) -> None:
     plain = await sim.node(1).create_group("plain", kind="plain")
@@ -205,7 +205,7 @@ async def test_a_group_without_snapshots_keeps_only_its_own_values(sim: Archivin
     assert notes_in(sim.archive, "plain", factory=NoSnapshots) == [b"x"] * 6
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @scene(factory=NoSnapshots, window=WINDOW, nodes=1)
 async def test_a_folder_raises_no_alarm_that_cannot_end(sim: Archiving) -> None:
     sim.cluster.replicas[0].runtime.archiver._requests.is_folder = True

@@ -16,7 +16,7 @@ from paxos.offline.backups.archive_catalog import list_archive
 WINDOW, DAY = 28, 86400
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize(("nodes", "checks"), [(1, True), (3, True), (3, False)])
 def test_a_bucket_may_delete_what_is_two_windows_old(
     nodes: int, checks: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -169,7 +169,7 @@ async def test_a_forged_name_stops_no_node_and_shows_as_a_lag(sim: Archiving) ->
     assert sim.cluster.replicas[0].runtime.survey.archive_lag() > 4
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_an_archive_that_is_ahead_of_its_cluster_raises_the_alarm() -> None:
     """The same seed gives the same cluster, as if all its disks were set back to a snapshot."""
     with Archiving(nodes=1) as sim:

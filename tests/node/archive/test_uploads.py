@@ -59,7 +59,7 @@ async def test_each_moment_comes_back(sim: Archiving) -> None:
     assert not sim.alarms
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @scene()
 async def test_busy_groups_share_requests_and_idle_ones_make_none(sim: Archiving) -> None:
     def requests() -> int:

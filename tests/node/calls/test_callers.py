@@ -17,7 +17,7 @@ import pytest
 import paxos
 from banks import Bank
 from fake_node import Fake, told
-from marks import first_seeds, proofs
+from marks import first_seeds, long_cases
 from nodes import Cluster, Journal, book, run, until
 from paxos.errors import ValueTooLarge
 from paxos.group.calls._caller import Numbers
@@ -308,7 +308,7 @@ class OnOwnThread(Echo):
     own_thread = True
 
 
-@pytest.mark.parametrize("machine", [Echo, *proofs(OnOwnThread)])
+@pytest.mark.parametrize("machine", [Echo, *long_cases(OnOwnThread)])
 def test_threads_and_their_clients_get_their_own_results(tmp_path: Path, machine: type[Echo]) -> None:
     options: Any = {"node_id": 1, "cluster": book(1), "state_machine": machine, "tuning": paxos.Tuning(batch_values=8)}
     socket, values = f"unix:{tmp_path}/node.sock", [b"%d" % number for number in range(1100)]

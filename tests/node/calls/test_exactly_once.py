@@ -83,7 +83,7 @@ def test_a_key_stays_valid_after_a_change_of_leader(tmp_path: Path, machine: typ
     assert sorted(made.values for made in machine.made)[-1] == [b"a", b"b"]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.usefixtures("large_states")
 @pytest.mark.parametrize("how", ["log", "inline", "mirror"])
 def test_a_key_stays_valid_after_a_restart_of_all_nodes(tmp_path: Path, how: str) -> None:
@@ -120,7 +120,7 @@ def test_a_key_stays_valid_after_a_restart_of_all_nodes(tmp_path: Path, how: str
     asyncio.run(after())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.usefixtures("large_states")
 def test_a_mirror_continues_from_a_checkpoint_with_keys(tmp_path: Path) -> None:
     addresses = book(1)
@@ -269,7 +269,7 @@ def test_invalid_calls_raise_an_error(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_client_that_repeats_a_payment_pays_once() -> None:
     """docs/how-to/testing.md shows what goes wrong without keys."""
     total = 0

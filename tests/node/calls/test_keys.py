@@ -26,7 +26,7 @@ from replies import change_replies
 from support.alarm_causes import causes
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @simulate(Bank, seeds=10, tuning=paxos.Tuning(checkpoint_instances=30))
 async def test_each_key_counts_once_under_faults(world: SimCluster) -> None:
     async def deposit(key: str) -> int:

@@ -13,7 +13,7 @@ import pytest
 
 import paxos
 from failing import BUDGET_BYTES, LARGE, Bug, Failing, Sum, copied, fill, longest
-from marks import nightly, proofs
+from marks import long_cases, nightly
 from nodes import merged
 from paxos.errors import CheckpointFailed
 from paxos.group.checkpoints.maker import Maker
@@ -57,7 +57,7 @@ async def start_busy(sim: Failing) -> None:
     await sim.node(1).create_group("busy", kind="sum")
 
 
-@pytest.mark.parametrize("name", [*proofs(""), "idle"])
+@pytest.mark.parametrize("name", [*long_cases(""), "idle"])
 @pytest.mark.parametrize("code", [Sum, Unrestorable])
 def test_a_start_knows_the_checkpoint_of_an_idle_group(name: str, code: Any) -> None:
     """The log has kept the last instances of the checkpoint for other nodes. So it does not show the checkpoint."""
@@ -93,7 +93,9 @@ def test_a_group_that_has_moved_away_holds_no_log(restart: bool) -> None:
     play(story, tuning=paxos.Tuning(log_hold=1000))
 
 
-@pytest.mark.parametrize(("name", "code"), [("shop", Unsavable), *proofs(("", Unsavable), ("shop", ThreadUnsavable))])
+@pytest.mark.parametrize(
+    ("name", "code"), [("shop", Unsavable), *long_cases(("", Unsavable), ("shop", ThreadUnsavable))]
+)
 def test_a_failing_snapshot_costs_only_its_group(name: str, code: Any) -> None:
     """Rule 26. The values must survive in the files, and the group must stay within its share."""
 
@@ -320,7 +322,7 @@ def test_a_group_that_hangs_in_apply_loses_its_turn_for_the_mirror() -> None:
     play(story, Hanging, nodes=1, first=1)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_log_of_many_large_groups_stays_within_one_round_of_mirrors() -> None:
     """The groups write one budget while all of them make a checkpoint."""
 
@@ -370,7 +372,7 @@ def test_mirrors_that_hang_are_few() -> None:
     play(story, nodes=1, first=1)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("groups", [100, *nightly(1000)])
 def test_many_groups_under_writes_keep_the_log_within_twice_its_budget(groups: int) -> None:
     """The writes fill the budget in one second."""

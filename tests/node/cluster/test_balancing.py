@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from marks import proofs
+from marks import long_cases
 from paxos.group.members.busy_leaders import BusyLeaders
 from paxos.group.tasks.messages import Appointed, SpareMe
 from paxos.node.cluster import balancer as balancing
@@ -83,7 +83,7 @@ def test_the_offers_of_each_second(leaders: str, case: Any, expected: str, monke
 
 @pytest.mark.parametrize(
     ("nodes", "count", "loss", "spread", "most"),
-    [(9, 27, 0.3, 2, 27), *proofs((30, 90, 0.1, 2, 90), (30, 3000, 0, 40, 600))],
+    [(9, 27, 0.3, 2, 27), *long_cases((30, 90, 0.1, 2, 90), (30, 3000, 0, 40, 600))],
 )
 def test_the_balancers_of_many_nodes_come_to_rest(nodes: int, count: int, loss: float, spread: int, most: int) -> None:
     """The last three nodes lead nothing at first. All nodes act at once, and messages take a second or are lost."""

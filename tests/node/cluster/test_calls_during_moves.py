@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 import paxos
-from marks import proofs
+from marks import long_cases
 from paxos.recipes import Lock, run_on_leader
 from paxos.testing import Link, SimCluster
 
@@ -39,7 +39,7 @@ async def make_bank(sim: SimCluster) -> tuple[int, int, int]:
     return leader, second, third
 
 
-@pytest.mark.parametrize("seed", [5, 11, *proofs(*range(12, 30))])  # the first two showed the fault
+@pytest.mark.parametrize("seed", [5, 11, *long_cases(*range(12, 30))])  # the first two showed the fault
 def test_a_proposal_is_applied_once_although_its_node_leaves_and_returns(seed: int) -> None:
     async def story() -> None:
         leader, other, cut = await make_bank(sim)
@@ -97,7 +97,7 @@ async def move_under_load(sim: SimCluster) -> tuple[list[float], list[BaseExcept
     return latencies, errors, tokens, is_held
 
 
-@pytest.mark.parametrize("seed", [0, *proofs(*range(1, 10))])
+@pytest.mark.parametrize("seed", [0, *long_cases(*range(1, 10))])
 def test_a_change_of_the_voters_disturbs_no_caller(seed: int) -> None:
     """This is why a leader keeps its ballot across a change. An election would cost an unknown outcome, or the job."""
     with SimCluster(kinds={"account": Account}, nodes=4, seed=seed, links=LAN) as sim:

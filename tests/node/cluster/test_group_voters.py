@@ -351,7 +351,7 @@ async def test_only_a_group_that_is_given_up_loses_its_last_copy(sim: Sim, force
     await sim.until(lambda: sim.warned() == ["a", "b"], 70)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @simulated(3, 3)
 async def test_a_group_that_has_lost_its_majority_with_a_disk_says_so(sim: Sim) -> None:
     def lost() -> list[tuple[int, str | None]]:

@@ -255,7 +255,7 @@ def test_a_wiped_node_gets_all_groups_back(tmp_path: Path) -> None:
     run(tmp_path, story, kinds=KINDS)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_log_is_deleted_when_all_groups_have_checkpoints(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         group = await c.nodes[1].create_group("a", kind="journal", timeout=DEADLINE)
@@ -503,7 +503,7 @@ def test_an_observer_reads_and_proposes_in_all_groups(tmp_path: Path) -> None:
     run(tmp_path, story, kinds=KINDS)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_members_of_groups_follow_those_of_the_cluster(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         names = ["a", "b", "c"]

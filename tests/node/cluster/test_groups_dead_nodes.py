@@ -10,7 +10,7 @@ import pytest
 from calls import ask, finish, leader_of
 from campaign.callback import Callback
 from campaign.workload import Registers
-from marks import proofs
+from marks import long_cases
 from paxos.group.members.member_table import ChangeKind, Members
 from paxos.testing.cluster import Cluster
 
@@ -50,7 +50,7 @@ def remove_both(cluster: Cluster, first: list[object]) -> None:
 GROUPS = ["all", "124 125 123 123 123", "1234 1235", "124 1235 123 123", "1234 125 123 123"]
 
 
-@pytest.mark.parametrize("groups", [*GROUPS[:2], *proofs(*GROUPS[2:])])
+@pytest.mark.parametrize("groups", [*GROUPS[:2], *long_cases(*GROUPS[2:])])
 def test_two_dead_nodes_are_removed(cluster: Cluster, groups: str) -> None:
     make(cluster, groups)
     for replica in cluster.replicas[3:]:
@@ -58,7 +58,7 @@ def test_two_dead_nodes_are_removed(cluster: Cluster, groups: str) -> None:
     remove_both(cluster, ask(cluster, ChangeKind.REMOVE, 4))
 
 
-@pytest.mark.parametrize("groups", [GROUPS[1], *proofs(*GROUPS[2:])])
+@pytest.mark.parametrize("groups", [GROUPS[1], *long_cases(*GROUPS[2:])])
 def test_two_nodes_die_while_one_takes_the_place_of_the_other(cluster: Cluster, groups: str) -> None:
     make(cluster, groups)
     cluster.crash(cluster.replicas[3])

@@ -14,7 +14,7 @@ from calls import Call, leader_of
 from campaign.callback import Callback
 from campaign.runner import Outcome, Plan, run
 from campaign.workload import Registers
-from marks import nightly, proofs
+from marks import long_cases, nightly
 from paxos.alarm import Alarm
 from paxos.errors import NotAvailable, PaxosError
 from paxos.group.checkpoints.maker import Maker
@@ -24,7 +24,7 @@ from paxos.testing.faults import Fault, Faults
 from paxos.testing.simlinks import Link
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize(("first", "seeds"), [(0, 4), *nightly((100, 150))])
 def test_random_faults_violate_no_guarantee_of_any_group(first: int, seeds: int) -> None:
     total = Outcome()
@@ -398,7 +398,7 @@ def test_a_kind_that_raises_on_one_node_does_not_hold_its_log_back(small: Cluste
     assert small.run_until(lambda: small.level(group=group), 10)
 
 
-@pytest.mark.parametrize("first", [False, *proofs(True)])
+@pytest.mark.parametrize("first", [False, *long_cases(True)])
 def test_a_group_that_failed_everywhere_does_not_stop_the_others(small: Cluster, first: bool) -> None:
     """The log could not get shorter, until all disks were full. The values of the group must survive this."""
     Fussy.ill = {1, 2, 3}
@@ -548,7 +548,7 @@ def test_a_group_keeps_its_majority_if_a_voter_loses_its_log_while_another_leave
     write(cluster, group, b"after")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_first_values_of_a_new_group_meet_no_second_election(cluster: Cluster) -> None:
     """All nodes make the group at the same moment. If two of them stand for election, the first winner loses its values."""
     for replica in cluster.replicas:
@@ -623,7 +623,7 @@ def test_a_sleeping_leader_learns_that_it_was_replaced(cluster: Cluster, heals: 
     assert [replica.status(group).role for replica in cluster.replicas].count("leader") == 1
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("kind", [ChangeKind.REMOVE, ChangeKind.REPLACE])
 def test_the_first_group_keeps_its_majority_if_a_voter_leaves_at_the_same_moment(kind: ChangeKind) -> None:
     """Without groups, a change of the members does not wait for any. So try each delay between the two calls."""

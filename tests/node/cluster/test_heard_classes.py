@@ -14,7 +14,7 @@ import msgspec
 import pytest
 
 import paxos
-from marks import proofs
+from marks import long_cases
 from nodes import DEADLINE, Cluster, book, run, until
 from paxos.group.system import records as r
 from paxos.group.system.agreed import Agreed
@@ -259,7 +259,7 @@ def found(story: Any, classes: list[Any], seed: int) -> None:
         play(story, lambda: next(made)(), seed=seed)
 
 
-@pytest.mark.parametrize("seed", [*range(4), *proofs(*range(4, 20))])
+@pytest.mark.parametrize("seed", [*range(4), *long_cases(*range(4, 20))])
 @pytest.mark.parametrize("other", [Unfit, Raw])
 def test_a_new_cluster_with_two_schemas_applies_the_values_of_one(other: Any, seed: int) -> None:
     async def story(world: SimCluster) -> None:
@@ -379,7 +379,7 @@ def test_the_function_of_a_kind_is_called_once_for_each_group(tmp_path: Path) ->
 # -- the first appearance
 
 
-@pytest.mark.parametrize("kind", ["", *proofs("shop")])
+@pytest.mark.parametrize("kind", ["", *long_cases("shop")])
 def test_a_new_class_needs_the_names_of_the_class_that_most_members_run(kind: str) -> None:
     async def story(world: SimCluster) -> None:
         async def deploy(code: type[Shop], *nodes: int) -> None:
@@ -544,7 +544,7 @@ def test_a_command_that_comes_too_late_leaves_its_key_unused() -> None:
     play(story, nodes=1)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 def test_calls_during_a_deployment_are_applied_once_or_leave_their_keys_unused(seed: int) -> None:
     async def call(node: paxos.Node, key: str, command: Any) -> str | None:
@@ -582,7 +582,7 @@ def test_old_classes_are_kept_within_bounds_or_while_a_member_has_them() -> None
 # -- kinds
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @simulate(Shop, seeds=3, kinds={"shop": Shop}, tuning=paxos.Tuning(checkpoint_instances=40))
 async def test_groups_follow_a_deployment_under_faults(world: SimCluster) -> None:
     """The simulator compares all results. A group that waits for its schema must lose no value, and apply none twice."""
@@ -643,7 +643,7 @@ def test_the_function_of_a_kind_must_make_the_same_classes(tmp_path: Path) -> No
             node.create_group("b", kind="shop", timeout=DEADLINE).execute(Shop.add(1), timeout=DEADLINE)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("between", [0, 20_000])
 @pytest.mark.parametrize("drops", [False, True])
 def test_a_replay_raises_no_alarm_for_a_dropped_group_whose_kind_took_bytes(drops: bool, between: int) -> None:
@@ -680,7 +680,7 @@ def test_a_node_that_has_missed_the_first_group_of_a_kind_stops_only_this_kind()
     play(story, kinds={"shop": Raw, "raw": Raw})
 
 
-@pytest.mark.parametrize("through", ["log", *proofs("checkpoint")])
+@pytest.mark.parametrize("through", ["log", *long_cases("checkpoint")])
 def test_a_group_may_be_ahead_of_the_first_group(through: str) -> None:
     async def story(world: SimCluster) -> None:
         await world.node(1).create_group("a", kind="shop")

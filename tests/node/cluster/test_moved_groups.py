@@ -15,7 +15,7 @@ import paxos
 from archives import Archiving, Notes, notes_in, scene
 from disk_machines import Table, ThreadTable
 from failing import Failing, Fussy, Sum, fill
-from marks import nightly, proofs
+from marks import long_cases, nightly
 from nodes import DEADLINE, Cluster, run, until
 from paxos.cli import main
 from paxos.group.applying.fetcher import Fetcher
@@ -146,7 +146,7 @@ def test_a_member_with_an_old_table_of_groups_deletes_nothing() -> None:
     play(story, nodes=3)
 
 
-@pytest.mark.parametrize("history", ["runs", "restarts", *proofs("missed the move")])
+@pytest.mark.parametrize("history", ["runs", "restarts", *long_cases("missed the move")])
 def test_a_returning_node_votes_only_with_a_checkpoint(history: str) -> None:
     async def story(sim: Moving) -> None:
         await sim.begin(1, 2, 3)
@@ -204,7 +204,7 @@ def test_a_group_moves_onward_while_its_old_node_is_down() -> None:
     play(story)
 
 
-@pytest.mark.parametrize("nodes", [4, *proofs(7)])
+@pytest.mark.parametrize("nodes", [4, *long_cases(7)])
 def test_a_group_of_all_nodes_leaves_voters_and_an_observer(nodes: int) -> None:
     async def story(sim: Moving) -> None:
         await sim.node(1).admin.add(nodes, f"node{nodes}:7101", observer=True)
@@ -218,7 +218,7 @@ def test_a_group_of_all_nodes_leaves_voters_and_an_observer(nodes: int) -> None:
     play(story, nodes=nodes, first=nodes - 1)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_file_of_skipped_values_stays() -> None:
     async def story(sim: Moving) -> None:
         await sim.begin(1, 2, 3)
@@ -232,7 +232,7 @@ def test_the_file_of_skipped_values_stays() -> None:
 
 
 @pytest.mark.parametrize("returning", [False, True])
-@pytest.mark.parametrize("step", [*proofs(1, 3), *nightly(0, 2, *range(4, 20))])
+@pytest.mark.parametrize("step", [*long_cases(1, 3), *nightly(0, 2, *range(4, 20))])
 def test_a_loss_of_power_at_each_step(step: int, returning: bool) -> None:
     async def story(sim: Moving) -> None:
         await sim.begin(1, 2, 3)
@@ -255,7 +255,7 @@ def test_a_loss_of_power_at_each_step(step: int, returning: bool) -> None:
     play(story, Table, nodes=3, seed=step)
 
 
-@pytest.mark.parametrize("seed", [*proofs(1), *nightly(0, *range(2, 24))])
+@pytest.mark.parametrize("seed", [*long_cases(1), *nightly(0, *range(2, 24))])
 def test_moves_there_and_back_under_faults(seed: int) -> None:
     async def story(sim: Moving) -> None:
         async def somewhere(call: Callable[[paxos.Node], Awaitable[object]]) -> bool:
@@ -283,7 +283,7 @@ def test_moves_there_and_back_under_faults(seed: int) -> None:
     play(story, code, nodes=5, seed=seed, faults="crash,partition,loss", seconds=90, tuning=tuning)
 
 
-@pytest.mark.parametrize("count", [*proofs(120), *nightly(2000)])
+@pytest.mark.parametrize("count", [*long_cases(120), *nightly(2000)])
 def test_many_groups_leave_at_once(count: int) -> None:
     async def story(sim: Moving) -> None:
         names, old = [f"shop{number}" for number in range(count)], sim.cluster.replicas[0]
@@ -318,7 +318,7 @@ async def test_the_state_stays_until_the_archive_has_its_values(sim: Archiving) 
     assert notes_in(sim.archive, "far", instance) == [1, 2]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_offline_tools_know_a_freed_group(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async def story(c: Cluster) -> None:
         group, old = await c.nodes[1].create_group("shop", kind="sum", timeout=DEADLINE), tmp_path / "1"

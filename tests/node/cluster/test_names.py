@@ -14,7 +14,7 @@ import pytest
 import paxos
 from failing import Sum
 from handles import leads
-from marks import proofs
+from marks import long_cases
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.records import BeginDrop, CreateGroup, DropGroup, KnownKinds
@@ -84,7 +84,7 @@ async def works(group: paxos.Group, kind: str = "account") -> list[object]:
     return results
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_name_is_not_free_while_cut_off_nodes_can_use_its_group() -> None:
     async def story(sim: SimCluster) -> None:
         old = await shop_on_3_to_5(sim)
@@ -143,7 +143,7 @@ def test_a_late_record_does_not_drop_a_new_group() -> None:
     assert (list(table.rows), table.dropping) == ([2], {})
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_forced_drop_needs_no_node_of_the_group() -> None:
     async def story(sim: SimCluster) -> None:
         await sim.node(3).create_group("shop", kind="account", voters=[3])
@@ -158,7 +158,7 @@ def test_a_forced_drop_needs_no_node_of_the_group() -> None:
     simulate(story)
 
 
-@pytest.mark.parametrize("log_is_cut", [False, *proofs(True)])
+@pytest.mark.parametrize("log_is_cut", [False, *long_cases(True)])
 def test_a_group_that_has_failed_on_all_nodes_is_dropped_without_force(log_is_cut: bool) -> None:
     async def story(sim: SimCluster) -> None:
         sim.cluster.may_raise = (ZeroDivisionError,)

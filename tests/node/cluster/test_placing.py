@@ -159,7 +159,7 @@ async def test_a_vacancy_is_filled_in_its_zone(sim: Zoned) -> None:
     assert await sim.admin.rebalance() == []
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @zoned("abc", "cab")
 async def test_a_rebalancing_stops_with_its_caller_and_can_be_repeated(sim: Zoned) -> None:
     await sim.admin.set_replicas(3)
@@ -361,7 +361,7 @@ def test_databases_and_the_redis_service_need_all_nodes() -> None:
     assert [*map(kinds.needs_all_nodes, "abcd")] == [True, True, True, False]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.nightly
 @pytest.mark.timeout(1200)
 @zoned("abc" * 9, "abc", log_budget=64 << 20)

@@ -245,7 +245,7 @@ def test_a_tick_costs_idle_groups_nothing() -> None:
     assert turns(runtime, 3) == [0, 1]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_busy_groups_do_not_keep_others_from_being_compared() -> None:
     """A node compares the values of some groups in a second. It began with the same groups each time."""
     engine = Other()

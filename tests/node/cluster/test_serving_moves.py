@@ -12,7 +12,7 @@ import pytest
 
 import paxos
 from failing import Failing, Sum, no_machine
-from marks import proofs
+from marks import long_cases
 from paxos.testing import Link
 
 LONGEST_WAIT_SECONDS = 2
@@ -39,7 +39,7 @@ async def repeat(call: Callable[[], Awaitable[Any]], move: asyncio.Future[Any]) 
 
 @pytest.mark.parametrize(
     ("old", "new"),
-    [([1], [2]), *proofs(([1, 2, 3], [4, 5, 6]), ([1, 2, 3, 4, 5], [3, 4, 5]))],
+    [([1], [2]), *long_cases(([1, 2, 3], [4, 5, 6]), ([1, 2, 3, 4, 5], [3, 4, 5]))],
 )
 def test_each_call_gets_its_outcome_soon(old: list[int], new: list[int]) -> None:
     async def story(sim: Failing) -> None:
@@ -77,7 +77,7 @@ def test_a_far_voter_says_at_once_that_it_will_hear_no_result() -> None:
     play(story, [1, 2, 3], 3, links=dict.fromkeys([(1, 2), (1, 3)], Link(round_trip=0.2)), seed=1)
 
 
-@pytest.mark.parametrize("fault", ["broken", *proofs("down")])
+@pytest.mark.parametrize("fault", ["broken", *long_cases("down")])
 def test_the_old_voters_serve_while_the_new_nodes_fail(fault: str) -> None:
     async def story(sim: Failing) -> None:
         for node in 4, 5:

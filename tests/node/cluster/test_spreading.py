@@ -17,7 +17,7 @@ from banks import Bank
 from calls import leader_of
 from campaign.callback import Callback
 from campaign.workload import Registers
-from marks import nightly, proofs
+from marks import long_cases, nightly
 from paxos.group.leader_calls import hand_over
 from paxos.node.cluster.leader_scores import LeaderScores
 from paxos.node.status.overview import take_overview
@@ -54,7 +54,7 @@ def test_groups_stay_at_the_node_with_the_highest_priority() -> None:
         assert (led(cluster, groups), len(cluster.leaders)) == ({2: 6}, before)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_busy_groups_spread_and_then_stay() -> None:
     with cluster_of() as cluster:
         groups = make(cluster, 9)
@@ -82,7 +82,7 @@ def test_a_node_hands_over_all_groups_and_gets_none_for_a_minute() -> None:
         assert led(cluster, groups) == {1: 2, 2: 2, 3: 2}
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_new_disk_gets_its_votes_in_endangered_groups_first_and_dead_groups_delay_nothing() -> None:
     with cluster_of(nodes=5) as cluster:
         make(cluster, 10, 1, 2)  # these lose their majority
@@ -122,7 +122,7 @@ def triples(cluster: Cluster, *steps: tuple[int, int]) -> list[int]:
     return [row.id for row in rows]
 
 
-@pytest.mark.parametrize("nodes", [*proofs(9), *nightly(30)])
+@pytest.mark.parametrize("nodes", [*long_cases(9), *nightly(30)])
 def test_leaders_spread_although_no_two_groups_have_the_same_voters(nodes: int) -> None:
     with cluster_of(nodes=nodes) as cluster:
         groups = triples(cluster, (1, 2), (1, 4), (2, 5))
@@ -133,7 +133,7 @@ def test_leaders_spread_although_no_two_groups_have_the_same_voters(nodes: int) 
         assert len(cluster.leaders) == before
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_busy_groups_with_different_voters_spread_but_avoid_a_low_priority() -> None:
     with cluster_of(nodes=7, own={7: {"priority": 0}}) as cluster:
         groups = triples(cluster, (1, 2), (1, 3), (2, 4))
@@ -209,7 +209,7 @@ def test_only_a_disk_that_stays_slow_loses_the_leadership() -> None:
         assert leader_of(cluster).id != 1
 
 
-@pytest.mark.parametrize("seconds", [150, *proofs(600)])
+@pytest.mark.parametrize("seconds", [150, *long_cases(600)])
 def test_a_slowness_that_follows_the_leader_does_not_chase_it_around(seconds: int) -> None:
     with cluster_of(links=Link()) as cluster:
         elect(cluster, 1)
@@ -257,7 +257,7 @@ def test_nodes_in_a_lan_ask_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     receive.assert_not_called()
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize(("link", "ms", "size"), [(Link(), 30, 1), (Link(round_trip=0.002, rate=100_000), 1, 4000)])
 def test_the_leader_stays_among_equal_nodes_under_full_load(link: Link, ms: int, size: int) -> None:
     with cluster_of(links=link) as cluster:

@@ -74,7 +74,7 @@ async def test_a_rolling_change_of_numbered_rules_keeps_all_nodes_equal(world: S
     await roll(world)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.nightly
 @simulate(Sum, seeds=range(100, 200), tuning=paxos.Tuning(checkpoint_instances=40))
 async def test_a_hundred_rolling_changes(world: SimCluster) -> None:

@@ -117,7 +117,7 @@ def test_the_memory_of_the_redis_service() -> None:
         sim.run(story())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_metrics_have_the_inodes_and_each_group_near_a_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

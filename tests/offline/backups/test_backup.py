@@ -71,7 +71,7 @@ def state(node: paxos.SyncNode) -> dict[str, list[bytes]]:
     return {name: group.read(None, timeout=DEADLINE) for name, group in groups.items()}
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_backup_under_writes_is_restored_with_equal_state(tmp_path: Path) -> None:
     acknowledged: dict[str, int] = {}
     stop = threading.Event()
@@ -172,7 +172,7 @@ def test_groups_on_other_nodes_are_never_left_out_silently(tmp_path: Path) -> No
         assert state(node) == {"": [b"newer"], "on 1": [b"1"], "on 2": [b"2"]}
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_backup_from_before_a_move_does_not_fill_in_for_a_missing_one(tmp_path: Path) -> None:
     before, during, there, new = (tmp_path / name for name in ("before", "during", "there", "new"))
     with running(tmp_path / "old", 2) as (one, two):

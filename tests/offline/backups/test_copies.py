@@ -102,7 +102,7 @@ def test_a_copy_waits_for_its_operator(tmp_path: Path, capsys: pytest.CaptureFix
     asyncio.run(run())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @story
 async def test_a_paused_database_frees_its_write_lock_and_a_queue_waits(tmp_path: Path) -> None:
     async with opened(tmp_path, "old") as node:

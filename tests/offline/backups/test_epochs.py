@@ -165,7 +165,7 @@ def test_an_epoch_counts_milliseconds() -> None:
     assert epoch_at(1_800_000_000_001_000_000) - epoch_at(1_800_000_000_000_000_000) == 1
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.usefixtures("large_states")
 def test_a_mirror_begins_with_the_first_epoch_of_its_group(tmp_path: Path) -> None:
     options: Any = {"node_id": 1, "cluster": {1: f"127.0.0.1:{free_port()}"}, "kinds": {"journal": EpochJournal}}

@@ -86,7 +86,7 @@ def test_a_restored_group_survives_restarts_backups_and_recoveries(
             assert found == ({} if folder == "a" else {"new": 8})
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_stopped_node_of_another_cluster_gives_each_kind_of_state(tmp_path: Path) -> None:
     with running(tmp_path / "a") as node:
         groups = {kind: node.create_group(kind, kind=kind, timeout=DEADLINE) for kind in KINDS}
@@ -105,7 +105,7 @@ def test_a_stopped_node_of_another_cluster_gives_each_kind_of_state(tmp_path: Pa
         assert {kind: node.group(kind).read(query, timeout=DEADLINE) for kind, query in queries.items()} == states
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_node_that_has_missed_the_seed_gives_no_empty_group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def meanwhile(what: str, done: int, of: int) -> None:
         if what == "sending the checkpoint" and done == 1:
@@ -138,7 +138,7 @@ def test_a_node_that_has_missed_the_seed_gives_no_empty_group(tmp_path: Path, mo
             assert nodes[-1].group("new").read(None, timeout=DEADLINE) == [b"row"]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_command_brings_back_deleted_rows(tmp_path: Path) -> None:
     rows = [(os.urandom(100_000),) for _ in range(40)]
     with SqlNodes(tmp_path, "--set=databases=shop") as nodes, paxos.connect_sync(nodes.address(1)) as client:

@@ -13,7 +13,7 @@ import paxos
 from banks import Bank, FeeBank
 from campaign.brought_back import call, newest_checkpoint
 from failing import knowing
-from marks import proofs
+from marks import long_cases
 from paxos.errors import ChangeRefused, ConfigError, NotAvailable, PaxosError
 from paxos.group.applying.fetcher import Fetcher
 from paxos.group.life_cycle.group_state import GroupState
@@ -199,7 +199,7 @@ def test_a_late_node_never_shows_the_empty_state(world: World, late: int) -> Non
     world.run(main())
 
 
-@pytest.mark.parametrize("cut_off", [False, *proofs(True)])
+@pytest.mark.parametrize("cut_off", [False, *long_cases(True)])
 def test_the_empty_group_may_have_a_lease_when_the_seed_arrives(world: World, cut_off: bool) -> None:
     async def lease() -> None:
         await world.sleep(0.2)
@@ -257,7 +257,7 @@ def test_a_removal_waits_for_the_restore(world: World, monkeypatch: pytest.Monke
     world.run(main())
 
 
-@pytest.mark.parametrize("step", ["SEEDPIECE", *proofs("BEGINRESTORE", "SEEDMANIFEST", "ENDRESTORE")])
+@pytest.mark.parametrize("step", ["SEEDPIECE", *long_cases("BEGINRESTORE", "SEEDMANIFEST", "ENDRESTORE")])
 def test_an_interrupt_drops_the_group(world: World, step: str) -> None:
     async def interrupt() -> None:
         task = asyncio.current_task()
@@ -296,7 +296,7 @@ def test_an_old_state_gets_the_class_of_the_nodes(world: World) -> None:
     world.run(main())
 
 
-@pytest.mark.parametrize("when", ["BEGINRESTORE", *proofs("SEEDPIECE", "ENDRESTORE")])
+@pytest.mark.parametrize("when", ["BEGINRESTORE", *long_cases("SEEDPIECE", "ENDRESTORE")])
 def test_a_class_may_appear_during_the_restore(world: World, when: str) -> None:
     async def deploy() -> None:
         await world.deploy(3, kinds={"bank": FeeBank, "interest": Interest})
@@ -372,7 +372,7 @@ def test_a_state_of_bytes_gets_the_version_in_force(world: World) -> None:
     world.run(main())
 
 
-@pytest.mark.parametrize("deploy_first", [False, *proofs(True)])
+@pytest.mark.parametrize("deploy_first", [False, *long_cases(True)])
 def test_a_copy_of_the_first_group_follows_its_code(world: World, deploy_first: bool) -> None:
     async def main() -> None:
         source = await world.source("")
@@ -405,7 +405,7 @@ def test_another_kind_needs_the_code_of_the_first_group(world: World) -> None:
     world.run(main())
 
 
-@pytest.mark.parametrize("seeds", [range(2), *proofs(range(2, 60))])
+@pytest.mark.parametrize("seeds", [range(2), *long_cases(range(2, 60))])
 def test_crashes_at_any_step(seeds: range) -> None:
     for seed in seeds:
         with World(seed, [3, 3, 1, 5][seed % 4]) as world:

@@ -59,7 +59,7 @@ def lose_and_copy(node: paxos.SyncNode, path: Path) -> None:
         restore_group(source, Seats, "old", at=f"unix:{path}/s")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_class_gets_its_rows_back_without_kinds(tmp_path: Path) -> None:
     with opened(tmp_path) as node:
         lose_and_copy(node, tmp_path)
@@ -111,7 +111,7 @@ def test_a_copy_runs_no_restore_that_might_reach_the_live_state(tmp_path: Path) 
         assert Shared.data == b"later"
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_only_the_lost_keys_come_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def is_serving() -> bool:
         try:

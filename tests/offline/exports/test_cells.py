@@ -254,7 +254,7 @@ def imported(path: Path, owner: Any, *names: str) -> tuple[Any, Any]:
     return REFUSED, REFUSED
 
 
-@pytest.mark.parametrize("seeds", [1, pytest.param(10, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("seeds", [1, pytest.param(10, marks=pytest.mark.long)])
 @pytest.mark.parametrize("suffix", FORMATS)
 @pytest.mark.parametrize("draw", [numbers, times, texts, members, containers])
 def test_a_cell_is_exact_or_refused(

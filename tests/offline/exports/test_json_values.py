@@ -175,7 +175,7 @@ def test_keys_come_back() -> None:
         round_trip(owner_of(None, hint)(), None, key)
 
 
-@pytest.mark.parametrize("seeds", [2, pytest.param(40, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("seeds", [2, pytest.param(40, marks=pytest.mark.long)])
 def test_drawn_values_come_back_and_run_no_code(seeds: int) -> None:
     for dice in map(Random, range(seeds)):
         drawn = Drawn(dice, STYLES)

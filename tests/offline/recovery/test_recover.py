@@ -27,7 +27,7 @@ from leftovers import (
     segment,
     value,
 )
-from marks import proofs
+from marks import long_cases
 from paxos import ConfigError, StorageError
 from paxos.cli import main
 from paxos.errors import DamagedLog, DirectoryInUse, RecoveryRefused
@@ -558,7 +558,7 @@ def stopping(after: int, error: type[BaseException]) -> tuple[Any, list[int]]:
     return progress, calls
 
 
-@pytest.mark.parametrize("error", [KeyboardInterrupt, *proofs(_Stop, OSError)])
+@pytest.mark.parametrize("error", [KeyboardInterrupt, *long_cases(_Stop, OSError)])
 def test_an_interrupted_recovery_leaves_no_files(tmp_path: Path, error: type[BaseException]) -> None:
     old = with_checkpoints(tmp_path)
     before = digest(tmp_path)

@@ -216,7 +216,7 @@ def test_values_before_the_damage_are_recovered(tmp_path: Path) -> None:
     asyncio.run(story())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_killed_service_is_recovered_by_the_command(make_cluster: MakeCluster, tmp_path: Path) -> None:
     """All nodes of a service die at once, and two of three are lost. The recovered cluster serves all acknowledged
@@ -279,7 +279,7 @@ def recovered(path: Path) -> None:
     asyncio.run(story())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_recovery_onto_a_full_disk_leaves_no_files(left: Path, tmp_path: Path, shim_library: Path) -> None:
     full, place = tmp_path / "full", tmp_path / "place"
@@ -297,7 +297,7 @@ def test_a_recovery_onto_a_full_disk_leaves_no_files(left: Path, tmp_path: Path,
     recovered(place / "new")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.mounts
 @pytest.mark.processes
 @pytest.mark.parametrize("room", ["256k", "640k"])
@@ -332,7 +332,7 @@ with Recovery([sys.argv[1]]) as recovery:
 """
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_killed_recovery_can_be_run_again(left: Path, tmp_path: Path) -> None:
     before = digest(tmp_path / "old")

@@ -58,7 +58,7 @@ async def everywhere(cluster: Cluster, name: str, expected: list[bytes], nodes: 
     await until(there, f"the nodes {nodes} have the values of group {name}")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_new_cluster_has_all_groups_with_their_values(tmp_path: Path) -> None:
     async def live(c: Cluster) -> None:
         for name, voters in (("saved", None), ("logged", None), ("gone", None), ("pair", [1, 2])):
@@ -134,7 +134,7 @@ def test_a_group_in_a_smaller_cluster_still_wants_its_voters(tmp_path: Path) -> 
     asyncio.run(again())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["restore", "recover"])
 def test_groups_get_their_voters_back_when_a_smaller_cluster_grows(tmp_path: Path, how: str) -> None:
     """The new cluster has other node ids, and restarts between the steps. In the end it does without its first node."""

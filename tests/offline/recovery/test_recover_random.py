@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from leftovers import ALPHA, NOOP, Ballot, Data, Leftovers, flip, value
-from marks import proofs
+from marks import long_cases
 from paxos.offline import Recovery, make_cluster
 from paxos.offline.stopped_node import StoppedNode
 
@@ -210,7 +210,7 @@ def check(story: Story, path: Path, seen: Counter[str]) -> None:
         seen["proven by a majority of logs"] += 1
 
 
-@pytest.mark.parametrize("part", [0, *proofs(*range(1, PARTS))])
+@pytest.mark.parametrize("part", [0, *long_cases(*range(1, PARTS))])
 def test_the_report_is_true_for_random_histories(tmp_path: Path, part: int) -> None:
     seen: Counter[str] = Counter()
     for seed in range(part, SEEDS, PARTS):

@@ -14,7 +14,7 @@ from leftovers import ALPHA, Leftovers, OldLog, analyze, flip, refused, segment,
 from paxos.cli import main
 from paxos.offline.log_records import membership_fields
 from paxos.offline.stopped_node import StoppedNode
-from proof._bare_core import Core
+from verification._bare_core import Core
 
 
 def damage_end(log: OldLog) -> None:

@@ -17,7 +17,7 @@ import pytest
 
 import paxos
 from fake_node import Fake, done, hang_up
-from marks import proofs
+from marks import long_cases
 from nodes import DEADLINE, Journal, book, story, until
 from paxos.errors import ValueTooLarge
 from paxos.group.tasks.completion import ThreadFuture
@@ -383,7 +383,7 @@ def test_a_refused_proposal_is_tried_at_the_next_node(error: bytes, tmp_path: Pa
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("write", ["propose", *proofs("execute", "with a key", "execute_many")])
+@pytest.mark.parametrize("write", ["propose", *long_cases("execute", "with a key", "execute_many")])
 @story
 async def test_a_client_leaves_a_node_whose_disk_is_full(write: str, tmp_path: Path) -> None:
     cluster = book(2)

@@ -248,7 +248,7 @@ assert client.read(Counter.total("a")) == 20
 """
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.parametrize("program", [PATCH + HEAD + PATCHED, HEAD + PRELOADED], ids=["patched", "preloaded"])
 def test_a_client_works_under_gevent_and_a_node_is_refused(program: str, address: str, tmp_path: Path) -> None:

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 import paxos
-from marks import proofs
+from marks import long_cases
 from nodes import DEADLINE, PATIENT, SMALL, book, until
 from paxos.group.backups.backup_file import save_backup
 
@@ -362,7 +362,7 @@ CASES = [(face, named) for face in FACES for named in (False, True)]
 SHORT = paxos.SyncClient, True
 
 
-@pytest.mark.parametrize(("face", "named"), [SHORT, *proofs(*[case for case in CASES if case != SHORT])])
+@pytest.mark.parametrize(("face", "named"), [SHORT, *long_cases(*[case for case in CASES if case != SHORT])])
 def test_nodes_and_clients_have_the_same_outcomes(face: type, named: bool) -> None:
     script, model = played(face, named), played(paxos.Node, named)
     assert methods(face) == methods(paxos.Node)

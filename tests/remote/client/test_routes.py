@@ -47,7 +47,7 @@ def simulate(main: Callable[[SimCluster[Any]], Awaitable[None]], nodes: int = 7)
         cluster.run(main(cluster))
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_no_call_fails_while_all_voters_change() -> None:
     async def main(cluster: SimCluster[Any]) -> None:
         client = await cluster.connect(1)
@@ -142,7 +142,7 @@ def test_a_name_leads_to_its_new_group_and_each_wait_ends() -> None:
     simulate(main, nodes=3)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_busy_client_finds_the_leader_and_outlives_its_given_node() -> None:
     async def main(cluster: SimCluster[Any]) -> None:
         group = await (await cluster.connect(1)).create_group("a", kind="till", voters=[2, 3, 4])
@@ -163,7 +163,7 @@ def test_a_busy_client_finds_the_leader_and_outlives_its_given_node() -> None:
     simulate(main, nodes=5)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_nodes_that_fall_silent_together_cost_one_timeout() -> None:
     async def main(cluster: SimCluster[Any]) -> None:
         client, groups = await cluster.connect(1), []
@@ -241,7 +241,7 @@ def test_a_node_that_waits_for_a_group_sends_its_clients_on() -> None:
     simulate(main, nodes=3)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_lock_and_its_waiter_follow_a_move() -> None:
     async def main(cluster: SimCluster[Any]) -> None:
         client = await cluster.connect(1)
@@ -281,7 +281,7 @@ async def two_nodes(cluster: Cluster, **access: Any) -> list[str]:
     return addresses
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @story
 async def test_only_the_expected_node_gets_the_password(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, Till, 2, limits={})
@@ -306,7 +306,7 @@ async def test_only_the_expected_node_gets_the_password(tmp_path: Path) -> None:
         await cluster.stop()
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @story
 async def test_threads_get_a_direct_connection_to_a_learned_node(tmp_path: Path) -> None:
     def work(address: str) -> None:

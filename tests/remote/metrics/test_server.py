@@ -188,13 +188,13 @@ assert os.wait()[1] == 0
 """
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_forked_child_does_not_keep_the_port(tmp_path: Path) -> None:
     subprocess.run([sys.executable, "-c", FORKS, tmp_path, *book(2).values()], check=True, timeout=2 * DEADLINE)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_paxos_serve_reports_a_disk_that_hangs(tmp_path: Path, at: str, shim_library: Path) -> None:
     peer, resp = book(2).values()

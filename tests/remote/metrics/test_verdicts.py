@@ -16,7 +16,7 @@ import pytest
 from msgspec.structs import replace
 
 import paxos
-from marks import proofs
+from marks import long_cases
 from paxos.alarm import HELP
 from paxos.group.tasks.messages import AlarmFact, AskFacts, LinkFact
 from paxos.metrics import Collector
@@ -115,7 +115,7 @@ def watch(story: Callable[[Watched], Awaitable[None]]) -> None:
         sim.run(main())
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_each_kind_of_alarm_is_exported_while_it_is_active() -> None:
     async def story(watched: Watched) -> None:
         watched.sim.set_clock(1, 100)  # otherwise the overview would end the alarm clock-wrong
@@ -160,7 +160,7 @@ REASONS: dict[str, Callable[[Watched], object]] = {
 }
 
 
-@pytest.mark.parametrize("reason", [*[*REASONS][:1], *proofs(*[*REASONS][1:])])
+@pytest.mark.parametrize("reason", [*[*REASONS][:1], *long_cases(*[*REASONS][1:])])
 def test_the_cluster_is_not_healthy_for_as_long_as_status_has_a_problem(reason: str) -> None:
     async def story(watched: Watched) -> None:
         if inspect.isawaitable(begun := REASONS[reason](watched)):
@@ -178,7 +178,7 @@ def test_the_cluster_is_not_healthy_for_as_long_as_status_has_a_problem(reason: 
     watch(story)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_an_alarm_of_another_node_makes_the_cluster_unhealthy_but_is_not_exported_twice() -> None:
     async def story(watched: Watched) -> None:
         watched.runtime(2).first.alarms.sound("mirror-differs", "this lasts until a restart")
@@ -188,7 +188,7 @@ def test_an_alarm_of_another_node_makes_the_cluster_unhealthy_but_is_not_exporte
     watch(story)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_alarm_about_a_report_that_keeps_raising_lasts() -> None:
     async def story(watched: Watched) -> None:
         watched.patch.setattr(watched.sim.machine(1), "report", lambda: 1 / 0)
@@ -213,7 +213,7 @@ def test_one_cause_in_many_groups_hides_no_active_alarm() -> None:
     watch(story)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_the_alarm_of_a_full_database_outlasts_a_restart_and_ends_when_there_is_room(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

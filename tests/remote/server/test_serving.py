@@ -199,7 +199,7 @@ os._exit(0)
 """
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_forked_child_does_not_keep_the_node_of_a_dead_parent(tmp_path: Path) -> None:
     (tmp_path / "remote_fork.py").write_text(

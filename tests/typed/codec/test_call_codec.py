@@ -35,7 +35,7 @@ from typing_extensions import TypeAliasType, override
 
 import paxos
 from lone_leader import LoneLeader
-from marks import nightly, proofs
+from marks import long_cases, nightly
 from paxos.machine.calls import fingerprints
 from paxos.recipes import Dict
 from paxos.testing import SimCluster
@@ -310,7 +310,7 @@ def test_a_recipe_takes_no_factory() -> None:
 
 
 @pytest.mark.parametrize("kind", [Box, Validating])
-@pytest.mark.parametrize("count", [9, *proofs(700_000)], ids=["small", "large"])
+@pytest.mark.parametrize("count", [9, *long_cases(700_000)], ids=["small", "large"])
 def test_no_way_leads_forged_bytes_into_the_log(kind: type[Box], count: int) -> None:
     good, data = kind.put(1), b"put(value)" + repeated_text(count)
     query = paxos.Query(kind.has(1).method, b"has(value)" + repeated_text(count))
@@ -448,7 +448,7 @@ def memory_for(box: Box, data: bytes) -> int:
         tracemalloc.stop()
 
 
-@pytest.mark.parametrize("name", ["a wrong type", *proofs("backtracking", "ranges", *HOSTILE), *nightly(*LONG)])
+@pytest.mark.parametrize("name", ["a wrong type", *long_cases("backtracking", "ranges", *HOSTILE), *nightly(*LONG)])
 def test_four_times_the_bytes_cost_at_most_six_times_as_much(name: str) -> None:
     """Other work on the machine can only add processor time. So the test repeats until the lowest times meet the goal.
 

@@ -84,7 +84,7 @@ def expect_stable_bytes(box: Any) -> None:
     assert again == data
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @rounds(40, 200)
 def test_a_restored_copy_and_a_live_one_take_the_same_commands(examples: int) -> None:
     @drawing(examples)
@@ -113,7 +113,7 @@ def test_a_restored_copy_and_a_live_one_take_the_same_commands(examples: int) ->
     holds()
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @rounds(40, 200)
 def test_arguments_and_results_arrive_exactly(examples: int) -> None:
     @drawing(examples)
@@ -275,7 +275,7 @@ def summaries() -> list[object]:
     return [*found, box.digest()]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_checksums_and_calls_do_not_depend_on_the_hash_seed() -> None:
     program = f"import runpy; print(runpy.run_path({__file__!r}, run_name='other')['summaries']())"

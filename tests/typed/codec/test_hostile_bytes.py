@@ -381,7 +381,7 @@ def attack(seed: int, inputs: int) -> None:
                 raise
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @rounds(3, 40)
 def test_mutated_bytes_raise_only_the_documented_errors(examples: int) -> None:
     for seed in range(examples):

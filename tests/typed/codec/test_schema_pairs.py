@@ -332,7 +332,7 @@ def for_each_change(examples: int, test: Any) -> None:
     holds()
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @rounds(30, 300)
 def test_nodes_of_two_releases_stay_equal(examples: int) -> None:
     def test(old_plan: Plan, new_plan: Plan, name: str, dice: Random) -> None:

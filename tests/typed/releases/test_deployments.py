@@ -17,7 +17,7 @@ import pytest
 import paxos
 from commands import printed
 from failing import Failing, Sum, copied, fill
-from marks import proofs
+from marks import long_cases
 from nodes import DEADLINE, book
 from paxos.recipes import Counter
 from paxos.testing import SimCluster
@@ -65,7 +65,7 @@ TIMER = """
 """
 Release = Callable[..., Any]
 _numbers = itertools.count()
-both_kinds = pytest.mark.parametrize("kind", ["", *proofs("bank")])
+both_kinds = pytest.mark.parametrize("kind", ["", *long_cases("bank")])
 
 
 @pytest.fixture
@@ -126,7 +126,7 @@ def play(story: Callable[[Service], Coroutine[Any, Any, None]], code: Any, kind:
 
 
 @both_kinds
-@pytest.mark.parametrize("seed", [0, *proofs(*range(1, 6))])
+@pytest.mark.parametrize("seed", [0, *long_cases(*range(1, 6))])
 def test_a_rolling_deployment_under_load_changes_no_acknowledged_result(release: Release, kind: str, seed: int) -> None:
     old, withdrawn, new = release(), release(5, WIDE), release(1, LIMIT)
     totals, ended = [0], asyncio.Event()
@@ -196,8 +196,8 @@ def test_a_lone_node_in_production_refuses_code_that_would_lose_a_value(release:
 
 
 @pytest.mark.parametrize("kind", ["", "bank"])
-@pytest.mark.parametrize("nodes", [1, *proofs(3)])
-@pytest.mark.parametrize("seed", [0, *proofs(*range(1, 8))])
+@pytest.mark.parametrize("nodes", [1, *long_cases(3)])
+@pytest.mark.parametrize("seed", [0, *long_cases(*range(1, 8))])
 def test_edit_stop_and_start_need_nothing_more(release: Release, kind: str, nodes: int, seed: int) -> None:
     codes = [release(0, TIMER), release(1, TIMER + LIMIT), release(2, TIMER + LIMIT)]
 
@@ -258,7 +258,7 @@ def test_a_close_writes_no_timestamp_shortly_before_a_timer(release: Release, wa
     play(story, release(0, TIMER.replace("0.02", "3")), nodes=1, check_results=False)
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.processes
 def test_a_script_that_does_not_close_its_node_can_be_edited(tmp_path: Path) -> None:
     main = f"""
@@ -308,7 +308,7 @@ def test_a_new_class_does_not_wait_for_an_absent_member(release: Release, kind: 
     play(story, old, kind, tuning=paxos.Tuning(batch_bytes=4096))
 
 
-@pytest.mark.parametrize("freed", [False, pytest.param(True, marks=pytest.mark.proof)])
+@pytest.mark.parametrize("freed", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_a_group_that_lacks_the_new_class_holds_no_log(
     release: Release, monkeypatch: pytest.MonkeyPatch, freed: bool
 ) -> None:

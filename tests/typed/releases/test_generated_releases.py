@@ -284,7 +284,7 @@ def test_sound_releases_pass_and_slips_are_refused() -> None:
     run(range(12))
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize(
     "first", [0, *(pytest.param(each, marks=pytest.mark.nightly) for each in range(100, 1000, 100))]
 )

@@ -17,7 +17,7 @@ import pytest
 
 import paxos
 from campaign.brought_back import call, newest_checkpoint
-from marks import nightly, proofs
+from marks import long_cases, nightly
 from paxos.logger import logger
 from paxos.offline.backups.restore_group import GroupRestore
 from paxos.offline.rehearsal import Rehearsal, rehearse
@@ -322,7 +322,7 @@ def play(seeds: range, log: pytest.LogCaptureFixture) -> Counter[str]:
     return hits
 
 
-@pytest.mark.parametrize("seed", [0, *proofs(*range(1, 10))])
+@pytest.mark.parametrize("seed", [0, *long_cases(*range(1, 10))])
 def test_a_history_changes_no_value_silently(seed: int, caplog: pytest.LogCaptureFixture) -> None:
     play(range(seed, seed + 1), caplog)
 

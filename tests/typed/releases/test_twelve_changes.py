@@ -388,7 +388,7 @@ async def deploy_all(caller: Caller) -> None:
             await deploy(caller, release, code, f"{step}, again")
 
 
-@pytest.mark.proof
+@pytest.mark.long
 @pytest.mark.parametrize("callers", ["client", *nightly("embedded")])
 def test_twelve_changes_lose_no_value_and_fail_no_call(callers: str) -> None:
     first = module(FIRST)

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import paxos
-from marks import proofs
+from marks import long_cases
 from paxos.group.system.records import Drop
 from paxos.machine.context import Context
 from paxos.typed import tentative
@@ -219,7 +219,7 @@ def take_step(rng: random.Random, group: Group, seen: collections.Counter[str]) 
     assert all(group.state_of(each).is_complete for each in eligible), "a complete index stays complete"
 
 
-@pytest.mark.parametrize("seeds", [range(10), *proofs(range(10, 85))], ids=["2,000 steps", "15,000 steps"])
+@pytest.mark.parametrize("seeds", [range(10), *long_cases(range(10, 85))], ids=["2,000 steps", "15,000 steps"])
 def test_leaders_take_turns_and_each_index_equals_a_fresh_one(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backfills, "PAGE_ROWS", 3)
     seen = collections.Counter[str]()

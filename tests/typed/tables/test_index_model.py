@@ -12,7 +12,7 @@ import pytest
 
 import paxos
 from lone_leader import LoneLeader
-from marks import proofs
+from marks import long_cases
 from paxos.typed.tables._transaction import TRANSACTIONS
 
 
@@ -181,7 +181,7 @@ def outcome(call: Any, argument: Any) -> object:
         return type(error)
 
 
-@pytest.mark.parametrize("seeds", [range(6), *proofs(range(10, 1010))], ids=["600 programs", "100,000 programs"])
+@pytest.mark.parametrize("seeds", [range(6), *long_cases(range(10, 1010))], ids=["600 programs", "100,000 programs"])
 def test_each_index_equals_a_sort_of_its_table(seeds: range) -> None:
     for seed in seeds:
         rng, model, alone, applied = random.Random(seed), Model(), Real(), Real()

@@ -20,7 +20,7 @@ import pytest
 
 import paxos
 from lone_leader import LoneLeader
-from marks import proofs
+from marks import long_cases
 from paxos.machine.context import Context, WriteSetContext
 from paxos.typed import tentative
 from paxos.typed.replicated import applied_state
@@ -138,7 +138,7 @@ def program(rng: random.Random) -> list[tuple[str, int, Row]]:
     return steps
 
 
-@pytest.mark.parametrize("seeds", [range(4), *proofs(range(10, 50))], ids=["few", "many"])
+@pytest.mark.parametrize("seeds", [range(4), *long_cases(range(10, 50))], ids=["few", "many"])
 def test_the_applied_state_equals_a_plain_object(seeds: range) -> None:
     """Several write sets are on their way, so a change of a shared block would show too early."""
     for seed in seeds:

@@ -163,7 +163,7 @@ class M(paxos.Replicated):
     assert moved(machine, new["M"]).rows == {each: each for each in new["Size"]}
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_renamed_member_keeps_its_place_among_the_keys() -> None:
     old, new = modules("""
 «→@paxos.stored_as(Z="A")»

@@ -150,7 +150,7 @@ def test_a_loop_meets_no_new_row_behind_the_rows_with_none(name: str) -> None:
     assert seen == [(0, 0), (1, 1)]
 
 
-@pytest.mark.proof
+@pytest.mark.long
 def test_a_page_passes_all_rows_with_none_at_once() -> None:
     """Row by row, these pages would take an hour."""
     machine, row = machine_with(tuple[Number, int], Number)

@@ -16,7 +16,7 @@ import pydantic
 import pytest
 
 import paxos
-from marks import proofs
+from marks import long_cases
 from paxos.typed.tables._transaction import TRANSACTIONS, store_of
 
 AT_ONCE, SOON, NEVER = -1, 1500, 1 << 40
@@ -164,7 +164,7 @@ def interpret(shop: Shop, steps: list[Any], hand: list[Any], seen: list[Any]) ->
             seen.append("a wrong row" if names_row else repr(error))
 
 
-@pytest.mark.parametrize("seeds", [range(30), *proofs(range(30, 1030))], ids=["300 programs", "10,000 programs"])
+@pytest.mark.parametrize("seeds", [range(30), *long_cases(range(30, 1030))], ids=["300 programs", "10,000 programs"])
 def test_no_outcome_depends_on_when_rows_are_released(seeds: range) -> None:
     for seed in seeds:
         stories = []
@@ -286,7 +286,7 @@ def share_of_table(shop: Shop, action: Any) -> float:
         tracemalloc.stop()
 
 
-@pytest.mark.parametrize("kind", [Frozen, *proofs(Row, Model, Packed, Pair, Plain)])
+@pytest.mark.parametrize("kind", [Frozen, *long_cases(Row, Model, Packed, Pair, Plain)])
 def test_memory_follows_what_a_command_holds(kind: Any) -> None:
     def read() -> int:
         return sum(row.size for row in shop.rows.values())

@@ -15,7 +15,7 @@ import pytest
 
 import paxos
 from lone_leader import LoneLeader
-from marks import proofs
+from marks import long_cases
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import TRANSACTIONS
 
@@ -160,7 +160,7 @@ def outcome(call: Any, argument: Any) -> object:
         return type(error)
 
 
-@pytest.mark.parametrize("seeds", [range(10), *proofs(range(20, 2020))], ids=["500 programs", "100,000 programs"])
+@pytest.mark.parametrize("seeds", [range(10), *long_cases(range(20, 2020))], ids=["500 programs", "100,000 programs"])
 def test_tables_follow_their_model(seeds: range) -> None:
     for seed in seeds:
         rng, model, alone, applied = random.Random(seed), Model(), Real(), Real()
@@ -268,7 +268,7 @@ def test_a_change_after_a_copy_takes_no_memory_in_proportion_to_the_table() -> N
     assert len([*rows.changes_since(snapshot)]) == 1
 
 
-@pytest.mark.proof  # not each build of Python has _testcapi
+@pytest.mark.long  # not each build of Python has _testcapi
 def test_a_change_without_memory_happens_fully_or_not_at_all() -> None:
     import _testcapi
 

@@ -1,0 +1,88 @@
+"""Mutants of TLS between nodes."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from verification.mutant import Mutant
+
+__all__ = ["TLS"]
+
+_ACCEPTS: Final = "test native/network/test_tls.py::test_only_the_certificate_of_a_member_gets_an_answer"
+_FLOODS: Final = "test native/network/test_tls.py::test_strangers_use_up_only_their_own_budget"
+_DIALS: Final = "test native/network/test_tls.py::test_a_node_tells_nothing_to_a_stranger_at_the_address_of_a_member"
+
+TLS: Final[tuple[Mutant, ...]] = (
+    Mutant(
+        "stranger-names-cause",
+        "40: a stranger raises the alarm for another cluster",
+        "native/network/_conn.pyx:note_obstacle",
+        " and conn.tls != NULL and conn.tls.ready",
+        "",
+        hunt="test node/test_obstacles.py::test_a_stranger_cannot_forge_a_cause",
+    ),
+    Mutant(
+        "any-authority",
+        "40: a certificate of any authority counts",
+        "native/network/_tls.pyx:_check_peer",
+        "o.X509_verify_cert(check) != 1",
+        "False",
+        hunt=_ACCEPTS,
+    ),
+    Mutant(
+        "any-cluster",
+        "40: a certificate for another cluster counts",
+        "native/network/_tls.pyx:_check_peer",
+        " or strcmp(cluster, t.context.cluster) != 0",
+        "",
+        hunt=_ACCEPTS,
+    ),
+    Mutant(
+        "any-sender",
+        "40: the certificate of one node counts for another",
+        "native/network/_net.pyx:net_frame",
+        "frame.sender != conn.tls.node",
+        "False",
+        hunt=_ACCEPTS,
+    ),
+    Mutant(
+        "any-node-answers",
+        "40: a node greets whoever has a certificate",
+        "native/network/_tls.pyx:_check_peer",
+        "t.dialled and node != t.dialled",
+        "False",
+        hunt=_DIALS,
+    ),
+    Mutant(
+        "one-budget-for-handshakes",
+        "40: strangers use up the budget of the members",
+        "native/network/_gate.pyx:gate_admits",
+        "net.paid_at[conn.familiar]",
+        "net.paid_at[False]",
+        hunt=_FLOODS,
+    ),
+    Mutant(
+        "plain-accepted",
+        "40: a node with TLS takes plain frames",
+        "native/network/_stream.pyx:stream_read",
+        "not net.insecure",
+        "False",
+        hunt=_ACCEPTS,
+    ),
+    Mutant(
+        "plain-after-silence",
+        "40: a flood makes a node with insecure=True give up TLS",
+        "native/network/_conn.pyx:drop",
+        "conn.tls.obstacle == OBSTACLE_LACKS_TLS",
+        "conn.tls.closed and not conn.tls.heard",
+        hunt="test native/network/test_tls.py::test_an_insecure_node_gives_up_tls_only_if_the_peer_says_that_it_has_none",
+    ),
+    Mutant(
+        "plain-dialled",
+        "40: a stranger can make a node give up TLS",
+        "native/network/_conn.pyx:drop",
+        "net.insecure and ",
+        "",
+        hunt=_DIALS,
+    ),
+)
