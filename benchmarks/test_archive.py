@@ -44,8 +44,8 @@ def folder(tmp_path: Path) -> Iterator[Path]:
     shutil.rmtree(tmp_path, ignore_errors=True)
 
 
-def one_node(folder: Path, kind: type, **settings: Any) -> Nodes:
-    return Nodes(folder, cluster={1: f"127.0.0.1:{free_port()}"}, kinds={groups.KIND: kind}, **settings)
+def one_node(folder: Path, cls: type, **settings: Any) -> Nodes:
+    return Nodes(folder, cluster={1: f"127.0.0.1:{free_port()}"}, kinds={groups.KIND: cls}, **settings)
 
 
 def connect(address: str) -> contextlib.closing[paxos.sql.Connection]:

@@ -250,9 +250,9 @@ def resolve(
 def check_public_names(app: Sphinx, env: BuildEnvironment) -> None:
     for name in sorted(PUBLIC.keys() - env.domains["py"].objects.keys()):
         logger.warning("%s is public, but no page of docs/reference has it", name)
-    for kind, name in CLASSES.items():
-        if issubclass(kind, paxos.Group | paxos.SyncGroup):
-            for member in dir(kind):
+    for cls, name in CLASSES.items():
+        if issubclass(cls, paxos.Group | paxos.SyncGroup):
+            for member in dir(cls):
                 if not member.startswith("_") and f"{name}.{member}" not in env.domains["py"].objects:
                     logger.warning("the reference does not list %s under %s", member, name)
 

@@ -54,8 +54,8 @@ def error_parts(error: BaseException) -> tuple[object, ...]:
     return _without_init, (type(error), error.args), vars(error)
 
 
-def _without_init(kind: type[BaseException], args: tuple[object, ...]) -> BaseException:
-    return kind.__new__(kind, *args)
+def _without_init(error_type: type[BaseException], args: tuple[object, ...]) -> BaseException:
+    return error_type.__new__(error_type, *args)
 
 
 class PaxosError(Exception):

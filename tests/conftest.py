@@ -137,15 +137,15 @@ def whole_batches() -> None:
     from paxos.native.network._engine import Engine
     from paxos.typed.write_sets.write_set_maker import WriteSetMaker
 
-    def set_at_real_nodes(kind: Any, name: str, value: int) -> None:
-        init = kind.__init__
+    def set_at_real_nodes(cls: Any, name: str, value: int) -> None:
+        init = cls.__init__
 
         def init_and_set(part: Any, *args: Any, **options: Any) -> None:
             init(part, *args, **options)
             if isinstance(getattr(part._engine, "node", None), Engine):
                 setattr(part, name, value)
 
-        kind.__init__ = init_and_set
+        cls.__init__ = init_and_set
 
     set_at_real_nodes(WriteSetMaker, "slice_ns", 3600 * 10**9)
     set_at_real_nodes(Proposals, "max_wait", 0)

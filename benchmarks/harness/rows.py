@@ -36,16 +36,16 @@ ROWS_PER_CALL: Final = 20  # rows
 
 
 def row_class(style: str) -> Any:
-    kind = STYLES[style]("Row", [(name, type(value)) for name, value in VALUES.items()])
-    kind.__module__ = __name__
-    return kind
+    cls = STYLES[style]("Row", [(name, type(value)) for name, value in VALUES.items()])
+    cls.__module__ = __name__
+    return cls
 
 
-def filled_store(kind: Any, rows: int) -> Any:
-    is_tuple = issubclass(kind, tuple)
+def filled_store(cls: Any, rows: int) -> Any:
+    is_tuple = issubclass(cls, tuple)
 
     class Store(paxos.Replicated):
-        __annotations__ = {"rows": paxos.Table[tuple[int, int], kind]}
+        __annotations__ = {"rows": paxos.Table[tuple[int, int], cls]}
 
         @paxos.command
         def change(self: Any, keys: list[tuple[int, int]]) -> None:
@@ -62,5 +62,5 @@ def filled_store(kind: Any, rows: int) -> Any:
                 pass
 
     store: Any = Store()
-    store.rows.update((divmod(number, ROWS_PER_CALL), kind(**VALUES)) for number in range(rows))
+    store.rows.update((divmod(number, ROWS_PER_CALL), cls(**VALUES)) for number in range(rows))
     return store

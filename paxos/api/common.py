@@ -84,9 +84,9 @@ class Endpoints:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+    def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
         self.stop_turning_away()
-        if kind is not None:
+        if error_type is not None:
             for endpoint in self.open:
                 endpoint.close()
 

@@ -348,17 +348,17 @@ class Group:
         self._calls.read(done, queries, False, consistency, max_staleness, timeout, machine, with_cursor)
         return pending(done)
 
-    def tables(self, kind: type[Replicated], *, timeout: float = 30.0, machine: int | None = None) -> Tables:
+    def tables(self, machine_class: type[Replicated], *, timeout: float = 30.0, machine: int | None = None) -> Tables:
         """Returns a handle that reads and changes the rows of a typed class, without a query or a command of that class.
 
-        :param kind: the class of the state machine.
+        :param machine_class: the class of the state machine.
         :param timeout: the limit for each call of the handle, and for each page of a scan.
         :param machine: the id of the state machine; see :meth:`execute`.
         """
         from paxos.api.tables import SyncTables, Tables  # lazy: a node of bytes loads no typed code
 
         handle = SyncTables if isinstance(self._waiter, ThreadWaiter) else Tables
-        return cast("Tables", handle(self._calls, self._waiter, kind, machine, timeout))
+        return cast("Tables", handle(self._calls, self._waiter, machine_class, machine, timeout))
 
     # -- events
 

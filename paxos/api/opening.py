@@ -45,7 +45,7 @@ class Opening(Coroutine[Any, Any, N], Generic[N]):
         return self._node
 
     async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+        self, error_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         if self._node is not None:
             await self._node.close()

@@ -49,21 +49,21 @@ class Row:
 
     def to_update(self, /, **fields: Any) -> PlannedChange:
         """Plans to set some fields, even of a frozen object. Raises InvalidValue if the row lacks one of them."""
-        value, kind = self.value, type(self.value)
-        if kind is dict:
+        value, row_type = self.value, type(self.value)
+        if row_type is dict:
             return self.to_put(value | fields)
-        names = describe(kind).fields if value is not None and ClassCodec.has_layout(kind) else ()
-        names = getattr(kind, "_fields", ()) if isinstance(value, tuple) else names
+        names = describe(row_type).fields if value is not None and ClassCodec.has_layout(row_type) else ()
+        names = getattr(row_type, "_fields", ()) if isinstance(value, tuple) else names
         if unknown := [name for name in fields if name not in names]:
             advice = f"It has {', '.join(names)}" if names else "Replace the whole value with to_put()"
-            raise InvalidValue(f"the {kind.__name__} in {self.table} has no field {unknown[0]!r}. {advice}")
-        if issubclass(kind, tuple) and names:
+            raise InvalidValue(f"the {row_type.__name__} in {self.table} has no field {unknown[0]!r}. {advice}")
+        if issubclass(row_type, tuple) and names:
             return self.to_put(value._replace(**fields))
-        if model_slots(kind):
+        if model_slots(row_type):
             return self.to_put(value.model_copy(update=fields))
         value = copy.copy(value)
         for name, each in fields.items():
-            set_attribute(value, name, setter_of(describe(kind), name), each)
+            set_attribute(value, name, setter_of(describe(row_type), name), each)
         return self.to_put(value)
 
     def to_put(self, value: Any) -> PlannedChange:

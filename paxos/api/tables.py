@@ -27,20 +27,20 @@ class Loaded(NamedTuple):
 
 class _Common:
     def __init__(
-        self, calls: GroupCalls, waiter: Waiter, kind: type[Replicated], machine: int | None, timeout: float
+        self, calls: GroupCalls, waiter: Waiter, machine_class: type[Replicated], machine: int | None, timeout: float
     ) -> None:
-        if not (isinstance(kind, type) and issubclass(kind, Replicated)):
-            raise TypeError(f"tables() takes a class that is derived from paxos.Replicated, not {kind!r:.80}")
+        if not (isinstance(machine_class, type) and issubclass(machine_class, Replicated)):
+            raise TypeError(f"tables() takes a class that is derived from paxos.Replicated, not {machine_class!r:.80}")
         self._calls, self._expect = calls, waiter.expect
-        self._kind, self._machine, self._timeout = kind, machine, timeout
-        self._makers = add_table_calls(kind)
+        self._machine_class, self._machine, self._timeout = machine_class, machine, timeout
+        self._makers = add_table_calls(machine_class)
         #: The table for each name. An attribute is its own table.
-        self._tables = {name: name for name in rules_of(kind).hints}
-        self._tables |= {index.name: index.table for index in indexes_of(kind)}
+        self._tables = {name: name for name in rules_of(machine_class).hints}
+        self._tables |= {index.name: index.table for index in indexes_of(machine_class)}
 
     def __repr__(self) -> str:
-        own = [name for name, table in self._tables.items() if not recipe_of(self._kind, table)]
-        return f"<tables of {self._kind.__name__}: {', '.join(own or self._tables)}>"
+        own = [name for name, table in self._tables.items() if not recipe_of(self._machine_class, table)]
+        return f"<tables of {self._machine_class.__name__}: {', '.join(own or self._tables)}>"
 
     def to_insert(self, table: str, key: Any, value: Any) -> PlannedChange:
         """Plans a new row for :meth:`change`, which expects that the table has no row with this key."""
@@ -49,14 +49,14 @@ class _Common:
     def _table_of(self, name: str) -> str:
         if name not in self._tables:
             raise InvalidValue(
-                f"{self._kind.__name__} has no table, index or attribute {name!r:.80}. It has {', '.join(self._tables)}"
+                f"{self._machine_class.__name__} has no table, index or attribute {name!r:.80}. It has {', '.join(self._tables)}"
             )
         return self._tables[name]
 
     def _stored_name(self, name: str) -> str:
         if (table := self._table_of(name)) != name:
             raise InvalidValue(f"{name} is an index, which follows its table. Change {table}")
-        return stored_name(self._kind, name)
+        return stored_name(self._machine_class, name)
 
     async def _read(self, call: str, name: str, *arguments: object) -> Any:
         table = self._table_of(name)

@@ -110,15 +110,15 @@ def _same_port(one: str, other: str) -> bool:
 def _keys_of(table: Any, prefix: str = "") -> Iterator[tuple[str, Any]]:
     """Yields the keys of a dataclass, and the types of their values. A key in a table is ``TABLE.NAME``."""
     for name, hint in get_type_hints(table).items():
-        kinds = get_args(hint) if isinstance(hint, UnionType) else (hint,)
+        choices = get_args(hint) if isinstance(hint, UnionType) else (hint,)
         if name not in ("options", "folder", "on_alarm"):
-            yield prefix + name, Path if os.PathLike[str] in kinds or name == "require_mount" else kinds[0]
-        if dataclasses.is_dataclass(kinds[0]):
-            yield from _keys_of(kinds[0], f"{name}.")
+            yield prefix + name, Path if os.PathLike[str] in choices or name == "require_mount" else choices[0]
+        if dataclasses.is_dataclass(choices[0]):
+            yield from _keys_of(choices[0], f"{name}.")
 
 
 KEYS: Final = dict([*_keys_of(RunSettings), *_keys_of(Options)])
-_TABLES: Final[dict[str, Any]] = {key: kind for key, kind in KEYS.items() if dataclasses.is_dataclass(kind)}
+_TABLES: Final[dict[str, Any]] = {key: hint for key, hint in KEYS.items() if dataclasses.is_dataclass(hint)}
 #: The keys that have a flag of their own, with its metavar and its help.
 _FLAGS: Final = {
     "node_id": ("--node-id", "ID", "Id of this node."),
@@ -164,9 +164,9 @@ _WORDS: Final = {"yes": True, "no": False, "true": True, "false": False}
 _WANTED: Final = {bool: "true or false", int: "a whole number, as in 4096 or 64M", float: "a number", str: "a text"}
 
 
-def _typed(kind: Any, value: Any) -> Any:
-    """Converts a TOML value, or a string from any source, to the type ``kind``. Raises ValueError."""
-    origin, inner = get_origin(kind), get_args(kind)
+def _typed(annotation: Any, value: Any) -> Any:
+    """Converts a TOML value, or a string from any source, to the type ``annotation``. Raises ValueError."""
+    origin, inner = get_origin(annotation), get_args(annotation)
     if origin is Literal:
         if value not in inner:
             raise ValueError(f"{value!r} is not one of {', '.join(inner)}")
@@ -180,14 +180,14 @@ def _typed(kind: Any, value: Any) -> Any:
         items = [f"{name}={item}" for name, item in value.items()] if isinstance(value, dict) else value
         pairs = _typed(Sequence[str], items)
         return parse_cluster(",".join(pairs)) if inner[0] is int else dict(map(split_pair, pairs))
-    wrong = ValueError(f"{value!r} is not {_WANTED[kind]}")
-    if kind is str and not isinstance(value, str):
+    wrong = ValueError(f"{value!r} is not {_WANTED[annotation]}")
+    if annotation is str and not isinstance(value, str):
         raise wrong
     text = str(value)
     try:
-        if kind is int and text[-1:].upper() in _UNITS:
+        if annotation is int and text[-1:].upper() in _UNITS:
             return int(text[:-1]) * _UNITS[text[-1].upper()]
-        return _WORDS[text.lower()] if kind is bool else kind(text)
+        return _WORDS[text.lower()] if annotation is bool else annotation(text)
     except (KeyError, ValueError):
         raise wrong from None
 

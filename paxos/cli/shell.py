@@ -42,18 +42,18 @@ class _ShellCommand(click.Command):
         return super().parse_args(ctx, args)
 
 
-def _is_library(kind: type) -> bool:
-    return kind.__module__.partition(".")[0] == "paxos"
+def _is_library(cls: type) -> bool:
+    return cls.__module__.partition(".")[0] == "paxos"
 
 
 def _users_names(classes: Iterable[type]) -> dict[str, Any]:
     """Returns the classes, and the public names of the user's modules that define them or their bases."""
     names: dict[str, Any] = {}
-    for kind in classes:
-        for base in reversed(kind.__mro__):
+    for cls in classes:
+        for base in reversed(cls.__mro__):
             if issubclass(base, paxos.Replicated) and not _is_library(base):
                 names |= getattr(sys.modules.get(base.__module__), "__dict__", {})
-        names[kind.__name__] = kind
+        names[cls.__name__] = cls
     return {name: value for name, value in names.items() if not name.startswith("_")}
 
 
@@ -105,8 +105,8 @@ def _interact_with_ipython(names: dict[str, Any]) -> None:
         ]
     )
     formatter = app.shell.display_formatter.formatters["text/plain"]
-    for kind in paxos.Row, paxos.Command, paxos.Query, GeneratorType:
-        formatter.for_type(kind, draw)
+    for cls in paxos.Row, paxos.Command, paxos.Query, GeneratorType:
+        formatter.for_type(cls, draw)
     draw_list = formatter.for_type(list, draw)
     app.start()
 

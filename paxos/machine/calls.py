@@ -47,12 +47,12 @@ class Command(EncodedCall, Generic[R_co]):
     them. You then get the result in encoded form."""
 
     @staticmethod
-    def decode(kind: type[StateMachine], data: bytes) -> Command[Any]:
-        """Returns the command of the class ``kind`` that has these bytes, for example in :meth:`StateMachine.validate`.
+    def decode(machine_class: type[StateMachine], data: bytes) -> Command[Any]:
+        """Returns the command of ``machine_class`` that has these bytes, for example in :meth:`StateMachine.validate`.
 
         Raises InvalidValue if the bytes are not a command of this class, or if they exceed the limits of arguments.
         """
-        return calls_of(kind).command_in(data)
+        return calls_of(machine_class).command_in(data)
 
     @property
     def name(self) -> str:

@@ -195,8 +195,8 @@ def context_of(machine: object) -> Context:
     """Returns the context of a state machine. A state machine without a node gets a context of its own."""
     if (context := _contexts.get(id(machine))) is not None:
         return context
-    kind = _OfCommands if getattr(machine, "commands_of", None) else _WithoutNode
-    return attach(machine, kind(known_versions(type(machine))[1]))
+    context_class = _OfCommands if getattr(machine, "commands_of", None) else _WithoutNode
+    return attach(machine, context_class(known_versions(type(machine))[1]))
 
 
 def record_event(context: Context, topic: bytes, data: bytes) -> None:

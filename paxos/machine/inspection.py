@@ -48,8 +48,8 @@ def known_versions(factory: object) -> Span:
     return versions[0], versions[-1]
 
 
-def of_library(kind: type) -> bool:
-    return kind.__module__.partition(".")[0] in ("builtins", "paxos")
+def of_library(cls: type) -> bool:
+    return cls.__module__.partition(".")[0] in ("builtins", "paxos")
 
 
 def signature_of(function: Callable[..., object]) -> inspect.Signature:
@@ -62,13 +62,13 @@ def signature_of(function: Callable[..., object]) -> inspect.Signature:
 
 
 @functools.lru_cache(maxsize=1024)
-def annotated_names(kind: type) -> frozenset[str]:
+def annotated_names(cls: type) -> frozenset[str]:
     """Returns the names that the body of one class annotates, even if their types cannot be evaluated."""
     if sys.version_info >= (3, 14):  # annotations are no longer in the dict of the class
         import annotationlib
 
-        return frozenset(annotationlib.get_annotations(kind, format=annotationlib.Format.FORWARDREF))
-    found = vars(kind).get("__annotations__")
+        return frozenset(annotationlib.get_annotations(cls, format=annotationlib.Format.FORWARDREF))
+    found = vars(cls).get("__annotations__")
     return frozenset(found if isinstance(found, dict) else ())
 
 

@@ -69,17 +69,17 @@ _OF_MARKS: Final = "open_files", "close_files", "commit_instance", "marks"
 _CHECKED: Final[dict[str, WeakSet[object]]] = {method: WeakSet() for method in _CALLS}
 
 
-def _name_taken(kind: type) -> ConfigError:
-    return ConfigError(f"{kind.__name__}: the node sets `paxos`, so give your attribute another name")
+def _name_taken(cls: type) -> ConfigError:
+    return ConfigError(f"{cls.__name__}: the node sets `paxos`, so give your attribute another name")
 
 
-def check_storage(kind: type[StateMachine]) -> None:
+def check_storage(cls: type[StateMachine]) -> None:
     """Raises ConfigError if the methods for a state on disk do not fit together."""
-    missing = [name for name in _OF_MARKS if getattr(kind, name) is getattr(StateMachine, name)]
+    missing = [name for name in _OF_MARKS if getattr(cls, name) is getattr(StateMachine, name)]
     if len(missing) == len(_OF_MARKS):
-        if kind.last_applied is not StateMachine.last_applied and kind.apply_batch is StateMachine.apply_batch:
+        if cls.last_applied is not StateMachine.last_applied and cls.apply_batch is StateMachine.apply_batch:
             raise ConfigError(
-                f"{kind.__name__} has last_applied() but no apply_batch(). An instance has many values, so after a crash between "
+                f"{cls.__name__} has last_applied() but no apply_batch(). An instance has many values, so after a crash between "
                 "two calls of apply(), the node would skip the rest. Define apply_batch(), and commit all its values in one "
                 "transaction with the number of the instance; see `paxos help bytes`"
             )
@@ -87,12 +87,10 @@ def check_storage(kind: type[StateMachine]) -> None:
     if missing:
         there = next(name for name in _OF_MARKS if name not in missing)
         raise ConfigError(
-            f"{kind.__name__} has {there}() but no {missing[0]}(): a state on disk needs all of {', '.join(_OF_MARKS)}"
+            f"{cls.__name__} has {there}() but no {missing[0]}(): a state on disk needs all of {', '.join(_OF_MARKS)}"
         )
-    if kind.last_applied is not StateMachine.last_applied:
-        raise ConfigError(
-            f"{kind.__name__} has marks(), which takes the place of last_applied(). Remove last_applied()"
-        )
+    if cls.last_applied is not StateMachine.last_applied:
+        raise ConfigError(f"{cls.__name__} has marks(), which takes the place of last_applied(). Remove last_applied()")
 
 
 class StateMachine:
@@ -162,11 +160,11 @@ class StateMachine:
 
         The node calls this method when it is opened.
         """
-        kind: Any = type(self)
-        name = kind.__name__
-        wakes = kind.wake_at is not StateMachine.wake_at
+        cls: Any = type(self)
+        name = cls.__name__
+        wakes = cls.wake_at is not StateMachine.wake_at
         for method, arguments in _CALLS.items():
-            own = getattr(kind, method)
+            own = getattr(cls, method)
             if own is getattr(StateMachine, method) or (method == "wake" and not wakes):
                 continue
             # Reading a signature is slow, and a node checks the state machines of thousands of groups when it starts.
@@ -186,18 +184,18 @@ class StateMachine:
                 continue  # a compiled method may have no signature
             if plain:
                 _CHECKED[method].add(own)
-        if wakes and kind.wake is StateMachine.wake:
+        if wakes and cls.wake is StateMachine.wake:
             raise ConfigError(
                 f"{name} has wake_at() but no wake(): define both, because one says when to call the other"
             )
-        check_storage(kind)
-        annotated = any("paxos" in annotated_names(each) for each in kind.__mro__)
-        if annotated or kind.paxos is not StateMachine.paxos:
-            raise _name_taken(kind)
-        if kind.apply is StateMachine.apply and kind.apply_batch is StateMachine.apply_batch:
+        check_storage(cls)
+        annotated = any("paxos" in annotated_names(each) for each in cls.__mro__)
+        if annotated or cls.paxos is not StateMachine.paxos:
+            raise _name_taken(cls)
+        if cls.apply is StateMachine.apply and cls.apply_batch is StateMachine.apply_batch:
             import difflib  # imported lazily: only this error path needs it
 
-            near = difflib.get_close_matches("apply", [each for each in vars(kind) if callable(vars(kind)[each])], 1)
+            near = difflib.get_close_matches("apply", [each for each in vars(cls) if callable(vars(cls)[each])], 1)
             hint = f". Is {near[0]}() misspelt?" if near else ""
             raise ConfigError(f"{name} must define apply() or apply_batch(){hint}")
 
@@ -443,12 +441,12 @@ class StateMachine:
 
 def has_snapshot(machine: StateMachine) -> bool:
     """Whether the state machine has ``snapshot`` and ``restore``. Raises ConfigError if it has only one of them."""
-    kind = type(machine)
-    writes = kind.snapshot is not StateMachine.snapshot
-    if writes != (kind.restore is not StateMachine.restore):
+    cls = type(machine)
+    writes = cls.snapshot is not StateMachine.snapshot
+    if writes != (cls.restore is not StateMachine.restore):
         there, missing = ("snapshot", "restore") if writes else ("restore", "snapshot")
         raise ConfigError(
-            f"{kind.__name__} has {there}() but no {missing}(): define both, because one reads what the other writes"
+            f"{cls.__name__} has {there}() but no {missing}(): define both, because one reads what the other writes"
         )
     return writes
 
@@ -584,10 +582,10 @@ def make_machines(factory: StateMachineFactory) -> dict[int, StateMachine]:
             f"{typed[0].__name__} is a typed class, and {of_bytes[0].__name__} takes bytes, so they cannot share a group. Give "
             f"one a group of its own: add kinds={{'other': {of_bytes[0].__name__}}}, and call create_group(name, kind='other')"
         )
-    own = [kind for kind in of_bytes if not of_library(kind)]
+    own = [cls for cls in of_bytes if not of_library(cls)]
     if len(set(map(known_versions, own))) > 1:
         # If one state machine declared a version after the group had reached it, the new rules would apply even to old values.
-        names = " and ".join(kind.__name__ for kind in own)
+        names = " and ".join(cls.__name__ for cls in own)
         raise ConfigError(f"the state machines of a group share one version, so give {names} the same `versions`")
     return machines
 

@@ -77,9 +77,9 @@ def _attributes(value: object) -> dict[str, object]:
     found: dict[str, Any] = {**attributes(value), **tables_in(value)}
     for name in "__pydantic_extra__", "__pydantic_private__":
         found |= found.get(name) or {}
-    kind = type(value)
-    for name in rules_of(kind).hints if isinstance(value, Replicated) else describe(kind).fields:
-        default = inspect.getattr_static(kind, name, found)
+    cls = type(value)
+    for name in rules_of(cls).hints if isinstance(value, Replicated) else describe(cls).fields:
+        default = inspect.getattr_static(cls, name, found)
         if default is not found and not hasattr(default, "__get__"):
             found.setdefault(name, default)
     if id(value) in TRANSACTIONS:  # the default must not pass for a value of another release
@@ -185,9 +185,9 @@ def _parsed_key(key_type: Any, shown: object) -> object:
         parts = json.loads(text)
         types = key_type[:1] * len(parts) if key_type[-1] == DOTS else key_type
         return tuple(_parsed_key(each, part) for each, part in zip(types, parts, strict=True))
-    kind = next(each for each, code in CODES.items() if code == key_type)
-    if kind is bool:
+    cls = next(each for each, code in CODES.items() if code == key_type)
+    if cls is bool:
         return json.loads(text)
-    if kind is bytes:
+    if cls is bytes:
         return re.sub(rb"\\x([0-9a-f]{2})", lambda found: bytes([int(found[1], 16)]), text.encode())
-    return int(text, 0) if kind is int else getattr(kind, "fromisoformat", kind)(text)
+    return int(text, 0) if cls is int else getattr(cls, "fromisoformat", cls)(text)

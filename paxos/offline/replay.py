@@ -61,8 +61,8 @@ def scratch_files() -> Iterator[Files]:
 
 
 @contextmanager
-def _users_code(kind: type[PaxosError], failure: str, advice: str = "") -> Iterator[None]:
-    """Wraps exceptions of the user's code in ``kind``. A ``sys.exit(0)`` in that code must not look like a success."""
+def _users_code(error_type: type[PaxosError], failure: str, advice: str = "") -> Iterator[None]:
+    """Wraps exceptions of the user's code in ``error_type``. A ``sys.exit(0)`` in that code must not look like a success."""
     try:
         yield
     except (PaxosError, KeyboardInterrupt):
@@ -70,7 +70,7 @@ def _users_code(kind: type[PaxosError], failure: str, advice: str = "") -> Itera
     except BaseException as error:
         if isinstance(error, SystemExit) and isinstance(error.code, int) and error.code > 128:  # from a signal
             raise
-        raise kind(f"{failure}: {raised_at(error)}{advice}") from error
+        raise error_type(f"{failure}: {raised_at(error)}{advice}") from error
 
 
 def raised_at(error: BaseException) -> str:
@@ -188,10 +188,10 @@ def machines_of(factory: StateMachineFactory) -> Mapping[int, StateMachine]:
     return machines
 
 
-def _refuse_own_storage(kind: object) -> None:
-    if isinstance(kind, type) and issubclass(kind, StateMachine) and kind.last_applied is not StateMachine.last_applied:
+def _refuse_own_storage(cls: object) -> None:
+    if isinstance(cls, type) and issubclass(cls, StateMachine) and cls.last_applied is not StateMachine.last_applied:
         raise ConfigError(
-            f"{kind.__name__} has last_applied(), so it stores its state itself, and a second object could overwrite that "
+            f"{cls.__name__} has last_applied(), so it stores its state itself, and a second object could overwrite that "
             "state. Use the tools of its own storage"
         )
 

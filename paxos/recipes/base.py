@@ -73,53 +73,53 @@ def named_classes(owner: type, recipe: type) -> Iterator[type]:
             if isinstance(origin := typing.get_origin(base), type) and issubclass(origin, recipe):
                 for hint in typing.get_args(base):
                     for choice in choices_of(hint):
-                        kind = dict if typing.is_typeddict(choice) else typing.get_origin(choice) or choice
-                        if isinstance(kind, type) and kind not in (Any, object):
-                            yield kind
+                        cls = dict if typing.is_typeddict(choice) else typing.get_origin(choice) or choice
+                        if isinstance(cls, type) and cls not in (Any, object):
+                            yield cls
 
 
-def _recipes(kind: type, method: str = "__module__") -> list[Any]:
-    """Returns the recipes in the MRO of ``kind`` that define ``method``."""
-    return [each for each in kind.__mro__ if Recipe in each.__bases__ and method in vars(each)]
+def _recipes(cls: type, method: str = "__module__") -> list[Any]:
+    """Returns the recipes in the MRO of ``cls`` that define ``method``."""
+    return [each for each in cls.__mro__ if Recipe in each.__bases__ and method in vars(each)]
 
 
-def _own(kind: type, method: str) -> Any:
+def _own(cls: type, method: str) -> Any:
     """Returns the method that a class would have without its recipes, or None. It may follow the recipes in the MRO."""
-    others = [each for each in kind.__mro__ if Recipe not in each.__bases__ and each not in Recipe.__mro__]
+    others = [each for each in cls.__mro__ if Recipe not in each.__bases__ and each not in Recipe.__mro__]
     return next((vars(each)[method] for each in others if method in vars(each)), None)
 
 
-def _private_names(kind: type) -> set[str]:
+def _private_names(cls: type) -> set[str]:
     """Returns the private names that a class defines."""
-    names = {*vars(kind), *annotated_names(kind)}
+    names = {*vars(cls), *annotated_names(cls)}
     return {name for name in names if name.startswith("_") and not name.startswith("__")} - _SHARED
 
 
-def _check_names(kind: type) -> None:
+def _check_names(cls: type) -> None:
     """Raises TypeError if a recipe and another base would share an attribute or a method by chance."""
-    for recipe in _recipes(kind):
-        for other in [each for each in kind.__mro__ if each not in recipe.__mro__]:
+    for recipe in _recipes(cls):
+        for other in [each for each in cls.__mro__ if each not in recipe.__mro__]:
             if both := (_private_names(recipe) | _private_names(Recipe)) & _private_names(other):
                 raise TypeError(
                     f"{other.__name__} has {min(both)}, which {recipe.__name__} needs for itself. Use another name"
                 )
-    for recipe in [each for each in kind.__mro__ if each.__module__.startswith("paxos.recipes.")]:
+    for recipe in [each for each in cls.__mro__ if each.__module__.startswith("paxos.recipes.")]:
         for name in [name for name, each in vars(recipe).items() if isinstance(each, Declaration)]:
-            found = inspect.getattr_static(kind, name)
+            found = inspect.getattr_static(cls, name)
             is_meant = any(hasattr(each, "__override__") for each in (found, getattr(found, "function", None)))
-            is_attribute = any(name in annotated_names(each) for each in kind.__mro__)
+            is_attribute = any(name in annotated_names(each) for each in cls.__mro__)
             if is_attribute or not (found is None or found is vars(recipe)[name] or is_meant):
                 raise TypeError(
-                    f"{kind.__name__}.{name} would replace {recipe.__name__}.{name}, which that recipe calls. Use another name. "
+                    f"{cls.__name__}.{name} would replace {recipe.__name__}.{name}, which that recipe calls. Use another name. "
                     "If you mean to replace it, mark your method with @override"
                 )
 
 
-def _share_timer(kind: Any) -> None:
-    timers = [(each.wake_at, each.wake) for each in _recipes(kind, "wake_at")]
-    own_at, own_wake = _own(kind, "wake_at"), _own(kind, "wake")
+def _share_timer(cls: Any) -> None:
+    timers = [(each.wake_at, each.wake) for each in _recipes(cls, "wake_at")]
+    own_at, own_wake = _own(cls, "wake_at"), _own(cls, "wake")
     if timers and (own_at or own_wake):
-        timers.insert(0, (own_at or kind.wake_at, own_wake or kind.wake))
+        timers.insert(0, (own_at or cls.wake_at, own_wake or cls.wake))
     if len(timers) < 2:
         return
 
@@ -132,4 +132,4 @@ def _share_timer(kind: Any) -> None:
                 call(self)
 
     vars(wake_at)["__wrapped__"] = timers[0][0]  # `paxos import` asks whether the class has a timer of its own
-    kind.wake_at, kind.wake = wake_at, wake
+    cls.wake_at, cls.wake = wake_at, wake

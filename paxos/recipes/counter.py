@@ -53,9 +53,11 @@ class Counter(Recipe):
 
 
 class _CounterHandle(Handle):
-    def __init__(self, kind: type[Counter], group: AnyGroup, name: str, machine: int | None, timeout: float) -> None:
+    def __init__(
+        self, machine_class: type[Counter], group: AnyGroup, name: str, machine: int | None, timeout: float
+    ) -> None:
         super().__init__(group, machine, timeout)
-        self._kind = kind
+        self._machine_class = machine_class
         self._name = name
 
 
@@ -68,11 +70,11 @@ class AsyncCounter(_CounterHandle):
         After :exc:`paxos.OutcomeUnknown`, call this method again only with the same key. Otherwise the amount may be
         added twice.
         """
-        return await self._execute(self._kind.add(self._name, amount), key)
+        return await self._execute(self._machine_class.add(self._name, amount), key)
 
     async def total(self) -> int:
         """Returns the total. It contains every amount whose ``add`` has returned."""
-        return await self._read(self._kind.total(self._name))
+        return await self._read(self._machine_class.total(self._name))
 
 
 class SyncCounter(_CounterHandle):

@@ -206,9 +206,9 @@ class Dict(Recipe, Generic[V]):
 
 
 class _DictHandle(Handle):
-    def __init__(self, kind: type[Dict[Any]], group: AnyGroup, machine: int | None, timeout: float) -> None:
+    def __init__(self, machine_class: type[Dict[Any]], group: AnyGroup, machine: int | None, timeout: float) -> None:
         super().__init__(group, machine, timeout)
-        self._kind = kind
+        self._machine_class = machine_class
 
 
 class AsyncDict(_DictHandle, Generic[V]):
@@ -220,15 +220,15 @@ class AsyncDict(_DictHandle, Generic[V]):
 
     async def set(self, key: str, value: V | None, *, ttl: float | None = None) -> None:
         """Stores a value. It expires after ``ttl`` seconds, and never without a ``ttl``. The value ``None`` deletes the key."""
-        await self._execute(self._kind.set(key, value, ttl))
+        await self._execute(self._machine_class.set(key, value, ttl))
 
     async def get(self, key: str) -> V | None:
         """Returns the value of a key, or None. Sees every write that returned before this call, at any node."""
-        return cast("V | None", await self._read(self._kind.get(key, None)))
+        return cast("V | None", await self._read(self._machine_class.get(key, None)))
 
     async def delete(self, key: str) -> bool:
         """Deletes a key. Returns whether it had a value."""
-        return await self._execute(self._kind.delete(key))
+        return await self._execute(self._machine_class.delete(key))
 
     async def compare_and_set(
         self,
@@ -244,11 +244,11 @@ class AsyncDict(_DictHandle, Generic[V]):
         ``idempotency_key`` is the ``key`` of :meth:`paxos.Group.execute`. After :exc:`paxos.OutcomeUnknown`, repeat this call
         with the same ``idempotency_key`` to learn the result of the first call.
         """
-        return await self._execute(self._kind.compare_and_set(key, expected, value, ttl), idempotency_key)
+        return await self._execute(self._machine_class.compare_and_set(key, expected, value, ttl), idempotency_key)
 
     async def touch(self, key: str, ttl: float | None) -> bool:
         """Sets a key to expire ``ttl`` seconds from now, or never. Returns whether the key exists. Watches are not notified."""
-        return await self._execute(self._kind.touch(key, ttl))
+        return await self._execute(self._machine_class.touch(key, ttl))
 
     async def items(
         self, prefix: str = "", *, after: str | None = None, limit: int | None = None
@@ -265,7 +265,7 @@ class AsyncDict(_DictHandle, Generic[V]):
             raise ConfigError(f"limit={limit!r:.80} must be a number of keys from 0 on, or None")
         found: list[tuple[str, V]] = []
         while True:
-            page = await self._read(self._kind.page(prefix, after, None))
+            page = await self._read(self._machine_class.page(prefix, after, None))
             found += page.items
             if (after := page.last) is None or (limit is not None and len(found) >= limit):
                 return found[:limit]
@@ -275,7 +275,7 @@ class AsyncDict(_DictHandle, Generic[V]):
 
         :param after: continue an earlier watch of this prefix, from any node. Give its ``cursor``, or that of its last change.
         """
-        return AsyncWatch(self._kind, self._group, self._machine, self._timeout, prefix, after)
+        return AsyncWatch(self._machine_class, self._group, self._machine, self._timeout, prefix, after)
 
 
 class SyncDict(_DictHandle, Generic[V]):
@@ -290,7 +290,7 @@ class SyncDict(_DictHandle, Generic[V]):
 
     def watch(self, prefix: str = "", *, after: str | None = None) -> SyncWatch[V]:
         """Like :meth:`AsyncDict.watch`, but for threads."""
-        return SyncWatch(self._kind, self._group, self._machine, self._timeout, prefix, after)
+        return SyncWatch(self._machine_class, self._group, self._machine, self._timeout, prefix, after)
 
 
 @dataclass(frozen=True)
@@ -330,15 +330,15 @@ class _AnyWatch(_DictHandle, Generic[V]):
 
     def __init__(
         self,
-        kind: type[Dict[Any]],
+        machine_class: type[Dict[Any]],
         group: AnyGroup,
         machine: int | None,
         timeout: float,
         prefix: str,
         after: str | None,
     ) -> None:
-        super().__init__(kind, group, machine, timeout)
-        kind.page(prefix)  # refuses a bad prefix
+        super().__init__(machine_class, group, machine, timeout)
+        machine_class.page(prefix)  # refuses a bad prefix
         self._prefix = prefix
         self._cursor = after  # the position before the next change
         # Where the next page of the initial listing begins.
@@ -369,16 +369,18 @@ class _AnyWatch(_DictHandle, Generic[V]):
         until = self._runner.now() + wait_limit(timeout)
         while not self._closed:
             if self._start is None:
-                page, self._start = await self._read_with_cursor(self._kind.page(self._prefix))
+                page, self._start = await self._read_with_cursor(self._machine_class.page(self._prefix))
                 self._take(page, self._start, page.newest)
             elif self._events is None:  # subscribe first, so that a bad cursor fails before any value is returned
-                events = self._subscribe(self._kind, _TOPIC + self._prefix, self._start)
+                events = self._subscribe(self._machine_class, _TOPIC + self._prefix, self._start)
                 self._events = await events.__aenter__() if isinstance(events, Subscription) else events
             elif self._present:
                 self._cursor = self._present[0].cursor
                 return self._present.popleft()
             elif (at := self._listing) is not None:
-                self._take(await self._read(self._kind.page(self._prefix, at.after, at.newest)), at.start, at.newest)
+                self._take(
+                    await self._read(self._machine_class.page(self._prefix, at.after, at.newest)), at.start, at.newest
+                )
             elif self._event is None:
                 self._cursor = self._events.cursor
                 self._event = await self._next_event(self._events, max(until - self._runner.now(), 0))
@@ -403,7 +405,7 @@ class _AnyWatch(_DictHandle, Generic[V]):
         key, changed = event.topic.removeprefix(_TOPIC), event.value
         value = changed.value
         if changed.kind == "set" and value is None:
-            value = await self._read(self._kind.get(key, changed.number))
+            value = await self._read(self._machine_class.get(key, changed.number))
             if value is None:
                 return None
         return Change(key, value, changed.kind, event.cursor)

@@ -92,9 +92,9 @@ class Handle:
         called: Any = self._group.read(call, timeout=self._timeout, machine=self._machine, with_cursor=True)
         return cast("tuple[R, str]", await self._runner.result(called))
 
-    def _subscribe(self, kind: type[Replicated], prefix: str, after: str) -> AnySubscription:
-        """Subscribes to the events of the state machine, whose class is ``kind``. With threads, this waits for a node."""
-        machine = kind if self._machine is None else self._machine
+    def _subscribe(self, machine_class: type[Replicated], prefix: str, after: str) -> AnySubscription:
+        """Subscribes to the events of the state machine of ``machine_class``. With threads, this waits for a node."""
+        machine = machine_class if self._machine is None else self._machine
         return self._group.events(prefix, after=after, timeout=self._timeout, machine=machine)
 
     async def _next_event(self, events: AnySubscription, seconds: float = math.inf) -> Event | None:

@@ -621,7 +621,7 @@ class SyncLock(_AnyLock):
         return finish(self._enter(threading.current_thread(), sys._getframe().f_back)).token
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+        self, error_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         lost = finish(self._take_own().leave())
         if lost is not None and not isinstance(error, KeyboardInterrupt | SystemExit):
@@ -651,7 +651,7 @@ class AsyncLock(_AnyLock):
         return claim.token
 
     async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+        self, error_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         claim = self._take_own()
         guard = self._guards.pop(claim, None)

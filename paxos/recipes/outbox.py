@@ -100,9 +100,9 @@ class Outbox(JobMachine[T]):
     def _add_effect(self, item: Any, delay: float) -> None:
         """This is a command so that a query cannot call it: an effect added by a query would exist on one node only."""
         if not any(type(item) in choices_of(vars(base).get("emits", ())) for base in type(self).__mro__):
-            name, kind = type(self).__name__, type(item).__name__
+            name, class_name = type(self).__name__, type(item).__name__
             raise TypeError(
-                f"the class of the effect {brief(item)} is not declared. Name it, as in `class {name}(Outbox[{kind}])`"
+                f"the class of the effect {brief(item)} is not declared. Name it, as in `class {name}(Outbox[{class_name}])`"
             )
         self._add_job(_NAME, item, delay)
 
@@ -128,18 +128,18 @@ def effect_id(group: str, job: Job[Any]) -> str:
 
 @overload
 def run_outbox(
-    node: Node | Client, kinds: type[Outbox[T]] | Sequence[type[Outbox[Any]]],
+    node: Node | Client, outboxes: type[Outbox[T]] | Sequence[type[Outbox[Any]]],
     handler: Callable[[Effect[T]], Awaitable[object]], *, attempts: int | None = None, pause: float = 1.0,
     time_limit: float = 60.0, visibility: float = 10.0, concurrency: int = 8,
 ) -> Coroutine[Any, Any, None]: ...  # fmt: skip
 @overload
 def run_outbox(
-    node: SyncNode | SyncClient, kinds: type[Outbox[T]] | Sequence[type[Outbox[Any]]],
+    node: SyncNode | SyncClient, outboxes: type[Outbox[T]] | Sequence[type[Outbox[Any]]],
     handler: Callable[[Effect[T]], object], *, attempts: int | None = None, pause: float = 1.0,
     time_limit: float = 60.0, visibility: float = 10.0, concurrency: int = 8,
 ) -> None: ...  # fmt: skip
 def run_outbox(
-    node: Any, kinds: Any, handler: Callable[[Any], Any], *, attempts: int | None = None, pause: float = 1.0,
+    node: Any, outboxes: Any, handler: Callable[[Any], Any], *, attempts: int | None = None, pause: float = 1.0,
     time_limit: float = 60.0, visibility: float = 10.0, concurrency: int = 8,
 ) -> Coroutine[Any, Any, None] | None:  # fmt: skip
     """Calls ``handler`` for the side effects of all groups, until the node or the client is closed. With asyncio, await it.
@@ -148,7 +148,7 @@ def run_outbox(
     function; they share the work. Each effect is carried out at least once, and effects have no order. If the handler raises an
     exception, the function logs it, and the effect gets another attempt. It also logs the errors of a group, and tries again.
 
-    :param kinds: your subclass of :class:`Outbox`, or a list of such classes.
+    :param outboxes: your subclass of :class:`Outbox`, or a list of such classes.
     :param handler: gets an :class:`Effect`. With asyncio it is an ``async def`` function. Otherwise it runs on threads.
     :param attempts: an effect becomes a dead letter when the attempt with this number fails. None: never.
     :param pause: seconds after the first failed attempt. The pause doubles with each attempt, up to 10 minutes.
@@ -159,9 +159,9 @@ def run_outbox(
     """
     if not (isinstance(node, Group | SyncGroup) and hasattr(node, "groups")):
         raise TypeError(f"run_outbox() takes a node or a client, and serves all its groups. It has got {node!r:.80}")
-    classes = list(kinds) if isinstance(kinds, Sequence) else [kinds]
+    classes = list(outboxes) if isinstance(outboxes, Sequence) else [outboxes]
     if not classes or not all(isinstance(each, type) and issubclass(each, Outbox) for each in classes):
-        raise TypeError(f"run_outbox() takes your subclass of Outbox, or a list of such classes, not {kinds!r:.80}")
+        raise TypeError(f"run_outbox() takes your subclass of Outbox, or a list of such classes, not {outboxes!r:.80}")
     _check_handler(handler, isinstance(node, Group))
     if isinstance(time_limit, bool) or not isinstance(time_limit, int | float) or not 0 < time_limit <= 365 * 86400:
         raise ConfigError(f"time_limit={time_limit!r:.80} must be a number of seconds above 0, and at most a year")
@@ -205,10 +205,10 @@ class _Delivery:
     """
 
     def __init__(
-        self, node: Any, kinds: list[type[Outbox[Any]]], handler: Callable[[Any], Any], rules: Rules, time_limit: float,
+        self, node: Any, classes: list[type[Outbox[Any]]], handler: Callable[[Any], Any], rules: Rules, time_limit: float,
         concurrency: int,
     ) -> None:  # fmt: skip
-        self._node, self._kinds, self._handler = node, kinds, handler
+        self._node, self._classes, self._handler = node, classes, handler
         self._rules, self._time_limit, self._concurrency = rules, time_limit, concurrency
         self._runner = runner_for(node)
         self._tenants: dict[int, _Tenant] = {}  # by the id of the group
@@ -419,10 +419,10 @@ class _Delivery:
         return counts.ready
 
     async def _worker_of(self, tenant: _Tenant) -> Worker | None:
-        for kind in self._kinds if tenant.worker is None else ():
+        for machine_class in self._classes if tenant.worker is None else ():
             with contextlib.suppress(TypeError):  # the group has another class
-                await self._runner.result(tenant.group.read(kind.count_jobs(_NAME), timeout=_TIMEOUT_SECONDS))
-                tenant.worker = Worker(kind, tenant.group, _NAME, None, _TIMEOUT_SECONDS, self._rules)
+                await self._runner.result(tenant.group.read(machine_class.count_jobs(_NAME), timeout=_TIMEOUT_SECONDS))
+                tenant.worker = Worker(machine_class, tenant.group, _NAME, None, _TIMEOUT_SECONDS, self._rules)
                 break
         if tenant.worker is None:
             logger.warning("the group %r has side effects, but run_outbox() was not given its class", tenant.name)

@@ -65,13 +65,19 @@ class Queue(JobMachine[T]):
 
 
 class _QueueHandle(Jobs):
-    _kind: type[Queue[Any]]
+    _machine_class: type[Queue[Any]]
 
     def __init__(
-        self, kind: type[Queue[Any]], group: AnyGroup, name: str, machine: int | None, timeout: float, rules: Rules
+        self,
+        machine_class: type[Queue[Any]],
+        group: AnyGroup,
+        name: str,
+        machine: int | None,
+        timeout: float,
+        rules: Rules,
     ) -> None:
-        super().__init__(kind, group, name, machine, timeout)
-        self._worker = Worker(kind, group, name, machine, timeout, rules)
+        super().__init__(machine_class, group, name, machine, timeout)
+        self._worker = Worker(machine_class, group, name, machine, timeout, rules)
 
 
 class AsyncQueue(_QueueHandle, AsyncJobs[T]):
@@ -85,7 +91,7 @@ class AsyncQueue(_QueueHandle, AsyncJobs[T]):
 
         Calls with the same ``key`` add only one item.
         """
-        return await self._execute(self._kind.put(self._name, item, delay), key)
+        return await self._execute(self._machine_class.put(self._name, item, delay), key)
 
     def job(self) -> AsyncJobBlock[T]:
         """Waits for a job, and keeps it while a block runs: ``async with queue.job() as job:``.
@@ -181,7 +187,7 @@ class AsyncJobBlock(_JobBlock[T]):
         return await self._enter()
 
     async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+        self, error_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self._worker.end(self._job, error, stopped=not isinstance(error, Exception))
 
@@ -194,7 +200,7 @@ class SyncJobBlock(_JobBlock[T]):
         return finish(self._enter())
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+        self, error_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         if self._process == os.getpid():  # after a fork in the block, the job belongs to the parent
             finish(self._worker.end(self._job, error, stopped=not isinstance(error, Exception)))

@@ -61,14 +61,14 @@ class Rules:
 
 
 class Jobs(Handle):
-    """One queue of a state machine of the class ``kind``."""
+    """One queue of a state machine of ``machine_class``."""
 
     def __init__(
-        self, kind: type[JobMachine[Any]], group: AnyGroup, name: str, machine: int | None, timeout: float
+        self, machine_class: type[JobMachine[Any]], group: AnyGroup, name: str, machine: int | None, timeout: float
     ) -> None:
         super().__init__(group, machine, timeout)
-        self._kind, self._name = kind, name
-        self._count = kind.count_jobs(name)  # also checks the name
+        self._machine_class, self._name = machine_class, name
+        self._count = machine_class.count_jobs(name)  # also checks the name
 
 
 class AsyncJobs(Jobs, Generic[T]):
@@ -81,20 +81,20 @@ class AsyncJobs(Jobs, Generic[T]):
     async def dead_letters(self, limit: int = 100) -> list[DeadLetter[T]]:
         """Returns the oldest dead letters, at most 1,000, and about 1 MiB of items. Retry or delete them to see the next ones."""
         with contextlib.suppress(TypeError, VersionRefused):  # an unreadable item must not hide the others
-            return await self._read(self._kind.dead_jobs(self._name, limit))
-        letters = await self._read(self._kind.dead_jobs(self._name, limit, False))
+            return await self._read(self._machine_class.dead_jobs(self._name, limit))
+        letters = await self._read(self._machine_class.dead_jobs(self._name, limit, False))
         for index, letter in enumerate(letters):
             with contextlib.suppress(TypeError, VersionRefused):
-                letters[index] = replace(letter, item=await self._read(self._kind.job_item(letter.id)))
+                letters[index] = replace(letter, item=await self._read(self._machine_class.job_item(letter.id)))
         return letters
 
     async def retry(self, id: int) -> bool:
         """Requeues a dead letter, and resets its attempt count. Returns False if there is no dead letter with this id."""
-        return await self._execute(self._kind.retry_job(self._name, id))
+        return await self._execute(self._machine_class.retry_job(self._name, id))
 
     async def delete(self, id: int) -> bool:
         """Deletes a dead letter or any other item. Returns whether it existed. A worker that is processing it keeps running."""
-        return await self._execute(self._kind.delete_job(self._name, id))
+        return await self._execute(self._machine_class.delete_job(self._name, id))
 
 
 class SyncJobs(Jobs, Generic[T]):
@@ -110,9 +110,15 @@ class Worker(Jobs):
     """Takes jobs, and ends their attempts. Each of its clean-up commands is idempotent."""
 
     def __init__(
-        self, kind: type[JobMachine[Any]], group: AnyGroup, name: str, machine: int | None, timeout: float, rules: Rules
+        self,
+        machine_class: type[JobMachine[Any]],
+        group: AnyGroup,
+        name: str,
+        machine: int | None,
+        timeout: float,
+        rules: Rules,
     ) -> None:
-        super().__init__(kind, group, name, machine, timeout)
+        super().__init__(machine_class, group, name, machine, timeout)
         self.rules = rules
 
     async def take(self, seconds: float) -> Job[Any] | None:
@@ -156,10 +162,10 @@ class Worker(Jobs):
 
     async def give_back(self, tickets: Sequence[str], *, unsure: bool) -> None:
         """Withdraws requests for jobs; see :meth:`JobMachine.void_ticket`."""
-        await self._clean_up(*[self._kind.void_ticket(self._name, each, unsure) for each in reversed(tickets)])
+        await self._clean_up(*[self._machine_class.void_ticket(self._name, each, unsure) for each in reversed(tickets)])
 
     def _request(self, ticket: str, wait: bool) -> Command[Job[Any] | str | None]:
-        return self._kind.take_job(self._name, ticket, self.rules.visibility, self.rules.attempts, wait)
+        return self._machine_class.take_job(self._name, ticket, self.rules.visibility, self.rules.attempts, wait)
 
     async def _execute_all(self, calls: Sequence[Command[Any]], timeout: float) -> list[Any]:
         if len(calls) == 1:  # with `execute`, a single call can share a batch with other workers' calls
@@ -178,13 +184,13 @@ class Worker(Jobs):
 
     async def _fail_unreadable(self, ticket: str, error: Applied | str) -> int:
         """Fails the attempt at an unreadable job, so that it blocks no other. Returns its id, or 0 if the attempt was over."""
-        if (held := await self._read(self._kind.ticket_holds(ticket))) is None:
+        if (held := await self._read(self._machine_class.ticket_holds(ticket))) is None:
             return 0
         id_, attempt = held
         logger.warning("attempt %d at job %d has failed: %s", attempt, id_, error)
         pause = replace(self.rules, pause=max(self.rules.pause, UNREADABLE_PAUSE_SECONDS)).pause_after(attempt)
         # `spare` prevents a dead letter: during a deployment, the job may be unreadable for all workers for a while.
-        await self._execute(self._kind.nack_job(ticket, pause, _short(str(error)), spare=True))
+        await self._execute(self._machine_class.nack_job(ticket, pause, _short(str(error)), spare=True))
         return id_
 
     async def _take(self, ticket: str, until: float, wait: bool) -> Job[Any] | int | None:
@@ -210,12 +216,12 @@ class Worker(Jobs):
     async def _wait_for_call(self, ticket: str, until: float) -> bool:
         """Waits until the queue wakes this ticket's worker. Returns False if the time ``until`` passes first."""
         while True:
-            waits, cursor = await self._read_with_cursor(self._kind.ticket_waits(ticket))
+            waits, cursor = await self._read_with_cursor(self._machine_class.ticket_waits(ticket))
             if not waits:
                 return True
             with (
                 contextlib.suppress(EventsLost),
-                contextlib.closing(self._subscribe(self._kind, CALLS + ticket, cursor)) as calls,
+                contextlib.closing(self._subscribe(self._machine_class, CALLS + ticket, cursor)) as calls,
             ):
                 return await self._next_event(calls, max(until - self._runner.now(), 0)) is not None
 
@@ -261,14 +267,14 @@ class Worker(Jobs):
             raise
 
     async def ack(self, *jobs: Job[Any]) -> bool:
-        return await self._settle(jobs, *[self._kind.delete_job(self._name, _checked(job).id) for job in jobs])
+        return await self._settle(jobs, *[self._machine_class.delete_job(self._name, _checked(job).id) for job in jobs])
 
     async def nack(self, job: Job[Any], delay: float, error: str) -> bool:
-        return await self._settle([job], self._kind.nack_job(_checked(job).ticket, delay, _short(error)))
+        return await self._settle([job], self._machine_class.nack_job(_checked(job).ticket, delay, _short(error)))
 
     async def extend(self, job: Job[Any], seconds: float | None) -> bool:
         seconds = self.rules.visibility if seconds is None else seconds
-        return await self._execute(self._kind.extend_job(_checked(job).ticket, seconds))
+        return await self._execute(self._machine_class.extend_job(_checked(job).ticket, seconds))
 
     # -- blocks
 
@@ -278,7 +284,7 @@ class Worker(Jobs):
         self._runner.spawn(self._renew(job, weakref.ref(block), ended, self._runner.now() + limit), "paxos-queue")
 
     async def _renew(self, job: Job[Any], block: weakref.ref[object], ended: Flag, until: float) -> None:
-        period, extend = self.rules.visibility / 4, self._kind.extend_job(job.ticket, self.rules.visibility)
+        period, extend = self.rules.visibility / 4, self._machine_class.extend_job(job.ticket, self.rules.visibility)
         while not await ended.wait_for(period) and self._runner.now() < until:
             if block() is None:  # nobody can call `end` any more, for example after a KeyboardInterrupt
                 _renewed.pop(job.ticket, None)
@@ -303,7 +309,7 @@ class Worker(Jobs):
             ended.set()
             # Stopping a worker does not mean that the job is bad, so the next worker need not wait.
             delay = 0 if stopped else self.rules.pause_after(job.attempt)
-            nack = self._kind.nack_job(job.ticket, delay, _short(_described(error)))
+            nack = self._machine_class.nack_job(job.ticket, delay, _short(_described(error)))
             if not isinstance(error, GeneratorExit):
                 await self._clean_up(nack)
             else:  # a coroutine that is being closed must not wait, and its event loop may be gone

@@ -885,13 +885,13 @@ cdef long interrupted_thread = 0
 
 cdef int call(object target, const char *method, tuple arguments) noexcept:
     global depth, failures, interrupted_thread, interruption
-    cdef PyObject *kind
+    cdef PyObject *error_type
     cdef PyObject *value
     cdef PyObject *trace
     cdef int code = IOERR
     if not Py_IsInitialized():          # the process ends: modules are gone, and other threads have stopped
         return IOERR
-    PyErr_Fetch(&kind, &value, &trace)  # sqlite3 may reset statements while an exception is pending
+    PyErr_Fetch(&error_type, &value, &trace)  # sqlite3 may reset statements while an exception is pending
     depth += 1
     try:
         code = BUSY if getattr(target, method.decode())(*arguments) is False else OK
@@ -910,7 +910,7 @@ cdef int call(object target, const char *method, tuple arguments) noexcept:
         depth -= 1
     if interruption is not None:
         Py_AddPendingCall(interrupt, NULL)
-    PyErr_Restore(kind, value, trace)
+    PyErr_Restore(error_type, value, trace)
     return code
 
 

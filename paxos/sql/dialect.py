@@ -40,7 +40,7 @@ class Dialect(SQLiteDialect_pysqlite):
             raise ArgumentError(f"{url} must have the form sqlite+paxos:///DATABASE?address=unix:/path/of/the/socket")
         if (level := options.pop("isolation_level", "SERIALIZABLE").upper()) not in _LEVELS:
             raise ArgumentError(f"isolation_level must be one of {', '.join(_LEVELS)}, not {level!r}")
-        given = {key: kind(options.pop(key)) for key, kind in _OF_SQLITE3.items() if key in options}
+        given = {key: cls(options.pop(key)) for key, cls in _OF_SQLITE3.items() if key in options}
         options.pop("check_same_thread", None)  # common in URLs, but a pool moves connections between threads
         address = options.pop("address")
         name = uri(address, url.database or "", user=url.username or None, password=url.password, **options)

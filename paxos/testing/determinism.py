@@ -74,8 +74,8 @@ def canonical(value: object) -> str:
     does not matter. Sets are not supported, because their order differs between processes. Raises UnsupportedResult for
     all other types.
     """
-    kind = type(value)
-    if value is None or kind in (bool, int, float, str, bytes):
+    cls = type(value)
+    if value is None or cls in (bool, int, float, str, bytes):
         return repr(value)
     if isinstance(value, bytearray | memoryview):
         return repr(bytes(value))
@@ -85,7 +85,7 @@ def canonical(value: object) -> str:
     if isinstance(value, dict):
         return "{" + ", ".join(sorted(f"{canonical(key)}: {canonical(item)}" for key, item in value.items())) + "}"
     raise UnsupportedResult(
-        f"a result of type {kind.__qualname__} cannot be compared between processes; results and digests "
+        f"a result of type {cls.__qualname__} cannot be compared between processes; results and digests "
         "may be None, bool, int, float, str, bytes, and lists, tuples and dicts of them (of a set make a sorted list)"
     )
 

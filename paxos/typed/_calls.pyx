@@ -365,8 +365,8 @@ cdef _free_variables(error):
 
 
 cdef inline bint needs_no_copy(value) noexcept:
-    kind = type(value)
-    return value is None or kind is bytes or kind is int or kind is str or kind is float or kind is bool
+    cls = type(value)
+    return value is None or cls is bytes or cls is int or cls is str or cls is float or cls is bool
 
 
 @cython.final

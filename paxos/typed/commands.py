@@ -24,14 +24,14 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-def command_in(kind: type[StateMachine], data: bytes) -> Command[Any]:
+def command_in(machine_class: type[StateMachine], data: bytes) -> Command[Any]:
     """Like :meth:`Command.decode`."""
     try:
         if data.startswith(BUILT_IN_MARK):
             raise Malformed("it does not begin with the name of a method")
-        return Command(rules_of(kind).commands.decode(data)[0].method, data)
+        return Command(rules_of(machine_class).commands.decode(data)[0].method, data)
     except (Malformed, MissingResource) as error:
-        raise InvalidValue(f"{data[:40]!r} is not a command of {kind.__name__}: {error}") from None
+        raise InvalidValue(f"{data[:40]!r} is not a command of {machine_class.__name__}: {error}") from None
 
 
 class _Descriptor(Declaration, MethodOrMaker, Generic[P, R]):

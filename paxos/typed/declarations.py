@@ -35,11 +35,9 @@ class ClassRules:
         self.hints, self.attributes = self._state(self.logged)
         commands = {name: each for name, each in declarations.items() if not each.is_query}
         signatures = {name: Signature(owner, name, each, self.logged) for name, each in commands.items()}
-        emitted = [kind for base in owner.__mro__[::-1] for kind in own_events(base)]
+        emitted = [cls for base in owner.__mro__[::-1] for cls in own_events(base)]
         #: The classes of the events, with their annotations.
-        self.events = {
-            kind: self.logged.shape(kind, AnnotationSite(f"{owner.__name__}.emits", False)) for kind in emitted
-        }
+        self.events = {cls: self.logged.shape(cls, AnnotationSite(f"{owner.__name__}.emits", False)) for cls in emitted}
         # A command's validity must depend only on the schema, so the argument codec knows only the schema's classes.
         arguments = ClassCodec(self.logged.classes, self.logged.fields)
 
@@ -108,13 +106,13 @@ def rules_of(owner: type) -> ClassRules:
 
 def own_events(owner: type) -> Iterator[type]:
     """Yields the classes of the events that a class declares, without those of its bases."""
-    for kind in choices_of(vars(owner).get("emits", ())):
-        if not isinstance(kind, type) or kind in (object, Any) or typing_extensions.is_typeddict(kind):
+    for cls in choices_of(vars(owner).get("emits", ())):
+        if not isinstance(cls, type) or cls in (object, Any) or typing_extensions.is_typeddict(cls):
             raise TypeError(
                 f"{owner.__name__}.emits must name the classes of the events, as in `emits = Booked | Cancelled`, but it "
-                f"has {kind!r:.80}. A dataclass is a good class for an event"
+                f"has {cls!r:.80}. A dataclass is a good class for an event"
             )
-        yield kind
+        yield cls
 
 
 def _declarations(owner: type) -> dict[str, Declaration]:
@@ -147,46 +145,46 @@ def _check_defaults(method: Method) -> None:
                 raise TypeError(f"{method.what}: the default of {each.name} {error}") from None
 
 
-def subclasses(kind: type) -> Iterator[type]:
+def subclasses(cls: type) -> Iterator[type]:
     """Yields all direct and indirect subclasses of a class."""
-    direct: list[type] = type.__subclasses__(kind)
+    direct: list[type] = type.__subclasses__(cls)
     for each in direct:
         yield each
         yield from subclasses(each)
 
 
-def unnamed_subclasses(kind: type, named: Collection[type], owner: type) -> Iterator[type]:
-    """Yields the subclasses that are not ``named``, only from the modules of ``kind`` and ``owner``: all nodes load those."""
-    for each in () if is_foreign(kind) else subclasses(kind):
+def unnamed_subclasses(cls: type, named: Collection[type], owner: type) -> Iterator[type]:
+    """Yields the subclasses that are not ``named``, only from the modules of ``cls`` and ``owner``: all nodes load those."""
+    for each in () if is_foreign(cls) else subclasses(cls):
         # Skip a subclass with a known name (it is from another release), and one that a decorator replaced to add slots.
         new = type_name(each) not in map(type_name, named) and _is_current(each)
-        if new and each.__module__ in (kind.__module__, owner.__module__):
+        if new and each.__module__ in (cls.__module__, owner.__module__):
             yield each
 
 
 def _declare_subclasses(annotations: Annotations, bases: Collection[type], owner: type) -> None:
     """Declares the subclasses of ``bases``. That collection belongs to ``annotations``, so it grows during the loop."""
     done: set[type] = set()
-    while waiting := [kind for kind in bases if kind not in done]:
+    while waiting := [cls for cls in bases if cls not in done]:
         done.update(waiting)
-        for kind in waiting:
-            site = annotations.in_state.get(kind, AnnotationSite(f"a subclass of {kind.__name__}", False))
-            for each in unnamed_subclasses(kind, annotations.classes, owner):
+        for cls in waiting:
+            site = annotations.in_state.get(cls, AnnotationSite(f"a subclass of {cls.__name__}", False))
+            for each in unnamed_subclasses(cls, annotations.classes, owner):
                 annotations.declare(each, site.within(each.__name__))
 
 
-def _is_current(kind: type) -> bool:
-    """Whether ``kind`` is the newest class with its name."""
-    siblings: list[type] = type.__subclasses__(kind.__bases__[0])
-    name = kind.__module__, kind.__qualname__
-    return [each for each in siblings if (each.__module__, each.__qualname__) == name][-1] is kind
+def _is_current(cls: type) -> bool:
+    """Whether ``cls`` is the newest class with its name."""
+    siblings: list[type] = type.__subclasses__(cls.__bases__[0])
+    name = cls.__module__, cls.__qualname__
+    return [each for each in siblings if (each.__module__, each.__qualname__) == name][-1] is cls
 
 
 def _declare_attributes(annotations: Annotations, error: type) -> None:
     """Declares the classes that the annotations of an exception and of its subclasses name."""
-    for kind in (error, *(each for each in subclasses(error) if each.__module__ == error.__module__)):
-        for annotated in () if is_foreign(kind) else (kind, inspect.getattr_static(kind, "__init__")):
+    for cls in (error, *(each for each in subclasses(error) if each.__module__ == error.__module__)):
+        for annotated in () if is_foreign(cls) else (cls, inspect.getattr_static(cls, "__init__")):
             with contextlib.suppress(TypeError):  # an unsupported attribute reaches the caller as text
-                for hint in annotations_of(annotated, kind).values():
+                for hint in annotations_of(annotated, cls).values():
                     for each in (annotations.copy(), annotations):  # dry run first, so a failure changes nothing
-                        each.shape(hint, AnnotationSite(kind.__name__, False))
+                        each.shape(hint, AnnotationSite(cls.__name__, False))

@@ -25,8 +25,9 @@ def encoded(rules: ClassRules, topic: object, event: object) -> tuple[bytes, byt
     """Returns the bytes of a topic and of an event. Raises Unfit."""
     name = checked_topic(topic)
     if type(event) not in rules.events:
-        kinds = *own_events(rules.owner), type(event)  # a base, such as a recipe, may have classes that are not public
-        wanted = " | ".join(["None" if each is type(None) else each.__name__ for each in kinds])
+        # A base, such as a recipe, may have classes that are not public.
+        classes = *own_events(rules.owner), type(event)
+        wanted = " | ".join(["None" if each is type(None) else each.__name__ for each in classes])
         raise Unfit(
             f"has a class that is not declared. Write `emits = {wanted}` into the body of {rules.owner.__name__}"
         )
@@ -53,18 +54,18 @@ def loaded_class(names: ClassNames) -> type:
     Calls identify a class by its name alone. So the module matters only if several classes have the same name.
     """
     loaded: list[type] = [
-        kind for kind in dict.fromkeys(subclasses(StateMachine)) if getattr(kind, "commands_of", None) is kind
+        cls for cls in dict.fromkeys(subclasses(StateMachine)) if getattr(cls, "commands_of", None) is cls
     ]
     for module, name in names:
-        named = [kind for kind in loaded if type_name(kind) == name]
+        named = [cls for cls in loaded if type_name(cls) == name]
         # Prefer an imported module to the same file run as a script: uvicorn imports the script again and runs that copy.
-        imported = {_file(kind) for kind in named if kind.__module__ not in _SCRIPT} - {None}
-        named = [kind for kind in named if kind.__module__ not in _SCRIPT or _file(kind) not in imported]
-        near = [kind for kind in named if kind.__module__ == module]
-        near = near or [kind for kind in named if module in _SCRIPT or kind.__module__ in _SCRIPT]
+        imported = {_file(cls) for cls in named if cls.__module__ not in _SCRIPT} - {None}
+        named = [cls for cls in named if cls.__module__ not in _SCRIPT or _file(cls) not in imported]
+        near = [cls for cls in named if cls.__module__ == module]
+        near = near or [cls for cls in named if module in _SCRIPT or cls.__module__ in _SCRIPT]
         named = near or named
         # Prefer the class that the module holds now: a reload, or a decorator that adds slots, leaves a stale class behind.
-        named = [kind for kind in named if getattr(sys.modules.get(kind.__module__), kind.__name__, 0) is kind] or named
+        named = [cls for cls in named if getattr(sys.modules.get(cls.__module__), cls.__name__, 0) is cls] or named
         if len(named) == 1:
             return named[0]
         if named:
@@ -75,6 +76,6 @@ def loaded_class(names: ClassNames) -> type:
     )
 
 
-def _file(kind: type) -> str | None:
-    path = getattr(sys.modules.get(kind.__module__), "__file__", None)
+def _file(cls: type) -> str | None:
+    path = getattr(sys.modules.get(cls.__module__), "__file__", None)
     return os.path.realpath(path) if isinstance(path, str) else None

@@ -57,7 +57,7 @@ class Labels:
 
 def _together(name: str, base: str) -> int | None:
     """Returns how many items of a container are sorted as one: 0 if their order counts. None: the class is no container."""
-    for kind, container in CONTAINERS.items():
-        if base == kind.__name__ or (not base and name == type_name(kind)):
-            return 0 if kind is OrderedDict else container.keys
+    for cls, container in CONTAINERS.items():
+        if base == cls.__name__ or (not base and name == type_name(cls)):
+            return 0 if cls is OrderedDict else container.keys
     return CONTAINERS[dict].keys if name == type_name(Counter) else None

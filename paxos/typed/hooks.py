@@ -18,21 +18,21 @@ _FINAL: Final = frozenset({"apply", "apply_batch", "digest", "read", "read_batch
 _TIMER: Final = frozenset({"wake", "wake_at"})
 
 
-def hooks_of(kind: type) -> dict[str, type]:
+def hooks_of(cls: type) -> dict[str, type]:
     """Maps the name of each hook of a class to the base class that introduced the hook."""
     return {
         name: base
-        for base in kind.__mro__
+        for base in cls.__mro__
         if base.__module__.startswith("paxos.")
         for name, found in vars(base).items()
         if inspect.isfunction(found) and not name.startswith("_")
     }
 
 
-def check_hooks(kind: type[StateMachine], root: type) -> None:
+def check_hooks(cls: type[StateMachine], root: type) -> None:
     """Raises TypeError if a class or a mixin uses the name of a hook without ``@override``. ``root`` is ``Replicated``."""
-    hooks = hooks_of(kind)
-    for base in kind.__mro__:
+    hooks = hooks_of(cls)
+    for base in cls.__mro__:
         if base.__module__.startswith("paxos."):
             continue
         body = vars(base)
@@ -40,7 +40,7 @@ def check_hooks(kind: type[StateMachine], root: type) -> None:
             found = body.get(name)
             if isinstance(found, Declaration):
                 taken = name in hooks or hasattr(root, name)
-                if taken and (name != "wake" or kind.wake_at is not StateMachine.wake_at):
+                if taken and (name != "wake" or cls.wake_at is not StateMachine.wake_at):
                     raise TypeError(_taken(base, name, hooks.get(name, root)))
             elif name in hooks and not (name in _TIMER and all(inspect.isfunction(body.get(each)) for each in _TIMER)):
                 _check_override(base, name, hooks[name])

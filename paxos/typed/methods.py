@@ -237,7 +237,7 @@ class Method:
         """Explains why an argument cannot be stored. The advice differs for a recipe, whose annotations users cannot change."""
         if not isinstance(error, Undeclared):
             return str(error)
-        name, base = error.kind.__name__, next(each for each in self.owner.__mro__ if self.name in vars(each))
+        name, base = error.cls.__name__, next(each for each in self.owner.__mro__ if self.name in vars(each))
         if shape.text == "Any" and vars(base).get("__parameters__"):
             return (
                 f"needs the class {name}, which {self.owner.__name__} does not name. Name it in a subclass, as in "
@@ -250,8 +250,8 @@ class Method:
 
     def _outcome(self, data: object) -> Any:
         if type(data) is not bytes:
-            kind = TypeError if self._declared is None else Applied
-            raise kind(f"{self.what} got the result {brief(data)}, which does not come from a paxos.Replicated")
+            error_type = TypeError if self._declared is None else Applied
+            raise error_type(f"{self.what} got the result {brief(data)}, which does not come from a paxos.Replicated")
         return outcomes.decoded(data, self.what, self._readers, self._declared)
 
     def arguments(self, data: bytes) -> dict[str, Any]:

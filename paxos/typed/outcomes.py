@@ -31,7 +31,7 @@ _GROUP_LEVELS: Final = 8  # levels of exception groups
 _LARGEST_ERROR_BYTES: Final = 1 << 20  # the exception of a query may have the whole state in it
 _LARGEST_FAILURE_BYTES: Final = 4000  # small, because the outcome is stored for retries of the call
 _MAIN: Final = "__main__", "__mp_main__"
-_BUILT_IN: Final = {name: kind for name, kind in vars(builtins).items() if name.endswith("Error")}
+_BUILT_IN: Final = {name: cls for name, cls in vars(builtins).items() if name.endswith("Error")}
 _USE_THEIR_CLASS: Final = ". Run the nodes' release in this process, and call the nodes' own class, not its base class"
 _ITERATOR: Final = b"i"
 _MOST_ITEMS: Final = 10_000_000  # items; a generator may be infinite
@@ -71,8 +71,8 @@ def reason_in(refusal: str) -> str:
 
 def _of_view(result: object, error: Unstorable, codec: Callable[[], ClassCodec]) -> bytes:
     """Returns the outcome for a result that the codec has refused. A view, such as ``keys()``, is sent as its content."""
-    for letter, (kind, content, _) in _VIEWS.items():
-        if isinstance(result, kind):
+    for letter, (cls, content, _) in _VIEWS.items():
+        if isinstance(result, cls):
             return _of_content(letter, content(result), codec())  # the codec depends on the rows that were read
     return _unsendable(result, error)
 
@@ -161,8 +161,8 @@ def _parts(error: BaseException, codec: ClassCodec, levels: int) -> tuple[object
 
 
 @cached
-def _class_names(kind: type) -> list[tuple[str, str]]:
-    return [(each.__module__, type_name(each)) for each in kind.__mro__ if issubclass(each, BaseException)]
+def _class_names(cls: type) -> list[tuple[str, str]]:
+    return [(each.__module__, type_name(each)) for each in cls.__mro__ if issubclass(each, BaseException)]
 
 
 def _shown(value: object) -> str:
@@ -173,10 +173,10 @@ def _shown(value: object) -> str:
 
 
 @cached
-def _slots(kind: type) -> dict[str, Any]:
+def _slots(cls: type) -> dict[str, Any]:
     """Returns the attributes of an exception that are not in its dict, such as ``errno``."""
     skipped = (BaseException, BaseExceptionGroup)
-    return {name: slot for name, slot in slots_in(kind.__mro__).items() if slot.__objclass__ not in skipped}
+    return {name: slot for name, slot in slots_in(cls.__mro__).items() if slot.__objclass__ not in skipped}
 
 
 class _NoResult(Exception):
@@ -280,16 +280,16 @@ def _are_parts(parts: Any, levels: int, seen: set[int]) -> bool:
 
 
 def _family(classes: Iterable[type[BaseException]]) -> Iterator[type[BaseException]]:
-    for kind in classes:
-        yield kind
-        yield from _family(kind.__subclasses__())
+    for cls in classes:
+        yield cls
+        yield from _family(cls.__subclasses__())
 
 
-def _may_be(kind: type[BaseException], module: str) -> bool:
+def _may_be(cls: type[BaseException], module: str) -> bool:
     """Whether a local class may represent a query's exception of the same name. Excludes those that would exit the process."""
-    if issubclass(kind, SystemExit | KeyboardInterrupt | _NoResult):
+    if issubclass(cls, SystemExit | KeyboardInterrupt | _NoResult):
         return False
-    own = str(kind.__module__)
+    own = str(cls.__module__)
     package = own.partition(".")[0]
     if package == module.partition(".")[0] and package != "paxos" and package not in sys.stdlib_module_names:
         return True  # another release of the user's package may have the class in another module
@@ -300,10 +300,10 @@ def _may_be(kind: type[BaseException], module: str) -> bool:
     )
 
 
-def _is_replaced(kind: type) -> bool:
+def _is_replaced(cls: type) -> bool:
     """Whether the module of a class is gone, or was imported again and has another class under its name."""
-    module = sys.modules.get(kind.__module__)
-    return module is None or getattr(module, kind.__qualname__, kind) is not kind
+    module = sys.modules.get(cls.__module__)
+    return module is None or getattr(module, cls.__qualname__, cls) is not cls
 
 
 def _exception(
@@ -326,13 +326,13 @@ def _exception(
         arguments.append([_exception(each, codecs, None if declared is None else [Exception]) for each in members])
     family = [*_family([BaseException] if declared is None else declared)]
     for index, (module, name) in enumerate(classes):
-        named = [kind for kind in family if type_name(kind) == name and (declared is not None or _may_be(kind, module))]
-        for kind in sorted(
-            named, key=lambda kind: (not _may_be(kind, module), _is_replaced(kind), kind.__module__ != module)
+        named = [cls for cls in family if type_name(cls) == name and (declared is not None or _may_be(cls, module))]
+        for cls in sorted(
+            named, key=lambda cls: (not _may_be(cls, module), _is_replaced(cls), cls.__module__ != module)
         ):
             try:
                 return _made(
-                    kind, arguments if index == 0 else [text], {key: value(each) for key, each in attributes.items()}
+                    cls, arguments if index == 0 else [text], {key: value(each) for key, each in attributes.items()}
                 )
             except (TypeError, ValueError, AttributeError, OverflowError):
                 continue  # a compiled class may need more than its arguments
@@ -350,11 +350,11 @@ def _failure(parts: Any, what: str, codecs: Sequence[ClassCodec]) -> CommandFail
     return error
 
 
-def _made(kind: type[BaseException], arguments: list[Any], attributes: dict[str, Any]) -> BaseException:
-    built_in: Any = next(each for each in kind.__mro__ if each.__module__ == "builtins")
-    error: BaseException = built_in.__new__(kind, *arguments)
+def _made(cls: type[BaseException], arguments: list[Any], attributes: dict[str, Any]) -> BaseException:
+    built_in: Any = next(each for each in cls.__mro__ if each.__module__ == "builtins")
+    error: BaseException = built_in.__new__(cls, *arguments)
     BaseException.args.__set__(error, tuple(arguments))  # type: ignore[attr-defined]
-    slots = _slots(kind)
+    slots = _slots(cls)
     for name, value in attributes.items():
         if name in slots:
             slots[name].__set__(error, value)

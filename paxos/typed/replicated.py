@@ -219,13 +219,13 @@ _running: Final[dict[int, _Running]] = {}  # by the id of the object
 
 def _start(machine: Replicated, *, for_node: bool) -> _Running:
     """Checks and prepares a state machine. Raises TypeError."""
-    kind = type(machine)
+    cls = type(machine)
     bind(machine)
     TRANSACTIONS[id(machine)].accept_attributes(machine)
-    state = state_of(kind, for_node=for_node)
+    state = state_of(cls, for_node=for_node)
     if not state.rules.commands.methods:
-        raise TypeError(f"{kind.__name__} has no commands: mark the methods that change its state with @paxos.command")
-    add_table_calls(kind)
+        raise TypeError(f"{cls.__name__} has no commands: mark the methods that change its state with @paxos.command")
+    add_table_calls(cls)
     running = _running[id(machine)] = _Running(state, TRANSACTIONS[id(machine)])
     weakref.finalize(machine, _running.pop, id(machine), None).atexit = False
     return running
@@ -298,9 +298,9 @@ def applied_state(machine: StateMachine) -> AppliedState:
     return _running_of(machine).applied or AppliedState(held_by(machine).copy())
 
 
-def object_beside(root: StateMachine, kind: type, context: Context) -> Replicated:
+def object_beside(root: StateMachine, cls: type, context: Context) -> Replicated:
     """Returns an object without a state for the group of ``root``, with the same time limit and contexts."""
-    machine: Replicated = object.__new__(kind)  # its __init__ does not run
+    machine: Replicated = object.__new__(cls)  # its __init__ does not run
     bind(machine)
     attach(machine, context)
     transaction = _running_of(machine).transaction

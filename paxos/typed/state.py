@@ -27,7 +27,7 @@ _PLAIN: Final = (
     list,
     tuple,
     dict,
-    *(leaf.kind for leaf in LEAVES if isinstance(leaf.kind, type)),
+    *(leaf.cls for leaf in LEAVES if isinstance(leaf.cls, type)),
 )
 
 
@@ -37,7 +37,7 @@ class StateSpec:
     def __init__(self, rules: ClassRules) -> None:
         self.rules, owner = rules, rules.owner
         #: The attributes of classes that a command might assign by mistake, with their classes.
-        self._in_classes = [each for kind in (owner, *rules.stored.in_state) for each in class_attributes(kind)]
+        self._in_classes = [each for cls in (owner, *rules.stored.in_state) for each in class_attributes(cls)]
         _check_caches(owner)
         for base, name in self._in_classes:
             if not is_constant(value := vars(base)[name]):
@@ -97,34 +97,34 @@ def state_of(owner: type, *, for_node: bool) -> StateSpec:
 
 def _check_abstract(rules: ClassRules) -> None:
     """Raises TypeError if an annotation names a protocol or an abstract class, but none of the classes that implement it."""
-    for kind, site in sorted(rules.known.abstract, key=lambda each: not each[1].in_command):
+    for cls, site in sorted(rules.known.abstract, key=lambda each: not each[1].in_command):
         known = rules.logged if site.in_command else rules.stored if site.in_state else rules.known
-        if _implementing(kind, [*_PLAIN, *known.classes]):
+        if _implementing(cls, [*_PLAIN, *known.classes]):
             continue
-        if type_name(kind) in MODEL_BASES:
+        if type_name(cls) in MODEL_BASES:
             raise TypeError(
-                f"{site} could not hold any {type_name(kind)}: a node makes only classes that annotations name. Write your "
+                f"{site} could not hold any {type_name(cls)}: a node makes only classes that annotations name. Write your "
                 "own classes there, as in `Mail | Sms`"
             )
-        near = [*subclasses(kind), *_classes_beside(kind), *_classes_beside(rules.owner)]
-        if names := list(dict.fromkeys(each.__name__ for each in _implementing(kind, filter(_is_data, near)))):
+        near = [*subclasses(cls), *_classes_beside(cls), *_classes_beside(rules.owner)]
+        if names := list(dict.fromkeys(each.__name__ for each in _implementing(cls, filter(_is_data, near)))):
             raise TypeError(
-                f"{site} could not hold any {kind.__name__}: a node makes only classes that annotations name. Write "
-                f"`{' | '.join(names)}` in place of {kind.__name__} there"
+                f"{site} could not hold any {cls.__name__}: a node makes only classes that annotations name. Write "
+                f"`{' | '.join(names)}` in place of {cls.__name__} there"
             )
 
 
 def _check_nested(rules: ClassRules) -> None:
     """Raises TypeError if the state may hold a state machine with events or a timer. Nodes ignore both when it is nested."""
     owner = rules.owner
-    for kind in rules.stored.in_state:
-        if kind is not owner and issubclass(kind, StateMachine):
-            has_events = any(vars(base).get("emits") for base in kind.__mro__)
-            if has_events or kind.wake_at is not StateMachine.wake_at:
+    for cls in rules.stored.in_state:
+        if cls is not owner and issubclass(cls, StateMachine):
+            has_events = any(vars(base).get("emits") for base in cls.__mro__)
+            if has_events or cls.wake_at is not StateMachine.wake_at:
                 raise TypeError(
-                    f"the state of {owner.__name__} holds a {kind.__name__}, which has events or a timer. A node serves these "
-                    f"only for the state machines of a group. Derive {owner.__name__} from {kind.__name__}, or write "
-                    f"`state_machine={{0: {owner.__name__}, 1: {kind.__name__}}}`"
+                    f"the state of {owner.__name__} holds a {cls.__name__}, which has events or a timer. A node serves these "
+                    f"only for the state machines of a group. Derive {owner.__name__} from {cls.__name__}, or write "
+                    f"`state_machine={{0: {owner.__name__}, 1: {cls.__name__}}}`"
                 )
 
 
@@ -133,45 +133,45 @@ def _check_subclasses(rules: ClassRules) -> None:
 
     Subclasses are implied for the state, but not for arguments: the stored schema alone decides whether a node accepts a command.
     """
-    for kind, site in rules.logged.in_commands.items():
+    for cls, site in rules.logged.in_commands.items():
         # Skip the subclasses that a query names: they are probably not meant for commands.
-        unnamed = unnamed_subclasses(kind, {**rules.logged.classes, **rules.asked.classes}, rules.owner)
+        unnamed = unnamed_subclasses(cls, {**rules.logged.classes, **rules.asked.classes}, rules.owner)
         # Skip classes that a function or pydantic creates at run time: they must not keep a node from opening.
-        found = [each for each in _implementing(kind, unnamed) if each.__qualname__.replace(".", "").isidentifier()]
+        found = [each for each in _implementing(cls, unnamed) if each.__qualname__.replace(".", "").isidentifier()]
         if names := list(dict.fromkeys(each.__name__ for each in found)):
             raise TypeError(
                 f"{site} could not hold any {' or '.join(names)}: a node makes only classes that annotations name. Write "
-                f"`{' | '.join([kind.__name__, *names])}` in place of {kind.__name__} there. If neither a call nor the "
+                f"`{' | '.join([cls.__name__, *names])}` in place of {cls.__name__} there. If neither a call nor the "
                 "state has such a subclass, you can move it to another module instead"
             )
 
 
-def _implementing(kind: type, classes: Iterable[type]) -> list[type]:
+def _implementing(cls: type, classes: Iterable[type]) -> list[type]:
     """Returns the classes whose objects fit a protocol or an abstract class. For a protocol, only methods are checked."""
     concrete = [each for each in classes if not (inspect.isabstract(each) or getattr(each, "_is_protocol", False))]
-    if not getattr(kind, "_is_protocol", False):
-        return [each for each in concrete if issubclass(each, kind)]
-    methods = {name for base in own_classes(kind) for name, found in vars(base).items() if inspect.isfunction(found)}
+    if not getattr(cls, "_is_protocol", False):
+        return [each for each in concrete if issubclass(each, cls)]
+    methods = {name for base in own_classes(cls) for name, found in vars(base).items() if inspect.isfunction(found)}
     return [each for each in concrete if all(any(name in vars(base) for base in each.__mro__) for name in methods)]
 
 
-def _classes_beside(kind: type) -> list[type]:
+def _classes_beside(cls: type) -> list[type]:
     """Returns the classes that the module of a class defines or imports."""
-    found = list(getattr(sys.modules.get(kind.__module__), "__dict__", {}).values())
+    found = list(getattr(sys.modules.get(cls.__module__), "__dict__", {}).values())
     return [each for each in found if isinstance(each, type)]
 
 
-def _is_data(kind: type) -> bool:
+def _is_data(cls: type) -> bool:
     """Whether a message may suggest a class for an annotation."""
-    return not is_foreign(kind) and not issubclass(kind, StateMachine)
+    return not is_foreign(cls) and not issubclass(cls, StateMachine)
 
 
-def _or_replace(kind: type, owner: type) -> str:
+def _or_replace(cls: type, owner: type) -> str:
     """Returns the advice for a mistake in a class of another package, such as SortedDict."""
-    package = kind.__module__.partition(".")[0]
-    if is_foreign(kind) or kind in owner.__mro__ or package == owner.__module__.partition(".")[0]:
+    package = cls.__module__.partition(".")[0]
+    if is_foreign(cls) or cls in owner.__mro__ or package == owner.__module__.partition(".")[0]:
         return ""
-    return f". If you cannot change the class {kind.__name__} of {package}, replace it with plain data, such as a dict or a list"
+    return f". If you cannot change the class {cls.__name__} of {package}, replace it with plain data, such as a dict or a list"
 
 
 def _check_caches(owner: type) -> None:

@@ -276,9 +276,11 @@ def add_table_calls(owner: type) -> dict[str, Callable[..., Any]]:
     queries = QueryMethod(get), QueryMethod(page), QueryMethod(count)
     for each in (*queries, CommandMethod(change, raises), CommandMethod(load, raises), CommandMethod(absent)):
         name = BUILT_IN_MARK.decode() + each.function.__name__
-        kind, calls, makes = (Method, rules.queries, Query) if each.is_query else (_Changing, rules.commands, Command)
+        method_class, calls, makes = (
+            (Method, rules.queries, Query) if each.is_query else (_Changing, rules.commands, Command)
+        )
         codec = for_import if each.function is load else for_rows
-        method = kind(owner, name, each, Signature(owner, name, each, Annotations()), codec, rules.readers)
+        method = method_class(owner, name, each, Signature(owner, name, each, Annotations()), codec, rules.readers)
         calls.built_in[name], makers[each.function.__name__] = method, method.maker(makes)
     return makers
 

@@ -25,10 +25,10 @@ MOST_WRITE_SET_BYTES: Final = 100 << 20
 
 
 class Tentative:
-    """A new object of ``kind`` on a copy of the applied state of ``root``. Both share each block until one changes it.
+    """A new object of ``machine_class`` on a copy of the applied state of ``root``. Both share each block until one changes it.
 
     If there is no state yet, the first changes are those of ``__init__``, and record the class under its ``checksum``.
-    Without a ``kind`` it runs no code, and serves only for layouts and backfills.
+    Without a ``machine_class`` it runs no code, and serves only for layouts and backfills.
     Raises TypeError if the layout lacks the class. ``failed(what, error)`` gets each undeclared exception of a command.
 
     See :class:`CommandRunner` for ``run``, ``wake`` and ``ask``. ``journal`` has the changes of the open write set.
@@ -37,32 +37,34 @@ class Tentative:
     def __init__(
         self,
         root: StateMachine,
-        kind: type | None,
+        machine_class: type | None,
         context: Context,
         failed: Callable[[str, BaseException], object],
         others: int = 0,
         checksum: str = "",
     ) -> None:
         applied = applied_state(root).pinned()
-        if kind is None:
+        if machine_class is None:
             self._begin(applied, {}, others)
             return
-        self.machine = object_beside(root, kind, context)
+        self.machine = object_beside(root, machine_class, context)
         own = load(self.machine, applied if applied.recorded else held_by(root))
         transaction = TRANSACTIONS[id(self.machine)]
         if not applied.recorded:
             marks = {INIT_MARK + name: transaction.codec.encode_row(None) for name in own.assigned}
             own = own._replace(classes={checksum: own.classes[""]}, assigned=own.assigned | marks)
-        self._begin(own, {name: stored.encode() for stored, name in attribute_names(kind).items()}, others)
+        self._begin(own, {name: stored.encode() for stored, name in attribute_names(machine_class).items()}, others)
         transaction.journal, layout = self.journal, own.layout()
         try:
             self.journal.start_from(applied.laid_out(layout).sections(), None if layout == applied.layout() else layout)
         except OverflowError:
             raise TypeError(
-                f"the first rows of {kind.__name__} are larger than {MOST_WRITE_SET_BYTES:,} bytes. Begin with an empty table, "
-                "and fill it in pages with a command"
+                f"the first rows of {machine_class.__name__} are larger than {MOST_WRITE_SET_BYTES:,} bytes. "
+                "Begin with an empty table, and fill it in pages with a command"
             ) from None
-        runner = CommandRunner(self.machine, rules_of(kind), transaction, partial(unknown_command, root), failed)
+        runner = CommandRunner(
+            self.machine, rules_of(machine_class), transaction, partial(unknown_command, root), failed
+        )
         self.run, self.wake, self.ask = runner.run, runner.wake, runner.ask
 
     def _begin(self, state: StoredState, stored_names: dict[str, bytes], others: int) -> None:

@@ -26,23 +26,23 @@ from paxos.typed import outcomes
 from paxos.typed.codec.class_codec import ClassCodec
 
 PUBLIC = {
-    kind
+    cls
     for module in (paxos, paxos.recipes, paxos.testing)
     for name in module.__all__
-    if isinstance(kind := getattr(module, name), type) and issubclass(kind, BaseException)
+    if isinstance(cls := getattr(module, name), type) and issubclass(cls, BaseException)
 }
 
 
-@pytest.mark.parametrize("kind", sorted(PUBLIC, key=repr))
-def test_each_error_can_be_pickled_and_copied(kind: type[BaseException]) -> None:
-    if inspect.isfunction(kind.__init__):
-        error = kind(**{name: name for name in inspect.signature(kind).parameters})
+@pytest.mark.parametrize("error_type", sorted(PUBLIC, key=repr))
+def test_each_error_can_be_pickled_and_copied(error_type: type[BaseException]) -> None:
+    if inspect.isfunction(error_type.__init__):
+        error = error_type(**{name: name for name in inspect.signature(error_type).parameters})
     else:
-        error = kind("text")
+        error = error_type("text")
     error.add_note("a note")
     pickled = [pickle.loads(pickle.dumps(error, protocol)) for protocol in range(pickle.HIGHEST_PROTOCOL + 1)]
     for twin in (copy.copy(error), copy.deepcopy(error), *pickled):
-        assert (type(twin), twin.args, str(twin), vars(twin)) == (kind, error.args, str(error), vars(error))
+        assert (type(twin), twin.args, str(twin), vars(twin)) == (error_type, error.args, str(error), vars(error))
 
 
 def test_a_client_gets_each_result_of_a_batch_or_learns_that_it_was_applied() -> None:
@@ -68,9 +68,9 @@ def test_a_client_gets_a_private_error_as_it_is() -> None:
 
 def test_no_error_tells_two_outcomes() -> None:
     refused = paxos.Refused | TypeError | ValueError
-    for kind in PUBLIC:
+    for cls in PUBLIC:
         bases = refused, paxos.Applied, paxos.CommandFailed, paxos.OutcomeUnknown, paxos.PartialOutcome
-        assert sum(issubclass(kind, base) for base in bases) <= 1, kind
+        assert sum(issubclass(cls, base) for base in bases) <= 1, cls
 
 
 @pytest.mark.parametrize("cls", [paxos.Applied, paxos.CommandFailed, paxos.KeyReused, paxos.Fenced])
@@ -122,13 +122,13 @@ class Plain(paxos.StateMachine):
 
 
 def test_a_node_and_its_client_tell_the_outcome(tmp_path: Path) -> None:
-    async def ends_with(kind: type[Exception], at: Any, value: object) -> None:
+    async def ends_with(error_type: type[Exception], at: Any, value: object) -> None:
         for call in (at.propose, at.execute):
-            with pytest.raises(kind):
+            with pytest.raises(error_type):
                 await call(value)
-        with pytest.raises((paxos.PartialOutcome, kind)) as caught:
+        with pytest.raises((paxos.PartialOutcome, error_type)) as caught:
             await at.propose_many([value])
-        assert [*map(type, getattr(caught.value, "outcomes", [caught.value]))] == [kind]
+        assert [*map(type, getattr(caught.value, "outcomes", [caught.value]))] == [error_type]
 
     async def story() -> None:
         given: dict[str, Any] = {"state_machine": Bank, "kinds": {"plain": Plain}, "serve": f"unix:{tmp_path}/s"}

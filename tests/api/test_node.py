@@ -122,8 +122,8 @@ def test_a_restart_replays_only_instances_that_the_state_machine_lacks(tmp_path:
 
         made: list[Journal] = []
 
-        def make(kind: type[Journal] = Durable, made: list[Journal] = made) -> Journal:
-            made.append(kind())
+        def make(cls: type[Journal] = Durable, made: list[Journal] = made) -> Journal:
+            made.append(cls())
             return made[-1]
 
         asyncio.run(run(make, []))

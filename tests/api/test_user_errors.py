@@ -47,7 +47,7 @@ class Fatal(BaseException):
 
 
 SIGNALS = StopIteration, GeneratorExit, asyncio.CancelledError
-KINDS: tuple[Any, ...] = (
+ERROR_TYPES: tuple[Any, ...] = (
     *SIGNALS, Exhausted, StopAsyncIteration, TimeoutError, CancelledInPool,
     concurrent.futures.InvalidStateError, Falsy, Unprintable, WithOutcomes, Fatal, paxos.OutcomeUnknown, paxos.NotAvailable,
     paxos.NodeClosed, paxos.Overloaded, paxos.UnknownGroup,
@@ -58,12 +58,12 @@ RUNS: Counter[int] = Counter()
 
 def error_of(number: int) -> BaseException:
     RUNS[number] += 1
-    error: BaseException = KINDS[number % len(KINDS)]("mine")
+    error: BaseException = ERROR_TYPES[number % len(ERROR_TYPES)]("mine")
     return error
 
 
 class Typed(paxos.Replicated):
-    @paxos.command(raises=KINDS)
+    @paxos.command(raises=ERROR_TYPES)
     def fail(self, number: int) -> None:
         raise error_of(number)
 
@@ -123,29 +123,29 @@ def cases(code: str, client: bool) -> Iterator[tuple[str, Callable[[Any, int], A
     RUNS.clear()
     calls = TYPED_CALLS if code == "typed" else BYTES_CALLS | (CLIENT_CALLS if client else {})
     for row, (name, call) in enumerate(calls.items()):
-        for index in range(len(KINDS)):
-            yield name, call, row * len(KINDS) + index
+        for index in range(len(ERROR_TYPES)):
+            yield name, call, row * len(ERROR_TYPES) + index
 
 
 def check_error(name: str, number: int, error: BaseException | None, threads: bool) -> None:
-    kind = KINDS[number % len(KINDS)]
-    what = f"{name}: {kind.__name__}"
+    error_type = ERROR_TYPES[number % len(ERROR_TYPES)]
+    what = f"{name}: {error_type.__name__}"
     assert RUNS[number] == 1, what
     if name.startswith("validate"):
         assert type(error) is paxos.InvalidValue, what
-        assert kind.__name__ in str(error), what
+        assert error_type.__name__ in str(error), what
     elif name == "command, many":
         assert type(error) is paxos.PartialOutcome, what
-        assert list(map(type, error.outcomes)) == [kind], what
+        assert list(map(type, error.outcomes)) == [error_type], what
     elif name.startswith("returned"):
         assert type(error) is paxos.Applied, what
-        assert kind.__name__ in str(error), what
-    elif issubclass(kind, SIGNALS) and not threads:
+        assert error_type.__name__ in str(error), what
+    elif issubclass(error_type, SIGNALS) and not threads:
         assert type(error) is RuntimeError, what
-        assert kind.__name__ in str(error), what
-        assert type(error.__cause__) is kind, what
+        assert error_type.__name__ in str(error), what
+        assert type(error.__cause__) is error_type, what
     else:
-        assert type(error) is kind, what
+        assert type(error) is error_type, what
 
 
 async def with_asyncio(handle: Callable[[], Any], code: str, client: bool) -> None:
@@ -159,7 +159,7 @@ async def with_asyncio(handle: Callable[[], Any], code: str, client: bool) -> No
     for name, call, number in cases(code, client):
         task = asyncio.ensure_future(error_in(call, number))
         await asyncio.wait([task], timeout=DEADLINE)
-        assert task.done(), f"{name} hangs with {KINDS[number % len(KINDS)]}"
+        assert task.done(), f"{name} hangs with {ERROR_TYPES[number % len(ERROR_TYPES)]}"
         check_error(name, number, task.result(), False)
 
 
@@ -227,12 +227,12 @@ def test_an_exception_that_stops_a_group_ends_its_calls(tmp_path: Path) -> None:
     async def story() -> None:
         async with paxos.Node.open(tmp_path, node_id=1, cluster=book(1), kinds={"k": Plain}) as node:
             await node.wait_ready(DEADLINE)
-            for number, kind in enumerate(KINDS):
+            for number, error_type in enumerate(ERROR_TYPES):
                 group = await node.create_group(f"g{number}", kind="k", timeout=DEADLINE)
-                with pytest.raises(paxos.StateMachineFailed, match=kind.__name__):
+                with pytest.raises(paxos.StateMachineFailed, match=error_type.__name__):
                     await group.execute(b"!%d" % number, timeout=DEADLINE)
-                with pytest.raises(paxos.NotAvailable, match=kind.__name__):
+                with pytest.raises(paxos.NotAvailable, match=error_type.__name__):
                     await group.propose(b"=0")
-                assert kind.__name__ in str((await group.status()).state_machine_error)
+                assert error_type.__name__ in str((await group.status()).state_machine_error)
 
     asyncio.run(story())

@@ -32,10 +32,10 @@ def small_pages(seed: int) -> AbstractContextManager[object]:
     return patch("paxos.typed.tables.backfills.PAGE_ROWS", random.Random(f"pages {seed}").choice([1, 3, 20]))
 
 
-def copy_as(kind: Any, machine: Any) -> Any:
+def copy_as(cls: Any, machine: Any) -> Any:
     """Returns an object without a node that has the state of ``machine``."""
     applied_state(machine).snapshot(data := io.BytesIO())()
-    copy = kind()
+    copy = cls()
     copy.restore(io.BytesIO(data.getvalue()))
     return copy
 

@@ -209,24 +209,24 @@ def large_backups() -> list[bytes]:
     return [_backup([], 120_000)]
 
 
-def _example(kind: inspect.Type) -> Any:
+def _example(info: inspect.Type) -> Any:
     """Returns a value of a type. So each new message and each new RPC gets a seed."""
-    match kind:
+    match info:
         case inspect.StructType() | inspect.DataclassType():
-            return kind.cls(**{each.name: _example(each.type) for each in kind.fields})
+            return info.cls(**{each.name: _example(each.type) for each in info.fields})
         case inspect.UnionType():
-            return _example(kind.types[0])
+            return _example(info.types[0])
         case inspect.TupleType():
-            return [*map(_example, kind.item_types)]
+            return [*map(_example, info.item_types)]
         case inspect.CollectionType():
-            return [_example(kind.item_type)]
+            return [_example(info.item_type)]
         case inspect.DictType():
-            return {_example(kind.key_type): _example(kind.value_type)}
+            return {_example(info.key_type): _example(info.value_type)}
         case inspect.LiteralType():
-            return kind.values[0]
+            return info.values[0]
         case inspect.StrType():
-            return "" if kind.pattern else "shop"
-    return {inspect.BytesType: b"data", inspect.BoolType: False}.get(type(kind), 1)
+            return "" if info.pattern else "shop"
+    return {inspect.BytesType: b"data", inspect.BoolType: False}.get(type(info), 1)
 
 
 def _session(*commands: list[bytes]) -> bytes:
@@ -251,7 +251,7 @@ def serve() -> list[bytes]:
         _call(b"BACKUP", b"1", b"BEGIN"), _call(b"BACKUP", b"1", b"LOG", b"", b"0", b"5"),
     ]  # fmt: skip
     for name, rpc in RPCS.items():
-        named = {each: _example(inspect.type_info(kind)) for each, kind in rpc.arguments.items()}
+        named = {each: _example(inspect.type_info(annotation)) for each, annotation in rpc.arguments.items()}
         named |= {each: value for each, value in {"name": "other", "voters": None}.items() if each in named}
         calls.append(_call(name.encode(), msgspec.json.encode(named)))
     return [*map(_session, calls)]

@@ -60,7 +60,7 @@ def test_a_hand_over_that_happens_during_the_call_is_not_missed() -> None:
 
 
 @pytest.mark.parametrize(
-    ("call", "leader", "kind", "words"),
+    ("call", "leader", "error_type", "words"),
     [
         (lambda g, result: set_lease(g, 5, result), 2, paxos.OutcomeUnknown, "call this on node 2"),
         (lambda g, result: set_lease(g, 5, result), 1, paxos.OutcomeUnknown, "call this again"),
@@ -70,7 +70,7 @@ def test_a_hand_over_that_happens_during_the_call_is_not_missed() -> None:
     ids=["lease", "lease, same leader", "transfer", "resign, same leader"],
 )
 def test_a_call_at_the_leader_ends_when_another_leadership_begins(
-    call: Callable[[GroupRuntime, Any], None], leader: int, kind: type[paxos.PaxosError], words: str
+    call: Callable[[GroupRuntime, Any], None], leader: int, error_type: type[paxos.PaxosError], words: str
 ) -> None:
     g = group(Script())
     g.leadership.heard(1, True)
@@ -81,7 +81,7 @@ def test_a_call_at_the_leader_ends_when_another_leadership_begins(
     assert not result.done()
     g.leadership.chosen(paxos.Leader(leader, 2), 0)
     g.leadership.heard(leader, True)
-    with pytest.raises(kind, match=words):
+    with pytest.raises(error_type, match=words):
         result.result(0)
 
 

@@ -42,7 +42,9 @@ FIELDS = (
 
 Counted = Callable[[Callable[[], Any]], Any]
 Wide = make_dataclass("Wide", FIELDS.items(), namespace={"__module__": __name__})
-Model = pydantic.create_model("Model", __module__=__name__, **{name: (kind, ...) for name, kind in FIELDS.items()})
+Model = pydantic.create_model(
+    "Model", __module__=__name__, **{name: (annotation, ...) for name, annotation in FIELDS.items()}
+)
 
 
 class Machine(paxos.StateMachine):
@@ -88,9 +90,9 @@ def bytes_row(number: int) -> bytes:
     return b"%0100d" % number
 
 
-def wide_row(kind: type, number: int) -> object:
+def wide_row(cls: type, number: int) -> object:
     indexed = {"owner": f"owner-{number * 7919 % 10007}", "state": f"state-{number % 5}", "rank": number * 7919}
-    return kind(**{name: 1000 if hint is int else "some text" for name, hint in FIELDS.items()} | indexed)
+    return cls(**{name: 1000 if hint is int else "some text" for name, hint in FIELDS.items()} | indexed)
 
 
 @dataclass(frozen=True)

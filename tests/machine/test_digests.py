@@ -66,8 +66,8 @@ class Holder(paxos.Replicated):
         self.items = tuple(text.split())
 
 
-def holding(*items: Any, kind: type[Holder] = Holder) -> Holder:
-    machine = kind()
+def holding(*items: Any, cls: type[Holder] = Holder) -> Holder:
+    machine = cls()
     machine.items, machine.count = items, 1
     return machine
 
@@ -136,7 +136,7 @@ class Renamed(Holder):
 
 
 def test_the_state_machine_may_be_renamed() -> None:
-    assert compared(holding(1, kind=Renamed)) == compared(holding(1))
+    assert compared(holding(1, cls=Renamed)) == compared(holding(1))
 
 
 def test_a_table_or_an_attribute_counts_only_once_it_is_used() -> None:
@@ -146,7 +146,7 @@ def test_a_table_or_an_attribute_counts_only_once_it_is_used() -> None:
         more_rows: paxos.Table[int, int]
         limit: int = 5
 
-    assert compared(holding(1, kind=Grown)) == compared(holding(1))
+    assert compared(holding(1, cls=Grown)) == compared(holding(1))
 
 
 def test_the_digest_follows_the_class_in_force() -> None:

@@ -173,10 +173,14 @@ def test_the_store_reports_faults(example: Any, tmp_path: Path, monkeypatch: pyt
         (store := example.Store()).open_files(tmp_path)
     store.close_files()
     full = f"Errno {errno.ENOSPC}"
-    for free, kind, words in (1 << 30, lmdb.DiskError, full), (0, lmdb.Error, full), (1 << 30, lmdb.Error, "^EIO"):
+    for free, error_type, words in (
+        (1 << 30, lmdb.DiskError, full),
+        (0, lmdb.Error, full),
+        (1 << 30, lmdb.Error, "^EIO"),
+    ):
         monkeypatch.setattr(shutil, "disk_usage", Mock(return_value=Mock(free=free)))
         with pytest.raises(Exception, match=words), example.errors_for_the_node(tmp_path):
-            raise kind("EIO")
+            raise error_type("EIO")
 
 
 def test_the_service_refuses_another_number_of_groups(

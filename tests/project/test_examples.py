@@ -249,9 +249,9 @@ def state_machines() -> list[Any]:
 def test_no_value_makes_the_state_machine_of_an_example_raise(body: list[ast.stmt], tmp_path: Path) -> None:
     names: dict[str, Any] = {}
     exec(compile(ast.Module(body, []), "example", "exec"), names)
-    kind = names[body[-1].name]  # type: ignore[attr-defined]
+    cls = names[body[-1].name]  # type: ignore[attr-defined]
     given = {"int": 1, "str": str(tmp_path / "state")}
-    machine = kind(*[given[each.annotation] for each in inspect.signature(kind).parameters.values()])
+    machine = cls(*[given[each.annotation] for each in inspect.signature(cls).parameters.values()])
     (tmp_path / "files").mkdir()  # as a node does
     machine.open_files(tmp_path / "files")
     for instance, value in enumerate(UNEXPECTED):

@@ -28,8 +28,8 @@ PAIRS = [
 ]
 
 
-def public(kind: type) -> set[str]:
-    return {name for name in dir(kind) if not name.startswith("_")}
+def public(cls: type) -> set[str]:
+    return {name for name in dir(cls) if not name.startswith("_")}
 
 
 def test_the_interface_is_small() -> None:

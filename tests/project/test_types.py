@@ -85,11 +85,11 @@ def editor(tmp_path: Path) -> Iterator[Editor]:
 def test_an_editor_shows_the_docstring_of_each_method_for_threads(editor: Editor) -> None:
     lines, docstrings = ["import paxos.recipes"], {}
     for module in (paxos, paxos.recipes):
-        for kind in [name for name in module.__all__ if name.startswith("Sync")]:
-            lines.append(f"def use_{kind}(a_{kind}: {module.__name__}.{kind}):")
-            for name, method in inspect.getmembers(getattr(module, kind), inspect.isroutine):
+        for class_name in [name for name in module.__all__ if name.startswith("Sync")]:
+            lines.append(f"def use_{class_name}(a_{class_name}: {module.__name__}.{class_name}):")
+            for name, method in inspect.getmembers(getattr(module, class_name), inspect.isroutine):
                 if not name.startswith("_"):
-                    lines.append(f"    a_{kind}.{name}")
+                    lines.append(f"    a_{class_name}.{name}")
                     docstrings[lines[-1]] = inspect.getdoc(method).splitlines()[0]
     assert "    a_SyncNode.read" in docstrings
     shown = dict(zip(lines, editor.hover_texts(lines), strict=True))

@@ -112,11 +112,11 @@ def member(found: typing.Any) -> str:
     return f" = {shown(found)}"
 
 
-def assigned(kind: type) -> list[str]:
+def assigned(cls: type) -> list[str]:
     """The attributes that only ``__init__`` names: all of an exception, and otherwise those with a comment for the reference."""
-    if not inspect.isfunction(init := vars(kind).get("__init__")) or not Path(init.__code__.co_filename).is_file():
+    if not inspect.isfunction(init := vars(cls).get("__init__")) or not Path(init.__code__.co_filename).is_file():
         return []
-    comment = "" if issubclass(kind, BaseException) else r"#:.*\s+"
+    comment = "" if issubclass(cls, BaseException) else r"#:.*\s+"
     return re.findall(comment + r"self\.([a-z]\w*)(?::| =|,)", inspect.getsource(init))
 
 
@@ -140,17 +140,17 @@ def is_shown(path: str, name: str) -> bool:
     return "no-members" not in options and name not in options.get("exclude-members", ())
 
 
-def is_provisional(kind: type, name: str) -> bool:
+def is_provisional(cls: type, name: str) -> bool:
     """Whether a field of a dataclass is provisional. Its own docstring says so, or that of the class says so for all fields."""
-    if not dataclasses.is_dataclass(kind):
+    if not dataclasses.is_dataclass(cls):
         return False
-    own = re.search(rf'^    {name}: .*\n    """Provisional\.', inspect.getsource(kind), re.MULTILINE)
-    return bool(own) or "They are provisional" in kind.__doc__
+    own = re.search(rf'^    {name}: .*\n    """Provisional\.', inspect.getsource(cls), re.MULTILINE)
+    return bool(own) or "They are provisional" in cls.__doc__
 
 
-def of_class(path: str, kind: type) -> Iterator[str]:
+def of_class(path: str, cls: type) -> Iterator[str]:
     """The class with its bases, and its members. It leaves out what a public base lists, or what Python defines."""
-    ours = [each for each in kind.__mro__ if is_ours(each)]
+    ours = [each for each in cls.__mro__ if is_ours(each)]
     public_bases = [each for each in ours[1:] if each in public().values()]
     foreign = [base for each in ours for base in each.__bases__ if not is_ours(base)]
     bases = [
@@ -169,13 +169,13 @@ def of_class(path: str, kind: type) -> Iterator[str]:
         for name, annotation in inspect.get_annotations(own).items():
             if not name.startswith("_"):
                 lines[name] = f": {written(annotation)}{lines.get(name, '')}"
-    if dataclasses.is_dataclass(kind):
-        fields = [field for field in dataclasses.fields(kind) if not field.name.startswith("_")]
+    if dataclasses.is_dataclass(cls):
+        fields = [field for field in dataclasses.fields(cls) if not field.name.startswith("_")]
         lines["__init__"] = f"({', '.join(field.name + '=' * field.kw_only for field in fields if field.init)})"
         for field in fields:
             if field.default is not dataclasses.MISSING:
                 lines[field.name] = f": {written(field.type)} = {shown(field.default)}"
-    promised = [name for name in sorted(lines) if is_shown(path, name) and not is_provisional(kind, name)]
+    promised = [name for name in sorted(lines) if is_shown(path, name) and not is_provisional(cls, name)]
     yield from (f"{path}.{name}{lines[name]}" for name in promised)
 
 

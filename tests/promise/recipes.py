@@ -49,31 +49,31 @@ class Step(NamedTuple):
         return self.call.partition(b"(")[0].decode()
 
 
-def own_classes(kind: type) -> list[type]:
+def own_classes(cls: type) -> list[type]:
     """Returns the library's recipe classes among a class and its bases."""
-    return [each for each in kind.__mro__ if issubclass(each, Recipe) and each.__module__.startswith("paxos.")]
+    return [each for each in cls.__mro__ if issubclass(each, Recipe) and each.__module__.startswith("paxos.")]
 
 
-def methods_of(kind: type) -> Iterator[Any]:
+def methods_of(cls: type) -> Iterator[Any]:
     """Yields the functions with which the recipes of a class apply values and answer queries."""
-    members = [getattr(each, "function", each) for own in own_classes(kind) for each in vars(own).values()]
+    members = [getattr(each, "function", each) for own in own_classes(cls) for each in vars(own).values()]
     return map(inspect.unwrap, filter(inspect.isfunction, members))
 
 
-def _constants(kind: type) -> set[str]:
+def _constants(cls: type) -> set[str]:
     """Returns the values of the constants that the methods read. Calls would not hit each limit exactly."""
-    values = [each.__globals__.get(name) for each in methods_of(kind) for name in each.__code__.co_names]
+    values = [each.__globals__.get(name) for each in methods_of(cls) for name in each.__code__.co_names]
     return {repr(value) for value in values if isinstance(value, int | float | str | bytes)}
 
 
-def interface(kind: Any) -> dict[str, Any]:
+def interface(cls: Any) -> dict[str, Any]:
     """Returns what another release and a user's subclass depend on, apart from the answers."""
-    names = {name for each in own_classes(kind) for name in (*vars(each), *inspect.get_annotations(each))}
+    names = {name for each in own_classes(cls) for name in (*vars(each), *inspect.get_annotations(each))}
     return {
-        "description": Schema({0: kind}).description,
-        "state": sorted(rules_of(kind).hints),
-        "schema": declarations_of(kind),
-        "constants": sorted(_constants(kind)),
+        "description": Schema({0: cls}).description,
+        "state": sorted(rules_of(cls).hints),
+        "schema": declarations_of(cls),
+        "constants": sorted(_constants(cls)),
         "names": sorted(name for name in names if not name.startswith(("_paxos_", "__"))),
     }
 
@@ -81,9 +81,9 @@ def interface(kind: Any) -> dict[str, Any]:
 class Player:
     """Runs steps on a recipe without a node. Only the names in ``state`` count, because a release may add some."""
 
-    def __init__(self, kind: Any, state: list[str]) -> None:
-        self.machine, self._state = kind(), state
-        self._rules = rules_of(kind)
+    def __init__(self, cls: Any, state: list[str]) -> None:
+        self.machine, self._state = cls(), state
+        self._rules = rules_of(cls)
 
     def play(self, step: Step) -> int:
         """Returns a checksum of the outcome, the events, the state and the timer."""
@@ -149,35 +149,35 @@ def _arguments(draw: random.Random, machine: Any, spread: int) -> dict[str, Call
     }  # fmt: skip
 
 
-def _scenes(kind: Any) -> Iterator[tuple[float, Any]]:
+def _scenes(cls: Any) -> Iterator[tuple[float, Any]]:
     """Yields what chance would hardly reach, as calls with the seconds before them."""
-    if issubclass(kind, Counter):
-        yield from ((0, kind.add("zero", amount)) for amount in (3, -3, _LARGEST, 1))
-    if issubclass(kind, Dict):
-        yield from [(0, kind.set("nan", 1)), (0, kind.compare_and_set("nan", Decimal("sNaN"), 2))]
-        yield from ((0, kind.set(f"page {number}", number, 1.0)) for number in range(110))
-        yield from [(0, kind.page("page")), (1, "wake"), (0, kind.touch("page 99", 1.0))]
-    if issubclass(kind, Lock):  # a holder dies with more waiters than one `wake` asks
-        yield from ((0, kind.acquire("crowd", b"w%d" % number, 8.0, True)) for number in range(70))
+    if issubclass(cls, Counter):
+        yield from ((0, cls.add("zero", amount)) for amount in (3, -3, _LARGEST, 1))
+    if issubclass(cls, Dict):
+        yield from [(0, cls.set("nan", 1)), (0, cls.compare_and_set("nan", Decimal("sNaN"), 2))]
+        yield from ((0, cls.set(f"page {number}", number, 1.0)) for number in range(110))
+        yield from [(0, cls.page("page")), (1, "wake"), (0, cls.touch("page 99", 1.0))]
+    if issubclass(cls, Lock):  # a holder dies with more waiters than one `wake` asks
+        yield from ((0, cls.acquire("crowd", b"w%d" % number, 8.0, True)) for number in range(70))
         yield from ((seconds, "wake") for seconds in (8, 0, 2, 0, 0))
-        yield from ((0, kind.acquire("quick", claim, 64.0, True)) for claim in (b"a", b"b", b"c", b"d"))
-        yield from [(8, kind.release("quick", b"a")), (1 / 16, kind.release("quick", b"b"))]
-    if issubclass(kind, Queue):
+        yield from ((0, cls.acquire("quick", claim, 64.0, True)) for claim in (b"a", b"b", b"c", b"d"))
+        yield from [(8, cls.release("quick", b"a")), (1 / 16, cls.release("quick", b"b"))]
+    if issubclass(cls, Queue):
         for id_, ticket in enumerate(["x" * 32, "y" * 32, "z" * 32], 1):
             yield from [
-                (0, kind.put("dead", bytes(300_000 * id_ + 100_000))),
-                (0, kind.take_job("dead", ticket, 1.0, 1, False)),
+                (0, cls.put("dead", bytes(300_000 * id_ + 100_000))),
+                (0, cls.take_job("dead", ticket, 1.0, 1, False)),
             ]
-            yield 0, kind.nack_job(ticket, 0, "failed")
-        yield from [(0, kind.dead_jobs("dead", 3, False)), (0, kind.retry_job("dead", 2))]
-        yield from ((0, kind.delete_job("dead", id_)) for id_ in (1, 2, 3))
-        yield from ((0, kind.take_job("idle", f"w{number:031}", 1.0, 1, True)) for number in range(140))
-        yield from [(0, kind.put("idle", 1)), *[(1 / 4, "wake")] * 5, *[(1 / 128, "wake")] * 3]  # no worker answers
+            yield 0, cls.nack_job(ticket, 0, "failed")
+        yield from [(0, cls.dead_jobs("dead", 3, False)), (0, cls.retry_job("dead", 2))]
+        yield from ((0, cls.delete_job("dead", id_)) for id_ in (1, 2, 3))
+        yield from ((0, cls.take_job("idle", f"w{number:031}", 1.0, 1, True)) for number in range(140))
+        yield from [(0, cls.put("idle", 1)), *[(1 / 4, "wake")] * 5, *[(1 / 128, "wake")] * 3]  # no worker answers
 
 
-def drawn(kind: Any) -> Iterator[tuple[Step, int]]:
+def drawn(cls: Any) -> Iterator[tuple[Step, int]]:
     """Yields steps with their checksums. Each phase prefers a few methods, so that queues and wait lists grow and shrink."""
-    draw, player, rules = random.Random(1), Player(kind, interface(kind)["state"]), rules_of(kind)
+    draw, player, rules = random.Random(1), Player(cls, interface(cls)["state"]), rules_of(cls)
     methods = [each for each in (rules.commands.methods | rules.queries.methods).values() if each.name != "_carry"]
     steady, epoch, paused = 0.0, 0, False
 
@@ -185,7 +185,7 @@ def drawn(kind: Any) -> Iterator[tuple[Step, int]]:
         step = Step(steady, epoch, paused, call.encode() if isinstance(call, str) else call.data)
         return step, player.play(step)
 
-    for seconds, call in _scenes(kind):
+    for seconds, call in _scenes(cls):
         steady += seconds
         yield play(call)
     for phase in range(3 * len(methods)):
@@ -196,7 +196,7 @@ def drawn(kind: Any) -> Iterator[tuple[Step, int]]:
         for _ in range(60 + spread):
             steady += draw.choice(pauses)
             (method,) = draw.choices(methods, weights)
-            call = getattr(kind, method.name)(**{name: arguments[name]() for name in method.signature.parameters})
+            call = getattr(cls, method.name)(**{name: arguments[name]() for name in method.signature.parameters})
             is_due = (due := player.machine.wake_at()) is not None and due <= steady and not paused
             yield play("wake" if is_due and draw.random() < 0.5 else call)
 
@@ -210,7 +210,7 @@ class Recording(NamedTuple):
 
 
 def save(folder: Path) -> None:
-    recordings = [Recording(name, interface(kind), [*drawn(kind)]) for name, kind in RECIPES.items()]
+    recordings = [Recording(name, interface(cls), [*drawn(cls)]) for name, cls in RECIPES.items()]
     (folder / "recipes.xz").write_bytes(lzma.compress(msgspec.msgpack.encode(recordings)))
 
 

@@ -30,13 +30,13 @@ RELEASES = sorted(Path(__file__).parent.glob("[0-9]*"))
 OUT_OF_REACH = "return math.inf"
 
 
-def differences(name: str, kind: Any) -> Iterator[str]:
+def differences(name: str, cls: Any) -> Iterator[str]:
     """Yields how a class differs from the recordings of a recipe."""
     for release, recorded in [(at.name, each) for at in RELEASES for each in load(at) if each.name == name]:
-        then, now = recorded.interface, interface(kind)
+        then, now = recorded.interface, interface(cls)
         known = KindClasses(1, (0,), {release: RecordedClass(1, then["description"])}, union=then["description"])
         try:
-            Schema({0: kind}).validate("", known)
+            Schema({0: cls}).validate("", known)
         except paxos.SchemaDiffers as error:
             yield str(error)
         for key, _ in sorted(then["schema"].items() - now["schema"].items()):
@@ -46,7 +46,7 @@ def differences(name: str, kind: Any) -> Iterator[str]:
             yield f"a user's subclass may have the name {new}. Begin it with _paxos_"
         for value in sorted({*then["constants"]} - {*now["constants"]}):
             yield f"the constant {value} of {release} is gone"
-        player = Player(kind, then["state"])
+        player = Player(cls, then["state"])
         for at, (step, checksum) in enumerate(recorded.steps):
             if player.play(step) != checksum:
                 yield f"step {at} ({step.name}) has another effect than in {release}"
@@ -66,8 +66,8 @@ def reached_lines() -> set[tuple[str, int]]:
     before = sys.gettrace()
     sys.settrace(note)
     try:
-        for kind in RECIPES.values():
-            list(drawn(kind))
+        for cls in RECIPES.values():
+            list(drawn(cls))
     finally:
         sys.settrace(before)
     return seen
@@ -84,7 +84,7 @@ def statements(function: Any) -> Iterator[tuple[str, range]]:
 
 def test_each_recipe_has_its_calls() -> None:
     public = [getattr(paxos.recipes, name) for name in paxos.recipes.__all__]
-    covered = {each for kind in RECIPES.values() for each in own_classes(kind)}
+    covered = {each for cls in RECIPES.values() for each in own_classes(cls)}
     assert {each for each in public if isinstance(each, type) and issubclass(each, Recipe)} <= covered
 
 
@@ -99,8 +99,8 @@ def test_the_calls_reach_each_statement() -> None:
     seen = reached_lines()
     missed = {
         f"{function.__qualname__}: {text}"
-        for kind in RECIPES.values()
-        for function in methods_of(kind)
+        for cls in RECIPES.values()
+        for function in methods_of(cls)
         for text, lines in statements(function)
         if not text.startswith(OUT_OF_REACH) and not any((function.__code__.co_filename, at) in seen for at in lines)
     }

@@ -101,9 +101,9 @@ class Receiver:
 
 
 @contextlib.asynccontextmanager
-async def serving(*nodes: Any, kinds: Any = (SeatsV1, Orders), **options: Any) -> AsyncIterator[Receiver]:
+async def serving(*nodes: Any, outboxes: Any = (SeatsV1, Orders), **options: Any) -> AsyncIterator[Receiver]:
     receiver = Receiver()
-    tasks = [asyncio.create_task(run_outbox(node, kinds, receiver, **options)) for node in nodes]
+    tasks = [asyncio.create_task(run_outbox(node, outboxes, receiver, **options)) for node in nodes]
     try:
         yield receiver
     finally:
@@ -279,7 +279,7 @@ async def test_effects_outlive_a_deployment(world: SimCluster) -> None:
     await client.execute(SeatsV1.book("fails"))
     for node in 1, 2, 3:
         await world.deploy(node, Seats)
-    async with serving(client, kinds=Seats) as receiver:
+    async with serving(client, outboxes=Seats) as receiver:
         await world.sleep(5)
         before = len(receiver.got)
         await client.execute(Seats.book("ada"))
@@ -435,7 +435,7 @@ class NewOrders(Orders):
 @simulate(NewOrders, seeds=1, faults="none")
 async def test_an_effect_that_cannot_be_read_costs_no_other_one_an_attempt(world: SimCluster) -> None:
     await world.node(1).execute_many([NewOrders.mail(), NewOrders.order("a"), NewOrders.order("b")])
-    async with serving(await world.connect(), kinds=Orders, attempts=2) as receiver:
+    async with serving(await world.connect(), outboxes=Orders, attempts=2) as receiver:
         await world.sleep(2)
     assert [(each.item, each.attempt) for each in receiver.got] == [("a", 1), ("b", 1)]
     assert await NewOrders.outbox(world.node(1)).counts() == Counts(delayed=1)

@@ -109,14 +109,14 @@ def test_only_a_doubt_about_its_last_part_puts_a_large_commit_in_doubt(stage: St
     changes = [(number, ZEROS, page(number)) for number in range(4)]
     assert each.take_write_lock(base)
     for last in (False, True):
-        for error, kind, text in (
+        for error, error_type, text in (
             (paxos.Overloaded("full"), NotCommitted, "full"),
             (paxos.OutcomeUnknown("cut off"), MayBeCommitted if last else NotCommitted, "cut off"),
             (KeyboardInterrupt(), KeyboardInterrupt, "may be committed" if last else "is not committed"),
         ):
             each._shared.most_pages = 4 if halved else 2
             stage.faults["write"] = [paxos.errors.ValueTooLarge("large")] * halved + [None] * last + [error]
-            with pytest.raises(kind, match=text):
+            with pytest.raises(error_type, match=text):
                 each.commit(base, 4, changes)
             assert stage.bare.pages() == []
     stage.sent()

@@ -42,17 +42,15 @@ def test_each_step_waits_for_one_limit(stage: Stage, calls: tuple[str, ...], tim
     assert stage.timeouts == {"take": limit, "write": limit}
 
 
-@pytest.mark.parametrize(
-    ("error", "kind"), [(paxos.NotAvailable, NotCommitted), (paxos.OutcomeUnknown, MayBeCommitted)]
-)
-def test_a_lone_write_does_not_run_again_after_the_limit(stage: Stage, error: type, kind: type) -> None:
+@pytest.mark.parametrize(("error", "cls"), [(paxos.NotAvailable, NotCommitted), (paxos.OutcomeUnknown, MayBeCommitted)])
+def test_a_lone_write_does_not_run_again_after_the_limit(stage: Stage, error: type, cls: type) -> None:
     def wait_in_vain(command: object, timeout: float) -> None:
         stage.sleep(timeout)
         raise error(STUCK)
 
     (db := stage.connect()).execute(CREATE)
     stage.execute = Mock(side_effect=wait_in_vain)
-    with pytest.raises(kind, match="the node is down or hangs" if kind is NotCommitted else "may be committed"):
+    with pytest.raises(cls, match="the node is down or hangs" if cls is NotCommitted else "may be committed"):
         db.execute(INSERT)
     assert stage.execute.call_count == 1
 

@@ -175,7 +175,7 @@ def test_a_failed_commit_says_what_is_known(site: Site, monkeypatch: pytest.Monk
         site.session(1).commit(base, 1, [(0, page, ZEROS)])
 
     many = [(n, ZEROS, page) for n in range(1, 2 * MOST_PAGES)]
-    for error, changes, kind, text in (
+    for error, changes, error_type, text in (
         (paxos.DiskFull("no room"), many[:1], NotCommitted, "not committed: .*no room"),
         (paxos.OutcomeUnknown("cut off"), many[:1], MayBeCommitted, "may be committed: .*cut off"),
         (paxos.OutcomeUnknown("cut off"), many, NotCommitted, "not committed: .*cut off"),
@@ -186,7 +186,7 @@ def test_a_failed_commit_says_what_is_known(site: Site, monkeypatch: pytest.Monk
             raise error
 
         monkeypatch.setattr(each._shared.group, "execute", fail)
-        with pytest.raises(kind, match=text):
+        with pytest.raises(error_type, match=text):
             each.commit(base, len(changes) + 1, changes)
 
 

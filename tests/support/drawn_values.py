@@ -141,8 +141,8 @@ def snapshot_with(state: StoredState) -> bytes:
     return written.getvalue()
 
 
-def restored(kind: Any, snapshot: bytes, version: int | None = None) -> Any:
-    machine = kind()
+def restored(cls: Any, snapshot: bytes, version: int | None = None) -> Any:
+    machine = cls()
     machine._paxos_check()
     if version is not None:
         machine.paxos.version = version
@@ -286,28 +286,28 @@ class Values:
         return dice.choice(makers)()
 
     def object(self, name: str, inner: Callable[[], Any]) -> Any:
-        dice, kind = self.dice, getattr(self.drawn.module, name)
+        dice, cls = self.dice, getattr(self.drawn.module, name)
         style, fields = self.drawn.classes[name]
         if style in ("enum", "flag"):
-            return dice.choice(list(kind)) if style == "enum" else kind(dice.randrange(8))
+            return dice.choice(list(cls)) if style == "enum" else cls(dice.randrange(8))
         if style == "container":
-            return self._container(kind, inner)
+            return self._container(cls, inner)
         named = {field: self._fitting(hint, inner) for field, hint in fields.items()}
-        if style == "pydantic" and kind.model_config.get("extra"):
+        if style == "pydantic" and cls.model_config.get("extra"):
             named["more"] = inner()
-        made = kind(**named)
+        made = cls(**named)
         if style in ("dataclass", "plain") and hasattr(made, "__dict__") and dice.randrange(2):
             vars(made)["unannotated"] = inner()
         return made
 
-    def _container(self, kind: Any, inner: Callable[[], Any]) -> Any:
-        if issubclass(kind, dict):
-            made = kind()
+    def _container(self, cls: Any, inner: Callable[[], Any]) -> Any:
+        if issubclass(cls, dict):
+            made = cls()
             made[self.key()] = inner()
-        elif issubclass(kind, list | tuple | deque):
-            made = kind([inner()])
+        elif issubclass(cls, list | tuple | deque):
+            made = cls([inner()])
         else:
-            made = kind(b"12" if issubclass(kind, bytes | bytearray) else self.dice.choice(["7", "200"]))
+            made = cls(b"12" if issubclass(cls, bytes | bytearray) else self.dice.choice(["7", "200"]))
         if self.dice.randrange(2):
             made.label = inner()
         return made

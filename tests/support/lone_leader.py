@@ -11,10 +11,10 @@ from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tentative import Tentative
 
 
-def record_class(root: Any, kind: Any) -> bytes:
+def record_class(root: Any, cls: Any) -> bytes:
     """Adds a class to the layout, and fills its indexes. Returns the changes, which it has applied."""
     applied, tentative = applied_state(root), Tentative(root, None, Context(), print)
-    if (layout := extended_layout(applied.pinned(), kind, "")) is not None:
+    if (layout := extended_layout(applied.pinned(), cls, "")) is not None:
         tentative.lay_out(layout)
     while tentative.has_backfills:
         tentative.do_backfill_page()
@@ -23,28 +23,28 @@ def record_class(root: Any, kind: Any) -> bytes:
 
 
 class LoneLeader:
-    """``view`` shows the applied state. It has the class ``kind``, by default that of ``root``."""
+    """``view`` shows the applied state. It has the class ``cls``, by default that of ``root``."""
 
-    def __init__(self, root: Any, kind: Any = None) -> None:
+    def __init__(self, root: Any, cls: Any = None) -> None:
         join_node(root)
         self.root, self.applied, self.context = root, applied_state(root), Context()
         self.events: list[object] = []
         self.failures: list[str] = []
-        self.lead(kind or type(root))
+        self.lead(cls or type(root))
 
-    def lead(self, kind: Any) -> bytes:
+    def lead(self, cls: Any) -> bytes:
         """Makes a new tentative state, as after an election or for an upgrade. Returns the changes that this needs."""
         failures = self.failures
-        changes = record_class(self.root, kind) if self.applied.has_layout else b""
-        self.tentative = Tentative(self.root, kind, self.context, lambda what, _: failures.append(what))
-        self.kind = kind
-        self.view = self.root if kind is type(self.root) else object_beside(self.root, kind, self.context)
+        changes = record_class(self.root, cls) if self.applied.has_layout else b""
+        self.tentative = Tentative(self.root, cls, self.context, lambda what, _: failures.append(what))
+        self.cls = cls
+        self.view = self.root if cls is type(self.root) else object_beside(self.root, cls, self.context)
         self.applied.show_in(None)
         return changes + self.apply_write_set()
 
     def apply_write_set(self) -> bytes:
         self.changes = self.tentative.journal.take()
-        self.applied.apply_changes(self.changes, lambda _, data: self.events.append(event_value(self.kind, data)))
+        self.applied.apply_changes(self.changes, lambda _, data: self.events.append(event_value(self.cls, data)))
         if not self.applied.is_shown:
             self.applied.show_in(self.view)
         assert self.applied.checksum() == self.tentative.journal.checksum()

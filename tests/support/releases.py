@@ -20,8 +20,8 @@ async def roll(cluster: SimCluster, machine: Any = None, *, kinds: Any = None, n
 def named(name: str) -> Callable[[C], C]:
     """Gives a class the name that it has in its own release. The cluster knows a class by this name."""
 
-    def mark(kind: C) -> C:
-        kind.__qualname__ = f"{kind.__qualname__}.<locals>.{name}"
-        return kind
+    def mark(cls: C) -> C:
+        cls.__qualname__ = f"{cls.__qualname__}.<locals>.{name}"
+        return cls
 
     return mark

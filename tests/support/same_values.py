@@ -19,8 +19,8 @@ _NO_CONTENT = ("_attrs_cached_hash", "__weakref__", "__dict__")
 
 
 def is_leaf(value: object) -> bool:
-    kind = type(value)
-    return kind in _SCALARS or isinstance(value, type | enum.Enum) or kind.__module__.split(".")[0] in _LEAF_MODULES
+    cls = type(value)
+    return cls in _SCALARS or isinstance(value, type | enum.Enum) or cls.__module__.split(".")[0] in _LEAF_MODULES
 
 
 def _own(value: Any) -> object:
@@ -99,9 +99,9 @@ def difference(one: object, other: object, *, as_row: bool = False) -> str | Non
     waiting: list[tuple[Any, Any, str]] = [(one, other, "")]
     while waiting:
         left, right, path = waiting.pop()
-        kind = type(left)
-        if type(right) is not kind:
-            return f"{path}: a {kind.__name__} became a {type(right).__name__}"
+        cls = type(left)
+        if type(right) is not cls:
+            return f"{path}: a {cls.__name__} became a {type(right).__name__}"
         if _own(left) != _own(right):
             return f"{path}: {_own(left)!r:.100} became {_own(right)!r:.100}"
         if is_leaf(left):
@@ -112,7 +112,7 @@ def difference(one: object, other: object, *, as_row: bool = False) -> str | Non
             tuples.add((id(left), id(right)))
         elif id(left) in twins or id(right) in backwards:
             if twins.get(id(left)) is not right:
-                return f"{path}: a {kind.__name__} is shared on one side only"
+                return f"{path}: a {cls.__name__} is shared on one side only"
             continue
         else:
             twins[id(left)], backwards[id(right)] = right, left

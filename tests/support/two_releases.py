@@ -75,28 +75,28 @@ def releases(text: str) -> list[Any]:
     return [each["M"] for each in modules(text)]
 
 
-def moved(machine: Any, kind: Any) -> Any:
-    """Returns a new object of ``kind`` with the state of ``machine``. The state passes a node that lacks its code."""
-    root, new = kind.__new__(kind), kind.__new__(kind)
+def moved(machine: Any, cls: Any) -> Any:
+    """Returns a new object of ``cls`` with the state of ``machine``. The state passes a node that lacks its code."""
+    root, new = cls.__new__(cls), cls.__new__(cls)
     machine.snapshot(before := io.BytesIO())
     join_node(root)
     root.restore(io.BytesIO(before.getvalue()))
     leader = LoneLeader(root)
-    assert leader.lead(kind) == b"", "the next leader has nothing left to change"
+    assert leader.lead(cls) == b"", "the next leader has nothing left to change"
     load_alone(new, leader.applied.pinned())
     assert new.digest() == root.digest()
     return new
 
 
-def upgraded(machine: Any, kind: Any) -> Any:
+def upgraded(machine: Any, cls: Any) -> Any:
     """Like :func:`moved`, but with the rules for a new release. A rollback needs none of them."""
-    Changes(names_of(type(machine)), kind).check_release()
+    Changes(names_of(type(machine)), cls).check_release()
     state = applied_state(machine).pinned()
-    layout = extended_layout(state, kind, "") or state.layout()
-    list(check_rows(AppliedState(state.laid_out(layout)), kind))
-    return moved(machine, kind)
+    layout = extended_layout(state, cls, "") or state.layout()
+    list(check_rows(AppliedState(state.laid_out(layout)), cls))
+    return moved(machine, cls)
 
 
-def reads_rows(machine: Any, kind: Any) -> bool:
+def reads_rows(machine: Any, cls: Any) -> bool:
     """Whether a class would have to check the values of this state."""
-    return bool(view_of(kind, applied_state(machine).pinned().recorded).checks)
+    return bool(view_of(cls, applied_state(machine).pinned().recorded).checks)

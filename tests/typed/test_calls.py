@@ -398,11 +398,11 @@ def test_a_part_of_an_exception_that_cannot_be_sent_arrives_as_text() -> None:
         applied(Failing(), Failing.odd("validation"))
 
 
-@pytest.mark.parametrize("kind", [BaseException, KeyboardInterrupt, SystemExit, type("Quit", (SystemExit,), {})])
-def test_an_exception_that_ends_a_process_cannot_be_declared(kind: Any) -> None:
+@pytest.mark.parametrize("error_type", [BaseException, KeyboardInterrupt, SystemExit, type("Quit", (SystemExit,), {})])
+def test_an_exception_that_ends_a_process_cannot_be_declared(error_type: Any) -> None:
     """It would leave the event loop of the caller's node in the middle of an instance."""
-    with pytest.raises(TypeError, match=f"raises={kind.__name__}: .*derived from Exception"):
-        paxos.command(raises=(ValueError, kind))
+    with pytest.raises(TypeError, match=f"raises={error_type.__name__}: .*derived from Exception"):
+        paxos.command(raises=(ValueError, error_type))
 
 
 def test_no_exception_stops_a_node_or_makes_a_call_hang(tmp_path: Path) -> None:

@@ -281,8 +281,8 @@ def first_refusal(load: Load, source: str) -> tuple[str, str]:
     """Returns when a class is refused, and the message."""
     when = "definition"
     try:
-        kind, when = load(source), "construction"
-        machine, when = kind(), "open"
+        cls, when = load(source), "construction"
+        machine, when = cls(), "open"
         machine._paxos_check()
         when = "command"
         machine.step()

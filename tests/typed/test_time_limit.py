@@ -120,8 +120,8 @@ class Shop(Outbox[Order]):
 class Bench(LoneLeader):
     """Stands for the node of a state machine."""
 
-    def __init__(self, kind: Any, line_seconds: float = 1e-3, clock: CallClock | None = None) -> None:
-        super().__init__(kind())
+    def __init__(self, cls: Any, line_seconds: float = 1e-3, clock: CallClock | None = None) -> None:
+        super().__init__(cls())
         self.machine = self.root
         clock = clock or CallClock()
         clock.line_seconds = line_seconds
@@ -206,8 +206,8 @@ def test_which_commands_have_a_limit() -> None:
 
     Bench(Off).execute(Plain.fill(1000))
     bench = Bench(Plain)
-    for kind in Plain, Off:
-        bench.lead(kind)
+    for cls in Plain, Off:
+        bench.lead(cls)
         with pytest.raises(paxos.CommandFailed, match="time_limit"):
             bench.execute(Plain.fill(1000))
     with pytest.raises(TimeoutError, match="time_limit"):
@@ -273,8 +273,8 @@ def test_a_recursion_leaves_no_trace_wherever_the_stack_ends() -> None:
         assert bench.traces() == twin.traces()
 
 
-def fail(kind: type[Exception] = OSError) -> None:
-    raise kind
+def fail(error_type: type[Exception] = OSError) -> None:
+    raise error_type
 
 
 @pytest.mark.parametrize(

@@ -210,12 +210,12 @@ class Votes(Failing):
             await self[node].admin.skip(alarm.instance, alarm.index, alarm.checksum, timeout=4)
         except paxos.PaxosError as error:
             require(self.agreed == agreed or not isinstance(error, paxos.Refused), "nodes agree to a refused skip")
-            kind, text = paxos.NotAvailable, f"not heard from nodes {str(sorted(voters - failed))[1:-1]}."
+            error_type, text = paxos.NotAvailable, f"not heard from nodes {str(sorted(voters - failed))[1:-1]}."
             if int(node) not in failed:
-                kind, text = paxos.ConfigError, "has not failed at the value"
+                error_type, text = paxos.ConfigError, "has not failed at the value"
             elif applied:
-                kind, text = paxos.Refused, f"applied by {node_names(applied)}, so"
-            right = type(error) is kind and text in str(error)
+                error_type, text = paxos.Refused, f"applied by {node_names(applied)}, so"
+            right = type(error) is error_type and text in str(error)
             possible = int(node) in failed and all(self.majorities(failed)) and not applied
             require(self.due or (right and not possible), f"a skip ends with the wrong error: {error!r}")
         else:

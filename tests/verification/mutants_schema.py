@@ -134,7 +134,7 @@ SCHEMA = (
         "violation-below-any",
         "85: the shape alone validates a row with Any in it",
         "typed/tables/narrowing.py:_class_shapes",
-        "self._shapes.shape(kind)",
+        "self._shapes.shape(cls)",
         "None",
         hunt=_READERS,
     ),

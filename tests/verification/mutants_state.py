@@ -19,8 +19,8 @@ STATE: Final = (
         "helper-becomes-a-hook",
         "46: a helper of a mixin replaces validate()",
         "typed/hooks.py:check_hooks",
-        "kind.__mro__",
-        "[kind]",
+        "cls.__mro__",
+        "[cls]",
         hunt="test typed/test_hooks.py::test_a_hook_needs_the_mark",
     ),
     Mutant(
@@ -43,8 +43,8 @@ STATE: Final = (
         "slots-not-stored",
         "46: a checkpoint lacks the attributes in slots",
         "typed/codec/classes.py:describe",
-        "_slots(kind, container)",
-        "{name: each for name, each in _slots(kind, container).items() if container}",
+        "_slots(cls, container)",
+        "{name: each for name, each in _slots(cls, container).items() if container}",
         hunt=_WORKS,
     ),
     Mutant(

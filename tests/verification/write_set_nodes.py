@@ -150,7 +150,7 @@ class WideDesk(Desk):
 
 
 RELEASES = {"first": Desk, "sorted": SortedDesk, "wide": WideDesk}
-CHECKSUMS = {name: class_of({0: kind()}).checksum for name, kind in RELEASES.items()}
+CHECKSUMS = {name: class_of({0: cls()}).checksum for name, cls in RELEASES.items()}
 _CLASSES = KindClasses(classes={each: RecordedClass(number, "") for number, each in enumerate(CHECKSUMS.values(), 1)})
 
 

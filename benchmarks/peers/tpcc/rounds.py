@@ -145,9 +145,9 @@ class TpccRun:
         systems.setdefault("node", Measured("this library, in the leader's process", self._version))
         async with contextlib.AsyncExitStack() as stack:
             both = []
-            for kind, command in (OnTables, self._command), (OnPostgreSQL, postgres):
+            for cls, command in (OnTables, self._command), (OnPostgreSQL, postgres):
                 directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="paxos-peers-", dir=self.data))
-                both.append(kind(command, Path(directory).resolve()))
+                both.append(cls(command, Path(directory).resolve()))
                 stack.push_async_callback(both[-1].stop)
             try:
                 for servers in both:

@@ -213,9 +213,9 @@ class BackupReader:
             raise self.damaged(f"the checksum of this record of {FRAME.size + size} bytes is wrong")
         return body
 
-    def _decode(self, body: bytes, kind: type[T]) -> T:
+    def _decode(self, body: bytes, cls: type[T]) -> T:
         try:
-            return msgspec.json.decode(body, type=kind)
+            return msgspec.json.decode(body, type=cls)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise self.damaged(f"the record is not valid ({error})") from error
 

@@ -479,11 +479,11 @@ class Proposals(Callers):
 
     def settle(self, seq: int, code: int) -> None:
         """Fails the proposal ``seq``. ``code`` comes from the engine's event, and selects the error."""
-        kind, text = SETTLED[code]
+        error_type, text = SETTLED[code]
         with self.lock:
             entry = self.pop_waiting(seq)
         if entry is not None:
-            fail(entry[0], self.counted(self._state.explain(kind(text))))
+            fail(entry[0], self.counted(self._state.explain(error_type(text))))
             if entry[2] is not None and _is_call(entry[0]):
                 self.call_failed("write", entry[2])
 

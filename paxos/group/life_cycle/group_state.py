@@ -285,8 +285,8 @@ class GroupState:
         if self.value is _DROPPED:
             return dropped(self.name)
         if self.outside is not None:
-            kind = NotHere if self.outside == moved_from(self.node_id) else NotAvailable
-            return kind(
+            error_type = NotHere if self.outside == moved_from(self.node_id) else NotAvailable
+            return error_type(
                 f"{self.outside}, so it is not a member: {do} at another node, for example with paxos.connect()"
             )
         if self.cause.error is not None:

@@ -201,7 +201,7 @@ class Agreed:
                 f"{what} version {self._context.version} of the library's rules, but this release of paxos knows "
                 f"{span_text(self.known)}. Install the release of paxos that the cluster had at its last upgrade"
             )
-        names = " and ".join(kind.__name__ for kind in classes)
+        names = " and ".join(cls.__name__ for cls in classes)
         return UnknownVersion(
             f"{what} version {self._context.version} of the rules, but the code of {names} on this node knows "
             f"{span_text(self.known)}. Start this node with code that knows version {self._context.version}"

@@ -221,8 +221,8 @@ class KeyTable:
         results: list[object] = list(outcomes)
         if len(digests) != _CALL_BYTES * len(results):
             raise ValueError(f"a write set has {len(results)} outcomes for keys of {len(digests)} bytes")
-        kinds = set(map(type, results))
-        if kinds == {bytes} and store.add_new(digests, 0, until, _UNLIMITED_KEYS, record.user) == len(results):
+        classes = set(map(type, results))
+        if classes == {bytes} and store.add_new(digests, 0, until, _UNLIMITED_KEYS, record.user) == len(results):
             store.keep_bytes(digests, _BYTES, results)
             return Answer(AnswerCode.DONE, results)
         ran: dict[bytes, bytes] = {}  # a duplicate in the same batch gets the result, even if it is too long to keep
@@ -238,7 +238,7 @@ class KeyTable:
                 results[at] = ran.get(key, kept) if first in (fingerprint, NO_FINGERPRINT) else AnswerCode.OTHER_VALUE
             elif isinstance(outcome, int):
                 results[at] = AnswerCode(outcome)
-        return Answer(AnswerCode.NOT_KEPT, results) if Refusal in kinds else answer_of(results)
+        return Answer(AnswerCode.NOT_KEPT, results) if Refusal in classes else answer_of(results)
 
     def take_abandoned(self, record: AbandonKey, time: int, outcome: object) -> Answer:
         """Applies the leader's decision on ``abandon``, and returns the answer."""

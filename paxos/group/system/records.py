@@ -594,8 +594,8 @@ Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | Write
 _decode_json: Final = msgspec.json.Decoder(_Rare).decode
 #: By prefix: the class, the function that reads the fields after the prefix, and the size of the layout.
 _FIXED: Final[dict[bytes, tuple[Callable[..., Record], Callable[[bytes], tuple[Any, ...]], int]]] = {
-    kind.PREFIX: (kind, struct.Struct(kind.LAYOUT.format.replace("4s", "4x", 1)).unpack_from, kind.LAYOUT.size)
-    for kind in (Stamp, KeyedCalls, Calls, ValuePart, JoinParts, AbandonKey, GiveBack)
+    cls.PREFIX: (cls, struct.Struct(cls.LAYOUT.format.replace("4s", "4x", 1)).unpack_from, cls.LAYOUT.size)
+    for cls in (Stamp, KeyedCalls, Calls, ValuePart, JoinParts, AbandonKey, GiveBack)
 }
 _PACKED: Final[dict[bytes, Callable[[memoryview], Record]]] = {
     WriteSet.PREFIX: msgspec.msgpack.Decoder(WriteSet).decode,
@@ -611,12 +611,12 @@ def decode(data: bytes) -> Record | None:
     """
     prefix = data[:4]
     if (fixed := _FIXED.get(prefix)) is not None:
-        kind, unpack, size = fixed
+        cls, unpack, size = fixed
         if len(data) < size:
             return None
         # A part is copied only once, into the whole value.
-        rest = memoryview(data)[size:] if kind is ValuePart else data[size:]
-        return kind(*unpack(data), rest)
+        rest = memoryview(data)[size:] if cls is ValuePart else data[size:]
+        return cls(*unpack(data), rest)
     if prefix in _PACKED:
         try:
             return _PACKED[prefix](memoryview(data)[4:])

@@ -13,8 +13,8 @@ NEVER_SECONDS: Final = 9e9  # later times do not fit into a timestamp
 UNTIL_RESUMED: Final = NEVER_SECONDS, 0.0
 
 
-def has_timers(kind: type[StateMachine]) -> bool:
-    return kind.wake_at is not StateMachine.wake_at
+def has_timers(cls: type[StateMachine]) -> bool:
+    return cls.wake_at is not StateMachine.wake_at
 
 
 def checked_wake_at(machine: StateMachine, at: object) -> float:

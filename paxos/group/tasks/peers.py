@@ -67,10 +67,10 @@ class Peers:
         self._told = self._repeats = 0  # the hash of the last large message of `tell`, and how often it was repeated
         self._warned = False
 
-    def on(self, kind: type[M], handler: Callable[[int, M], object]) -> None:
+    def on(self, message_type: type[M], handler: Callable[[int, M], object]) -> None:
         """Makes ``receive`` call ``handler(node, message)`` for each message of this type."""
-        assert kind not in self._handlers, f"{kind.__name__} has a handler already"
-        self._handlers[kind] = handler
+        assert message_type not in self._handlers, f"{message_type.__name__} has a handler already"
+        self._handlers[message_type] = handler
 
     def send(self, node: int, message: Message) -> None:
         """Sends a message, which may be lost. May be called on any thread."""

@@ -376,7 +376,7 @@ class Tasks:
                 task.step()
 
     def closing_error(self) -> BaseException:
-        """Returns a new error of the kind that ``close`` was given."""
+        """Returns a new error of the type that ``close`` was given."""
         assert self._make_error is not None
         return self._make_error()
 

@@ -21,7 +21,7 @@ from types import SimpleNamespace
 
 cdef extern from "Python.h":
     "#define paxos_set_send(type, function) (((PyTypeObject *)(type))->tp_as_async->am_send = (sendfunc)(function))"
-    void set_send "paxos_set_send"(object kind, void *function)
+    void set_send "paxos_set_send"(object cls, void *function)
     enum:
         PYGEN_RETURN
         PYGEN_NEXT

@@ -271,21 +271,21 @@ class ClusterArchive:
             parts += framer.frame(data), data
         self.store.put(name, b"".join(parts))
 
-    def head(self, name: str, kind: type[T]) -> T | None:
+    def head(self, name: str, cls: type[T]) -> T | None:
         """Returns the head of an object, or None if the object does not exist."""
         data = self.store.get(f"{self.id}/{name}", USUAL_HEAD_BYTES)
         if data is not None and len(data) == USUAL_HEAD_BYTES:
             size = _HEAD_OFFSET + FRAME.size + FRAME.unpack_from(data, _HEAD_OFFSET)[0]
             data = self.store.get(f"{self.id}/{name}", min(size, LARGEST_OBJECT_BYTES)) if size > len(data) else data
-        return None if data is None else self._decode(name, data, 0, kind)
+        return None if data is None else self._decode(name, data, 0, cls)
 
-    def body(self, name: str, kind: type[T]) -> T:
+    def body(self, name: str, cls: type[T]) -> T:
         """Verifies a whole object, and returns its body."""
         if (data := self.store.get(f"{self.id}/{name}", LARGEST_OBJECT_BYTES)) is None:
             raise self.damaged(name, "it is missing")
-        return self._decode(name, data, 1, kind)
+        return self._decode(name, data, 1, cls)
 
-    def _decode(self, name: str, data: bytes, number: int, kind: type[T]) -> T:
+    def _decode(self, name: str, data: bytes, number: int, cls: type[T]) -> T:
         stream, full = io.BytesIO(data), f"{self.id}/{name}"
         framer = Framer(stream.read(_HEAD_OFFSET) + full.encode())
         for _ in range(number + 1):
@@ -306,7 +306,7 @@ class ClusterArchive:
                 record = self._cipher.decrypt(record, f"{full} {number}")
             if not 0 <= zstandard.frame_content_size(record) <= LARGEST_OBJECT_BYTES:
                 raise ValueError("it is too large")
-            return msgspec.msgpack.decode(zstandard.ZstdDecompressor().decompress(record), type=kind)
+            return msgspec.msgpack.decode(zstandard.ZstdDecompressor().decompress(record), type=cls)
         except (ValueError, RecursionError, zstandard.ZstdError, msgspec.MsgspecError) as error:
             raise self.damaged(name, str(error)) from error
 
@@ -334,15 +334,15 @@ class ClusterArchive:
                 raise
             self._undeleted.append(str(error))
 
-    def _heads(self, folder: str, kind: type[T], damage: list[str]) -> dict[str, T]:
+    def _heads(self, folder: str, cls: type[T], damage: list[str]) -> dict[str, T]:
         names = [f"{folder}/{name}" for name in self.names(folder)]
-        heads = in_parallel(self.store, lambda name: self.sound_head(name, kind, damage), names)
+        heads = in_parallel(self.store, lambda name: self.sound_head(name, cls, damage), names)
         return {name: head for name, head in zip(names, heads, strict=True) if head is not None}
 
-    def sound_head(self, name: str, kind: type[T], damage: list[str]) -> T | None:
+    def sound_head(self, name: str, cls: type[T], damage: list[str]) -> T | None:
         """Like :meth:`head`, but for a damaged object it adds the error to ``damage`` and returns None."""
         try:
-            return self.head(name, kind)
+            return self.head(name, cls)
         except DamagedBackup as error:
             damage.append(str(error))
             return None

@@ -63,8 +63,8 @@ _ERRORS: Final[dict[AnswerCode, tuple[type[PaxosError], str]]] = {
 
 
 def _error(code: AnswerCode, key: str | bytes) -> PaxosError:
-    kind, text = _ERRORS[code]
-    return kind(f"key {key_bytes(key).decode(errors='replace')!r:.80}: {text}")
+    error_type, text = _ERRORS[code]
+    return error_type(f"key {key_bytes(key).decode(errors='replace')!r:.80}: {text}")
 
 
 def _chunk(

@@ -127,12 +127,12 @@ class LeaderScores:
             length = 2 * length if now < end + length else REST_NS
             self._rests[voters] = now + length, length
 
-    def _own(self, kind: type[Delays] = Delays) -> Delays:
+    def _own(self, message_type: type[Delays] = Delays) -> Delays:
         now = self._engine.now()
         # Use only the best second, because a burst or a busy processor does not make a disk slow.
         write = min(self._writes, default=math.inf)
         declines = {*self._losses, *(voters for voters, (end, _) in self._rests.items() if now < end)}
-        return kind(self.priority, self._trips, write if write < math.inf else None, sorted(declines))
+        return message_type(self.priority, self._trips, write if write < math.inf else None, sorted(declines))
 
     def _receive(self, node: int, delays: Delays) -> None:
         self._heard[node] = self._engine.now(), delays

@@ -467,9 +467,9 @@ class Versions:
             if node != self._first.node_id:
                 self._send(node, AskReport, self._engine.now())
 
-    def _send(self, node: int, kind: type[Report], asked: int) -> None:
+    def _send(self, node: int, message_type: type[Report], asked: int) -> None:
         first = self._first
-        first.peers.send(node, kind(asked, first.agreed.newest_format, first.applier.table_applied, self.known))
+        first.peers.send(node, message_type(asked, first.agreed.newest_format, first.applier.table_applied, self.known))
 
     def _receive(self, node: int, report: Report) -> None:
         if isinstance(report, AskReport):

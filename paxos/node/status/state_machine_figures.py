@@ -52,8 +52,8 @@ class _Report:
 
 
 def _has_report(group: GroupRuntime) -> bool:
-    kinds = [type(unwrapped(each)) for each in group.applier.machines.machines.values()]
-    return any([kind.local_status is not StateMachine.local_status for kind in kinds])
+    classes = [type(unwrapped(each)) for each in group.applier.machines.machines.values()]
+    return any([cls.local_status is not StateMachine.local_status for cls in classes])
 
 
 class Reports:

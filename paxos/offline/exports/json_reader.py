@@ -131,13 +131,13 @@ class JsonReader:
             if entries.keys() != {VALUE}:
                 raise ValueError(f"it is an object with other entries than a {name:.80} has")
             return self._single(name, entries[VALUE])
-        kind: Any = self._bare.class_named(class_id(name))
-        if container := describe(kind).container:
-            value = self._container(kind, container, entries, hint)
+        cls: Any = self._bare.class_named(class_id(name))
+        if container := describe(cls).container:
+            value = self._container(cls, container, entries, hint)
         elif VALUE in entries:
             raise ValueError(f"it is {with_class(entries[VALUE])}, but must be an object with the fields of {name}")
         else:
-            value = kind()
+            value = cls()
         self._set_fields(value, name, entries)
         return value
 
@@ -175,43 +175,43 @@ class JsonReader:
             )
         return value.replace(tzinfo=UTC)
 
-    def _member(self, name: str, kind: Any, data: Any) -> Any:
-        if issubclass(kind, enum.Flag) and not is_foreign(kind):
+    def _member(self, name: str, cls: Any, data: Any) -> Any:
+        if issubclass(cls, enum.Flag) and not is_foreign(cls):
             bits = parse_leaf("int", data) if type(data) is str else _expect(data, int)
             return self._classes.member_named(name.encode(), b"%x" % bits)
-        if self._is_export or not issubclass(kind, enum.Enum):
+        if self._is_export or not issubclass(cls, enum.Enum):
             return self._classes.member_named(name.encode(), _expect(data, str).encode())
-        members = {str(each.value): each for each in kind}
-        members |= {str(each.value): each for each in kind if type(each.value) is type(data)}  # tells 1 from "1"
-        members |= kind.__members__
+        members = {str(each.value): each for each in cls}
+        members |= {str(each.value): each for each in cls if type(each.value) is type(data)}  # tells 1 from "1"
+        members |= cls.__members__
         if type(data) not in (str, int, float) or str(data) not in members:
-            raise ValueError(f"{brief(data)} is no member of {name}, which has {', '.join(kind.__members__):.200}")
+            raise ValueError(f"{brief(data)} is no member of {name}, which has {', '.join(cls.__members__):.200}")
         return members[str(data)]
 
-    def _container(self, kind: Any, container: Container, entries: dict[str, Any], hint: Hint) -> Any:
+    def _container(self, cls: Any, container: Container, entries: dict[str, Any], hint: Hint) -> Any:
         """Removes the entries that it has used."""
         data = entries.pop(VALUE, None)
-        if issubclass(kind, bytes | bytearray):
+        if issubclass(cls, bytes | bytearray):
             items = [parse_leaf("bytes", _expect(data, str))]
-        elif issubclass(kind, str | int | float) and not isinstance(data, list):
-            items = [self._single(container.kind.__name__, data)]
-        elif issubclass(kind, dict):
+        elif issubclass(cls, str | int | float) and not isinstance(data, list):
+            items = [self._single(container.cls.__name__, data)]
+        elif issubclass(cls, dict):
             items = [*self._pairs(data, hint)]
         else:
             items = [self._part([at], each, hint.item(at)) for at, each in enumerate(_expect(data, list))]
         if container.keys:
             CallCodec.check_keys(self._with_classes(items[:: container.keys]), container.keys == 1)
-        if issubclass(kind, tuple):
-            return kind(items)
-        if issubclass(kind, deque):
+        if issubclass(cls, tuple):
+            return cls(items)
+        if issubclass(cls, deque):
             if (maxlen := entries.pop(MAXLEN, None)) is not None and maxlen < len(items):
                 raise ValueError(f"it has more items than its {MAXLEN}")
             items.insert(0, maxlen)
-        value = container.make(kind, items) if container.make else kind.__new__(kind)
+        value = container.make(cls, items) if container.make else cls.__new__(cls)
         if container.fill:
             container.fill(value, items)
             if not (container.keys or container.copies) and [*container.items(value)] != items:
-                raise ValueError(f"a {container.kind.__name__} cannot hold these items. Write it as an export does")
+                raise ValueError(f"a {container.cls.__name__} cannot hold these items. Write it as an export does")
         return value
 
     def _pairs(self, data: Any, hint: Hint) -> Iterator[object]:
@@ -223,8 +223,8 @@ class JsonReader:
             yield self._part([key], item, hint.entry(key))
 
     def _set_fields(self, value: object, name: str, entries: dict[str, Any]) -> None:
-        kind, types = self._class(name), self.types.fields.get(name, {})
-        given, retired = entries.pop(FIELDS_GIVEN, None), retired_of(kind)
+        cls, types = self._class(name), self.types.fields.get(name, {})
+        given, retired = entries.pop(FIELDS_GIVEN, None), retired_of(cls)
         seen: dict[str, str] = {}
         unknown: set[str] = set()
         if name in self._exported and name in self._names:
@@ -232,7 +232,7 @@ class JsonReader:
             self.defaulted.update(f"{name}.{each}" for each in own - exported - entries.keys())
             unknown = exported - own
         for field, data in entries.items():
-            stored = field if self._is_export else stored_name(kind, field)
+            stored = field if self._is_export else stored_name(cls, field)
             if stored in retired and self._is_export:
                 continue
             if stored in unknown:  # its name may now be that of another field in the code
@@ -243,10 +243,10 @@ class JsonReader:
                     f"out with --skip {name}.{stored:.80}"
                 )
             if stored in retired or field.startswith("$") or field == FIELDS_SET:
-                raise ValueError(f"{kind.__name__} has no field {field!r:.80}")
+                raise ValueError(f"{cls.__name__} has no field {field!r:.80}")
             if EXTRA in types and field not in types and not (self._is_export or field.startswith("_")):
                 # As a plain attribute, it would be missing in each dump of the model.
-                raise ValueError(f"{kind.__name__} has no field {field!r:.80}. Put extra fields into an object {EXTRA}")
+                raise ValueError(f"{cls.__name__} has no field {field!r:.80}. Put extra fields into an object {EXTRA}")
             if stored in seen:
                 raise ValueError(f"{seen[stored]} and {field} are the same field. Remove one of them")
             seen[stored] = field
@@ -266,9 +266,9 @@ def _number(data: float, hint: Hint) -> float:
     return data
 
 
-def _expect(data: Any, kind: type) -> Any:
+def _expect(data: Any, cls: type) -> Any:
     if isinstance(data, Invalid):
         raise ValueError(data.why)
-    if type(data) is not kind:
-        raise ValueError(f"it is {with_class(data)}, but must be written as a JSON {kind.__name__}")
+    if type(data) is not cls:
+        raise ValueError(f"it is {with_class(data)}, but must be written as a JSON {cls.__name__}")
     return data

@@ -130,10 +130,10 @@ class JsonWriter:
 
 def _is_json(value: Any) -> bool:
     """Whether the common readers of JSON, and SQLite, hold this single value exactly."""
-    kind = type(value)
-    if kind is str:
+    cls = type(value)
+    if cls is str:
         return value.isascii() or not _SURROGATE.search(value)
-    return kind is bool or (kind is int and value.bit_length() < 64) or (kind is float and math.isfinite(value))
+    return cls is bool or (cls is int and value.bit_length() < 64) or (cls is float and math.isfinite(value))
 
 
 def _bits(member: str) -> int | str:
@@ -141,8 +141,8 @@ def _bits(member: str) -> int | str:
     return bits if _is_json(bits) else str(bits)
 
 
-def _with_stand_ins(kind: KeyEnum) -> KeyEnum:
-    return KeyEnum(kind.name, {name: stand_in_member(kind.name, name.encode()) for name in kind.by_name})
+def _with_stand_ins(key_enum: KeyEnum) -> KeyEnum:
+    return KeyEnum(key_enum.name, {name: stand_in_member(key_enum.name, name.encode()) for name in key_enum.by_name})
 
 
 def toggled_fields(codec: BareCodec, model: object, names: Iterable[str]) -> list[str]:

@@ -29,8 +29,8 @@ STORED, _ZONE = "$stored", "$zone"
 _CODEC: Final = CallCodec(ClassCodec((), {}))
 _LONGEST_TEXT_CHARS: Final = 1 << 14  # as in a call, because some parsers take quadratic time
 _PARSERS: Final[dict[str, Callable[[str], object]]] = {
-    **{type_name(leaf.kind): leaf.kind for leaf in LEAVES if isinstance(leaf.kind, type)},
-    **{type_name(kind): kind.fromisoformat for kind in (date, time, datetime)},
+    **{type_name(leaf.cls): leaf.cls for leaf in LEAVES if isinstance(leaf.cls, type)},
+    **{type_name(cls): cls.fromisoformat for cls in (date, time, datetime)},
     "datetime.timedelta": lambda text: msgspec.convert(text, timedelta),
     "fractions.Fraction": lambda text: Fraction(*map(int, text.split("/"))),  # Fraction("1e999999999") would never end
     "zoneinfo.ZoneInfo": lambda text: _decoded("ZoneInfo", text),
@@ -66,8 +66,8 @@ def _text(value: Any) -> str:
         return "too many digits"
 
 
-def _decoded(kind: str, text: str) -> object:
-    leaf = next(each for each in LEAVES if getattr(each.kind, "__name__", each.kind) == kind)
+def _decoded(class_name: str, text: str) -> object:
+    leaf = next(each for each in LEAVES if getattr(each.cls, "__name__", each.cls) == class_name)
     return leaf.decode(text.encode())
 
 
@@ -99,10 +99,10 @@ def parse_leaf(name: str, text: str) -> Any:
             if not _is_exact(name, text, value := _PARSERS[name](text)):
                 raise ValueError(text)
             return value
-        kind = name.partition(".")[2]
-        if kind in ("Url", "MultiHostUrl"):
-            return _decoded(kind, text)
-        return _decoded(str(core_name(url_classes()[kind])), f"{kind} {text}")
+        class_name = name.partition(".")[2]
+        if class_name in ("Url", "MultiHostUrl"):
+            return _decoded(class_name, text)
+        return _decoded(str(core_name(url_classes()[class_name])), f"{class_name} {text}")
     except (ValueError, TypeError, ArithmeticError, KeyError, ImportError, MissingResource, msgspec.ValidationError):
         form = " in ISO 8601" if name.startswith("datetime.") else ""
         if name in ("datetime.time", "datetime.datetime", "datetime.timedelta"):

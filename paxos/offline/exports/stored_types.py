@@ -22,7 +22,7 @@ _USUAL: Final = {
     "pathlib.Path": "pathlib.PosixPath",
     "pathlib.PurePath": "pathlib.PurePosixPath",
 }
-_KEY_CLASSES: Final = {code: type_name(kind) for kind, code in CODES.items()} | {DOTS: "..."}
+_KEY_CLASSES: Final = {code: type_name(cls) for cls, code in CODES.items()} | {DOTS: "..."}
 
 
 class Hint(NamedTuple):

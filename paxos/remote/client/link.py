@@ -485,7 +485,7 @@ class ClientLink:
         return [*self._waiting, *queued, *(self.routes.waiting() if self.routes else ())]
 
     def _end_late(self, wire: Wire, call: Call, thin: bool) -> None:
-        kind = OutcomeUnknown if call.changes else NotAvailable
+        error_type = OutcomeUnknown if call.changes else NotAvailable
         self._leave(wire)  # the machine may be dead. Leave first, because the completion may retry at once
         if self.routes and wire.received_at < (since := self.loop.time() - max(call.timeout, _DIAL_SECONDS)):
             # A whole zone may be gone. Connect anew to each silent node, or each of them would cost a call its timeout.
@@ -493,7 +493,7 @@ class ClientLink:
                 if other.received_at < since:
                     self._leave(other)
         why = _THIN if thin else f"has not answered within {call.timeout:g} s"
-        call.end(kind(f"the node at {wire.address} {why}"))
+        call.end(error_type(f"the node at {wire.address} {why}"))
 
     def all_reasons(self) -> str:
         """Says for each address why there is no connection."""
@@ -565,8 +565,8 @@ class ClientLink:
             call.tried += 1
             nodes = self._attempts_after(call, wire)
             if call.changes or self.closed or call.follows or call.tried > nodes:
-                kind = OutcomeUnknown if call.changes else NotAvailable
-                error = kind(f"the connection to the node at {wire.address} has ended during the call: {why}")
+                error_type = OutcomeUnknown if call.changes else NotAvailable
+                error = error_type(f"the connection to the node at {wire.address} has ended during the call: {why}")
                 error.__cause__ = ConnectionError(why)
                 call.end(error)
             else:
@@ -614,8 +614,8 @@ class ClientLink:
                 if denied or self._step_timeout:
                     waiting, self._waiting = self._waiting, {}
                     for call in waiting:
-                        kind = AccessDenied if denied else NotAvailable
-                        call.end(kind(f"no node lets this client in ({self.all_reasons()})"))
+                        error_type = AccessDenied if denied else NotAvailable
+                        call.end(error_type(f"no node lets this client in ({self.all_reasons()})"))
                     return
                 await asyncio.sleep(pause)
                 pause = min(2 * pause, longest)
@@ -795,9 +795,9 @@ class Wire(asyncio.BufferedProtocol):
         if call.moves is None:
             call.moves = moves
         elif call.moves != moves:
-            kind = OutcomeUnknown if call.changes else NotAvailable
+            error_type = OutcomeUnknown if call.changes else NotAvailable
             call.end(
-                kind(
+                error_type(
                     "during the call, the client has moved to a restored or recovered cluster. It is not repeated there"
                 )
             )

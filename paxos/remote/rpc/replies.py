@@ -33,9 +33,9 @@ BEGUN: Final = b" begun"
 
 _ERRORS: Final[dict[str, type[Exception]]] = {
     **{
-        name: kind
-        for name, kind in vars(errors).items()
-        if isinstance(kind, type) and issubclass(kind, PaxosError) and kind is not PartialOutcome
+        name: cls
+        for name, cls in vars(errors).items()
+        if isinstance(cls, type) and issubclass(cls, PaxosError) and cls is not PartialOutcome
     },
     "TypeError": TypeError,
     "NotRun": NotRun,

@@ -72,6 +72,6 @@ def error_without_data(error: BaseException) -> BaseException:
     return error if cause is None else hidden(type(error), cause)
 
 
-def hidden(kind: type[PaxosError], cause: BaseException) -> PaxosError:
+def hidden(error_type: type[PaxosError], cause: BaseException) -> PaxosError:
     """Returns an error that names only the class of its cause."""
-    return kind(f"the call has failed because of {type(cause).__name__}; {_HIDDEN}")
+    return error_type(f"the call has failed because of {type(cause).__name__}; {_HIDDEN}")

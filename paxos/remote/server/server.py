@@ -405,8 +405,8 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             return
         right, run = _CALLS[args[3]]
         cost = self.outbox.charge(args)
-        kind = _Ordinary if right in (WRITE, ANY_USER, CREATE) else _Reply
-        reply = _Read(self, args, cost) if args[3] == b"READ" else kind(self, args[1], cost)
+        reply_class = _Ordinary if right in (WRITE, ANY_USER, CREATE) else _Reply
+        reply = _Read(self, args, cost) if args[3] == b"READ" else reply_class(self, args[1], cost)
         try:
             if self.user is not self.account.user and right != EVERYBODY and (full := self.account.enter(self.user)):
                 raise full

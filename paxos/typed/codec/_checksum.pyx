@@ -68,33 +68,33 @@ cdef class Checksum:
         if self.left <= 0:
             return 0
         self.left -= 1
-        kind = type(value)
-        if kind is str:
+        cls = type(value)
+        if cls is str:
             word = <uint64_t>PyUnicode_KIND(value)      # bytes of a character
             self.mix_bytes(word << 8 | 1, PyUnicode_DATA(value), len(<str>value) * <Py_ssize_t>word)
-        elif kind is int:
+        elif cls is int:
             number = PyLong_AsLongLongAndOverflow(value, &overflow)
             if overflow:
                 self.mix_blob(2, int_bytes(value))
             else:
                 self.mix(3)
                 self.mix(<uint64_t>number)
-        elif kind is bytes:
+        elif cls is bytes:
             self.mix_blob(4, <bytes>value)
-        elif kind is float:
+        elif cls is float:
             real = value
             memcpy(&word, &real, 8)
             self.mix(5)
             self.mix(word if real == real else 1)       # the sign of a computed NaN depends on the processor
-        elif value is None or kind is bool:
+        elif value is None or cls is bool:
             self.mix(6 if value is None else 7 if value else 8)
         elif not self.enters(value, depth):
             self.mix(9)
-        elif kind is list or kind is tuple:
-            self.mix(10 if kind is list else 11)
+        elif cls is list or cls is tuple:
+            self.mix(10 if cls is list else 11)
             self.mix(<uint64_t>len(value))
             self.visit_all(value, depth)
-        elif kind is dict:
+        elif cls is dict:
             self.mix(12)
             self.mix(<uint64_t>len(<dict>value))
             while self.left > 0 and PyDict_Next(value, &at, &key, &item):
@@ -145,8 +145,8 @@ cdef class Checksum:
             name = value._name_
             return self.visit(name_of_member(value) if name in RENAMED or access.renames else name, depth + 1)
         if access.container is not None:
-            if hasattr(access.container.kind, "__len__"):
-                self.mix(<uint64_t>access.container.kind.__len__(value))
+            if hasattr(access.container.cls, "__len__"):
+                self.mix(<uint64_t>access.container.cls.__len__(value))
             if access.is_set:
                 self.visit_set(value, access, depth)
             else:
@@ -161,7 +161,7 @@ cdef class Checksum:
 
     cdef int visit_set(self, object value, ContentAccess access, int depth) except -1:
         """Hashes a set. Each item gets the same step budget, so the order of the items has no effect."""
-        cdef Py_ssize_t size = access.container.kind.__len__(value), left = self.left, share
+        cdef Py_ssize_t size = access.container.cls.__len__(value), left = self.left, share
         cdef uint64_t before = self.value, total = 0
         if size == 0 or left < size:
             return 0

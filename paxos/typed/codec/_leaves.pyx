@@ -16,7 +16,7 @@ from paxos.typed.codec import leaves
 from paxos.typed.codec.leaves import zone_bytes, zone_from
 
 cdef extern from "Python.h":
-    object PyType_GenericAlloc(PyTypeObject *kind, Py_ssize_t items)
+    object PyType_GenericAlloc(PyTypeObject *cls, Py_ssize_t items)
 
 cdef enum:
     DECIMAL, ID, DATETIME, DATE     # the first codes of LEAVES
@@ -87,5 +87,5 @@ cdef object decode_leaf(int code, const uint8_t *at, Py_ssize_t size):
     if size > DATETIME_BYTES and (zone := zones.get_bytes(at + DATETIME_BYTES, size - DATETIME_BYTES)) is None:
         zone = zones.add(at[DATETIME_BYTES:size], zone_from(at[DATETIME_BYTES:size]))
     if size < DATETIME_BYTES or at[10]:
-        return LEAVES[code].kind(*struct.unpack_from("<HBBBBBIx", at[:size]))     # raises the error
+        return LEAVES[code].cls(*struct.unpack_from("<HBBBBBIx", at[:size]))     # raises the error
     return dt.datetime_new(at[0] | at[1] << 8, at[2], at[3], at[4], at[5], at[6], at[7] | at[8] << 8 | at[9] << 16, zone, at[11])

@@ -21,22 +21,22 @@ cdef Cache _recent = Cache()
 cdef class ContentAccess:
     """Where the objects of one class keep their content."""
 
-    def __init__(self, kind):
-        code = leaf_of(kind)
+    def __init__(self, cls):
+        code = leaf_of(cls)
         self.leaf = -1 if code is None else code
-        self.name = name_in_checksums(kind).encode()
-        self.renames = dict(renames_of(kind))
-        self.is_enum = issubclass(kind, enum.Enum)
-        self.is_flag = issubclass(kind, enum.Flag)
+        self.name = name_in_checksums(cls).encode()
+        self.renames = dict(renames_of(cls))
+        self.is_enum = issubclass(cls, enum.Enum)
+        self.is_flag = issubclass(cls, enum.Flag)
         if code is not None or self.is_enum:
             return
-        description = describe(kind)
+        description = describe(cls)
         self.container = description.container
         self.skipped, self.usual = description.skipped, ()
         self.slots = tuple([slot for slot in description.slots.items() if slot[0] not in self.skipped])
-        self.has_dict = kind.__dictoffset__ != 0
-        self.is_set = issubclass(kind, (set, frozenset))
-        self.is_value = is_value(kind)
+        self.has_dict = cls.__dictoffset__ != 0
+        self.is_set = issubclass(cls, (set, frozenset))
+        self.is_value = is_value(cls)
 
     cdef tuple gather(self, object value, list values):
         """Appends the stored attributes of an object to `values`, and returns their names."""
@@ -73,16 +73,16 @@ cdef inline list _with_name(list names, tuple usual, Py_ssize_t count, object na
 
 cdef ContentAccess access_of(object value):
     """Raises Unstorable if no object of the value's class can be stored."""
-    kind = type(value)
-    if (access := _recent.get(kind)) is not None:
+    cls = type(value)
+    if (access := _recent.get(cls)) is not None:
         return <ContentAccess>access
     try:
-        access = _known[kind] = _known.get(kind) or ContentAccess(kind)
+        access = _known[cls] = _known.get(cls) or ContentAccess(cls)
     except Unstorable as error:
         raise Unstorable(value, str(error)) from None
     except TypeError as error:
         raise Unstorable(value, f"cannot be stored: {error}") from None
-    return _recent.add(kind, access)
+    return _recent.add(cls, access)
 
 
 cdef bytes int_bytes(object number):

@@ -44,7 +44,7 @@ class Shape:
 
     def limited(self, inner: Shape, allows: Callable[[Any], bool]) -> Shape: ...
     def violation(self, value: object) -> SchemaViolation | None: ...
-    def guide(self, kind: type) -> tuple[Shape | None, Shape | None, dict[str | int, Shape]] | None:
+    def guide(self, cls: type) -> tuple[Shape | None, Shape | None, dict[str | int, Shape]] | None:
         """Returns None if no value of this class fits. Otherwise returns the shapes of its parts, as far as they are certain.
 
         These are the shape of the keys (or else the items), that of the items, and the shapes by name or position.

@@ -105,34 +105,34 @@ cdef class Shape:
         cdef Walk walk = Walk(MOST_STEPS, NULL)
         return self.check(value, 0, &walk)
 
-    def guide(self, kind):
-        if kind not in self.guides:
-            found = self.guides_for(kind, set())
-            self.guides[kind] = (None, None, {}) if len(found) > 1 else found[0] if found else None
-        return self.guides[kind]
+    def guide(self, cls):
+        if cls not in self.guides:
+            found = self.guides_for(cls, set())
+            self.guides[cls] = (None, None, {}) if len(found) > 1 else found[0] if found else None
+        return self.guides[cls]
 
-    cdef list guides_for(self, object kind, set seen):
+    cdef list guides_for(self, object cls, set seen):
         """Returns a guide for each choice that allows this class."""
         if self in seen:
             return []
         seen.add(self)
         if self.sort == UNION or self.sort == LIMITED:
             choices = self.parts if self.sort == UNION else (self.parts,)
-            return [guide for each in choices for guide in (<Shape?>each).guides_for(kind, seen)]
-        if self.sort != ANY and not issubclass(kind, tuple(map(type, self.parts)) if self.sort == LITERAL else self.classes):
+            return [guide for each in choices for guide in (<Shape?>each).guides_for(cls, seen)]
+        if self.sort != ANY and not issubclass(cls, tuple(map(type, self.parts)) if self.sort == LITERAL else self.classes):
             return []
-        if self.sort == INSTANCE and kind in self.more:
-            return [(None, None, (<Shape?>self.more[kind]).parts)]
-        if self.sort == POSITIONS or (self.sort == KEYS and kind is dict):
+        if self.sort == INSTANCE and cls in self.more:
+            return [(None, None, (<Shape?>self.more[cls]).parts)]
+        if self.sort == POSITIONS or (self.sort == KEYS and cls is dict):
             return [(None, None, self.parts if self.sort == KEYS else dict(enumerate(self.parts)))]
-        if self.sort in (ITEMS, MAPPING) and is_foreign(kind):      # a user's class may yield other items than it stores
-            return [(self.parts, self.more if issubclass(kind, dict) else self.parts, {})]
+        if self.sort in (ITEMS, MAPPING) and is_foreign(cls):      # a user's class may yield other items than it stores
+            return [(self.parts, self.more if issubclass(cls, dict) else self.parts, {})]
         return [(None, None, {})]
 
     cdef inline bint is_plainly(self, object value) noexcept:
         """Whether a value is a scalar of just this class. That is the usual case."""
-        kind = type(value)
-        return kind is self.first_class and (kind is str or kind is int or kind is float or kind is bool or value is None)
+        cls = type(value)
+        return cls is self.first_class and (cls is str or cls is int or cls is float or cls is bool or value is None)
 
     cdef inline SchemaViolation check(self, object value, int depth, Walk *walk):
         if self.is_plainly(value):

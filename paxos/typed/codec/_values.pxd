@@ -5,7 +5,7 @@ from paxos.typed.codec._cache cimport Cache
 # The stub _values.pyi explains the classes.
 @cython.final
 cdef class Layout:
-    cdef object kind, container, adapt
+    cdef object cls, container, adapt
     cdef bytes text
     cdef tuple names, setters, defaults, resets, positions, tags, fillers
     cdef dict renames
@@ -27,5 +27,5 @@ cdef class Codec:
     cdef list mutable_parts(self, object value)
 
 cdef inline bint is_scalar(object value) noexcept:
-    kind = type(value)
-    return kind is str or kind is int or kind is bytes or kind is float or kind is bool or value is None
+    cls = type(value)
+    return cls is str or cls is int or cls is bytes or cls is float or cls is bool or value is None

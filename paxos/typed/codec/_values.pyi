@@ -27,7 +27,7 @@ class Layout:
 
     def __init__(
         self,
-        kind: type,
+        cls: type,
         container: Container | None,
         text: bytes,
         names: tuple[str, ...],

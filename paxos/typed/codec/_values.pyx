@@ -33,7 +33,7 @@ from paxos.typed.codec.errors import Malformed, MissingResource, Unknown, Unstor
 from paxos.typed.codec.set_order import in_order
 
 cdef extern from "Python.h":
-    object PyType_GenericAlloc(PyTypeObject *kind, Py_ssize_t items)
+    object PyType_GenericAlloc(PyTypeObject *cls, Py_ssize_t items)
     PyTypeObject PyBaseObject_Type
     bint PyUnicode_IS_ASCII(object text)
     Py_ssize_t references "Py_REFCNT"(PyObject *value)
@@ -93,15 +93,15 @@ cdef object HAS_CLASS = "has a class as a value, which a call cannot carry. Pass
 cdef class Layout:
     """See the stub _values.pyi."""
 
-    def __init__(self, kind, container, bytes text not None, tuple names not None, tuple setters not None, tuple defaults,
+    def __init__(self, cls, container, bytes text not None, tuple names not None, tuple setters not None, tuple defaults,
                  tuple resets not None, adapt=None, tuple positions=None):
         if len(setters) != len(names) or (defaults is not None and len(defaults) != len(names)):
             raise ValueError("a layout needs an entry for each name")
-        self.kind, self.container, self.text, self.names, self.setters = kind, container, text, names, setters
+        self.cls, self.container, self.text, self.names, self.setters = cls, container, text, names, setters
         self.defaults, self.resets, self.adapt = defaults, resets, adapt
-        self.positions, self.renames, self.tuple_size = positions, {}, len(classes.tuple_fields(kind))
+        self.positions, self.renames, self.tuple_size = positions, {}, len(classes.tuple_fields(cls))
         self.fields_set = names.index(FIELDS_SET) if FIELDS_SET in names else -1
-        self.is_struct = issubclass(kind, msgspec.Struct)
+        self.is_struct = issubclass(cls, msgspec.Struct)
 
     def renaming(self, dict renames not None):
         self.renames = renames
@@ -111,9 +111,9 @@ cdef class Layout:
         if not len(self.defaults) == len(tags) == len(self.names):
             raise ValueError("a layout needs an entry for each name")
         self.tags, self.fillers = tags, fillers
-        if not hasattr(self.kind, FIELDS_SET):
+        if not hasattr(self.cls, FIELDS_SET):
             self.fields_set = -1
-        self.is_value = classes.is_value(self.kind)
+        self.is_value = classes.is_value(self.cls)
         return self
 
 
@@ -258,12 +258,12 @@ cdef inline bint _is_factory(Layout layout, Py_ssize_t index) except -1:
 
 cdef object _small(object value):
     """Returns an int, a leaf or a member of an enum. Raises Unstorable if it has a number that makes arithmetic slow."""
-    kind = type(value)
-    if kind is Decimal:
+    cls = type(value)
+    if cls is Decimal:
         if abs(value.adjusted()) >= MOST_DIGITS or (len(str(value)) > MOST_DIGITS and len(value.as_tuple().digits) > MOST_DIGITS):
             raise Unstorable(value, f"has a Decimal with more than {MOST_DIGITS} digits, or an exponent beyond {MOST_DIGITS - 1}. Round it")
-    elif kind is Fraction or kind is range:
-        for each in (value.start, value.stop, value.step) if kind is range else value.as_integer_ratio():
+    elif cls is Fraction or cls is range:
+        for each in (value.start, value.stop, value.step) if cls is range else value.as_integer_ratio():
             _small(each)
     elif isinstance(value, int) and int.__abs__(value) >= TOO_LARGE:
         raise Unstorable(value, f"has a number of more than {MOST_DIGITS} digits. Pass it as bytes")
@@ -463,8 +463,8 @@ cdef class Writer:
         cdef int64_t number
         cdef double real
         value = <object>pointer
-        kind = type(value)
-        if kind is int:
+        cls = type(value)
+        if cls is int:
             number = PyLong_AsLongLongAndOverflow(value, &overflow)
             if not overflow and 0 <= number < NONE:
                 return self.put_byte(<int>number)
@@ -473,25 +473,25 @@ cdef class Writer:
                 return self.put_sized(int_bytes(_small(value) if self.mode == CALL else value))
             self.put_byte(INT)
             return self.put_number(_zigzag(number))
-        if value is None or kind is bool:
+        if value is None or cls is bool:
             return self.put_byte(NONE if value is None else TRUE if value is True else FALSE)
-        if kind is str:
+        if cls is str:
             self.put_byte(STR)
             if not PyUnicode_IS_ASCII(value):
                 return self.put_sized((<str>value).encode("utf-8", "surrogatepass"))
             self.put_number(<uint64_t>len(<str>value))
             return self.put(PyUnicode_DATA(value), len(<str>value))
-        if kind is bytes:
+        if cls is bytes:
             self.put_byte(BYTES)
             return self.put_sized(<bytes>value)
-        if kind is float:
+        if cls is float:
             real = value
             self.put_byte(FLOAT)
             return self.put_all(ONE_NAN) if real != real and self.mode == ROW else self.put(&real, 8)
-        if kind is tuple or kind is list or kind is dict:
-            if shared and kind is not tuple and self.refers(value):
+        if cls is tuple or cls is list or cls is dict:
+            if shared and cls is not tuple and self.refers(value):
                 return 0
-            self.put_byte(TUPLE if kind is tuple else LIST if kind is list else DICT)
+            self.put_byte(TUPLE if cls is tuple else LIST if cls is list else DICT)
             self.put_number(<uint64_t>len(value))
             return self.content(value, len(value), None, depth)
         if isinstance(value, type):
@@ -500,9 +500,9 @@ cdef class Writer:
             return self.put_class(value)
         return self.other(value, shared, depth)
 
-    cdef int put_class(self, object kind) except -1:
+    cdef int put_class(self, object cls) except -1:
         self.put_byte(CLASS)
-        return self.put_sized(self.codec.name_of(kind, kind))
+        return self.put_sized(self.codec.name_of(cls, cls))
 
     cdef int other(self, object value, bint may_repeat, int depth) except -1:
         cdef ContentAccess access = access_of(value)
@@ -552,7 +552,7 @@ cdef class Writer:
                 parts = in_order(parts)
             if container.keys:
                 for index in range(0, len(parts), container.keys):
-                    _check_key(container.kind, value, parts[index])
+                    _check_key(container.cls, value, parts[index])
                 if self.mode == CALL:
                     _check_hashes(self.codec, parts[::container.keys], access.is_set)
         count = len(parts)
@@ -720,13 +720,13 @@ cdef inline uint64_t _zigzag(int64_t number) noexcept:
     return (<uint64_t>number << 1) ^ <uint64_t>(number >> 63)
 
 
-cdef inline int _check_key(object kind, object container, object key) except -1:
-    """Checks a key of a mapping or a set, whose built-in class is `kind`."""
+cdef inline int _check_key(object cls, object container, object key) except -1:
+    """Checks a key of a mapping or a set, whose built-in class is `cls`."""
     if is_scalar(key):
         return 0
     if not _can_be_hashed(key):
         raise Unstorable(container, "has a key that is nested too deeply, or contains itself. Use a simpler key, such as an id")
-    if not kind.__contains__(container, key):
+    if not cls.__contains__(container, key):
         raise Unstorable(container, f"has a key of the class {type(key).__name__} that was changed after it was added. "
                                     "Use keys that cannot change")
     return 0
@@ -835,14 +835,14 @@ cdef class Reader:
         self.complete()
         return values
 
-    cdef inline tuple admit(self, object kind):
+    cdef inline tuple admit(self, object cls):
         """Refuses a container or an object of a wrong class before it is built. Returns a guide: see `Shape.guide`."""
         if self.expected is None:
             return None
         shape, self.expected = self.expected, None
-        guide = shape.guide(kind)
+        guide = shape.guide(cls)
         if guide is None:
-            raise Unstorable(None, f"has a {kind.__name__} in the place of {shape.text}")
+            raise Unstorable(None, f"has a {cls.__name__} in the place of {shape.text}")
         return guide
 
     cdef object whole(self):
@@ -1036,27 +1036,27 @@ cdef class Reader:
 
     cdef object instance(self, Layout layout, Py_ssize_t index, int depth):
         cdef Py_ssize_t count = 0, first = 0 if self.hashed is None else len(self.hashed)
-        container, guide = layout.container, self.admit(layout.kind)
+        container, guide = layout.container, self.admit(layout.cls)
         if container is None and layout.tuple_size:
-            target = tuple.__new__(layout.kind, _unread_tuple(layout.tuple_size))
+            target = tuple.__new__(layout.cls, _unread_tuple(layout.tuple_size))
         elif layout.is_struct:              # a Struct has no __new__ that skips defaults and __post_init__
-            target = PyType_GenericAlloc(<PyTypeObject *>layout.kind, 0)
-        elif container is None and (<PyTypeObject *>layout.kind).tp_new == PyBaseObject_Type.tp_new:
-            target = PyBaseObject_Type.tp_new(<type>layout.kind, <PyObject *>NO_ARGUMENTS, NULL)        # the next case, but faster
+            target = PyType_GenericAlloc(<PyTypeObject *>layout.cls, 0)
+        elif container is None and (<PyTypeObject *>layout.cls).tp_new == PyBaseObject_Type.tp_new:
+            target = PyBaseObject_Type.tp_new(<type>layout.cls, <PyObject *>NO_ARGUMENTS, NULL)        # the next case, but faster
         elif container is None:
-            target = object.__new__(layout.kind)
+            target = object.__new__(layout.cls)
         else:
             count = self.count()
             if layout.positions is not None and layout.tuple_size:
-                target = tuple.__new__(layout.kind, _unread_tuple(layout.tuple_size))
+                target = tuple.__new__(layout.cls, _unread_tuple(layout.tuple_size))
                 if count != len(layout.positions) or max(layout.positions, default=-1) >= tuple.__len__(target):
                     raise Malformed("an old named tuple has a wrong length")
-            elif container.kind is tuple:
-                target = tuple.__new__(layout.kind, _unread_tuple(count))
-                if len(getattr(layout.kind, "_fields", target)) != count:
+            elif container.cls is tuple:
+                target = tuple.__new__(layout.cls, _unread_tuple(count))
+                if len(getattr(layout.cls, "_fields", target)) != count:
                     raise Malformed("a named tuple has a wrong length")
             elif container.fill is not None:
-                target = container.make(layout.kind, []) if container.make else container.kind.__new__(layout.kind)
+                target = container.make(layout.cls, []) if container.make else container.cls.__new__(layout.cls)
             else:
                 if depth > 2 * MOST_LEVELS:
                     raise Malformed(f"a value {_too_deep(self.codec, self.mode)}")
@@ -1064,7 +1064,7 @@ cdef class Reader:
                 # The depth restarts at 0, so that no item waits in the queue. A call has no queue.
                 items = self.items(container, count, depth if was or _is_call(self.mode) else -1, guide)
                 self.at_once = was
-                target = self.frozen_set(layout, items, first) if container.keys else container.make(layout.kind, items)
+                target = self.frozen_set(layout, items, first) if container.keys else container.make(layout.cls, items)
                 count = 0
         self.made(index, target)
         self.listed(target)
@@ -1074,12 +1074,12 @@ cdef class Reader:
     cdef object frozen_set(self, Layout layout, list items, Py_ssize_t first):
         """Makes a frozenset, which cannot be filled later. The containers within its items begin at `hashed[first]`."""
         if self.is_trial:
-            return layout.container.make(layout.kind, [])
+            return layout.container.make(layout.cls, [])
         self.fill_all((self.hashed or [])[first:])
         _check_keys(items, 1)
         if self.mode == CALL:
             _check_hashes(self.codec, items, True)
-        target = layout.container.make(layout.kind, items)
+        target = layout.container.make(layout.cls, items)
         if frozenset.__len__(target) != len(items):
             raise Malformed("a set has two equal keys")
         return target
@@ -1143,7 +1143,7 @@ cdef class Reader:
             self.fill_or_wait(target, layout.container, self.items(layout.container, count, depth, guide))
         if layout is None:
             return 0
-        if layout.fields_set >= 0 and layout.kind.__dictoffset__:
+        if layout.fields_set >= 0 and layout.cls.__dictoffset__:
             # Use a plain dict, as pydantic does. The instance dict that Python 3.13 creates reserves room for 30 attributes.
             PyObject_GenericSetDict(target, dict(PyObject_GenericGetDict(target, NULL).items()), NULL)
         if self.mode == ROW:
@@ -1191,7 +1191,7 @@ cdef class Reader:
         cdef Layout layout = self.layout()
         cdef const uint8_t *start = self.at
         cdef tuple last = model.last_fields_set
-        cdef bint may_repeat = layout.kind is set and depth < MOST_LEVELS and self.expected is None
+        cdef bint may_repeat = layout.cls is set and depth < MOST_LEVELS and self.expected is None
         if may_repeat and last is not None and self.passes(last[1]):
             return set(last[0])
         value = self.checked_names(self.instance(layout, -1, depth))
@@ -1262,7 +1262,7 @@ cdef class Reader:
             for index in layout.positions:
                 if type(layout.setters[index]) is int:
                     if values[index] is ABSENT:
-                        raise Unknown(f"{layout.kind.__name__}.{layout.names[index]} is missing")
+                        raise Unknown(f"{layout.cls.__name__}.{layout.names[index]} is missing")
                     _set_item(target, layout.setters[index], values[index])
                 elif values[index] is not ABSENT:
                     _set(target, layout.names[index], layout.setters[index], values[index])
@@ -1418,5 +1418,5 @@ cdef bint _hash_ends(object key, int depth, bint in_mutable, Py_ssize_t *left) e
 
 cdef bint _finds_keys(object target, object container, list items) except -1:
     keys = items[::container.keys]
-    kind = container.kind
-    return kind.__len__(target) == len(keys) and all([kind.__contains__(target, key) for key in keys])
+    cls = container.cls
+    return cls.__len__(target) == len(keys) and all([cls.__contains__(target, key) for key in keys])

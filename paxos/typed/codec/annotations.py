@@ -81,9 +81,9 @@ class AnnotationSite(NamedTuple):
         return self._replace(fields=(*self.fields, field))
 
 
-def class_of_values(kind: type) -> type:
+def class_of_values(cls: type) -> type:
     """Returns the class of the values that an annotated class stands for."""
-    return real_class(_STANDS_FOR.get(type_name(kind), kind))
+    return real_class(_STANDS_FOR.get(type_name(cls), cls))
 
 
 def _limits(extras: tuple[Any, ...]) -> Iterator[tuple[str, Any]]:
@@ -137,13 +137,13 @@ class Annotations:
         """Returns the classes with fields whose objects may be anywhere in values of these shapes."""
         # Search the texts, because only they name all classes. For example, the shape of Page[Line] checks nothing about Line.
         texts, others, aliases = [each.text for each in shapes], dict(self.fields), dict(self.aliases)
-        protocols = {type_name(kind) for kind, _ in self.abstract if getattr(kind, "_is_protocol", False)}
+        protocols = {type_name(cls) for cls, _ in self.abstract if getattr(cls, "_is_protocol", False)}
         for word in (word for text in texts for word in re.findall(r"[\w.]+\[?", text)):  # the loop appends to `texts`
             if (name := word.removesuffix("[")) in protocols or _OPEN.fullmatch(word):
                 return {*self.fields}
             texts.append(aliases.pop(name, ""))
-            for kind in [each for each in others if name in map(type_name, each.__mro__)]:
-                texts += [shape.text for shape in others.pop(kind).values()]
+            for cls in [each for each in others if name in map(type_name, each.__mro__)]:
+                texts += [shape.text for shape in others.pop(cls).values()]
         return self.fields.keys() - others.keys()
 
     def or_none(self, shape: Shape) -> Shape:
@@ -170,12 +170,12 @@ class Annotations:
             return self.shape(hint.__supertype__, site)
         if isinstance(hint, TypeVar):
             return self._union([self.shape(each, site) for each in bounds_of(hint)])
-        kind = origin or with_url_class(hint, ())[0]
-        if is_alias(kind):
-            return self._alias(kind, arguments, site)
-        if not isinstance(kind, type) or kind in (Any, object):  # also Self, and the inner name of a recursive alias
+        cls = origin or with_url_class(hint, ())[0]
+        if is_alias(cls):
+            return self._alias(cls, arguments, site)
+        if not isinstance(cls, type) or cls in (Any, object):  # also Self, and the inner name of a recursive alias
             return Shape("Any")
-        return self._of_class(class_of_values(kind), arguments, site)
+        return self._of_class(class_of_values(cls), arguments, site)
 
     @staticmethod
     def _limited(inner: Shape, limits: list[tuple[str, Any]]) -> Shape:
@@ -199,11 +199,11 @@ class Annotations:
         named = self._named[alias, *site.use]
         return Shape(f"{named.text}[{', '.join(texts)}]").union((named,)) if texts else named
 
-    def _of_class(self, kind: type, arguments: tuple[Any, ...], site: AnnotationSite) -> Shape:
-        if kind is abc.Callable or issubclass(kind, abc.Iterator | abc.Awaitable):  # type: ignore[comparison-overlap]
-            instead = "a list" if issubclass(kind, abc.Iterator) else "plain data"
-            raise TypeError(f"{site} is a {kind.__name__}, which cannot be stored. Use {instead}")
-        if is_table(kind):
+    def _of_class(self, cls: type, arguments: tuple[Any, ...], site: AnnotationSite) -> Shape:
+        if cls is abc.Callable or issubclass(cls, abc.Iterator | abc.Awaitable):  # type: ignore[comparison-overlap]
+            instead = "a list" if issubclass(cls, abc.Iterator) else "plain data"
+            raise TypeError(f"{site} is a {cls.__name__}, which cannot be stored. Use {instead}")
+        if is_table(cls):
             raise TypeError(f"{site} {MISPLACED_TABLE}")
         if any(map(is_unpacked, arguments)):  # the items have no fixed positions, so only their classes are declared
             for each in arguments:
@@ -215,79 +215,79 @@ class Annotations:
         texts = [each.text for each in inner]
         if ... in arguments:
             texts.append("...")
-        name = "None" if kind is type(None) else type_name(kind)
+        name = "None" if cls is type(None) else type_name(cls)
         shape = Shape(f"{name}[{', '.join(texts)}]" if texts else name)
-        if (getattr(kind, "_is_protocol", False) or inspect.isabstract(kind)) and not is_foreign(kind):
-            self.abstract.append((kind, site))
+        if (getattr(cls, "_is_protocol", False) or inspect.isabstract(cls)) and not is_foreign(cls):
+            self.abstract.append((cls, site))
         if name in MODEL_BASES:
-            self.abstract.append((kind, site))
-            return shape.instance((kind,), self._checked)
-        if getattr(kind, "_is_protocol", False) or kind is type:
+            self.abstract.append((cls, site))
+            return shape.instance((cls,), self._checked)
+        if getattr(cls, "_is_protocol", False) or cls is type:
             return shape
-        if typing_extensions.is_typeddict(kind):
-            return shape.union((self._typed_dict(kind, site),))
-        self.declare(kind, site)
-        classes = _ALLOWED.get(kind, (kind,))
-        if issubclass(kind, tuple) and self.fields.get(kind):
-            return shape.positions(classes, tuple(self.fields[kind].values()))
-        if not inner or not is_foreign(kind):
+        if typing_extensions.is_typeddict(cls):
+            return shape.union((self._typed_dict(cls, site),))
+        self.declare(cls, site)
+        classes = _ALLOWED.get(cls, (cls,))
+        if issubclass(cls, tuple) and self.fields.get(cls):
+            return shape.positions(classes, tuple(self.fields[cls].values()))
+        if not inner or not is_foreign(cls):
             return shape.instance(classes, self._checked)
-        if kind is tuple and ... not in arguments:
+        if cls is tuple and ... not in arguments:
             return shape.positions(classes, tuple(inner))
-        if issubclass(kind, abc.Mapping):
-            return shape.mapping(classes, inner[0], Shape("Any") if kind is collections.Counter else inner[-1])
-        return shape.items(classes, inner[0]) if issubclass(kind, abc.Iterable) else shape.instance(classes, {})
+        if issubclass(cls, abc.Mapping):
+            return shape.mapping(classes, inner[0], Shape("Any") if cls is collections.Counter else inner[-1])
+        return shape.items(classes, inner[0]) if issubclass(cls, abc.Iterable) else shape.instance(classes, {})
 
-    def _typed_dict(self, kind: Any, site: AnnotationSite) -> Shape:
-        if (kind, *site.use) not in self._named:
-            shape = self._named[kind, *site.use] = Shape(type_name(kind))
-            hints = annotations_of(kind, kind)
-            items = {key: self.shape(hint, site.within(f"{kind.__name__}.{key}")) for key, hint in hints.items()}
+    def _typed_dict(self, cls: Any, site: AnnotationSite) -> Shape:
+        if (cls, *site.use) not in self._named:
+            shape = self._named[cls, *site.use] = Shape(type_name(cls))
+            hints = annotations_of(cls, cls)
+            items = {key: self.shape(hint, site.within(f"{cls.__name__}.{key}")) for key, hint in hints.items()}
             # With `from __future__ import annotations`, the class itself cannot see Required and NotRequired.
             qualifiers = {key: _need(hint) for key, hint in hints.items()}
-            required = [key for key in hints if qualifiers[key] is typing.Required or key in kind.__required_keys__]
+            required = [key for key in hints if qualifiers[key] is typing.Required or key in cls.__required_keys__]
             required = [key for key in required if qualifiers[key] is not typing.NotRequired]
-            shape.keys(dict.fromkeys(retired_of(kind), Shape("Any")) | items, tuple(required), self.further)
-            self.fields[kind] = {
+            shape.keys(dict.fromkeys(retired_of(cls), Shape("Any")) | items, tuple(required), self.further)
+            self.fields[cls] = {
                 key: item if key in required else Shape(f"NotRequired[{item.text}]") for key, item in items.items()
             }
-        return self._named[kind, *site.use]
+        return self._named[cls, *site.use]
 
-    def declare(self, kind: type, site: AnnotationSite) -> None:
+    def declare(self, cls: type, site: AnnotationSite) -> None:
         """Declares a class, and the classes of its fields."""
         seen = self.in_state if site.in_state else self.in_commands if site.in_command else self.classes
         # A codec must know the classes of URLs, although they are leaves.
-        if kind in seen or kind in _PLAIN or (_is_leaf(kind) and not type_name(kind).startswith("pydantic.")):
+        if cls in seen or cls in _PLAIN or (_is_leaf(cls) and not type_name(cls).startswith("pydantic.")):
             return
-        if is_foreign(kind) and (inspect.isabstract(kind) or _is_base_of_leaves(kind) or kind is enum.Enum):
+        if is_foreign(cls) and (inspect.isabstract(cls) or _is_base_of_leaves(cls) or cls is enum.Enum):
             return  # such as Sequence, Path or tzinfo
-        self.classes[kind] = None
+        self.classes[cls] = None
         if site.in_state:
-            self.in_state[kind] = site
+            self.in_state[cls] = site
         if site.in_command:
-            self.in_commands[kind] = site
-        if issubclass(kind, enum.Enum):
+            self.in_commands[cls] = site
+        if issubclass(cls, enum.Enum):
             return
         try:
-            description = describe(kind)
+            description = describe(cls)
         except Unstorable as error:
             raise TypeError(f"{site} {error}") from None
         _check_class(description, site)
-        for base in getattr(kind, "__orig_bases__", ()):  # class Orders(dict[str, Order])
+        for base in getattr(cls, "__orig_bases__", ()):  # class Orders(dict[str, Order])
             for each in typing.get_args(base):
                 self.shape(each, site)
         for hint in description.private:
             self.shape(hint, site)
-        self.fields[kind] = {name: self._field(description, name, site) for name in description.fields}
-        if not issubclass(kind, tuple) and not _is_leaf(kind):
+        self.fields[cls] = {name: self._field(description, name, site) for name in description.fields}
+        if not issubclass(cls, tuple) and not _is_leaf(cls):
             self._check_attributes(description)
 
     def _check_attributes(self, description: Description) -> None:
         if not description.validates:
-            self._checked[description.kind] = Shape("").keys(self.fields[description.kind], (), ANY_NAME)
+            self._checked[description.cls] = Shape("").keys(self.fields[description.cls], (), ANY_NAME)
 
     def _field(self, description: Description, name: str, site: AnnotationSite) -> Shape:
-        shape = self.shape(description.fields[name], site.within(f"{description.kind.__name__}.{name}"))
+        shape = self.shape(description.fields[name], site.within(f"{description.cls.__name__}.{name}"))
         if name in description.defaults and description.defaults[name]() is None:  # `note: str = None`
             return self.or_none(shape)
         return shape
@@ -301,17 +301,17 @@ def _need(hint: Any) -> object:
     return _need(typing.get_args(hint)[0]) if origin in (Annotated, *_WRAPPERS) else None
 
 
-def _is_leaf(kind: type) -> bool:
-    return leaf_of(kind) is not None
+def _is_leaf(cls: type) -> bool:
+    return leaf_of(cls) is not None
 
 
-def _is_base_of_leaves(kind: type) -> bool:
-    return not _is_leaf(kind) and any(map(_is_leaf, kind.__subclasses__()))
+def _is_base_of_leaves(cls: type) -> bool:
+    return not _is_leaf(cls) and any(map(_is_leaf, cls.__subclasses__()))
 
 
 def _check_class(description: Description, site: AnnotationSite) -> None:
-    kind, name = description.kind, description.kind.__name__
-    if is_foreign(kind):
+    cls, name = description.cls, description.cls.__name__
+    if is_foreign(cls):
         return
     if site.in_state and not description.frozen and description.cached:
         raise TypeError(

@@ -82,14 +82,14 @@ class CallCodec(ClassCodec):
         LACKED.add_unknown(in_code)
         super()._adapt(description, in_code, *rest, **named)
 
-    def _default_for(self, kind: type, name: str) -> object:
+    def _default_for(self, cls: type, name: str) -> object:
         if LACKED.fields is not None:
-            LACKED.fields.add((kind, name))
-        return super()._default_for(kind, name)
+            LACKED.fields.add((cls, name))
+        return super()._default_for(cls, name)
 
-    def _fits(self, kind: type, name: str, value: object) -> bool:
+    def _fits(self, cls: type, name: str, value: object) -> bool:
         size = len(self.encode_arguments(b"", (value,), None))
-        return first_violation((self._fields[kind][name],), (value,), size) is None
+        return first_violation((self._fields[cls][name],), (value,), size) is None
 
     @staticmethod
     def factory(factory: object) -> object:
@@ -107,8 +107,8 @@ class CallCodec(ClassCodec):
             raise Unstorable(keys, "has too many keys whose hashes collide. Pass a list, or use str as keys")
 
 
-def _check_layout(value: object, kind: type, names: Iterable[str]) -> None:
-    if issubclass(kind, partial):
+def _check_layout(value: object, cls: type, names: Iterable[str]) -> None:
+    if issubclass(cls, partial):
         raise Unstorable(value, "has a partial, which a call cannot carry. Pass plain data")
     if any(len(name) > MAX_NAME_CHARS for name in names):
         raise Unstorable(value, f"has an attribute whose name has more than {MAX_NAME_CHARS} characters. Use a dict")

@@ -67,24 +67,24 @@ read_layout: Final = msgspec.msgpack.Decoder(_Written).decode
 def names_for(classes: Iterable[type]) -> dict[type, str]:
     """Returns a name for each class. Raises TypeError if two classes have the same name."""
     by_name: dict[str, type] = {}
-    for kind in classes:
-        name = type_name(kind)
-        if (other := by_name.setdefault(name, kind)) is not kind:
+    for cls in classes:
+        name = type_name(cls)
+        if (other := by_name.setdefault(name, cls)) is not cls:
             raise TypeError(
-                f"two classes have the name {name}, in the modules {other.__module__} and {kind.__module__}. The log and the "
+                f"two classes have the name {name}, in the modules {other.__module__} and {cls.__module__}. The log and the "
                 "checkpoints know a class by its name: rename one of them"
             )
-    return {kind: name for name, kind in by_name.items()}
+    return {cls: name for name, cls in by_name.items()}
 
 
 def setter_of(description: Description, name: str) -> object:
     """Returns how an attribute is set; see :class:`Layout`."""
     if name in description.slots:
         return description.slots[name]
-    if not description.kind.__dictoffset__:
-        raise Unknown(f"{description.kind.__name__} has no attribute {name!r:.60}")
+    if not description.cls.__dictoffset__:
+        raise Unknown(f"{description.cls.__name__} has no attribute {name!r:.60}")
     # inspect.getattr_static would take seconds for the names in a megabyte.
-    found = next((vars(base)[name] for base in description.kind.__mro__ if name in vars(base)), None)
+    found = next((vars(base)[name] for base in description.cls.__mro__ if name in vars(base)), None)
     return True if hasattr(type(found), "__set__") else None
 
 
@@ -107,7 +107,7 @@ class ClassCodec(Codec):
     def __init__(self, classes: Iterable[type], fields: Mapping[type, Mapping[str, Shape]]) -> None:
         self._names = names_for(dict.fromkeys([*_ALWAYS, *FACTORIES, *classes]))
         #: The classes by their stored names.
-        self.by_name = {name: kind for kind, name in self._names.items()}
+        self.by_name = {name: cls for cls, name in self._names.items()}
         self._fields = fields
         self._urls = stand_ins(self._names)
 
@@ -119,16 +119,16 @@ class ClassCodec(Codec):
             return None
 
     @staticmethod
-    def has_layout(kind: type) -> bool:
+    def has_layout(value_type: type) -> bool:
         """Whether the objects of a class are written with the names of their attributes."""
-        return kind not in FACTORIES and not issubclass(kind, enum.Enum) and leaf_of(kind) is None
+        return value_type not in FACTORIES and not issubclass(value_type, enum.Enum) and leaf_of(value_type) is None
 
-    def _types(self, kind: type) -> dict[str, int]:
+    def _types(self, cls: type) -> dict[str, int]:
         """Returns a checksum of the type of each field, by its stored name."""
-        if issubclass(kind, tuple):
-            return {stored_name(kind, name): 0 for name in tuple_fields(kind)}
-        fields = self._fields.get(kind, {})
-        return {stored_name(kind, name): zlib.crc32(shape.text.encode()) for name, shape in fields.items()}
+        if issubclass(cls, tuple):
+            return {stored_name(cls, name): 0 for name in tuple_fields(cls)}
+        fields = self._fields.get(cls, {})
+        return {stored_name(cls, name): zlib.crc32(shape.text.encode()) for name, shape in fields.items()}
 
     @staticmethod
     def stored_names(value: object, names: tuple[Any, ...]) -> tuple[str, ...]:
@@ -145,10 +145,10 @@ class ClassCodec(Codec):
 
     # -- the compiled writer calls these methods
 
-    def name_of(self, kind: type, value: object) -> bytes:
-        if kind not in self._names:
-            raise Undeclared(value, kind)
-        return self._names[kind].encode()
+    def name_of(self, cls: type, value: object) -> bytes:
+        if cls not in self._names:
+            raise Undeclared(value, cls)
+        return self._names[cls].encode()
 
     @staticmethod
     def member_name(member: enum.Enum) -> bytes:
@@ -159,42 +159,42 @@ class ClassCodec(Codec):
         return name_of_member(member).encode()
 
     def url_prefix(self, url: Any) -> bytes:
-        kind = next((each for each in self._urls if each.core is type(url) and allows(each, url.scheme)), type(url))
-        return b"" if kind.__module__.startswith("pydantic_core") else f"{kind.__name__} ".encode()
+        cls = next((each for each in self._urls if each.core is type(url) and allows(each, url.scheme)), type(url))
+        return b"" if cls.__module__.startswith("pydantic_core") else f"{cls.__name__} ".encode()
 
     def layout_to_write(self, value: object, names: tuple[Any, ...]) -> Layout:
-        kind = type(value)
-        name, description, types = self.name_of(kind, value), describe(kind), self._types(kind)
+        cls = type(value)
+        name, description, types = self.name_of(cls, value), describe(cls), self._types(cls)
         stored = self.stored_names(value, names)
-        base = [description.container.kind.__name__] if description.container and kind not in _ALWAYS else []
+        base = [description.container.cls.__name__] if description.container and cls not in _ALWAYS else []
         text = msgspec.msgpack.encode((name.decode(), types, None if stored == (*types,) else stored, *base))
         made: dict[str, Callable[[], object]] = {**description.defaults, EXTRA: lambda: None, PRIVATE: lambda: None}
         defaults = tuple(self.encoded_default(made[each]()) if each in made else None for each in names)
-        layout = Layout(kind, description.container, text, names, names, defaults if any(defaults) else None, ())
-        return layout.renaming(dict(renames_of(kind)))
+        layout = Layout(cls, description.container, text, names, names, defaults if any(defaults) else None, ())
+        return layout.renaming(dict(renames_of(cls)))
 
     # -- the compiled reader calls these methods
 
     def class_named(self, name: bytes) -> type:
         text = name.decode()
-        kind = self.by_name.get(text)
-        if kind is None:
+        cls = self.by_name.get(text)
+        if cls is None:
             raise Unknown(f"there is no class {text!r:.80}")
-        return kind
+        return cls
 
     def member_named(self, name: bytes, member: bytes) -> enum.Enum:
-        kind = self.class_named(name)
-        if not issubclass(kind, enum.Enum):
-            raise Unknown(f"{kind.__name__} is not an enum")
-        if not issubclass(kind, enum.Flag):
-            found = {stored_name(kind, name): each for name, each in kind.__members__.items()}.get(member.decode())
+        cls = self.class_named(name)
+        if not issubclass(cls, enum.Enum):
+            raise Unknown(f"{cls.__name__} is not an enum")
+        if not issubclass(cls, enum.Flag):
+            found = {stored_name(cls, name): each for name, each in cls.__members__.items()}.get(member.decode())
         else:
             try:
-                found = kind(int(member, 16))
+                found = cls(int(member, 16))
             except ValueError:
                 found = None
-        if not isinstance(found, kind) or (isinstance(found, enum.Flag) and self.member_name(found) != member):
-            raise Unknown(f"{kind.__name__} has no member {member.decode()!r:.80}")
+        if not isinstance(found, cls) or (isinstance(found, enum.Flag) and self.member_name(found) != member):
+            raise Unknown(f"{cls.__name__} has no member {member.decode()!r:.80}")
         return found
 
     def layout_to_read(self, text: bytes) -> Layout:
@@ -203,60 +203,60 @@ class ClassCodec(Codec):
     def _layout(self, text: bytes, *, is_tolerant: bool, in_state: Collection[type] = ()) -> Layout:
         """See :class:`TolerantCodec` for the arguments."""
         name, theirs, names, base = read_layout(text)
-        kind = self.class_named(name.encode())
-        if not self.has_layout(kind):
-            raise Unknown(f"{kind.__name__} has no fields")
-        description, own = describe(kind), self._types(kind)
-        if (base == "tuple") != issubclass(kind, tuple):
-            raise Unknown(f"{kind.__name__} is a tuple in only one of the releases")
+        cls = self.class_named(name.encode())
+        if not self.has_layout(cls):
+            raise Unknown(f"{cls.__name__} has no fields")
+        description, own = describe(cls), self._types(cls)
+        if (base == "tuple") != issubclass(cls, tuple):
+            raise Unknown(f"{cls.__name__} is a tuple in only one of the releases")
         if withheld := [each for each in own if theirs.get(each) == WITHHELD_TYPE]:
-            raise Unknown(f"{kind.__name__}.{withheld[0]} has a stored value, but the node's class lacks that field")
+            raise Unknown(f"{cls.__name__}.{withheld[0]} has a stored value, but the node's class lacks that field")
         stored = tuple(theirs if names is None else names)
-        if issubclass(kind, tuple):
+        if issubclass(cls, tuple):
             if [*theirs] != [*own]:
                 is_known = own.keys() == theirs.keys() or (is_tolerant and own.keys() < theirs.keys())
                 if not (own and is_known and not stored):
-                    raise Unknown(f"{kind.__name__} has other fields than {', '.join(theirs):.200}")
+                    raise Unknown(f"{cls.__name__} has other fields than {', '.join(theirs):.200}")
                 positions = tuple([*own].index(each) if each in own else -1 for each in theirs)
-                return Layout(kind, description.container, text, (), (), None, (), None, positions)
+                return Layout(cls, description.container, text, (), (), None, (), None, positions)
             own = theirs
         # Python finds interned names faster. It may never free them, so the bytes must not choose them.
-        in_code = {stored_name(kind, each): sys.intern(each) for each in (*description.fields, *renames_of(kind))}
+        in_code = {stored_name(cls, each): sys.intern(each) for each in (*description.fields, *renames_of(cls))}
         foreign_slots = {EXTRA, PRIVATE, FIELDS_SET}.intersection(stored).difference(description.slots)
-        unknown = {*theirs, *foreign_slots, *retired_of(kind).intersection(stored)} - own.keys()
+        unknown = {*theirs, *foreign_slots, *retired_of(cls).intersection(stored)} - own.keys()
         missing = [in_code[each] for each in own if each not in theirs and each not in stored]
         changed = [in_code[each] for each in own if theirs.get(each, own[each]) != own[each]]
         if lacking := [each for each in missing if each not in description.defaults]:
-            raise Unknown(f"the field {kind.__name__}.{lacking[0]} is missing")
+            raise Unknown(f"the field {cls.__name__}.{lacking[0]} is missing")
         if skipped := description.skipped.intersection(stored).difference(unknown):
-            raise Unknown(f"{kind.__name__}.{min(skipped)} is not stored")
+            raise Unknown(f"{cls.__name__}.{min(skipped)} is not stored")
         ignored = {FIELDS_SET}
         # After a rename, an unknown field has the value of a missing one. The default would then hide the real value.
-        if not missing or kind in in_state:
-            ignored.update(unknown if is_tolerant else retired_of(kind))
-        refusals = {each: False if each in ignored else f"field {kind.__name__}.{each:.80}" for each in unknown}
+        if not missing or cls in in_state:
+            ignored.update(unknown if is_tolerant else retired_of(cls))
+        refusals = {each: False if each in ignored else f"field {cls.__name__}.{each:.80}" for each in unknown}
         names = tuple(in_code.get(each, each) for each in stored)
         setters = [
             refusals[each] if each in unknown else setter_of(description, in_code.get(each, each)) for each in stored
         ]
         adapt = None
         is_alike = (
-            [*theirs] == [*own] and {*model_slots(kind)} <= {*names} and not (renames_of(kind) and FIELDS_SET in names)
+            [*theirs] == [*own] and {*model_slots(cls)} <= {*names} and not (renames_of(cls) and FIELDS_SET in names)
         )
-        if unknown or changed or not is_alike or completion_of(kind):
+        if unknown or changed or not is_alike or completion_of(cls):
             adapt = functools.partial(self._adapt, description, dict.fromkeys(unknown, "") | in_code, missing, changed)
-        return Layout(kind, description.container, text, names, tuple(setters), None, resets_of(description), adapt)
+        return Layout(cls, description.container, text, names, tuple(setters), None, resets_of(description), adapt)
 
     def _adapt(
         self, description: Description, in_code: Mapping[str, str], missing: list[str], changed: list[str], target: object,
         values: dict[str, Any],
     ) -> None:  # fmt: skip
         """Sets the attributes of an object that another release has written, or that needs more than its bytes."""
-        kind = description.kind
+        cls = description.cls
         for name in changed if description.validates else ():  # other classes are checked with the whole argument
-            if name in values and not self._fits(kind, name, values[name]):
-                raise Unknown(f"the field {kind.__name__}.{name} cannot be {brief(values[name])}")
-        if slots := model_slots(kind):
+            if name in values and not self._fits(cls, name, values[name]):
+                raise Unknown(f"the field {cls.__name__}.{name} cannot be {brief(values[name])}")
+        if slots := model_slots(cls):
             if not isinstance(extra := values.get(EXTRA), dict | None):  # a range may have any length
                 raise Malformed("the extra fields of a model are not a dict")
             given = (
@@ -266,24 +266,24 @@ class ClassCodec(Codec):
             )
             values = dict.fromkeys(slots) | values | {FIELDS_SET: given & {*description.fields, *(extra or ())}}
         for name in missing:
-            values[name] = self._default_for(kind, name)
+            values[name] = self._default_for(cls, name)
         for name in dict.fromkeys([*description.fields, *values]):
             if name in values:
                 set_attribute(target, name, setter_of(description, name), values[name])
-        if (complete := completion_of(kind)) is not None:
+        if (complete := completion_of(cls)) is not None:
             complete(target)
 
-    def _default_for(self, kind: type, name: str) -> object:
+    def _default_for(self, cls: type, name: str) -> object:
         """Returns the value for a field that the writer's class lacks. The reader may change it, so it is a copy."""
-        default = describe(kind).defaults[name]()
+        default = describe(cls).defaults[name]()
         return default if is_immutable(default) else copy.deepcopy(default)
 
-    def _fits(self, kind: type, name: str, value: object) -> bool:
+    def _fits(self, cls: type, name: str, value: object) -> bool:
         try:
             self.encode_arguments(b"", (value,), None)  # only a tree of a limited depth is safe to check
         except Unstorable as error:
-            raise Malformed(f"the field {kind.__name__}.{name} {error}") from None
-        return self._fields[kind][name].violation(value) is None
+            raise Malformed(f"the field {cls.__name__}.{name} {error}") from None
+        return self._fields[cls][name].violation(value) is None
 
 
 class TolerantCodec(ClassCodec):
@@ -302,7 +302,7 @@ class TolerantCodec(ClassCodec):
         try:
             self.encode_result(value)  # raises Undeclared if a stand-in would reach the caller
         except Undeclared as error:
-            raise Unknown(stands_for(error.kind)) from None
+            raise Unknown(stands_for(error.cls)) from None
         except Unstorable as error:
             raise Malformed(f"a value {error}") from None
         return value
@@ -333,11 +333,11 @@ class _Withholding(ClassCodec):
         super().__init__(codec._names, codec._fields)
         self._withheld = sorted(withheld)
 
-    def _types(self, kind: type) -> dict[str, int]:
-        if issubclass(kind, tuple):  # a reader with more items refuses it anyway
-            return super()._types(kind)
-        withheld = {field: WITHHELD_TYPE for name, field in self._withheld if name == self._names[kind]}
-        return super()._types(kind) | withheld
+    def _types(self, cls: type) -> dict[str, int]:
+        if issubclass(cls, tuple):  # a reader with more items refuses it anyway
+            return super()._types(cls)
+        withheld = {field: WITHHELD_TYPE for name, field in self._withheld if name == self._names[cls]}
+        return super()._types(cls) | withheld
 
 
 withholding: Final = functools.lru_cache(maxsize=64)(_Withholding)
@@ -359,8 +359,8 @@ class BareResults(ClassCodec):
 
 def _layout_of_stand_in(title: str, text: bytes) -> Layout:
     _, theirs, names, base = read_layout(text)
-    kind, names = stand_in(title, base), (*theirs,) if names is None else names
-    return Layout(kind, describe(kind).container, text, names, (True,) * len(names), None, ())
+    cls, names = stand_in(title, base), (*theirs,) if names is None else names
+    return Layout(cls, describe(cls).container, text, names, (True,) * len(names), None, ())
 
 
 @cached
@@ -376,11 +376,11 @@ def stands_for(value: object) -> str:
 
 
 @cached
-def completion_of(kind: Any) -> Callable[[Any], None] | None:
+def completion_of(cls: Any) -> Callable[[Any], None] | None:
     """Returns the function that a reader must call with each new object of a class, if any."""
-    allows_extras = EXTRA in model_slots(kind) and kind.model_config.get("extra") == "allow"
-    if allows_extras or (PRIVATE in model_slots(kind) and kind.__private_attributes__):
-        return functools.partial(_complete_model, allows_extras, private_defaults(kind))
+    allows_extras = EXTRA in model_slots(cls) and cls.model_config.get("extra") == "allow"
+    if allows_extras or (PRIVATE in model_slots(cls) and cls.__private_attributes__):
+        return functools.partial(_complete_model, allows_extras, private_defaults(cls))
     return None
 
 
@@ -396,8 +396,8 @@ def _complete_model(allows_extras: bool, defaults: Mapping[str, Callable[[], obj
 
 def resets_of(description: Description) -> tuple[str, ...]:
     """Returns the attribute in which attrs keeps the hash, if any. attrs recomputes the hash if the attribute is None."""
-    kind = description.kind
-    hashing = getattr(getattr(kind, "__attrs_props__", None), "hashability", None)
+    cls = description.cls
+    hashing = getattr(getattr(cls, "__attrs_props__", None), "hashability", None)
     return (
         (_ATTRS_HASH,) if _ATTRS_HASH in description.slots or getattr(hashing, "name", "") == "HASHABLE_CACHED" else ()
     )

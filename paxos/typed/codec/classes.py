@@ -59,7 +59,7 @@ OLD_MEMBER_NAMES: Final = {
 class Description(msgspec.Struct, frozen=True):
     """The fields of a class, and where its objects keep their content."""
 
-    kind: type
+    cls: type
     style: str
     """Such as "a dataclass". It is a part of the schema."""
     container: Container | None
@@ -85,28 +85,28 @@ class Description(msgspec.Struct, frozen=True):
         return self.cached | self.tables | _NO_CONTENT
 
 
-def is_foreign(kind: type) -> bool:
+def is_foreign(cls: type) -> bool:
     """Whether a class belongs to Python or to a library that the codec knows. Its internals may change with a release."""
-    package = kind.__module__.partition(".")[0]
+    package = cls.__module__.partition(".")[0]
     if package in sys.stdlib_module_names:
         # Check that the module really holds the class: make_dataclass, for example, gives user classes a standard module name.
-        found = getattr(sys.modules.get(kind.__module__), kind.__name__, None)
-        return package == "builtins" or (isinstance(found, type) and real_class(found) is kind)
-    if package == "pydantic" and "__pydantic_core_schema__" in vars(kind):
-        return getattr(sys.modules[kind.__module__], kind.__name__, None) is kind
-    return package in ("pydantic", "pydantic_core", "msgspec") or kind.__module__ == "paxos.typed.tables.table"
+        found = getattr(sys.modules.get(cls.__module__), cls.__name__, None)
+        return package == "builtins" or (isinstance(found, type) and real_class(found) is cls)
+    if package == "pydantic" and "__pydantic_core_schema__" in vars(cls):
+        return getattr(sys.modules[cls.__module__], cls.__name__, None) is cls
+    return package in ("pydantic", "pydantic_core", "msgspec") or cls.__module__ == "paxos.typed.tables.table"
 
 
 @cached
-def type_name(kind: type) -> str:
+def type_name(cls: type) -> str:
     """Returns the name that identifies a class in schemas and encoded values. For a user's class, it omits the module."""
-    if kind is re.error:
+    if cls is re.error:
         return "re.error"  # Python 3.13 has renamed it
-    if is_foreign(kind := real_class(kind)):
-        package = kind.__module__.partition(".")[0].lstrip("_")
-        return kind.__name__ if package == "builtins" else f"{package}.{kind.__name__}"
-    name: str = vars(kind).get(STORED_NAME) or kind.__qualname__.rpartition("<locals>.")[2]
-    for each in _generic_parts(kind):
+    if is_foreign(cls := real_class(cls)):
+        package = cls.__module__.partition(".")[0].lstrip("_")
+        return cls.__name__ if package == "builtins" else f"{package}.{cls.__name__}"
+    name: str = vars(cls).get(STORED_NAME) or cls.__qualname__.rpartition("<locals>.")[2]
+    for each in _generic_parts(cls):
         if STORED_NAME in vars(each):
             name = re.sub(rf"\b{each.__name__}\b", type_name(each), name)
     return name
@@ -121,9 +121,9 @@ def _generic_parts(hint: Any) -> Iterator[type]:
         yield from _generic_parts(each)
 
 
-def name_in_checksums(kind: type) -> str:
+def name_in_checksums(cls: type) -> str:
     """Like :func:`type_name`, but for the class of a value. That of a URL depends on the release of pydantic."""
-    return f"pydantic_core.{name}" if (name := core_name(kind)) else type_name(kind)
+    return f"pydantic_core.{name}" if (name := core_name(cls)) else type_name(cls)
 
 
 def name_of_member(member: enum.Enum) -> str:
@@ -139,58 +139,58 @@ def is_table(hint: Any) -> bool:
     """Whether an annotation is ``paxos.Table[...]``."""
     if is_alias(hint):
         return is_table(alias_value(hint))
-    if (kind := typing.get_origin(hint) or hint) in (Annotated, Final):
+    if (cls := typing.get_origin(hint) or hint) in (Annotated, Final):
         return any(map(is_table, typing.get_args(hint)[:1]))
-    return isinstance(kind, type) and type_name(kind) == TABLE
+    return isinstance(cls, type) and type_name(cls) == TABLE
 
 
-def own_classes(kind: type) -> list[type]:
+def own_classes(cls: type) -> list[type]:
     """Returns the user's classes among a class and its bases, the bases first."""
     library = ("paxos.machine.statemachine", "paxos.typed.replicated")
-    return [each for each in kind.__mro__[::-1] if not is_foreign(each) and each.__module__ not in library]
+    return [each for each in cls.__mro__[::-1] if not is_foreign(each) and each.__module__ not in library]
 
 
-def _inherited_annotations(kind: type) -> dict[str, Any]:
-    return {name: hint for each in own_classes(kind) for name, hint in annotations_of(each, each).items()}
+def _inherited_annotations(cls: type) -> dict[str, Any]:
+    return {name: hint for each in own_classes(cls) for name, hint in annotations_of(each, each).items()}
 
 
-def object_annotations(kind: type) -> dict[str, Any]:
+def object_annotations(cls: type) -> dict[str, Any]:
     """Returns the annotations of the attributes that the objects of a class have."""
-    apart = class_constants(kind)
+    apart = class_constants(cls)
     return {
         name: hint
-        for name, hint in _inherited_annotations(kind).items()
+        for name, hint in _inherited_annotations(cls).items()
         if not (name in apart or isinstance(hint, dataclasses.InitVar) or hint is dataclasses.KW_ONLY)
     }
 
 
-def class_constants(kind: type) -> frozenset[str]:
+def class_constants(cls: type) -> frozenset[str]:
     """Returns the names that are annotated as ClassVar, or as Final with a value in the class body."""
-    if _is_model(kind):
-        return frozenset(kind.__class_vars__)  # type: ignore[attr-defined]
-    fields = getattr(kind, "__dataclass_fields__", ())
+    if _is_model(cls):
+        return frozenset(cls.__class_vars__)  # type: ignore[attr-defined]
+    fields = getattr(cls, "__dataclass_fields__", ())
     return frozenset(
         name
-        for name, hint in _inherited_annotations(kind).items()
+        for name, hint in _inherited_annotations(cls).items()
         if (origin := typing.get_origin(hint) or hint) is ClassVar
-        or (origin is Final and name not in fields and not hasattr(getattr(kind, name, property), "__get__"))
+        or (origin is Final and name not in fields and not hasattr(getattr(cls, name, property), "__get__"))
     )
 
 
 # -- descriptions
 
 
-def _container_of(kind: type) -> Container | None:
+def _container_of(cls: type) -> Container | None:
     """Returns the built-in base that has the content. Raises Unstorable if a base keeps content that Python cannot see."""
-    if issubclass(kind, pathlib.PurePath) and not is_foreign(kind):
+    if issubclass(cls, pathlib.PurePath) and not is_foreign(cls):
         raise Unstorable(
-            kind,
-            f"is of the class {kind.__name__}, which is derived from a class of pathlib. Its inner parts differ between "
+            cls,
+            f"is of the class {cls.__name__}, which is derived from a class of pathlib. Its inner parts differ between "
             "versions of Python. Use the class of pathlib itself",
         )
-    if is_table(kind):
-        raise Unstorable(kind, MISPLACED_TABLE)
-    for each in kind.__mro__[:-1]:
+    if is_table(cls):
+        raise Unstorable(cls, MISPLACED_TABLE)
+    for each in cls.__mro__[:-1]:
         if each in CONTAINERS:
             return CONTAINERS[each]
         compiled = not each.__flags__ & _HEAP_TYPE_FLAG or each.__flags__ & _IMMUTABLE_TYPE_FLAG
@@ -198,21 +198,21 @@ def _container_of(kind: type) -> Container | None:
         if makes_itself or (compiled and each.__basicsize__ > object.__basicsize__ and each is not typing.Generic):
             break
     else:
-        if kind is not object:
+        if cls is not object:
             return None
-    if kind in (types.FunctionType, types.MethodType, types.BuiltinFunctionType):
+    if cls in (types.FunctionType, types.MethodType, types.BuiltinFunctionType):
         raise Unstorable(
-            kind,
+            cls,
             "is a function, which cannot be stored. As the factory of a defaultdict in the state, use a class, or "
             "functools.partial with a class, as in defaultdict(partial(defaultdict, int)) or defaultdict(partial(float, 1.0))",
         )
-    if kind is object:
+    if cls is object:
         raise Unstorable(
-            kind,
+            cls,
             "is of the class object, so a copy would be another marker. Use None, or a member of an enum that an "
             "annotation names",
         )
-    raise Unstorable(kind, f"is of the class {kind.__name__}, whose content cannot be stored. Use plain data")
+    raise Unstorable(cls, f"is of the class {cls.__name__}, whose content cannot be stored. Use plain data")
 
 
 def slots_in(classes: Sequence[type]) -> dict[str, Any]:
@@ -231,7 +231,7 @@ class _UnlessFalse:
     def __init__(self, slot: Any) -> None:
         self._slot = slot
 
-    def __get__(self, target: object, kind: type | None = None) -> object:
+    def __get__(self, target: object, cls: type | None = None) -> object:
         if (value := self._slot.__get__(target)) is False:
             raise AttributeError(self._slot.__name__)
         return value
@@ -240,10 +240,10 @@ class _UnlessFalse:
         self._slot.__set__(target, value)
 
 
-def _slots(kind: type, container: Container | None) -> dict[str, Any]:
-    found = slots_in([base for base in kind.__mro__ if "__slots__" in vars(base) and base not in CONTAINERS])
-    if container is not None and "default_factory" in vars(container.kind):
-        found["default_factory"] = vars(container.kind)["default_factory"]
+def _slots(cls: type, container: Container | None) -> dict[str, Any]:
+    found = slots_in([base for base in cls.__mro__ if "__slots__" in vars(base) and base not in CONTAINERS])
+    if container is not None and "default_factory" in vars(container.cls):
+        found["default_factory"] = vars(container.cls)["default_factory"]
     if "_keep_empty" in found and is_foreign(found["_keep_empty"].__objclass__):
         found["_keep_empty"] = _UnlessFalse(found["_keep_empty"])  # parsed URLs have this slot only since Python 3.15
     return found
@@ -253,32 +253,32 @@ def _constant(value: object) -> Callable[[], object]:
     return lambda: value
 
 
-def written_defaults(kind: Any, fields: Mapping[str, Any]) -> Iterator[tuple[str, Any, Any, object]]:
+def written_defaults(cls: Any, fields: Mapping[str, Any]) -> Iterator[tuple[str, Any, Any, object]]:
     """Yields the name, the default and the factory of each field, and the sentinel for "no default"."""
-    if dataclasses.is_dataclass(kind):
-        for field in dataclasses.fields(kind):
-            if type(field.default).__name__ == "FieldInfo" and hasattr(kind, "__pydantic_fields__"):
+    if dataclasses.is_dataclass(cls):
+        for field in dataclasses.fields(cls):
+            if type(field.default).__name__ == "FieldInfo" and hasattr(cls, "__pydantic_fields__"):
                 yield _pydantic_default(field.name, field.default)
             else:
                 yield field.name, field.default, field.default_factory, dataclasses.MISSING
-    elif hasattr(kind, "__attrs_attrs__"):
-        for each in kind.__attrs_attrs__:
+    elif hasattr(cls, "__attrs_attrs__"):
+        for each in cls.__attrs_attrs__:
             factory, nothing = getattr(each.default, "factory", None), sys.modules["attr"].NOTHING
             yield each.name, nothing if factory or each.converter else each.default, factory, nothing
-    elif issubclass(kind, msgspec.Struct):
-        for name, default in zip(kind.__struct_fields__[::-1], kind.__struct_defaults__[::-1], strict=False):
+    elif issubclass(cls, msgspec.Struct):
+        for name, default in zip(cls.__struct_fields__[::-1], cls.__struct_defaults__[::-1], strict=False):
             factory = getattr(default, "factory", None)
             yield name, msgspec.NODEFAULT if factory else default, factory, msgspec.NODEFAULT
-    elif tuple_fields(kind):
+    elif tuple_fields(cls):
         yield from (
-            (name, default, None, dataclasses.MISSING) for name, default in getattr(kind, "_field_defaults", {}).items()
+            (name, default, None, dataclasses.MISSING) for name, default in getattr(cls, "_field_defaults", {}).items()
         )
-    elif _is_model(kind):
-        for name, info in kind.model_fields.items():
+    elif _is_model(cls):
+        for name, info in cls.model_fields.items():
             yield _pydantic_default(name, info)
     else:
         for name in fields:
-            default = inspect.getattr_static(kind, name, dataclasses.MISSING)
+            default = inspect.getattr_static(cls, name, dataclasses.MISSING)
             yield name, dataclasses.MISSING if hasattr(default, "__get__") else default, None, dataclasses.MISSING
 
 
@@ -291,9 +291,9 @@ def _makes_empty(factory: object) -> bool:
     return factory in (list, dict, tuple, set, frozenset, deque, Counter, OrderedDict)
 
 
-def _defaults(kind: type, fields: Mapping[str, Any]) -> dict[str, Callable[[], object]]:
+def _defaults(cls: type, fields: Mapping[str, Any]) -> dict[str, Callable[[], object]]:
     found: dict[str, Callable[[], object]] = {}
-    for name, default, factory, nothing in written_defaults(kind, fields):
+    for name, default, factory, nothing in written_defaults(cls, fields):
         if type(default) in (list, dict, set) and not default:
             factory = type(default)
         if name in fields and (_makes_empty(factory) or default is not nothing):
@@ -301,19 +301,19 @@ def _defaults(kind: type, fields: Mapping[str, Any]) -> dict[str, Callable[[], o
     return found
 
 
-def _is_model(kind: type) -> bool:
-    return hasattr(kind, FIELDS_SET)
+def _is_model(cls: type) -> bool:
+    return hasattr(cls, FIELDS_SET)
 
 
-def model_slots(kind: type) -> list[str]:
+def model_slots(cls: type) -> list[str]:
     """Returns the attributes that pydantic adds to each object of a class. A root model has only one."""
-    return [each for each in (EXTRA, PRIVATE, FIELDS_SET) if getattr(kind, each) is not None] if _is_model(kind) else []
+    return [each for each in (EXTRA, PRIVATE, FIELDS_SET) if getattr(cls, each) is not None] if _is_model(cls) else []
 
 
-def private_defaults(kind: type) -> dict[str, Callable[[], object]]:
+def private_defaults(cls: type) -> dict[str, Callable[[], object]]:
     """Returns the constant defaults of the private attributes of a pydantic model."""
     found = {}
-    for name, each in getattr(kind, "__private_attributes__", {}).items():
+    for name, each in getattr(cls, "__private_attributes__", {}).items():
         if _makes_empty(each.default_factory):
             found[name] = each.default_factory
         elif each.default is not type(each)().default:
@@ -321,66 +321,66 @@ def private_defaults(kind: type) -> dict[str, Callable[[], object]]:
     return found
 
 
-def tuple_fields(kind: type) -> tuple[str, ...]:
+def tuple_fields(cls: type) -> tuple[str, ...]:
     """Returns the fields of a named tuple, and none for any other class."""
-    return tuple(getattr(kind, "_fields", ())) if issubclass(kind, tuple) else ()
+    return tuple(getattr(cls, "_fields", ())) if issubclass(cls, tuple) else ()
 
 
-def _style(kind: Any) -> tuple[str, bool]:
+def _style(cls: Any) -> tuple[str, bool]:
     """Returns the style of a class, and whether its objects are frozen."""
-    if _is_model(kind):
-        return "a pydantic model", bool(kind.model_config.get("frozen"))
-    if dataclasses.is_dataclass(kind):
-        return "a dataclass", kind.__dataclass_params__.frozen  # type: ignore[union-attr]
-    if hasattr(kind, "__attrs_attrs__"):
-        return "an attrs class", kind.__setattr__.__name__ == "_frozen_setattrs"
-    if issubclass(kind, msgspec.Struct):
-        return "a msgspec.Struct", kind.__struct_config__.frozen
-    if issubclass(kind, tuple) and hasattr(kind, "_fields"):
-        return f"a named tuple of {', '.join(kind._fields)}", True
+    if _is_model(cls):
+        return "a pydantic model", bool(cls.model_config.get("frozen"))
+    if dataclasses.is_dataclass(cls):
+        return "a dataclass", cls.__dataclass_params__.frozen  # type: ignore[union-attr]
+    if hasattr(cls, "__attrs_attrs__"):
+        return "an attrs class", cls.__setattr__.__name__ == "_frozen_setattrs"
+    if issubclass(cls, msgspec.Struct):
+        return "a msgspec.Struct", cls.__struct_config__.frozen
+    if issubclass(cls, tuple) and hasattr(cls, "_fields"):
+        return f"a named tuple of {', '.join(cls._fields)}", True
     return "a class", False
 
 
-def _model_annotations(kind: Any) -> tuple[dict[str, Any], tuple[Any, ...]]:
+def _model_annotations(cls: Any) -> tuple[dict[str, Any], tuple[Any, ...]]:
     """Returns the annotations of the fields of a pydantic model, and those of its private attributes."""
-    if not kind.__pydantic_complete__:
-        kind.model_rebuild(raise_errors=False)
+    if not cls.__pydantic_complete__:
+        cls.model_rebuild(raise_errors=False)
     fields = {}
-    for name, info in kind.model_fields.items():
-        hint = resolved(info.annotation, kind.__module__, {kind.__name__: kind}, kind.__name__)
+    for name, info in cls.model_fields.items():
+        hint = resolved(info.annotation, cls.__module__, {cls.__name__: cls}, cls.__name__)
         fields[name] = with_url_class(hint, info.metadata)[0]
-    if not kind.__private_attributes__:
+    if not cls.__private_attributes__:
         return fields, ()
-    private = tuple(hint for name, hint in _inherited_annotations(kind).items() if name in kind.__private_attributes__)
+    private = tuple(hint for name, hint in _inherited_annotations(cls).items() if name in cls.__private_attributes__)
     return fields, private
 
 
 @cached
-def describe(kind: type) -> Description:
+def describe(cls: type) -> Description:
     """Describes a class that is not an enum.
 
     Raises Unstorable if its objects cannot be stored, and TypeError if its annotations cannot be read.
     """
-    assert not issubclass(kind, enum.Enum)
-    container = _container_of(kind)
-    slots = _slots(kind, container)
-    style, frozen = _style(kind)
-    fields, private = _model_annotations(kind) if _is_model(kind) else (object_annotations(kind), ())
+    assert not issubclass(cls, enum.Enum)
+    container = _container_of(cls)
+    slots = _slots(cls, container)
+    style, frozen = _style(cls)
+    fields, private = _model_annotations(cls) if _is_model(cls) else (object_annotations(cls), ())
     caches = {
-        name for each in kind.__mro__ for name, found in vars(each).items() if isinstance(found, functools.cached_property)
+        name for each in cls.__mro__ for name, found in vars(each).items() if isinstance(found, functools.cached_property)
     }  # fmt: skip
-    if hasattr(kind, "__attrs_attrs__") and hasattr(kind, "__getattr__"):  # attrs moves cached properties into slots
-        caches |= slots.keys() - {each.name for each in kind.__attrs_attrs__} - _NO_CONTENT
-    if container is not None and not issubclass(kind, tuple):
-        style += f" derived from {container.kind.__name__}"
-    if not kind.__dictoffset__ and container is None and not issubclass(kind, msgspec.Struct):
+    if hasattr(cls, "__attrs_attrs__") and hasattr(cls, "__getattr__"):  # attrs moves cached properties into slots
+        caches |= slots.keys() - {each.name for each in cls.__attrs_attrs__} - _NO_CONTENT
+    if container is not None and not issubclass(cls, tuple):
+        style += f" derived from {container.cls.__name__}"
+    if not cls.__dictoffset__ and container is None and not issubclass(cls, msgspec.Struct):
         style += " with slots"
-    validates = _is_model(kind) or hasattr(kind, "__pydantic_validator__")
+    validates = _is_model(cls) or hasattr(cls, "__pydantic_validator__")
     slots = {name: slots[name] for name in (*fields, *slots) if name in slots}  # so a rename keeps their order
-    defaults = _defaults(kind, dict.fromkeys(tuple_fields(kind)) | fields)
+    defaults = _defaults(cls, dict.fromkeys(tuple_fields(cls)) | fields)
     tables = frozenset(name for name, hint in fields.items() if is_table(hint))
     return Description(
-        kind,
+        cls,
         style,
         container,
         slots,
@@ -394,22 +394,22 @@ def describe(kind: type) -> Description:
     )
 
 
-def is_value(kind: type) -> bool:
+def is_value(cls: type) -> bool:
     """Whether objects of this class are interchangeable with their copies. They cannot change, though their parts may."""
-    if issubclass(kind, tuple | frozenset | str | bytes | int | float) or leaf_of(kind) is not None:
+    if issubclass(cls, tuple | frozenset | str | bytes | int | float) or leaf_of(cls) is not None:
         return True
-    description = describe(kind)
-    is_frozen = description.frozen or (is_foreign(kind) and description.container is None and bool(kind.__hash__))
-    return is_frozen and kind.__eq__ is not object.__eq__
+    description = describe(cls)
+    is_frozen = description.frozen or (is_foreign(cls) and description.container is None and bool(cls.__hash__))
+    return is_frozen and cls.__eq__ is not object.__eq__
 
 
 def is_immutable(value: Any) -> bool:
     """Whether several objects may share a value, because nobody can change it or its parts."""
-    kind = type(value)
-    if isinstance(value, _UNCHANGING) or kind is object or leaf_of(kind) is not None:
+    cls = type(value)
+    if isinstance(value, _UNCHANGING) or cls is object or leaf_of(cls) is not None:
         return True
     if isinstance(value, tuple | frozenset):
         return all(map(is_immutable, value))
-    if _is_model(kind) and (value.__pydantic_private__, value.__pydantic_extra__) != (None, None):
+    if _is_model(cls) and (value.__pydantic_private__, value.__pydantic_extra__) != (None, None):
         return False  # these dicts can change, even in a frozen model
-    return _style(kind)[1] and all(is_immutable(getattr(value, name, None)) for name in describe(kind).fields)
+    return _style(cls)[1] and all(is_immutable(getattr(value, name, None)) for name in describe(cls).fields)

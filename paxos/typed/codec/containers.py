@@ -22,36 +22,36 @@ _PIECE_BYTES: Final = 1 << 16  # buffers are split into items of this many bytes
 class Container(NamedTuple):
     """How the content of one built-in class is stored."""
 
-    kind: type
+    cls: type
     items: Callable[[Any], Iterable[object]]
     """Yields the content. A mapping yields keys and values alternately."""
     fill: Callable[[Any, list[Any]], object] | None = None
     """Replaces the content of an object. None: the class is immutable."""
     make: Callable[[type, list[Any]], object] | None = None
-    """Makes an object of a subclass. It gets the items if the class is immutable. None: ``kind.__new__`` makes it."""
+    """Makes an object of a subclass. It gets the items if the class is immutable. None: ``cls.__new__`` makes it."""
     keys: int = 0
     """The stride of the hashed items, from the first item on: 2 means every other item. 0: no item is hashed."""
     copies: bool = False
     """Whether the object holds copies of its items, which are texts, bytes or numbers."""
 
 
-def _mapping(kind: Any) -> Container:
+def _mapping(cls: Any) -> Container:
     def fill(mapping: object, items: list[Any]) -> None:
-        kind.clear(mapping)
+        cls.clear(mapping)
         for index in range(0, len(items), 2):
-            kind.__setitem__(mapping, items[index], items[index + 1])
+            cls.__setitem__(mapping, items[index], items[index + 1])
 
-    return Container(kind, lambda mapping: chain.from_iterable(kind.items(mapping)), fill, keys=2)
+    return Container(cls, lambda mapping: chain.from_iterable(cls.items(mapping)), fill, keys=2)
 
 
-def _scalar(kind: Any, plain: Callable[[Any], object]) -> Container:
+def _scalar(cls: Any, plain: Callable[[Any], object]) -> Container:
     def make(subclass: type, items: list[Any]) -> object:
         (value,) = items
-        if type(value) is not kind:  # given an int, bytes(10**12) would allocate that much memory
-            raise TypeError(f"a {kind.__name__} is expected")
-        return kind.__new__(subclass, value)
+        if type(value) is not cls:  # given an int, bytes(10**12) would allocate that much memory
+            raise TypeError(f"a {cls.__name__} is expected")
+        return cls.__new__(subclass, value)
 
-    return Container(kind, lambda value: [plain(value)], make=make, copies=True)
+    return Container(cls, lambda value: [plain(value)], make=make, copies=True)
 
 
 def _pieces(buffer: Any) -> Iterator[bytes]:
@@ -79,7 +79,7 @@ def _fill_partial(partial: Any, items: list[Any]) -> None:
 
 
 CONTAINERS: Final = {
-    container.kind: container
+    container.cls: container
     for container in (
         _mapping(dict),
         _mapping(defaultdict),

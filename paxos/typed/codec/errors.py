@@ -17,12 +17,12 @@ class Unstorable(TypeError):
 
 
 class Undeclared(Unstorable):
-    """No annotation names the class ``kind``."""
+    """No annotation names the class ``cls``."""
 
-    def __init__(self, value: object, kind: type) -> None:
-        name = kind.__name__
+    def __init__(self, value: object, cls: type) -> None:
+        name = cls.__name__
         super().__init__(value, f"needs the class {name}, which no annotation names. Name {name} in the annotation")
-        self.kind = kind
+        self.cls = cls
 
 
 class Malformed(ValueError):

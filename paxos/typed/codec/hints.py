@@ -41,9 +41,9 @@ def _unreadable(what: str, error: Exception) -> str:
 
 def annotations_of(annotated: Any, owner: type) -> dict[str, Any]:
     """Returns the own annotations of a class or a function that is in the body of ``owner``. Raises TypeError."""
-    names = {name: each for kind in owner.__mro__[::-1] for name, each in vars(kind).items() if is_type(each)}
+    names = {name: each for cls in owner.__mro__[::-1] for name, each in vars(cls).items() if is_type(each)}
     what = annotated.__qualname__
-    defining_class = next((kind for kind in owner.__mro__ if kind.__qualname__ == what.rpartition(".")[0]), owner)
+    defining_class = next((cls for cls in owner.__mro__ if cls.__qualname__ == what.rpartition(".")[0]), owner)
     for each in (owner, *_type_parameters(defining_class), *getattr(annotated, "__type_params__", ())):
         names[each.__name__] = each
     try:
@@ -53,11 +53,11 @@ def annotations_of(annotated: Any, owner: type) -> dict[str, Any]:
     return {name: resolved(hint, annotated.__module__, names, what) for name, hint in written.items()}
 
 
-def _type_parameters(kind: Any) -> list[Any]:
+def _type_parameters(cls: Any) -> list[Any]:
     """Returns the type parameters of a class. For a TypedDict, adds those of its bases, whose annotations it copies."""
-    bases = vars(kind).get("__orig_bases__", ()) if hasattr(kind, "__required_keys__") else ()
+    bases = vars(cls).get("__orig_bases__", ()) if hasattr(cls, "__required_keys__") else ()
     inherited = [each for base in bases for each in _type_parameters(typing.get_origin(base) or base)]
-    return [*inherited, *getattr(kind, "__type_params__", ())]
+    return [*inherited, *getattr(cls, "__type_params__", ())]
 
 
 def bounds_of(variable: typing.TypeVar) -> list[Any]:

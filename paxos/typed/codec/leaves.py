@@ -30,26 +30,26 @@ _LONGEST_ZONE_BYTES: Final = 100  # bytes of a name
 class Leaf(NamedTuple):
     """How the values of one class are stored. A leaf without functions is compiled in _leaves.pyx."""
 
-    kind: type | str
+    cls: type | str
     """The class, or the name of a class of ``pydantic_core``, which is optional."""
     encode: Callable[[Any], bytes] = NotImplemented
     decode: Callable[[bytes], object] = NotImplemented
 
 
-def real_class(kind: type) -> type:
+def real_class(cls: type) -> type:
     """Returns ``date`` or ``datetime`` for the subclasses that freezegun puts in their place, and any other class unchanged.
 
     While the time is frozen, the names ``date`` and ``datetime`` stand for these subclasses in all modules, also in ours.
     """
-    return kind.__bases__[0] if kind.__module__ == "freezegun.api" and issubclass(kind, date) else kind
+    return cls.__bases__[0] if cls.__module__ == "freezegun.api" and issubclass(cls, date) else cls
 
 
 def _text(value: object) -> bytes:
     return str(value).encode("utf-8", "surrogatepass")
 
 
-def _as_text(kind: type) -> Leaf:
-    return Leaf(kind, _text, lambda data: kind(data.decode("utf-8", "surrogatepass")))
+def _as_text(cls: type) -> Leaf:
+    return Leaf(cls, _text, lambda data: cls(data.decode("utf-8", "surrogatepass")))
 
 
 def _ipv6_text(value: Any) -> bytes:
@@ -60,19 +60,19 @@ def _ipv6_text(value: Any) -> bytes:
     return _text(f"{text}/{network.prefixlen}" if hasattr(network, "prefixlen") else text)
 
 
-def _as_ipv6(kind: type) -> Leaf:
-    return _as_text(kind)._replace(encode=_ipv6_text)
+def _as_ipv6(cls: type) -> Leaf:
+    return _as_text(cls)._replace(encode=_ipv6_text)
 
 
 def _numbers(*numbers: int) -> bytes:
     return b" ".join([b"%x" % number for number in numbers])  # hex, as Python limits the length of decimal strings
 
 
-def _as_numbers(kind: type, *names: str) -> Leaf:
+def _as_numbers(cls: type, *names: str) -> Leaf:
     return Leaf(
-        kind,
+        cls,
         lambda value: _numbers(*[getattr(value, name) for name in names]),
-        lambda data: kind(*[int(number, 16) for number in data.split()]),
+        lambda data: cls(*[int(number, 16) for number in data.split()]),
     )
 
 
@@ -151,7 +151,7 @@ def zone_from(data: bytes) -> tzinfo | None:
     if not data:
         return None
     leaf = LEAVES[data[0]]
-    if leaf.kind not in (timezone, zoneinfo.ZoneInfo, "TzInfo"):
+    if leaf.cls not in (timezone, zoneinfo.ZoneInfo, "TzInfo"):
         raise Malformed("a time has a zone that is none")
     zone: tzinfo = leaf.decode(data[1:])  # type: ignore[assignment]
     return zone
@@ -194,10 +194,10 @@ LEAVES: Final = (
     Leaf("Url", _text, functools.partial(_url, "Url")),
     Leaf("MultiHostUrl", _text, functools.partial(_url, "MultiHostUrl")),
 )
-_CODES: Final = {leaf.kind: code for code, leaf in enumerate(LEAVES)}
+_CODES: Final = {leaf.cls: code for code, leaf in enumerate(LEAVES)}
 URLS: Final = _CODES["Url"], _CODES["MultiHostUrl"]
 
 
-def leaf_of(kind: type) -> int | None:
+def leaf_of(cls: type) -> int | None:
     """Returns the code of a class in :data:`LEAVES`, or None."""
-    return _CODES.get(core_name(kind) or real_class(kind))
+    return _CODES.get(core_name(cls) or real_class(cls))

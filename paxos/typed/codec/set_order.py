@@ -19,8 +19,8 @@ def _rank(item: Any, depth: int = 8) -> tuple[int, Any]:
         return _RANKS[type(item)], item
     if isinstance(item, tuple) and depth:
         return 5, [_rank(each, depth - 1) for each in item]
-    if isinstance(item, date) and (kind := real_class(type(item))) in _RANKS:
-        return _RANKS[kind], item
+    if isinstance(item, date) and (cls := real_class(type(item))) in _RANKS:
+        return _RANKS[cls], item
     checksum = Checksum(_CHECKSUM_STEPS)
     checksum.add(item)
     return 6, checksum.value

@@ -35,17 +35,17 @@ def stored_as(name: str | None = None, /, **fields: str) -> Callable[[C], C]:
     names = [*fields.values()] if name is None else [name, *fields.values()]
     _check_texts(names, '@paxos.stored_as("FirstName") or @paxos.stored_as(present_name="first_name")')
 
-    def mark(kind: C) -> C:
-        if fields and (is_typeddict(kind) or issubclass(kind, BaseException)):
+    def mark(cls: C) -> C:
+        if fields and (is_typeddict(cls) or issubclass(cls, BaseException)):
             raise TypeError(
-                f"{kind.__name__}.{min(fields)} cannot have a stored name, because the keys of a TypedDict and the attributes "
+                f"{cls.__name__}.{min(fields)} cannot have a stored name, because the keys of a TypedDict and the attributes "
                 "of an exception are plain data. Keep the first name, or add the new name beside it"
             )
         if name is not None:
-            setattr(kind, STORED_NAME, name)
+            setattr(cls, STORED_NAME, name)
             type_name.cache_clear()  # type: ignore[attr-defined]
-        setattr(kind, STORED_FIELDS, vars(kind).get(STORED_FIELDS, {}) | fields)
-        return kind
+        setattr(cls, STORED_FIELDS, vars(cls).get(STORED_FIELDS, {}) | fields)
+        return cls
 
     return mark
 
@@ -67,9 +67,9 @@ def retired(*names: str) -> Callable[[C], C]:
     """
     _check_texts(names, '@paxos.retired("name", "other_name")')
 
-    def mark(kind: C) -> C:
-        setattr(kind, _RETIRED, (*vars(kind).get(_RETIRED, ()), *names))
-        return kind
+    def mark(cls: C) -> C:
+        setattr(cls, _RETIRED, (*vars(cls).get(_RETIRED, ()), *names))
+        return cls
 
     return mark
 
@@ -79,43 +79,43 @@ def _check_texts(names: Collection[object], usage: str) -> None:
         raise TypeError(f"the decorator takes names as texts, but has got {[*names]!r:.100}. Write {usage}")
 
 
-def renames_of(kind: type) -> Mapping[str, str]:
+def renames_of(cls: type) -> Mapping[str, str]:
     """Returns the stored name of each field or member that has another name in the code."""
-    return {name: stored for base in kind.__mro__[::-1] for name, stored in vars(base).get(STORED_FIELDS, {}).items()}
+    return {name: stored for base in cls.__mro__[::-1] for name, stored in vars(base).get(STORED_FIELDS, {}).items()}
 
 
-def stored_name(kind: type, name: str) -> str:
+def stored_name(cls: type, name: str) -> str:
     """Returns the stored name of a field, a member, an attribute or a table."""
-    return renames_of(kind).get(name, name)
+    return renames_of(cls).get(name, name)
 
 
-def retired_of(kind: type) -> frozenset[str]:
+def retired_of(cls: type) -> frozenset[str]:
     """Returns the stored names that a class and its bases have retired."""
-    return frozenset(name for base in kind.__mro__ for name in vars(base).get(_RETIRED, ()))
+    return frozenset(name for base in cls.__mro__ for name in vars(base).get(_RETIRED, ()))
 
 
-def members_of(kind: type[enum.Enum]) -> list[str]:
+def members_of(cls: type[enum.Enum]) -> list[str]:
     """Returns the names of the members of an enum in the code, without aliases."""
-    return [name for name, each in kind.__members__.items() if each._name_ == name]
+    return [name for name, each in cls.__members__.items() if each._name_ == name]
 
 
-def check_stored_names(kind: type, names: Collection[str]) -> None:
+def check_stored_names(cls: type, names: Collection[str]) -> None:
     """Raises TypeError if the decorators of a class do not fit the ``names`` of its fields or members."""
-    title, taken = kind.__name__, dict[str, str]()
-    for name, stored in renames_of(kind).items():
+    title, taken = cls.__name__, dict[str, str]()
+    for name, stored in renames_of(cls).items():
         if name not in names:
             raise TypeError(
                 f'{title} has @paxos.stored_as({name}="{stored}"), but no {name}. The name in the code stands on the left. If '
                 f'you have removed it, write @paxos.retired("{stored}") instead'
             )
     for name in names:
-        stored = stored_name(kind, name)
+        stored = stored_name(cls, name)
         if (other := taken.setdefault(stored, name)) != name:
             raise TypeError(
                 f'{title}.{other} and {title}.{name} are both stored as "{stored}". Give the newer one another stored name '
                 "with @paxos.stored_as"
             )
-        if stored in retired_of(kind):
+        if stored in retired_of(cls):
             raise TypeError(
                 f'{title}.{name} is stored as "{stored}", which the class has retired. To get the old values back, remove '
                 f'that name from @paxos.retired. To begin without them, write @paxos.stored_as({name}="{stored}_2")'

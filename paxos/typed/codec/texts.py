@@ -50,8 +50,8 @@ def with_class(value: object) -> str:
     """Returns a text such as ``the int 3``, for the value of a schema violation."""
     if value is ABSENT:
         return "missing"
-    kind, shown = type(value).__name__, brief(value)
-    return shown if shown == "None" else f"a {kind}" if shown.startswith("<") else f"the {kind} {shown}"
+    class_name, shown = type(value).__name__, brief(value)
+    return shown if shown == "None" else f"a {class_name}" if shown.startswith("<") else f"the {class_name} {shown}"
 
 
 def path_text(steps: Iterable[Any]) -> str:

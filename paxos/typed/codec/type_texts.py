@@ -18,7 +18,7 @@ _LIMITS: Final = re.compile(r" with \w+=[^ ,\]]+(, \w+=[^ ,\]]+)*")
 _STANDARD: Final = (
     *CONTAINERS, bool, collections.Counter, abc.Iterable, abc.Collection, abc.Sequence,
     abc.MutableSequence, abc.Mapping, abc.MutableMapping, abc.Set, abc.MutableSet,
-    *(leaf.kind for leaf in LEAVES if isinstance(leaf.kind, type)),
+    *(leaf.cls for leaf in LEAVES if isinstance(leaf.cls, type)),
 )  # fmt: skip
 
 #: One member of a union: its name, and its type arguments.
@@ -83,9 +83,9 @@ def _class_of(choice: _Choice) -> _Choice:
         return choice
     if arguments[0].startswith("<"):
         return arguments[0][1:].partition(" ")[0], []
-    for kind, pattern in _LITERALS.items():
+    for cls, pattern in _LITERALS.items():
         if re.match(pattern, arguments[0]):
-            return kind, []
+            return cls, []
     return arguments[0].rpartition(".")[0], []  # a member of an enum
 
 
@@ -98,7 +98,7 @@ class TypeOrder:
     """Compares an old type with a new one. The new code has these ``classes``."""
 
     def __init__(self, classes: Iterable[type]) -> None:
-        self._classes = {type_name(base): base for kind in (*_STANDARD, *classes) for base in kind.__mro__[::-1]}
+        self._classes = {type_name(base): base for cls in (*_STANDARD, *classes) for base in cls.__mro__[::-1]}
 
     def widens(self, old: str, new: str) -> bool:
         """Whether each value of the old type surely has the new type."""

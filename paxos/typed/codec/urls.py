@@ -29,19 +29,19 @@ def url_classes() -> dict[str, Any]:
     return found
 
 
-def core_name(kind: type) -> str | None:
+def core_name(cls: type) -> str | None:
     """Returns the name of the class of ``pydantic_core`` that has the content of a value, or None."""
-    if kind.__module__ == _MODULE and kind in url_classes().values():
-        return "MultiHostUrl" if hasattr(getattr(kind, "core", kind), "hosts") else "Url"
-    return kind.__name__ if kind.__module__.startswith("pydantic_core") else None
+    if cls.__module__ == _MODULE and cls in url_classes().values():
+        return "MultiHostUrl" if hasattr(getattr(cls, "core", cls), "hosts") else "Url"
+    return cls.__name__ if cls.__module__.startswith("pydantic_core") else None
 
 
 def with_url_class(hint: Any, extras: Iterable[Any]) -> tuple[Any, tuple[Any, ...]]:
     """Takes the parts of an ``Annotated``, and returns them as pydantic 2.10 has them."""
     if isinstance(hint, type) and hint.__module__.startswith("pydantic_core"):
-        for extra, kind in itertools.product([*extras, None], stand_ins(url_classes().values())):
-            if kind.core is hint and kind.limits is extra:
-                return kind, tuple(each for each in extras if each is not extra)
+        for extra, cls in itertools.product([*extras, None], stand_ins(url_classes().values())):
+            if cls.core is hint and cls.limits is extra:
+                return cls, tuple(each for each in extras if each is not extra)
     return hint, (*extras,)
 
 

@@ -239,10 +239,10 @@ def _may_be_generated(default: object, first: StoredPart) -> bool:
 def _still_retired(names: Names, union: Names) -> Names:
     """Returns a class without the retired names that were dropped. Its successor need not retire them."""
     return {
-        kind: msgspec.structs.replace(
-            each, retired=[name for name in each.retired if name in union.get(kind, each).parts]
+        class_name: msgspec.structs.replace(
+            each, retired=[name for name in each.retired if name in union.get(class_name, each).parts]
         )
-        for kind, each in names.items()
+        for class_name, each in names.items()
     }
 
 
@@ -276,35 +276,35 @@ def declarations_of(owner: type, default_text: Callable[[object], str] = exact) 
     found |= {f"event {shape.text}": "an event" for shape in rules.events.values()}
     for seen in rules.asked, rules.stored:
         found |= {f"alias {name}": text for name, text in seen.aliases.items()}
-        for kind in {**seen.classes, **seen.fields}:
-            found.update(_class_entries(f"class {type_name(kind)}", kind, seen, default_text))
+        for cls in {**seen.classes, **seen.fields}:
+            found.update(_class_entries(f"class {type_name(cls)}", cls, seen, default_text))
     return found
 
 
 def _class_entries(
-    key: str, kind: type, annotations: Annotations, default_text: Callable[[object], str]
+    key: str, cls: type, annotations: Annotations, default_text: Callable[[object], str]
 ) -> Iterator[tuple[str, str]]:
-    if is_foreign(kind):
+    if is_foreign(cls):
         yield key, "a class of a library"
-    elif issubclass(kind, enum.Enum):
-        yield key, "an enum of flags" if issubclass(kind, enum.Flag) else "an enum"
-        yield from ((f"{key}/member {name}", exact(each._value_)) for name, each in kind.__members__.items())
+    elif issubclass(cls, enum.Enum):
+        yield key, "an enum of flags" if issubclass(cls, enum.Flag) else "an enum"
+        yield from ((f"{key}/member {name}", exact(each._value_)) for name, each in cls.__members__.items())
     else:
-        description = None if typing_extensions.is_typeddict(kind) else describe(kind)
+        description = None if typing_extensions.is_typeddict(cls) else describe(cls)
         bases = sorted(
-            type_name(base) for base in kind.__mro__[1:] if base in annotations.classes and not is_foreign(base)
+            type_name(base) for base in cls.__mro__[1:] if base in annotations.classes and not is_foreign(base)
         )
-        derived = "".join(f", derived from {name}" for name in bases if name != type_name(kind))
+        derived = "".join(f", derived from {name}" for name in bases if name != type_name(cls))
         yield key, "a TypedDict" if description is None else description.style + derived
-        if items := tuple_fields(kind):
+        if items := tuple_fields(cls):
             yield f"{key}/order", ", ".join(items)  # an index may sort by such tuples
-        for name, shape in annotations.fields[kind].items():
+        for name, shape in annotations.fields[cls].items():
             yield (
                 f"{key}/field {name}",
-                shape.text + ("" if description is None else _default(kind, name, default_text)),
+                shape.text + ("" if description is None else _default(cls, name, default_text)),
             )
 
 
-def _default(kind: type, name: str, default_text: Callable[[object], str]) -> str:
-    defaults = describe(kind).defaults
+def _default(cls: type, name: str, default_text: Callable[[object], str]) -> str:
+    defaults = describe(cls).defaults
     return f" = {default_text(defaults[name]())}" if name in defaults else ""

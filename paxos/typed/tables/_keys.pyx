@@ -42,7 +42,7 @@ cdef uint64_t SIGN_BIT = 0x8000000000000000ULL
 cdef bytes INVERTED = bytes.maketrans(b"0123456789", b"9876543210")
 cdef object QUIET = Context(capitals=1, traps=[]), UNKNOWN_SAFETY = SafeUUID.unknown
 
-CODES = {kind: code for code, kind in enumerate(CLASSES) if kind}
+CODES = {cls: code for code, cls in enumerate(CLASSES) if cls}
 DOTS, OR_NONE = <int>MORE, <int>OPTIONAL
 
 
@@ -243,13 +243,13 @@ cdef class KeyWriter:
         return self.number((day - EPOCH_DAY) * DAY_MICROSECONDS + seconds * SECOND_MICROSECONDS + dt.microsecond(key))
 
 
-cdef object _as_class(object kind, object key):
+cdef object _as_class(object cls, object key):
     """Converts a key to the annotated class. A key of a subclass, such as a StrEnum, loses that subclass."""
-    if type(key) is int and (kind is Decimal or (kind is float and key.bit_length() <= 53)):
-        return kind(key)
-    if not isinstance(key, kind) or type(key) is bool or (kind is date and isinstance(key, datetime)):
-        raise TypeError(f"{brief(key)} is of the class {type(key).__name__}, not {kind.__name__}")
-    exact = {str: str.__str__, bytes: bytes.__bytes__, int: int.__int__, Decimal: Decimal}.get(kind)
+    if type(key) is int and (cls is Decimal or (cls is float and key.bit_length() <= 53)):
+        return cls(key)
+    if not isinstance(key, cls) or type(key) is bool or (cls is date and isinstance(key, datetime)):
+        raise TypeError(f"{brief(key)} is of the class {type(key).__name__}, not {cls.__name__}")
+    exact = {str: str.__str__, bytes: bytes.__bytes__, int: int.__int__, Decimal: Decimal}.get(cls)
     return key if exact is None else exact(key)
 
 

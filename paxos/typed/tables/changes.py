@@ -32,7 +32,7 @@ class Changes:
     def __init__(self, old: Names, owner: type) -> None:
         stored = rules_of(owner).stored
         self._old, self._new, self._types = old, names_of(owner), TypeOrder([*stored.classes, *stored.fields])
-        self._titles = {type_name(kind): kind.__name__ for kind in (*stored.classes, *stored.fields)}
+        self._titles = {type_name(cls): cls.__name__ for cls in (*stored.classes, *stored.fields)}
         self._titles[ROOT] = owner.__name__
         self._in_events = {*map(type_name, stored.classes_in(rules_of(owner).events.values()))}
 
@@ -66,10 +66,10 @@ class Changes:
         )
 
     def _unreadable_events(self) -> Iterator[str]:
-        for kind in sorted(self._in_events & self._old.keys() & self._new.keys()):
-            for name, part in self._new[kind].parts.items():
-                if name not in self._old[kind].parts and not part.default:
-                    yield f"{self._titles[kind]}.{part.name} is new, so the kept events lack it. Give it a constant default"
+        for class_name in sorted(self._in_events & self._old.keys() & self._new.keys()):
+            for name, part in self._new[class_name].parts.items():
+                if name not in self._old[class_name].parts and not part.default:
+                    yield f"{self._titles[class_name]}.{part.name} is new, so the kept events lack it. Give it a constant default"
 
     def check_defaults(self) -> None:
         """Raises TypeError if the class lacks the default for a new name."""
@@ -101,22 +101,22 @@ class Changes:
 
     def _other_values(self) -> Iterator[str]:
         traits = {trait for each in self._old.values() if each.in_state for trait in each.traits}
-        for kind in sorted(self._old.keys() & self._new.keys()):
-            for name, now in self._new[kind].parts.items() if self._new[kind].sort in (ENUM, FLAGS) else ():
-                for other in self._old[kind].parts:
-                    if other != name and stored_by_value(kind, other, now.default) in traits:
+        for class_name in sorted(self._old.keys() & self._new.keys()):
+            for name, now in self._new[class_name].parts.items() if self._new[class_name].sort in (ENUM, FLAGS) else ():
+                for other in self._old[class_name].parts:
+                    if other != name and stored_by_value(class_name, other, now.default) in traits:
                         yield (
-                            f"{self._titles[kind]}.{now.name} has the value {now.default}, which a model with "
+                            f"{self._titles[class_name]}.{now.name} has the value {now.default}, which a model with "
                             f"use_enum_values stores for {other}. Give it an unused value"
                         )
 
     def conflicts(self) -> Iterator[tuple[str, str]]:
         """Yields the class and the stored name of each part that has an incompatible type."""
-        for kind, old in self._old.items():
-            for name, now in self._new[kind].parts.items() if old.in_state and kind in self._new else ():
+        for class_name, old in self._old.items():
+            for name, now in self._new[class_name].parts.items() if old.in_state and class_name in self._new else ():
                 was = old.parts.get(name, now)
                 if was.sort != now.sort or not self._types.overlaps(was.type, now.type):
-                    yield kind, name
+                    yield class_name, name
 
     def _other_types(self) -> Iterator[str]:
         yield from self._other_values()

@@ -34,8 +34,8 @@ def declared_by(owner: type) -> tuple[dict[str, IndexDefinition], dict[str, byte
 
 
 def _definition(owner: type, spec: IndexSpec) -> IndexDefinition:
-    kinds, names = row_classes(owner, spec, rules_of(owner).stored.classes), names_of(owner)
-    fields = {type_name(kind): tuple(stored_name(kind, each) for each in spec.fields) for kind in kinds}
+    classes, names = row_classes(owner, spec, rules_of(owner).stored.classes), names_of(owner)
+    fields = {type_name(cls): tuple(stored_name(cls, each) for each in spec.fields) for cls in classes}
     usual = min(fields.values())
     renamed = {name: own for name, own in sorted(fields.items()) if own != usual}
     parts = [names[name].parts[field] for name, own in fields.items() if name in names for field in own]

@@ -136,21 +136,21 @@ def _mistakes_in(owner: type) -> Iterator[str]:
     for name in [each for each in hints if each not in SETTINGS]:
         yield from _mistakes_of_attribute(owner, name, hints[name])
     for base, name in class_attributes(owner):
-        kind = type(value := vars(base)[name])
-        is_field = kind.__module__.partition(".")[0] in ("dataclasses", "attr")  # its decorator has not run yet
+        cls = type(value := vars(base)[name])
+        is_field = cls.__module__.partition(".")[0] in ("dataclasses", "attr")  # its decorator has not run yet
         if not (is_field or is_constant(value)):
             yield (
-                f"{base.__name__}.{name} is a {kind.__name__}, which {_NO_UNDO}. {_instead(owner, name, kind)}. If no command "
+                f"{base.__name__}.{name} is a {cls.__name__}, which {_NO_UNDO}. {_instead(owner, name, cls)}. If no command "
                 f"changes it, write `{name}: ClassVar = ...`"
             )
 
 
-def class_attributes(kind: type) -> Iterator[tuple[type, str]]:
+def class_attributes(cls: type) -> Iterator[tuple[type, str]]:
     """Yields the data in the bodies of a class and its bases, except for class constants and settings."""
-    if issubclass(kind, enum.Enum) or is_foreign(kind):
+    if issubclass(cls, enum.Enum) or is_foreign(cls):
         return
-    apart = class_constants(kind) | _OF_LIBRARIES | (SETTINGS if issubclass(kind, StateMachine) else frozenset())
-    for base in own_classes(kind):
+    apart = class_constants(cls) | _OF_LIBRARIES | (SETTINGS if issubclass(cls, StateMachine) else frozenset())
+    for base in own_classes(cls):
         for name, value in vars(base).items():
             is_code = callable(value) or hasattr(type(value), "__get__")
             if not is_code and name not in apart and not (name.startswith("__") and name.endswith("__")):
@@ -198,21 +198,21 @@ def _is_mutable(hint: Any, seen: list[Any]) -> bool:
         return False
     seen.append(hint)
     hint = _bare(hint)
-    kind, parts = get_origin(hint) or hint, [*get_args(hint)]
-    if isinstance(kind, type) and len(choices_of(hint)) == 1 and not issubclass(kind, enum.Enum):
-        if issubclass(kind, _MUTABLE) or kind is abc.Callable or _is_open_value(kind):  # type: ignore[comparison-overlap]
+    cls, parts = get_origin(hint) or hint, [*get_args(hint)]
+    if isinstance(cls, type) and len(choices_of(hint)) == 1 and not issubclass(cls, enum.Enum):
+        if issubclass(cls, _MUTABLE) or cls is abc.Callable or _is_open_value(cls):  # type: ignore[comparison-overlap]
             return True
-        (known := Annotations()).shape(kind, AnnotationSite(kind.__name__, False))
-        if kind in known.classes and not known.abstract:
-            parts += describe(kind).fields.values()
-            if not is_value(kind):
+        (known := Annotations()).shape(cls, AnnotationSite(cls.__name__, False))
+        if cls in known.classes and not known.abstract:
+            parts += describe(cls).fields.values()
+            if not is_value(cls):
                 return True
     return any(_is_mutable(each, seen) for each in parts)
 
 
-def _is_open_value(kind: type) -> bool:
+def _is_open_value(cls: type) -> bool:
     """Whether a class looks immutable, as a subclass of str does, but its objects take attributes."""
-    return issubclass(kind, tuple | frozenset | str | bytes | int | float) and bool(kind.__dictoffset__)
+    return issubclass(cls, tuple | frozenset | str | bytes | int | float) and bool(cls.__dictoffset__)
 
 
 # -- advice
@@ -221,28 +221,28 @@ def _is_open_value(kind: type) -> bool:
 def _instead(owner: type, name: str, hint: Any) -> str:
     """Says what to write in place of a mutable attribute."""
     hint = next(_bare(each) for each in choices_of(_bare(hint)) if each is not type(None))
-    kind = found if isinstance(found := get_origin(hint) or hint, type) else object
+    cls = found if isinstance(found := get_origin(hint) or hint, type) else object
     parts = [*map(text_of, get_args(hint))]
 
     def table(key: str, row: str) -> str:
         field = " = field(init=False)" if dataclasses.is_dataclass(owner) or _dataclass_field(owner, name) else ""
         return f"Write `{name}: paxos.Table[{key}, {row}]{field}` in the class body, and assign nothing: a table begins empty"
 
-    if kind is random.Random:
+    if cls is random.Random:
         return "Remove it, and use self.paxos.random"
-    if kind in (re.Pattern, struct.Struct):
+    if cls in (re.Pattern, struct.Struct):
         return "Make it a constant of the module or of the class"
-    if kind is bytearray:
+    if cls is bytearray:
         return f"Write `{name}: bytes = b''` in the class body"
-    if _is_open_value(kind):
-        return f"Write `__slots__ = ()` in the body of {kind.__name__}"
-    if issubclass(kind, abc.Mapping) and is_foreign(kind):
+    if _is_open_value(cls):
+        return f"Write `__slots__ = ()` in the body of {cls.__name__}"
+    if issubclass(cls, abc.Mapping) and is_foreign(cls):
         return table(*[*(parts or ["KEY", "ROW"]), "int"][:2])  # a Counter names only its keys
-    if issubclass(kind, abc.Set):
+    if issubclass(cls, abc.Set):
         return table(parts[0] if parts else "KEY", "None")
-    if issubclass(kind, abc.Sequence) and is_foreign(kind):
+    if issubclass(cls, abc.Sequence) and is_foreign(cls):
         return f"{table('int', parts[0] if parts else 'ROW')}. For a few items, use a tuple of frozen objects or plain values"
-    if "__call__" in dir(kind) or kind.__module__ in _OF_THE_PROCESS:
+    if "__call__" in dir(cls) or cls.__module__ in _OF_THE_PROCESS:
         return "Keep a logger, a lock or a connection in the module. In place of a callback, emit an event"
     return f"Use a frozen class with immutable fields, or store it as a row. {table('str', text_of(hint))}"
 
@@ -288,12 +288,12 @@ def row_classes(owner: type, index: IndexSpec, stored: Collection[type]) -> list
 def check_indexed_fields(owner: type, stored: Collection[type]) -> None:
     """Raises TypeError if a class of rows, or a subclass, computes a field of an index. Its bytes would not give its entry."""
     for index in indexes_of(owner):
-        kinds = [each for each in row_classes(owner, index, stored) if each in stored]
-        for kind, name in itertools.product(kinds, index.fields):
-            getter = getattr(found := inspect.getattr_static(kind, name, None), "__get__", None)
-            if name not in _fields_of(kind) or isinstance(found, property) or inspect.ismethod(getter):
+        classes = [each for each in row_classes(owner, index, stored) if each in stored]
+        for cls, name in itertools.product(classes, index.fields):
+            getter = getattr(found := inspect.getattr_static(cls, name, None), "__get__", None)
+            if name not in _fields_of(cls) or isinstance(found, property) or inspect.ismethod(getter):
                 raise TypeError(
-                    f"{index.title} cannot sort by {kind.__name__}.{name}, which is not stored. Make it a plain field"
+                    f"{index.title} cannot sort by {cls.__name__}.{name}, which is not stored. Make it a plain field"
                 )
 
 
@@ -312,12 +312,12 @@ def _fields(owner: type, index: IndexSpec) -> dict[str, Any]:
 
 
 def _fields_of(hint: Any) -> Mapping[str, Any]:
-    kind = get_origin(_bare(hint)) or _bare(hint)
-    if typing_extensions.is_typeddict(kind):
-        return annotations_of(kind, kind)
+    cls = get_origin(_bare(hint)) or _bare(hint)
+    if typing_extensions.is_typeddict(cls):
+        return annotations_of(cls, cls)
     with contextlib.suppress(Unstorable):
-        if isinstance(kind, type) and not issubclass(kind, enum.Enum):
-            return describe(kind).fields
+        if isinstance(cls, type) and not issubclass(cls, enum.Enum):
+            return describe(cls).fields
     return {}
 
 

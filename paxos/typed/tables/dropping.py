@@ -31,8 +31,8 @@ if TYPE_CHECKING:
 COUNT_PAGE_BYTES: Final = 16 << 10
 
 
-def full_name(kind: str, part: str) -> str:
-    return part if kind == ROOT else f"{kind}.{part}"
+def full_name(class_name: str, part: str) -> str:
+    return part if class_name == ROOT else f"{class_name}.{part}"
 
 
 def title_of(kind: str, machines: Collection[int], machine: int, name: str) -> str:
@@ -44,15 +44,15 @@ def title_of(kind: str, machines: Collection[int], machine: int, name: str) -> s
 def droppable(names: Names) -> set[str]:
     """Returns the attributes, tables and fields. The bytes of a dict do not show its class, so a TypedDict has none."""
     found = names[ROOT].parts.keys() - {ITEMS}
-    for kind, each in names.items():
+    for class_name, each in names.items():
         if each.sort != TYPED_DICT:
-            found |= {full_name(kind, name) for name, part in each.parts.items() if part.sort == FIELD}
+            found |= {full_name(class_name, name) for name, part in each.parts.items() if part.sort == FIELD}
     return found
 
 
-def holders_of(names: Names, kind: str) -> set[str]:
+def holders_of(names: Names, class_name: str) -> set[str]:
     """Returns the attributes and tables whose annotations lead to a class."""
-    found, classes = set(), [kind]
+    found, classes = set(), [class_name]
     for inner in classes:  # the list grows
         with_bases = [inner, *(trait for trait in names[inner].traits if trait in names)]
         mention = re.compile(rf"(?<![\w.'])({'|'.join(map(re.escape, with_bases))})(?![\w.'])")
@@ -68,11 +68,11 @@ def holders_of(names: Names, kind: str) -> set[str]:
 def names_without(names: Names, dropped: Collection[str]) -> Names:
     """Returns a union without some names, and without each TypedDict that only they have held."""
     left = {}
-    for kind, each in names.items():
-        parts = {name: part for name, part in each.parts.items() if full_name(kind, name) not in dropped}
-        left[kind] = replace(each, parts=parts)
-    dicts = [kind for kind, each in names.items() if each.sort == TYPED_DICT and holders_of(names, kind)]
-    return {kind: each for kind, each in left.items() if kind not in dicts or holders_of(left, kind)}
+    for class_name, each in names.items():
+        parts = {name: part for name, part in each.parts.items() if full_name(class_name, name) not in dropped}
+        left[class_name] = replace(each, parts=parts)
+    dicts = [name for name, each in names.items() if each.sort == TYPED_DICT and holders_of(names, name)]
+    return {name: each for name, each in left.items() if name not in dicts or holders_of(left, name)}
 
 
 class Sweeper:
@@ -84,8 +84,8 @@ class Sweeper:
         self.marks = {class_id(name.rpartition(".")[0]) for name in names if "." in name}
         # Without defaults, an omitted field stays omitted, and so all other fields keep their bytes.
         bare = {}
-        for kind, form in forms.items():
-            bare[kind] = Form(form.base, {name: NO_VALUE if data else None for name, data in form.fields.items()})
+        for class_name, form in forms.items():
+            bare[class_name] = Form(form.base, {name: NO_VALUE if data else None for name, data in form.fields.items()})
         self._codec = BareCodec(bare)
 
     def swept(self, data: bytes, counts: Counter[str] | None = None) -> bytes:
@@ -95,21 +95,21 @@ class Sweeper:
         objects: list[object] = []
         row, has_changed = self._codec.decode_row(data, objects), False
         for each in filter(stands_for, objects):
-            kind, fields = stands_for(each), vars(each)
+            class_name, fields = stands_for(each), vars(each)
             for field in [*fields]:
-                if (name := full_name(kind, field.partition(DROPPED_MARK)[0])) in self._names:
+                if (name := full_name(class_name, field.partition(DROPPED_MARK)[0])) in self._names:
                     del fields[field]
                     has_changed = True
                     if counts is not None:
                         counts[name] += 1
             if fields.get(FIELDS_SET):
-                has_changed |= self._sweep_fields_set(kind, fields)
+                has_changed |= self._sweep_fields_set(class_name, fields)
         return self._codec.encode_row(row) if has_changed else data
 
-    def _sweep_fields_set(self, kind: str, fields: dict[str, Any]) -> bool:
+    def _sweep_fields_set(self, class_name: str, fields: dict[str, Any]) -> bool:
         """Pydantic's set of fields is stored by names, so it would also speak of a later field with this name."""
         before = json.loads(fields.pop(FIELDS_SET))
-        if left := [name for name in before if full_name(kind, name) not in self._names]:
+        if left := [name for name in before if full_name(class_name, name) not in self._names]:
             fields[FIELDS_SET] = json.dumps(left).encode()
         return len(left) < len(before)
 
@@ -156,7 +156,7 @@ def layout_after(state: StoredState, drops: Sequence[Drop]) -> bytes:
     for each in drops:
         state = state.with_classes(each.kept)
     sweeper = sweeper_for(state.recorded, names)
-    forms = {kind: _form_without(kind, form, names, sweeper) for kind, form in recorded.forms.items()}
+    forms = {class_name: _form_without(class_name, form, names, sweeper) for class_name, form in recorded.forms.items()}
     tables = {name: table for name, table in state.tables.items() if name not in names}
     if sweeper.marks:
         tables = {name: table._replace(sweeps=table.sweeps + 1) for name, table in tables.items()}
@@ -168,14 +168,16 @@ def layout_after(state: StoredState, drops: Sequence[Drop]) -> bytes:
     ).layout()
 
 
-def _form_without(kind: str, form: Form, names: Collection[str], sweeper: Sweeper) -> Form:
+def _form_without(class_name: str, form: Form, names: Collection[str], sweeper: Sweeper) -> Form:
     fields: dict[str, bytes | None] = {}
     for position, (name, default) in enumerate(form.fields.items()):
-        if full_name(kind, name) in names:
+        if full_name(class_name, name) in names:
             fields[f"{name}{DROPPED_MARK}{position}"] = None if default is None else NO_VALUE
         else:
             fields[name] = None if default is None else sweeper.swept(default)
-    fillers = {name: sweeper.swept(data) for name, data in form.fillers.items() if full_name(kind, name) not in names}
+    fillers = {
+        name: sweeper.swept(data) for name, data in form.fillers.items() if full_name(class_name, name) not in names
+    }
     return Form(form.base, fields, fillers)
 
 

@@ -178,7 +178,7 @@ class IndexView(SortedMapping[Any, V]):
                     )
         return head
 
-    def _violation(self, why: str, kind: type[Exception] = TypeError) -> Exception:
+    def _violation(self, why: str, error_type: type[Exception] = TypeError) -> Exception:
         spec = self._spec
         parts = ", ".join(spec.fields if spec.unique else (*spec.fields, f"the key in {spec.table}"))
-        return kind(f"the keys of {spec.title} are `{parts if spec.has_bare_keys else f'({parts})'}`, but {why}")
+        return error_type(f"the keys of {spec.title} are `{parts if spec.has_bare_keys else f'({parts})'}`, but {why}")

@@ -61,8 +61,8 @@ class IndexKeeper:
         try:
             self._entries.move(key, *self.place_of(old), *self._new_place(new))
         except (TypeError, ValueError) as error:
-            spec, kind = self._entries.spec, TypeError if isinstance(error, TypeError) else ValueError
-            raise kind(f"{spec.title} cannot sort {location(key)} by {', '.join(spec.fields)}: {error}") from None
+            spec, error_type = self._entries.spec, TypeError if isinstance(error, TypeError) else ValueError
+            raise error_type(f"{spec.title} cannot sort {location(key)} by {', '.join(spec.fields)}: {error}") from None
 
     # -- while the index is not complete
 

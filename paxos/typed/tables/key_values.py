@@ -18,7 +18,7 @@ from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.tables._keys import CODES, DOTS, OR_NONE, decode_key, encode_key
 from paxos.typed.tables.enum_keys import KeyEnum
 
-_CLASSES: Final = {code: kind for kind, code in CODES.items()}
+_CLASSES: Final = {code: cls for cls, code in CODES.items()}
 _NAMES: Final = [CODES[str], DOTS]  # the key type for the order of a named tuple
 
 
@@ -29,14 +29,14 @@ class OtherType(TypeError):
 def key_values_of(classes: Iterable[type]) -> dict[str, bytes]:
     """Returns the key values of some classes, by the names of their stand-ins."""
     found = {}
-    for kind in classes:
-        name, codes = type_name(kind), [CODES[base] for base in kind.__mro__ if base in CODES]
-        if items := tuple_fields(kind):
-            found[name] = bytes([DOTS]) + encode_key(_NAMES, tuple(stored_name(kind, each) for each in items))
-        elif codes and issubclass(kind, enum.Flag):
+    for cls in classes:
+        name, codes = type_name(cls), [CODES[base] for base in cls.__mro__ if base in CODES]
+        if items := tuple_fields(cls):
+            found[name] = bytes([DOTS]) + encode_key(_NAMES, tuple(stored_name(cls, each) for each in items))
+        elif codes and issubclass(cls, enum.Flag):
             found[name] = bytes(codes[:1])  # a row has the bits
-        elif codes and issubclass(kind, enum.Enum):
-            for member in kind:
+        elif codes and issubclass(cls, enum.Enum):
+            for member in cls:
                 with contextlib.suppress(TypeError, ValueError):  # such as NaN, which no index can have
                     found[f"{name}.{name_of_member(member)}"] = bytes(codes[:1]) + encode_key(codes[0], member)
     return dict(sorted(found.items()))
@@ -72,14 +72,14 @@ def key_part(key_type: Any, value: Any, key_values: Mapping[str, bytes]) -> obje
 
 
 def _scalar(code: int, value: object, key_values: Mapping[str, bytes]) -> object:
-    kind = _CLASSES[code]
-    if isinstance(value, kind) or (isinstance(value, int) and kind in (float, Decimal)):
+    cls = _CLASSES[code]
+    if isinstance(value, cls) or (isinstance(value, int) and cls in (float, Decimal)):
         return value
     if isinstance(value, enum.Enum) and (known := key_values.get(stands_for(value)) or key_values.get(_enum_of(value))):
         if known[0] != code:  # a `float` allows an IntEnum, so the class may be able to read this row
-            raise TypeError(f"{stands_for(value)} is no {kind.__name__}")
+            raise TypeError(f"{stands_for(value)} is no {cls.__name__}")
         return decode_key(code, known[1:]) if stands_for(value) in key_values else int(value.value, 16)
-    raise _other_type(value, kind.__name__)
+    raise _other_type(value, cls.__name__)
 
 
 def _enum_of(member: enum.Enum) -> str:

@@ -109,30 +109,30 @@ def names_of(owner: type) -> Names:
     """Returns the stored names of a state machine. Raises TypeError if a class has a wrong decorator."""
     rules = rules_of(owner)
     check_stored_names(owner, rules.hints)
-    for kind in [each for each in rules.known.classes if not is_foreign(each)]:
-        check_stored_names(kind, members_of(kind) if issubclass(kind, enum.Enum) else attributes_of(kind))
+    for cls in [each for each in rules.known.classes if not is_foreign(each)]:
+        check_stored_names(cls, members_of(cls) if issubclass(cls, enum.Enum) else attributes_of(cls))
     in_state = {*rules.stored.in_state, *rules.stored.classes_in(rules.attributes.values())}
     if any(map(_is_open, in_state)):
         in_state |= rules.stored.classes.keys()
     names = {ROOT: StoredClass("", _by_stored_name(owner, owner, _attributes(owner)), sorted(retired_of(owner)))}
-    for kind in [each for each in {**rules.stored.classes, **rules.stored.fields} if not is_foreign(each)]:
-        if issubclass(kind, enum.Enum):
-            sort, parts = FLAGS if issubclass(kind, enum.Flag) else ENUM, _members(kind)
-        elif is_typeddict(kind):
-            sort, parts = TYPED_DICT, _keys(owner, kind)
+    for cls in [each for each in {**rules.stored.classes, **rules.stored.fields} if not is_foreign(each)]:
+        if issubclass(cls, enum.Enum):
+            sort, parts = FLAGS if issubclass(cls, enum.Flag) else ENUM, _members(cls)
+        elif is_typeddict(cls):
+            sort, parts = TYPED_DICT, _keys(owner, cls)
         else:
-            sort, parts = f"a class derived from {base_of(kind)}" if base_of(kind) else "a class", _fields(owner, kind)
-        names[type_name(kind)] = StoredClass(
-            sort, _by_stored_name(owner, kind, parts), sorted(retired_of(kind)), kind in in_state or sort == FLAGS,
-            _is_open(kind), sorted({*_traits(owner, kind)}),
+            sort, parts = f"a class derived from {base_of(cls)}" if base_of(cls) else "a class", _fields(owner, cls)
+        names[type_name(cls)] = StoredClass(
+            sort, _by_stored_name(owner, cls, parts), sorted(retired_of(cls)), cls in in_state or sort == FLAGS,
+            _is_open(cls), sorted({*_traits(owner, cls)}),
         )  # fmt: skip
     return dict(sorted(names.items()))
 
 
-def _by_stored_name(owner: type, kind: type, parts: Iterator[StoredPart]) -> dict[str, StoredPart]:
+def _by_stored_name(owner: type, cls: type, parts: Iterator[StoredPart]) -> dict[str, StoredPart]:
     declared, allowed = rules_of(owner).stored.aliases, shapes_of(owner).aliases
     return {
-        stored_name(kind, each.name): msgspec.structs.replace(
+        stored_name(cls, each.name): msgspec.structs.replace(
             each, type=without_aliases(each.type, declared), allows=without_aliases(each.allows, declared | allowed)
         )
         for each in sorted(parts, key=lambda each: each.name)
@@ -158,56 +158,56 @@ def _key_text(keys: Any) -> str:
     """Returns a text that is equal for two key types only if their keys have the same bytes."""
     if isinstance(keys, list):
         return f"{_key_text(keys[0])} | None" if keys[-1] == OR_NONE else f"tuple[{', '.join(map(_key_text, keys))}]"
-    names = {code: kind.__name__ for kind, code in CODES.items()} | {DOTS: "..."}
+    names = {code: cls.__name__ for cls, code in CODES.items()} | {DOTS: "..."}
     return names[keys] if isinstance(keys, int) else str(keys.name)
 
 
-def _default(kind: type, name: str) -> str:
-    defaults = {**describe(kind).defaults, **private_defaults(kind)}
+def _default(cls: type, name: str) -> str:
+    defaults = {**describe(cls).defaults, **private_defaults(cls)}
     return exact(defaults[name]()) if name in defaults else ""
 
 
-def _fields(owner: type, kind: type) -> Iterator[StoredPart]:
-    description, shapes = describe(kind), shapes_of(owner)
-    for name in [each for each in attributes_of(kind) if each not in model_slots(kind)]:
+def _fields(owner: type, cls: type) -> Iterator[StoredPart]:
+    description, shapes = describe(cls), shapes_of(owner)
+    for name in [each for each in attributes_of(cls) if each not in model_slots(cls)]:
         if name not in description.fields:
-            yield StoredPart(name, FIELD, default=_default(kind, name), is_annotated=False)
+            yield StoredPart(name, FIELD, default=_default(cls, name), is_annotated=False)
             continue
-        allows, default = shapes.fields[kind][name].text, _default(kind, name)
+        allows, default = shapes.fields[cls][name].text, _default(cls, name)
         if default and shapes.shape(description.fields[name]).violation(description.defaults[name]()) is not None:
             allows += f" | Literal[{default}]"
-        yield StoredPart(name, FIELD, rules_of(owner).stored.fields[kind][name].text, allows, default)
-    for name in getattr(kind, "__private_attributes__", ()):
-        yield StoredPart(name, PRIVATE_ATTRIBUTE, default=_default(kind, name), is_annotated=False)
-    if _allows_extras(kind):
+        yield StoredPart(name, FIELD, rules_of(owner).stored.fields[cls][name].text, allows, default)
+    for name in getattr(cls, "__private_attributes__", ()):
+        yield StoredPart(name, PRIVATE_ATTRIBUTE, default=_default(cls, name), is_annotated=False)
+    if _allows_extras(cls):
         yield StoredPart(EXTRA, FIELD, default="{}")
 
 
-def _keys(owner: type, kind: type) -> Iterator[StoredPart]:
-    check_stored_names(kind, keys := rules_of(owner).stored.fields[kind])
+def _keys(owner: type, cls: type) -> Iterator[StoredPart]:
+    check_stored_names(cls, keys := rules_of(owner).stored.fields[cls])
     for name, shape in keys.items():
         optional = re.fullmatch(r"NotRequired\[(.*)\]", shape.text)
         text = optional[1] if optional else shape.text
         yield StoredPart(name, FIELD, text, text, "absent" if optional else "", may_lack=bool(optional))
 
 
-def _members(kind: type[enum.Enum]) -> Iterator[StoredPart]:
-    for name in members_of(kind):
-        value = kind[name]._value_
+def _members(cls: type[enum.Enum]) -> Iterator[StoredPart]:
+    for name in members_of(cls):
+        value = cls[name]._value_
         # Flags are stored as their bits. A name for several bits, such as ALL, means nothing in a row.
-        if not issubclass(kind, enum.Flag):
+        if not issubclass(cls, enum.Flag):
             yield StoredPart(name, "a member", default=exact(value))
         elif value.bit_count() == 1:
             yield StoredPart(name, f"the flag {value}", default=exact(value))
 
 
-def _config(kind: type) -> Mapping[str, Any]:
-    config = getattr(kind, "model_config", getattr(kind, "__pydantic_config__", None))
+def _config(cls: type) -> Mapping[str, Any]:
+    config = getattr(cls, "model_config", getattr(cls, "__pydantic_config__", None))
     return config if isinstance(config, dict) else {}
 
 
-def _allows_extras(kind: type) -> bool:
-    return _config(kind).get("extra") == "allow"
+def _allows_extras(cls: type) -> bool:
+    return _config(cls).get("extra") == "allow"
 
 
 def stored_by_value(enum_name: str, member: str, value: str) -> str:
@@ -215,20 +215,20 @@ def stored_by_value(enum_name: str, member: str, value: str) -> str:
     return f"{enum_name}.{member} is {value}"
 
 
-def _is_open(kind: type) -> bool:
-    has_attributes = not (is_foreign(kind) or issubclass(kind, enum.Enum) or is_typeddict(kind))
-    return has_attributes and (describe(kind).style.startswith("a class") or _allows_extras(kind))
+def _is_open(cls: type) -> bool:
+    has_attributes = not (is_foreign(cls) or issubclass(cls, enum.Enum) or is_typeddict(cls))
+    return has_attributes and (describe(cls).style.startswith("a class") or _allows_extras(cls))
 
 
-def _traits(owner: type, kind: type) -> Iterator[str]:
+def _traits(owner: type, cls: type) -> Iterator[str]:
     classes = rules_of(owner).stored.classes
-    yield from (type_name(base) for base in kind.__mro__[1:] if base in classes or base in (str, int, tuple))
-    if not issubclass(kind, enum.Enum | dict):
-        if describe(kind).frozen:
+    yield from (type_name(base) for base in cls.__mro__[1:] if base in classes or base in (str, int, tuple))
+    if not issubclass(cls, enum.Enum | dict):
+        if describe(cls).frozen:
             yield "frozen"  # an attribute may hold it
-        if kind.__hash__ is not None:
-            yield "hashed by identity" if kind.__hash__ is object.__hash__ else HASHED
-    for each in classes if _config(kind).get("use_enum_values") else ():
+        if cls.__hash__ is not None:
+            yield "hashed by identity" if cls.__hash__ is object.__hash__ else HASHED
+    for each in classes if _config(cls).get("use_enum_values") else ():
         if issubclass(each, enum.Enum):
             for member in each:
                 yield stored_by_value(type_name(each), stored_name(each, member.name), exact(member._value_))

@@ -71,20 +71,20 @@ class Narrowing:
         self.class_shapes = dict(self._class_shapes())
 
     def _class_shapes(self) -> Iterator[tuple[type, Shape | None]]:
-        for name, kind in self.codec.classes.by_name.items():
+        for name, cls in self.codec.classes.by_name.items():
             if name not in self._narrowed:
-                yield kind, None
+                yield cls, None
             elif not self._validated[name] and EXTRA not in self._union[name].parts:
-                yield kind, self._shapes.shape(kind)
+                yield cls, self._shapes.shape(cls)
 
-    def _validated_fields(self, kind: str) -> Iterator[str]:
+    def _validated_fields(self, class_name: str) -> Iterator[str]:
         """Yields the fields whose annotation is narrower, although their validator lets a command store any type."""
-        for name, own in self._own[kind].parts.items():
-            if own.allows == ANY and not self._types.widens(self._union[kind].parts[name].type, own.type):
+        for name, own in self._own[class_name].parts.items():
+            if own.allows == ANY and not self._types.widens(self._union[class_name].parts[name].type, own.type):
                 yield own.name
 
-    def _is_narrowed(self, kind: str) -> bool:
-        union, own = self._union[kind], self._own[kind]
+    def _is_narrowed(self, class_name: str) -> bool:
+        union, own = self._union[class_name], self._own[class_name]
         lacking = union.parts.keys() - own.parts.keys()
         if union.traits != own.traits or union.is_open != own.is_open:
             return True
@@ -98,12 +98,14 @@ class Narrowing:
             if not self._types.widens(union.parts[name].allows, part.allows):
                 return True
             # An open class that lacks the field may have stored any value under its name.
-            if union.parts[name].may_lack and (union.is_open or not (part.default or self._has_default(kind, name))):
+            if union.parts[name].may_lack and (
+                union.is_open or not (part.default or self._has_default(class_name, name))
+            ):
                 return True
         return False
 
-    def _has_default(self, kind: str, name: str) -> bool:
-        form = self.codec.forms.get(kind)
+    def _has_default(self, class_name: str, name: str) -> bool:
+        form = self.codec.forms.get(class_name)
         return form is not None and (form.fields | form.fillers).get(name) not in (None, NO_VALUE)
 
     def checks(self) -> dict[str, RowCheck]:
@@ -125,15 +127,15 @@ class Narrowing:
 
     def object_violation(self, value: Any) -> str:
         """Like :meth:`RowCheck.violation`, for an object in any place."""
-        kind: type = type(value)
-        if type_name(kind) not in self._narrowed:
+        cls: type = type(value)
+        if type_name(cls) not in self._narrowed:
             return ""
         if (found := self._shapes.object_violation(value)) is not None:
             return _reason(found)
-        for name in self._validated[type_name(kind)]:
-            if (found := row_violation(self._shapes.annotated(kind, name), getattr(value, name, ABSENT))) is not None:
+        for name in self._validated[type_name(cls)]:
+            if (found := row_violation(self._shapes.annotated(cls, name), getattr(value, name, ABSENT))) is not None:
                 return f".{name}{_reason(found)}"
-        if hasattr(kind, EXTRA) and (both := describe(kind).fields.keys() & (getattr(value, EXTRA, None) or ())):
+        if hasattr(cls, EXTRA) and (both := describe(cls).fields.keys() & (getattr(value, EXTRA, None) or ())):
             return f" has the extra {min(both)}, which a field of that name would hide"
         return ""
 

@@ -42,28 +42,28 @@ class Form(msgspec.Struct, frozen=True, array_like=True):
     """The first default of each field that got one only later. It stands in where the writer's class has lacked the field."""
 
 
-def base_of(kind: type) -> str:
+def base_of(cls: type) -> str:
     """Returns :attr:`Form.base` for a class. A named tuple has fields, like a dataclass."""
-    container = describe(kind).container if ClassCodec.has_layout(kind) and not tuple_fields(kind) else None
-    return "" if container is None else container.kind.__name__
+    container = describe(cls).container if ClassCodec.has_layout(cls) and not tuple_fields(cls) else None
+    return "" if container is None else container.cls.__name__
 
 
-def _fields_of(kind: type) -> list[str]:
-    return [*(tuple_fields(kind) or describe(kind).fields), *model_slots(kind)] if ClassCodec.has_layout(kind) else []
+def _fields_of(cls: type) -> list[str]:
+    return [*(tuple_fields(cls) or describe(cls).fields), *model_slots(cls)] if ClassCodec.has_layout(cls) else []
 
 
-def attributes_of(kind: type) -> list[str]:
+def attributes_of(cls: type) -> list[str]:
     """Returns the names that an object of a class is known to have in the code, also those without an annotation."""
-    if not ClassCodec.has_layout(kind):
+    if not ClassCodec.has_layout(cls):
         return []
-    description, of_attrs = describe(kind), [each.name for each in getattr(kind, "__attrs_attrs__", ())]
-    apart = {*description.skipped, *getattr(kind, "__private_attributes__", ())}
+    description, of_attrs = describe(cls), [each.name for each in getattr(cls, "__attrs_attrs__", ())]
+    apart = {*description.skipped, *getattr(cls, "__private_attributes__", ())}
     others = [each for each in (*of_attrs, *description.slots) if each not in apart]
-    return [*dict.fromkeys([*_fields_of(kind), *others])]
+    return [*dict.fromkeys([*_fields_of(cls), *others])]
 
 
-def _names_in_code(kind: type) -> dict[str, str]:
-    return {stored_name(kind, each): each for each in attributes_of(kind)}
+def _names_in_code(cls: type) -> dict[str, str]:
+    return {stored_name(cls, each): each for each in attributes_of(cls)}
 
 
 def class_id(name: str) -> bytes:
@@ -82,12 +82,12 @@ def _tags(form: Form) -> dict[str, bytes]:
 
 
 @functools.lru_cache(maxsize=1024)
-def comes_back_alike(kind: type, names: tuple[str, ...]) -> bool:
+def comes_back_alike(cls: type, names: tuple[str, ...]) -> bool:
     """Whether a decoded copy of an object with these names in its ``__dict__`` has all its attributes, in the same order."""
-    description = describe(kind)
+    description = describe(cls)
     if description.cached & {*description.slots} or description.skipped.intersection(names):
         return False
-    fields = () if issubclass(kind, tuple) else [each for each in description.fields if each not in description.slots]
+    fields = () if issubclass(cls, tuple) else [each for each in description.fields if each not in description.slots]
     first = tuple(each for each in fields if each in names or each in description.defaults)
     return names[: len(first)] == first
 
@@ -109,10 +109,10 @@ class RowCodec(Codec):
                 raise TypeError(
                     f"the names of the classes {name} and {other} have one checksum. Rename the newer class"
                 )
-        for kind in classes.by_name.values():
-            self._record(kind)
+        for cls in classes.by_name.values():
+            self._record(cls)
         self.forms = dict(sorted(self.forms.items()))
-        self._hidden = {name: found for name, kind in classes.by_name.items() if (found := self._hidden_in(name, kind))}
+        self._hidden = {name: found for name, cls in classes.by_name.items() if (found := self._hidden_in(name, cls))}
         self._unknown = {
             (name, field)
             for name, fields in self._hidden.items()
@@ -122,27 +122,27 @@ class RowCodec(Codec):
         #: A row can have hidden values only if it contains one of these bytes.
         self.hiding = self.with_defaults(self._marks_of_hidden())
 
-    def _record(self, kind: type) -> None:
-        if kind in self._defaults:
+    def _record(self, cls: type) -> None:
+        if cls in self._defaults:
             return
-        name, defaults = self.classes.name_of(kind, kind).decode(), self._defaults.setdefault(kind, {})
+        name, defaults = self.classes.name_of(cls, cls).decode(), self._defaults.setdefault(cls, {})
         old = self.forms.pop(name, None)  # so a default that contains its own class finds no form
-        for field, make in describe(kind).defaults.items() if self.classes.has_layout(kind) else ():
+        for field, make in describe(cls).defaults.items() if self.classes.has_layout(cls) else ():
             # An unstorable default is code, and never a part of a row. Each row has a default that is beyond the reader's limits.
             with contextlib.suppress(Unstorable, Malformed):
                 self.check_default(data := self.encode_row(make()))
-                defaults[stored_name(kind, field)] = data
-        defaults |= {each: self.encode_row(b"" if each == FIELDS_SET else None) for each in model_slots(kind)}
+                defaults[stored_name(cls, field)] = data
+        defaults |= {each: self.encode_row(b"" if each == FIELDS_SET else None) for each in model_slots(cls)}
         fields = {} if old is None else dict(old.fields)
-        for field in [stored_name(kind, each) for each in _fields_of(kind)]:
+        for field in [stored_name(cls, each) for each in _fields_of(cls)]:
             fields.setdefault(field, defaults.get(field, None if old is None else NO_VALUE))
-        if len(fields) > _MOST_FIELD_NAMES or (old is not None and old.base != base_of(kind)):
+        if len(fields) > _MOST_FIELD_NAMES or (old is not None and old.base != base_of(cls)):
             raise TypeError(f"{name} has too many fields, or is stored with another built-in base. Use another class")
         fillers = {field: data for field, data in defaults.items() if fields.get(field) in (None, NO_VALUE)}
-        self.forms[name] = Form(base_of(kind), fields, dict(sorted((fillers | (old.fillers if old else {})).items())))
+        self.forms[name] = Form(base_of(cls), fields, dict(sorted((fillers | (old.fillers if old else {})).items())))
 
-    def _hidden_in(self, name: str, kind: type) -> frozenset[str]:
-        return retired_of(kind).union(self.forms[name].fields).difference(_names_in_code(kind), [FIELDS_SET])
+    def _hidden_in(self, name: str, cls: type) -> frozenset[str]:
+        return retired_of(cls).union(self.forms[name].fields).difference(_names_in_code(cls), [FIELDS_SET])
 
     def _marks_of_hidden(self) -> Iterator[bytes]:
         for name, hidden in self._hidden.items():
@@ -164,54 +164,52 @@ class RowCodec(Codec):
 
     # -- the compiled writer calls these methods
 
-    def name_of(self, kind: type, value: object) -> bytes:
-        return class_id(self.classes.name_of(kind, value).decode())
+    def name_of(self, cls: type, value: object) -> bytes:
+        return class_id(self.classes.name_of(cls, value).decode())
 
     def member_name(self, member: enum.Enum) -> bytes:
         return self.classes.member_name(member)
 
     def layout_to_write(self, value: object, names: tuple[Any, ...]) -> Layout:
-        kind = type(value)
-        name = self._names[text := self.name_of(kind, value)]
+        cls = type(value)
+        name = self._names[text := self.name_of(cls, value)]
         if name in self.classes.by_name:
-            self._record(kind)  # the default of another class may need this form first
+            self._record(cls)  # the default of another class may need this form first
         if (form := self.forms.get(name)) is None:
             raise Unstorable(value, "is a part of a default of its own class")
-        stored, own = self._stored_names(value, name, names), _names_in_code(kind)
+        stored, own = self._stored_names(value, name, names), _names_in_code(cls)
         index = {each: at for at, each in enumerate(stored)}  # an object may have very many attributes
         fillers = []
         for field, default in form.fields.items():
             if field not in index and (field in own or default is None):
                 index[field] = len(index)
-                fillers.append(self._value_in_class(kind, own[field]) if field in own else ABSENT)
+                fillers.append(self._value_in_class(cls, own[field]) if field in own else ABSENT)
         if further := [each for each in stored if each not in form.fields]:
             text += msgspec.msgpack.encode(further)
         order = [each for each in _in_order(form) if each in index] + further
         positions = None if order == stored else tuple(index[each] for each in order)
         in_code, tags = tuple(own.get(each, each) for each in order), _tags(form)
-        container = describe(kind).container if form.base else None
-        layout = Layout(
-            kind, container, text, in_code, in_code, tuple(map(form.fields.get, order)), (), None, positions
-        )
-        return layout.renaming(dict(renames_of(kind))).for_row(tuple(map(tags.get, order)), tuple(fillers))
+        container = describe(cls).container if form.base else None
+        layout = Layout(cls, container, text, in_code, in_code, tuple(map(form.fields.get, order)), (), None, positions)
+        return layout.renaming(dict(renames_of(cls))).for_row(tuple(map(tags.get, order)), tuple(fillers))
 
     def _stored_names(self, value: object, name: str, names: tuple[Any, ...]) -> list[str]:
         """Returns the stored names of the items and attributes of an object. Raises Unstorable."""
-        kind = type(value)
-        stored = [*(stored_name(kind, each) for each in tuple_fields(kind)), *self.classes.stored_names(value, names)]
+        cls = type(value)
+        stored = [*(stored_name(cls, each) for each in tuple_fields(cls)), *self.classes.stored_names(value, names)]
         if len({*stored}) != len(stored):
             raise Unstorable(value, "has an attribute with the name of one of its items. Remove it")
-        if name in self.classes.by_name and (hidden := self._hidden_in(name, kind).intersection(stored)):
+        if name in self.classes.by_name and (hidden := self._hidden_in(name, cls).intersection(stored)):
             raise Unstorable(
                 value, f"has the attribute {min(hidden)}, but only another release has that field. Remove it"
             )
         return stored
 
-    def _value_in_class(self, kind: type, field: str) -> object:
+    def _value_in_class(self, cls: type, field: str) -> object:
         """Returns what an object without an attribute gets from its class. The row needs it, because a release may change it."""
-        if stored_name(kind, field) not in self._defaults[kind] or field in describe(kind).slots:
+        if stored_name(cls, field) not in self._defaults[cls] or field in describe(cls).slots:
             return ABSENT
-        return inspect.getattr_static(kind, field, ABSENT)
+        return inspect.getattr_static(cls, field, ABSENT)
 
     # -- the compiled reader calls these methods
 
@@ -233,14 +231,14 @@ class RowCodec(Codec):
         return stand_in_member(name, member)
 
     def layout_to_read(self, text: bytes) -> Layout:
-        form, kind = self.forms[name := self._name(text)], self.class_named(text)
-        if not self.classes.has_layout(kind) or len(form.fields) > _MOST_FIELD_NAMES:
+        form, cls = self.forms[name := self._name(text)], self.class_named(text)
+        if not self.classes.has_layout(cls) or len(form.fields) > _MOST_FIELD_NAMES:
             raise Malformed(f"{name} has no fields, or too many")
         further = _read_further(text[_ID_BYTES:]) if text[_ID_BYTES:] else []
-        fields, description, items = _in_order(form), describe(kind), tuple_fields(kind)
-        own, hidden = _names_in_code(kind), frozenset[str]()
-        if not stands_for(kind):
-            hidden = self._hidden_in(name, kind) | ({FIELDS_SET} - own.keys())
+        fields, description, items = _in_order(form), describe(cls), tuple_fields(cls)
+        own, hidden = _names_in_code(cls), frozenset[str]()
+        if not stands_for(cls):
+            hidden = self._hidden_in(name, cls) | ({FIELDS_SET} - own.keys())
         order = [*fields, *further]
         in_code = tuple(own.get(each, each) for each in order)
         # A further attribute may have become a field since. Then the form has the name too, but the row's value comes last.
@@ -248,11 +246,11 @@ class RowCodec(Codec):
         setters: list[object] = [False] * len(order)
         for each, at in index.items():
             setters[at] = items.index(each) if each in items else setter_of(description, each)
-        declared = tuple(index[each] for each in dict.fromkeys([*_fields_of(kind), *index]))
+        declared = tuple(index[each] for each in dict.fromkeys([*_fields_of(cls), *index]))
         positions = None if declared == tuple(range(len(order))) and not items else declared
         defaults = (*map(form.fields.get, fields), *[None] * len(further))
         container, resets = description.container if form.base else None, resets_of(description)
-        layout = Layout(kind, container, text, in_code, (*setters,), defaults, resets, completion_of(kind), positions)
+        layout = Layout(cls, container, text, in_code, (*setters,), defaults, resets, completion_of(cls), positions)
         fillers = tuple(map(form.fillers.get, order))
         return layout.renaming(dict.fromkeys(hidden) | own).for_row(tuple(map(_tags(form).get, order)), fillers)
 
@@ -267,8 +265,8 @@ class RowCodec(Codec):
     @functools.cached_property
     def fields_with_defaults(self) -> frozenset[tuple[type, str]]:
         """The fields that the class of a caller may lack, with their names in the code."""
-        kinds = filter(self.classes.has_layout, self.classes.by_name.values())
-        return frozenset((kind, name) for kind in kinds for name in describe(kind).defaults)
+        classes = filter(self.classes.has_layout, self.classes.by_name.values())
+        return frozenset((cls, name) for cls in classes for name in describe(cls).defaults)
 
     def keep_hidden(self, before: bytes, row: bytes) -> bytes:
         """Returns a row with the hidden values of the row that it replaces. Raises Unstorable if such a value would be lost."""
@@ -297,10 +295,10 @@ class BareCodec(RowCodec):
     def __init__(self, forms: Mapping[str, Form]) -> None:
         super().__init__(ClassCodec((), {}), forms)
 
-    def name_of(self, kind: type, value: object) -> bytes:
-        if issubclass(kind, enum.Enum):
-            return class_id(stands_for(kind).removesuffix(f".{kind['MEMBER'].value.decode()}"))
-        return class_id(stands_for(value)) if stands_for(value) else super().name_of(kind, value)
+    def name_of(self, cls: type, value: object) -> bytes:
+        if issubclass(cls, enum.Enum):
+            return class_id(stands_for(cls).removesuffix(f".{cls['MEMBER'].value.decode()}"))
+        return class_id(stands_for(value)) if stands_for(value) else super().name_of(cls, value)
 
     def member_name(self, member: Any) -> bytes:
         return bytes(member.value)

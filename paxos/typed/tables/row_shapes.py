@@ -39,20 +39,20 @@ class RowShapes(Annotations):
         self._enums_as_values, allows_extras = settings or (False, False)
         self.further = ANY_NAME if allows_extras else ()
         self._family[settings], self._of_objects = self, dict[type, list[Shape]]()
-        #: ``annotated(kind, name)`` returns the shape of a field, as if it had no validator.
+        #: ``annotated(cls, name)`` returns the shape of a field, as if it had no validator.
         self.annotated = functools.cache(self._as_annotated)
-        for kind in stored.classes:
-            self.declare(kind, _SITE)
+        for cls in stored.classes:
+            self.declare(cls, _SITE)
 
     def object_violation(self, value: object) -> SchemaViolation | None:
         """Checks an object against its own class. Its place is not known, so the settings of any class may hold."""
-        if (kind := type(value)) not in self._of_objects:
-            self._of_objects[kind] = [each.shape(kind) for each in [*self._family.values()]]
-        found = [row_violation(each, value) for each in self._of_objects[kind]]
+        if (cls := type(value)) not in self._of_objects:
+            self._of_objects[cls] = [each.shape(cls) for each in [*self._family.values()]]
+        found = [row_violation(each, value) for each in self._of_objects[cls]]
         return found[0] if all(found) else None
 
-    def _within(self, kind: type) -> RowShapes:
-        config = getattr(kind, "model_config", getattr(kind, "__pydantic_config__", None))
+    def _within(self, cls: type) -> RowShapes:
+        config = getattr(cls, "model_config", getattr(cls, "__pydantic_config__", None))
         if not isinstance(config, dict):
             return self
         settings = bool(config.get("use_enum_values")), config.get("extra") == "allow"
@@ -70,49 +70,49 @@ class RowShapes(Annotations):
             return Shape(shape.text).union((shape, values))
         return shape
 
-    def _of_class(self, kind: type, arguments: tuple[Any, ...], site: AnnotationSite) -> Shape:
-        return _ANY if self._in_pydantic and _may_replace(kind) else super()._of_class(kind, arguments, site)
+    def _of_class(self, cls: type, arguments: tuple[Any, ...], site: AnnotationSite) -> Shape:
+        return _ANY if self._in_pydantic and _may_replace(cls) else super()._of_class(cls, arguments, site)
 
-    def _typed_dict(self, kind: Any, site: AnnotationSite) -> Shape:
-        return super()._typed_dict(kind, site) if (own := self._within(kind)) is self else own.shape(kind, site)
+    def _typed_dict(self, cls: Any, site: AnnotationSite) -> Shape:
+        return super()._typed_dict(cls, site) if (own := self._within(cls)) is self else own.shape(cls, site)
 
     def _field(self, description: Description, name: str, site: AnnotationSite) -> Shape:
-        return _ANY if _has_validator(description.kind, name) else self._as_annotated(description.kind, name)
+        return _ANY if _has_validator(description.cls, name) else self._as_annotated(description.cls, name)
 
-    def _as_annotated(self, kind: type, name: str) -> Shape:
-        description = describe(kind)
-        shape = self._within(kind).shape(description.fields[name])
+    def _as_annotated(self, cls: type, name: str) -> Shape:
+        description = describe(cls)
+        shape = self._within(cls).shape(description.fields[name])
         if name in description.defaults and shape.violation(default := description.defaults[name]()) is not None:
             return Shape(shape.text).union((shape, Shape("").literal((default,))))  # `price: Decimal = 0`
         return shape
 
     def _check_attributes(self, description: Description) -> None:
-        kind, slots = description.kind, description.slots
-        unannotated = [*slots, *(each.name for each in getattr(kind, "__attrs_attrs__", ()))]
+        cls, slots = description.cls, description.slots
+        unannotated = [*slots, *(each.name for each in getattr(cls, "__attrs_attrs__", ()))]
         # A default or a property in the class stands in for an attribute of the object.
-        required = tuple(name for name in description.fields if name in slots or name not in dir(kind))
+        required = tuple(name for name in description.fields if name in slots or name not in dir(cls))
         # No release could check, hide or keep an attribute that its class does not declare.
-        further = ANY_NAME if is_foreign(kind) else self._within(kind).further
+        further = ANY_NAME if is_foreign(cls) else self._within(cls).further
         if description.validates:  # pydantic allows private attributes without a declaration
             further += ("_",)
-        self._checked[kind] = Shape("").keys(dict.fromkeys(unannotated, _ANY) | self.fields[kind], required, further)
+        self._checked[cls] = Shape("").keys(dict.fromkeys(unannotated, _ANY) | self.fields[cls], required, further)
 
 
 def _may_replace(part: Any) -> bool:
     """Whether pydantic may store any type for a class, or for an extra of ``Annotated``."""
-    kind = part if isinstance(part, type) else type(part)
-    if (name := type_name(kind)) == "pydantic.FieldInfo":
+    cls = part if isinstance(part, type) else type(part)
+    if (name := type_name(cls)) == "pydantic.FieldInfo":
         return any(map(_may_replace, part.metadata))
     is_known = name.startswith("pydantic.") and name.endswith(_KEEP_THE_TYPE)
-    return hasattr(part, "__get_pydantic_core_schema__") and not is_known and not hasattr(kind, "model_config")
+    return hasattr(part, "__get_pydantic_core_schema__") and not is_known and not hasattr(cls, "model_config")
 
 
-def _has_validator(kind: Any, name: str) -> bool:
+def _has_validator(cls: Any, name: str) -> bool:
     """Whether a validator gets a field after pydantic has checked its type. That of a whole model gets each field."""
     # In a class that is not of pydantic, the decorated methods are still wrapped.
-    found = [getattr(each, "decorator_info", None) for _, each in inspect.getmembers_static(kind)]
+    found = [getattr(each, "decorator_info", None) for _, each in inspect.getmembers_static(cls)]
     for group in "field_validators", "model_validators", "validators", "root_validators":
-        found += [each.info for each in getattr(getattr(kind, "__pydantic_decorators__", None), group, {}).values()]
+        found += [each.info for each in getattr(getattr(cls, "__pydantic_decorators__", None), group, {}).values()]
     late = [each for each in found if "Validator" in type(each).__name__ and getattr(each, "mode", "") != "before"]
-    fields = getattr(kind, "__pydantic_fields__", None) or getattr(kind, "model_fields", {})
+    fields = getattr(cls, "__pydantic_fields__", None) or getattr(cls, "model_fields", {})
     return _may_replace(fields.get(name)) or any({name, "*"} & {*getattr(each, "fields", "*")} for each in late)

@@ -86,9 +86,9 @@ class StoredIndex(NamedTuple):
         if before == after:
             return False
         old, new, definition = Recorded.decode(before), Recorded.decode(after), self.definition
-        for kind in _classes_of_rows(old.names, definition.table):
-            was, now = old.forms.get(kind, Form()), new.forms.get(kind, Form())
-            for field in definition.renamed.get(kind, definition.fields):
+        for class_name in _classes_of_rows(old.names, definition.table):
+            was, now = old.forms.get(class_name, Form()), new.forms.get(class_name, Form())
+            for field in definition.renamed.get(class_name, definition.fields):
                 if field in was.fields and field not in now.fields:  # an operator has dropped it
                     return True
                 gets_default = (was.fields | was.fillers).get(field) != (now.fields | now.fillers).get(field)
@@ -128,4 +128,4 @@ def _classes_of_rows(names: Names, table: str) -> list[str]:
     """Returns at least the classes that any release has allowed as rows of a table."""
     part = names[ROOT].parts.get(table)
     mentioned = {ANY} if part is None else {*re.findall(r"[\w.]+", part.allows)}
-    return [kind for kind, each in names.items() if mentioned & {ANY, kind, *each.traits}]
+    return [class_name for class_name, each in names.items() if mentioned & {ANY, class_name, *each.traits}]

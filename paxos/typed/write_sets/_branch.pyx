@@ -46,10 +46,10 @@ cdef class Branch:
         self.states, self._journals, self._timers = {}, [], {}
         failed = self._failures.setdefault
         for id_, root in view.machines.items():
-            kind = type(root) if runs_calls else None
-            self.states[id_] = state = Tentative(root, kind, self._context, failed, self.size(), view.checksum)
+            machine_class = type(root) if runs_calls else None
+            self.states[id_] = state = Tentative(root, machine_class, self._context, failed, self.size(), view.checksum)
             self._journals.append(<Journal?>state.journal)
-            if kind is not None and has_timers(kind):
+            if machine_class is not None and has_timers(machine_class):
                 self._timers[id_] = Timers(id_, state, self._context, self._running, agreed.pauses.get(id_, {}), failed)
 
     cpdef end_with(self, seen, layouts):

@@ -57,10 +57,10 @@ class Stored(Table):
 class Lone:
     """A simulated node that is killed in the values of ``poison``, one after the other."""
 
-    def __init__(self, kind: type[paxos.StateMachine], name: str = "") -> None:
-        self.kind, self.name, self.poison, self.alarms = kind, name, list[bytes](), list[paxos.Alarm]()
+    def __init__(self, cls: type[paxos.StateMachine], name: str = "") -> None:
+        self.cls, self.name, self.poison, self.alarms = cls, name, list[bytes](), list[paxos.Alarm]()
         self.sim = SimCluster(
-            kind, kinds={"a": kind}, nodes=1, on_alarm=self.alarms.append, tuning=paxos.Tuning(batch_bytes=4096)
+            cls, kinds={"a": cls}, nodes=1, on_alarm=self.alarms.append, tuning=paxos.Tuning(batch_bytes=4096)
         )
         self.sim.cluster.may_raise += (Exception,)
         self.dead = False
@@ -105,8 +105,8 @@ class Lone:
 
 
 @pytest.mark.parametrize(("name", "beside", "keyed"), [("", 2, False), *long_cases(("a", 0, False), ("a", 2, True))])
-@pytest.mark.parametrize("kind", [Plain, *long_cases(Apart, Stored)])
-def test_after_two_deaths_the_call_can_be_skipped(kind: Any, name: str, beside: int, keyed: bool) -> None:
+@pytest.mark.parametrize("cls", [Plain, *long_cases(Apart, Stored)])
+def test_after_two_deaths_the_call_can_be_skipped(cls: Any, name: str, beside: int, keyed: bool) -> None:
     async def story(node: Lone) -> None:
         node.poison = [b"bad"] * 3
         await node.write(*[b"a", b"b"][:beside], b"bad", *[b"c", b"d"][:beside], keyed=keyed)
@@ -120,7 +120,7 @@ def test_after_two_deaths_the_call_can_be_skipped(kind: Any, name: str, beside: 
             await node.write(b"c", b"d", keyed=True)
         assert await node.write(b"last") == [2 + 2 * beside]
 
-    Lone(kind, name).play(story)
+    Lone(cls, name).play(story)
 
 
 def test_two_poison_neighbours_are_held_in_turn_and_a_restart_costs_one_death() -> None:
@@ -228,8 +228,8 @@ class Timed(Plain):
         self.woken = True
 
 
-@pytest.mark.parametrize("kind", [Joining, Timed])
-def test_each_restart_lets_a_call_without_a_value_try_once_more(kind: Any) -> None:
+@pytest.mark.parametrize("cls", [Joining, Timed])
+def test_each_restart_lets_a_call_without_a_value_try_once_more(cls: Any) -> None:
     async def story(node: Lone) -> None:
         node.poison = [b"bad"] * 3
         await node.write(b"a", b"b", b"c")
@@ -241,4 +241,4 @@ def test_each_restart_lets_a_call_without_a_value_try_once_more(kind: Any) -> No
         assert not await node.restart()
         assert await node.write(b"last") == [5]
 
-    Lone(kind).play(story)
+    Lone(cls).play(story)

@@ -132,7 +132,7 @@ def test_the_newest_checkpoint_is_fetched_from_the_leader_only_if_necessary(tmp_
     assert manifest is not None
     assert manifest.instance == 70
     holds(net, 70)
-    assert {node for node, kind in net.asked if kind != AskOffer} == {2}
+    assert {node for node, message_type in net.asked if message_type != AskOffer} == {2}
     net = Net(tmp_path / "b", {1: 70, 2: 0, 3: 50}, leader=1)
     net.start()
     net.end()
@@ -238,7 +238,7 @@ def test_a_checkpoint_is_fetched_only_if_the_volume_has_room(tmp_path: Path, cap
     net.free = 2 << 20
     net.start()
     net.time.until(lambda: "make room" in caplog.text)
-    assert AskPiece not in [kind for _, kind in net.asked], "no piece was asked for"
+    assert AskPiece not in [message_type for _, message_type in net.asked], "no piece was asked for"
     net.free = 3 << 20
     assert net.end() is not None
     holds(net, 70)

@@ -81,8 +81,8 @@ class WithMarks(Table):
 class Lone:
     """A stopped node whose group has a checkpoint with ROWS, and has lost its stored state."""
 
-    def __init__(self, path: Path, kind: Any, name: str) -> None:
-        self.path, self.kind, self.name, self.cluster, self.disk = path, kind, name, book(1), Disk()
+    def __init__(self, path: Path, cls: Any, name: str) -> None:
+        self.path, self.cls, self.name, self.cluster, self.disk = path, cls, name, book(1), Disk()
         with self.open() as node:
             group = node.create_group(name, kind="rows", timeout=DEADLINE) if name else node
             group.execute_many(ROWS, timeout=DEADLINE)
@@ -92,7 +92,7 @@ class Lone:
             shutil.rmtree(folder)
 
     def open(self) -> paxos.SyncNode:
-        make = partial(self.kind, self.disk)
+        make = partial(self.cls, self.disk)
         code = {"kinds": {"rows": make}} if self.name else {"state_machine": make}
         return paxos.SyncNode.open(self.path, node_id=1, cluster=self.cluster, mirror=False, **code)
 
@@ -107,11 +107,11 @@ class Lone:
 
 @pytest.mark.parametrize("name", ["", "shop"])
 @pytest.mark.parametrize(
-    ("kind", "fault"),
+    ("cls", "fault"),
     [(InMemory, "returns"), (WithMarks, "returns"), (WithLastApplied, "returns"), (WithLastApplied, "raises")],
 )
-def test_a_part_of_a_snapshot_is_never_served(tmp_path: Path, kind: Any, fault: str, name: str) -> None:
-    lone = Lone(tmp_path, kind, name)
+def test_a_part_of_a_snapshot_is_never_served(tmp_path: Path, cls: Any, fault: str, name: str) -> None:
+    lone = Lone(tmp_path, cls, name)
     lone.disk.fault = fault
     for how in {}, {}, {"consistency": "stale"}:
         with pytest.raises(paxos.PaxosError, match="before the end of its snapshot"):

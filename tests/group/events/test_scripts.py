@@ -67,7 +67,7 @@ def test_the_module_decides_between_classes_of_one_name(
 ) -> None:
     classes = [type("Twin", (paxos.Replicated,), {"__module__": module}) for module in modules.split()]
     file = "script.py" if "script" in modules else None
-    loaded = {kind.__module__: SimpleNamespace(Twin=kind, __file__=file) for kind in classes if modules != "unloaded"}
+    loaded = {cls.__module__: SimpleNamespace(Twin=cls, __file__=file) for cls in classes if modules != "unloaded"}
     monkeypatch.setattr(events, "sys", SimpleNamespace(modules=loaded))
     monkeypatch.setattr(events, "subclasses", lambda _: [*classes, type("Sub", (), {})])
     names = [(at_node, "Sub"), (at_node, "Twin")]

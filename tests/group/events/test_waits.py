@@ -58,8 +58,8 @@ class Source:
     def subscribe(self, done: Future[None], feed: Feed) -> None:
         self.feed, self.request, self.attempts = feed, done, self.attempts + 1
 
-    def events(self, kind: type = SyncSubscription, timeout: float = 4, machine: Any = None, prefix: str = "") -> Any:
-        return kind(self, self, prefix, None, timeout, machine)
+    def events(self, cls: type = SyncSubscription, timeout: float = 4, machine: Any = None, prefix: str = "") -> Any:
+        return cls(self, self, prefix, None, timeout, machine)
 
     def start(self) -> None:
         self.feed.start(ORIGIN, self.number, {3: Board}.__getitem__)
@@ -72,10 +72,10 @@ class Source:
         self.feed.wake()
 
 
-@pytest.mark.parametrize("kind", [Subscription, SyncSubscription])
-def test_get_waits_for_its_time_and_leaves_no_waiter(kind: type) -> None:
-    source = Source(in_process=kind is Subscription)
-    events = source.events(kind)
+@pytest.mark.parametrize("cls", [Subscription, SyncSubscription])
+def test_get_waits_for_its_time_and_leaves_no_waiter(cls: type) -> None:
+    source = Source(in_process=cls is Subscription)
+    events = source.events(cls)
     for timeout, now in ((-1, 100), (0, 100), (0.5, 100.5), (60, 160.5)):
         assert (_finish(Subscription.get(events, timeout)), source.time) == (None, now)
     assert ([wait.cancelled() for wait in source.waits], source.feed.waiters, source.attempts) == ([True] * 3, [], 1)

@@ -80,10 +80,10 @@ def test_requests_above_the_limit_are_refused() -> None:
 # ---- texts of other nodes ----
 
 
-def answered(g: Any, engine: OutsiderEngine, kind: type[ChangeDone | ChangeDenied], *fields: Any) -> None:
+def answered(g: Any, engine: OutsiderEngine, cls: type[ChangeDone | ChangeDenied], *fields: Any) -> None:
     """Lets the leader, node 2, answer the first request of node 1."""
     g.leadership.chosen(paxos.Leader(2, 1), 0)
-    engine.events = [[PeerMessage(0, 2, encode(kind((engine.restart_count << 32) + 1, *fields)))]]
+    engine.events = [[PeerMessage(0, 2, encode(cls((engine.restart_count << 32) + 1, *fields)))]]
     drain(g)
 
 

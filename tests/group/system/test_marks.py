@@ -187,9 +187,9 @@ def test_mistakes_are_refused_at_once() -> None:
     class Both(Table):
         last_applied = WithoutMarks.last_applied
 
-    for kind, words in (Half, r"has open_files\(\) but no close_files"), (Both, "Remove last_applied"):
+    for cls, words in (Half, r"has open_files\(\) but no close_files"), (Both, "Remove last_applied"):
         with pytest.raises(paxos.ConfigError, match=words):
-            kind()._paxos_check()
+            cls()._paxos_check()
 
 
 class Forgets(Table):

@@ -27,7 +27,10 @@ def test_each_value_gets_its_outcome_whatever_happens_to_each_batch() -> None:
         None: [bytes, bytes],
         (partly := PartialOutcome("", [b"", OutcomeUnknown()])): [bytes, OutcomeUnknown],
         BatchRefused(None, TypeError()): [NotAvailable, TypeError],
-        **{kind(""): [kind, kind] for kind in (Overloaded, ConfigError, TypeError, OutcomeUnknown)},
+        **{
+            error_type(""): [error_type, error_type]
+            for error_type in (Overloaded, ConfigError, TypeError, OutcomeUnknown)
+        },
     }
 
     async def check(story: tuple[Any, ...]) -> None:
@@ -40,7 +43,7 @@ def test_each_value_gets_its_outcome_whatever_happens_to_each_batch() -> None:
 
         values, sent = [bytes([n]) for n in range(2 * len(story))], list[bytes]()
         tried = story[: next((at + 1 for at, each in enumerate(story) if each not in (None, partly)), None)]
-        wanted = [kind for each in tried for kind in fates[each]]
+        wanted = [error_type for each in tried for error_type in fates[each]]
         (got,) = await asyncio.gather(in_batches(values, 1000, 2, send), return_exceptions=True)
         assert sent == values[: len(wanted)]
         if not any(story):

@@ -43,7 +43,7 @@ EXAMPLES = (
 
 def test_all_messages_are_listed_and_documented_with_their_fields() -> None:
     """Names and the order of fields are the wire format. So a rename must not pass unnoticed."""
-    classes = {kind for kind in vars(messages).values() if isinstance(kind, type) and issubclass(kind, Message)}
+    classes = {cls for cls in vars(messages).values() if isinstance(cls, type) and issubclass(cls, Message)}
     assert classes - {Message, AnswerMessage} == set(ALL)
     page = (TOP / "docs/internals/wire-format.md").read_text().partition("## Messages inside PEER_MESSAGE")[2]
     documented: dict[str, list[str]] = {}
@@ -53,7 +53,7 @@ def test_all_messages_are_listed_and_documented_with_their_fields() -> None:
             fields = []
             documented |= dict.fromkeys(re.findall(r"\w+", names), fields)
         fields += field.split()
-    assert documented == {kind.__name__: list(kind.__struct_fields__) for kind in ALL}
+    assert documented == {cls.__name__: list(cls.__struct_fields__) for cls in ALL}
     assert encode(Piece(QUESTION, b"data")) == b"\x93\xa5Piece\x94\xa8AskPiece\x07\x01\x02\xc4\x04data"
 
 
@@ -86,8 +86,8 @@ def test_further_fields_of_a_later_release_are_ignored() -> None:
 )
 def test_a_malformed_message_is_dropped_and_takes_no_memory(data: bytes, caplog: pytest.LogCaptureFixture) -> None:
     peers, handler = Peers(Mock()), Mock()
-    for kind in ALL:
-        peers.on(kind, handler)
+    for cls in ALL:
+        peers.on(cls, handler)
     tracemalloc.start()
     try:
         peers.receive(2, data)

@@ -207,10 +207,10 @@ def test_each_command_of_a_list_is_checked_with_its_own_method() -> None:
         world.run(story(world))
 
 
-@pytest.mark.parametrize("kind", [paxos.Group, paxos.Node, paxos.Client])
-def test_no_public_method_returns_a_plain_future(kind: type) -> None:
-    for name in dir(kind):
-        returns = getattr(getattr(kind, name), "__annotations__", {}).get("return", "")
+@pytest.mark.parametrize("cls", [paxos.Group, paxos.Node, paxos.Client])
+def test_no_public_method_returns_a_plain_future(cls: type) -> None:
+    for name in dir(cls):
+        returns = getattr(getattr(cls, name), "__annotations__", {}).get("return", "")
         assert name.startswith("_") or "Future" not in returns, name
 
 

@@ -28,20 +28,20 @@ TABLE = [
 ]
 
 
-@pytest.mark.parametrize(("kind", "repeated", "holds"), TABLE)
+@pytest.mark.parametrize(("error_type", "repeated", "holds"), TABLE)
 @pytest.mark.parametrize("first", [NotAvailable, OutcomeUnknown])
 def test_no_refusal_follows_an_unknown_outcome(
-    first: type[Exception], kind: type[Exception], repeated: bool, holds: bool
+    first: type[Exception], error_type: type[Exception], repeated: bool, holds: bool
 ) -> None:
     for now, final, may_repeat in ((9.97, False, True), (9.99, False, False), (11, False, False), (0, True, False)):
-        retry, error = Retry(10), kind("the third")
+        retry, error = Retry(10), error_type("the third")
         retry.after(first("the first"), 0)
         retry.after(NotAvailable("the second"), 0)
         if repeated and may_repeat:
             assert retry.after(error, now, final=final) == 0.02
             continue
         unchanged = holds or first is NotAvailable
-        with pytest.raises(kind if unchanged else OutcomeUnknown, match="the third") as raised:
+        with pytest.raises(error_type if unchanged else OutcomeUnknown, match="the third") as raised:
             retry.after(error, now, final=final)
         assert (raised.value if unchanged else raised.value.__cause__) is error
 

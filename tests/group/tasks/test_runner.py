@@ -306,9 +306,9 @@ def test_a_cancelled_call_ends_at_its_next_event(rig: Rig, event: Callable[[Futu
     assert future.done()
 
 
-@pytest.mark.parametrize("kind", [NotAvailable, StopIteration, GeneratorExit])
-def test_an_exception_of_the_user_passes_through_a_call(rig: Rig, kind: type[BaseException]) -> None:
-    future, outcome, error = Future[int](), ThreadFuture[str](), kind()
+@pytest.mark.parametrize("error_type", [NotAvailable, StopIteration, GeneratorExit])
+def test_an_exception_of_the_user_passes_through_a_call(rig: Rig, error_type: type[BaseException]) -> None:
+    future, outcome, error = Future[int](), ThreadFuture[str](), error_type()
     run_call(call_of(rig, future), outcome)
     complete_raised(future, error)
     assert outcome.exception(0) is error

@@ -94,7 +94,7 @@ class Slow:
         return self
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+        self, error_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         for s in (self.conn, self.out, self.listening):
             s.close()

@@ -90,10 +90,10 @@ def test_a_key_stays_valid_after_a_restart_of_all_nodes(tmp_path: Path, how: str
     """The nodes return with a replay of the log, with a checkpoint of their own, or with one that a mirror made."""
     addresses = book()
     options = {"mirror": how == "mirror", "tuning": paxos.Tuning(log_hold=0)}
-    kind = mirror_machines.Counted
+    cls = mirror_machines.Counted
 
     async def before() -> None:
-        async with cluster(tmp_path, machine=kind, addresses=addresses, **options) as nodes:
+        async with cluster(tmp_path, machine=cls, addresses=addresses, **options) as nodes:
             assert await nodes[2].execute(b"a", key="done", timeout=DEADLINE) == b"0 a"
             assert await nodes[3].abandon("void", timeout=DEADLINE) == paxos.Outcome(applied=False)
             await level(nodes)
@@ -102,7 +102,7 @@ def test_a_key_stays_valid_after_a_restart_of_all_nodes(tmp_path: Path, how: str
                     assert await node.admin.checkpoint() == (await node.status()).checkpoint > 0
 
     async def after() -> None:
-        async with cluster(tmp_path, machine=kind, addresses=addresses, **options) as nodes:
+        async with cluster(tmp_path, machine=cls, addresses=addresses, **options) as nodes:
             for node in nodes.values():
                 assert await node.execute(b"a", key="done", timeout=DEADLINE) == b"0 a"
                 assert await node.abandon("done", timeout=DEADLINE) == paxos.Outcome(applied=True)
@@ -124,11 +124,11 @@ def test_a_key_stays_valid_after_a_restart_of_all_nodes(tmp_path: Path, how: str
 @pytest.mark.usefixtures("large_states")
 def test_a_mirror_continues_from_a_checkpoint_with_keys(tmp_path: Path) -> None:
     addresses = book(1)
-    kind = mirror_machines.Counted
+    cls = mirror_machines.Counted
 
     async def before() -> None:
         # A record of the checks would add an instance.
-        async with cluster(tmp_path, 1, machine=kind, addresses=addresses, check_results=False) as nodes:
+        async with cluster(tmp_path, 1, machine=cls, addresses=addresses, check_results=False) as nodes:
             assert await nodes[1].execute(b"a", key="first") == b"0 a"
             for _ in range(9):  # the node itself writes no state above 1 MiB
                 await nodes[1].propose(bytes(125_000))
@@ -137,7 +137,7 @@ def test_a_mirror_continues_from_a_checkpoint_with_keys(tmp_path: Path) -> None:
             await nodes[1].admin.checkpoint()
 
     async def after() -> None:
-        async with cluster(tmp_path, 1, machine=kind, addresses=addresses) as nodes:
+        async with cluster(tmp_path, 1, machine=cls, addresses=addresses) as nodes:
             state = nodes[1]._calls.group.applier.by_id[0]
             assert isinstance(state, mirror_machines.Counted)
             assert state.applied_before == 1, "the mirror got the rest from the checkpoint before"

@@ -369,5 +369,9 @@ def test_nodes_and_clients_have_the_same_outcomes(face: type, named: bool) -> No
     assert named or script.used == {*methods(face), "close"}
     assert [(own, other[1]) for own, other in zip(script.outcomes, model.outcomes, strict=True) if own != other] == []
     # An odd argument gets an error that was made for it.
-    errors = [(call, kind) for call, kind in script.outcomes if isinstance(kind, type) and issubclass(kind, Exception)]
+    errors = [
+        (call, outcome)
+        for call, outcome in script.outcomes
+        if isinstance(outcome, type) and issubclass(outcome, Exception)
+    ]
     assert [each for each in errors if "(" in each[0] and not issubclass(each[1], paxos.PaxosError | TypeError)] == []

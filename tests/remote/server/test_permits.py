@@ -190,9 +190,9 @@ def test_only_readers_see_data_in_statuses_and_errors(site: Site) -> None:
         assert ("private" in KvServer.info(redis, ["paxos"], user)) == (name == b"reader")
 
 
-@pytest.mark.parametrize("kind", [paxos.InvalidValue, paxos.ConfigError, TypeError])
-def test_an_error_about_the_call_itself_is_not_hidden_although_it_has_a_cause(kind: type[Exception]) -> None:
-    error = kind("the argument is not valid")
+@pytest.mark.parametrize("error_type", [paxos.InvalidValue, paxos.ConfigError, TypeError])
+def test_an_error_about_the_call_itself_is_not_hidden_although_it_has_a_cause(error_type: type[Exception]) -> None:
+    error = error_type("the argument is not valid")
     error.__cause__ = ValueError()
     assert error_without_data(error) is error
 

@@ -299,8 +299,8 @@ def test_the_keys_and_the_items_of_a_mapping_have_their_own_types() -> None:
         @paxos.command
         def put(self, lines: Mapping[Key, list[Line]], keys: Iterable[Key]) -> None: ...
 
-    for kind in dict, OrderedDict, partial(defaultdict, list):
-        lines = kind({Key(1): [Line("a")], Key(2): []})
+    for cls in dict, OrderedDict, partial(defaultdict, list):
+        lines = cls({Key(1): [Line("a")], Key(2): []})
         paxos.Command.decode(Index, Index.put(lines, lines).data)
 
 
@@ -309,11 +309,11 @@ def test_a_recipe_takes_no_factory() -> None:
         Dict.set("k", LIMITS["factory"][1])
 
 
-@pytest.mark.parametrize("kind", [Box, Validating])
+@pytest.mark.parametrize("cls", [Box, Validating])
 @pytest.mark.parametrize("count", [9, *long_cases(700_000)], ids=["small", "large"])
-def test_no_way_leads_forged_bytes_into_the_log(kind: type[Box], count: int) -> None:
-    good, data = kind.put(1), b"put(value)" + repeated_text(count)
-    query = paxos.Query(kind.has(1).method, b"has(value)" + repeated_text(count))
+def test_no_way_leads_forged_bytes_into_the_log(cls: type[Box], count: int) -> None:
+    good, data = cls.put(1), b"put(value)" + repeated_text(count)
+    query = paxos.Query(cls.has(1).method, b"has(value)" + repeated_text(count))
 
     async def story() -> None:
         client = await world.connect()
@@ -324,7 +324,7 @@ def test_no_way_leads_forged_bytes_into_the_log(kind: type[Box], count: int) -> 
                 assert "has a reference" in refused
                 assert result is None
             assert "has a reference" in await attempt(caller.propose_many, [good, bad])
-        refused, result = await asyncio.gather(attempt(client.read, query), client.read(kind.has(1)))
+        refused, result = await asyncio.gather(attempt(client.read, query), client.read(cls.has(1)))
         assert "has a reference" in refused
         assert result is True
         assert await client.execute(good, key="k") is None
@@ -335,7 +335,7 @@ def test_no_way_leads_forged_bytes_into_the_log(kind: type[Box], count: int) -> 
             await send(value)
         return str(getattr(caught.value, "outcomes", caught.value))
 
-    with SimCluster(kind, max_value=4 << 20) as world:
+    with SimCluster(cls, max_value=4 << 20) as world:
         world.run(story())
         changes = [each for values in world.history for value in values for each in read_changes(value)]
         assert [each.value for each in changes if each.kind == "put"] == [b"\1"]
@@ -359,8 +359,8 @@ LONG: dict[str, Callable[[int], object]] = {
         f"many {type(each).__name__}": lambda n, each=each: [each] * max(n // 4 // len(unchecked(each)), n >> 11)
         for each in SAMPLES
     },
-    **{kind.__name__: lambda n, kind=kind: kind(range(n)) for kind in (tuple, list, deque, set, Counter)},
-    **{kind.__name__: lambda n, kind=kind: kind(b"a/" * n) for kind in (str, bytes, bytearray, Text, Blob)},
+    **{cls.__name__: lambda n, cls=cls: cls(range(n)) for cls in (tuple, list, deque, set, Counter)},
+    **{cls.__name__: lambda n, cls=cls: cls(b"a/" * n) for cls in (str, bytes, bytearray, Text, Blob)},
     "array": lambda n: array.array("i", range(n)),
     "int": lambda n: 3 ** (50 * n),
     "Decimal": lambda n: Decimal("7" * 10 * n),
@@ -397,7 +397,7 @@ CALLS: dict[str, Callable[[int], bytes]] = {
 
 def test_the_samples_have_each_type_of_the_format() -> None:
     assert {leaf_of(type(each)) for each in SAMPLES} == {None, *range(len(LEAVES))}
-    assert all(any(isinstance(each, kind) for each in SAMPLES) for kind in CONTAINERS)
+    assert all(any(isinstance(each, cls) for each in SAMPLES) for cls in CONTAINERS)
 
 
 def receive(box: Box, data: bytes) -> None:

@@ -51,8 +51,8 @@ def expect_none(found: str | None) -> None:
     assert found is None
 
 
-def as_result(kind: Any, value: object) -> Any:
-    return kind.put(None).method.result(rules_of(kind).results.encode_result(value))
+def as_result(cls: Any, value: object) -> Any:
+    return cls.put(None).method.result(rules_of(cls).results.encode_result(value))
 
 
 def without_nan(leaves: list[object]) -> list[object]:
@@ -91,17 +91,17 @@ def test_a_restored_copy_and_a_live_one_take_the_same_commands(examples: int) ->
     def holds(classes: Random, seed: int, leaves: list[object]) -> None:
         drawn, dice = Drawn(classes), Random(seed)
         note(drawn.source)
-        kind, ran = drawn.module.Box, drawn.module.RAN
-        live = kind()
+        cls, ran = drawn.module.Box, drawn.module.RAN
+        live = cls()
         live._paxos_check()
         row = store_tangled(live, Values(drawn, dice, without_nan(leaves)))
         expect_none(difference(row, live.items, as_row=True))
         for _ in range(2):
-            calls = [kind.put(Arguments(drawn, dice, leaves).value()), kind.take(dice.randrange(9))]
-            calls += [each(dice.randrange(999), dice.randrange(999)) for each in (kind.link, kind.link, kind.look)]
+            calls = [cls.put(Arguments(drawn, dice, leaves).value()), cls.take(dice.randrange(9))]
+            calls += [each(dice.randrange(999), dice.randrange(999)) for each in (cls.link, cls.link, cls.look)]
             dice.shuffle(calls)
             ran.clear()
-            copy = restored(kind, snapshot_of(live))
+            copy = restored(cls, snapshot_of(live))
             expect_none(difference(live.items, copy.items))
             expect_stable_bytes(copy)
             assert live.digest() == copy.digest()
@@ -120,15 +120,15 @@ def test_arguments_and_results_arrive_exactly(examples: int) -> None:
     def holds(classes: Random, seed: int, leaves: list[object]) -> None:
         drawn, dice = Drawn(classes), Random(seed)
         note(drawn.source)
-        kind, ran = drawn.module.Box, drawn.module.RAN
-        box = kind()
+        cls, ran = drawn.module.Box, drawn.module.RAN
+        box = cls()
         box._paxos_check()
         for _ in range(6):
             values = Arguments(drawn, dice, leaves)
             sent = [values.value(4), values.object(dice.choice(list(drawn.classes)), values.value)]
             values.made.clear()
             ran.clear()
-            call = kind.put(sent[0], type=sent[1])
+            call = cls.put(sent[0], type=sent[1])
             paxos.Command.decode(type(box), call.data)
             (outcome,) = box.apply_batch(0, [call.data])
             expect_none(difference(tuple(sent), call.method.result(outcome)))
@@ -137,7 +137,7 @@ def test_arguments_and_results_arrive_exactly(examples: int) -> None:
             assert not ran, "code of the classes has run"
         result = Values(drawn, dice, leaves).tangled()
         ran.clear()
-        expect_none(difference(result, as_result(kind, result)))
+        expect_none(difference(result, as_result(cls, result)))
         assert not ran, "code of the classes has run"
 
     holds()
@@ -212,12 +212,12 @@ def test_callers_and_nodes_agree_on_the_deepest_argument(shared: bool) -> None:
 
 
 @pytest.mark.parametrize(("wrap", "most"), [(lambda each: (each,), 1000), (Key, 200)], ids=["tuple", "object"])
-@pytest.mark.parametrize("kind", [dict, OrderedDict, Counter])
-def test_a_key_that_no_reader_would_take_fails_the_command(kind: Any, wrap: Any, most: int) -> None:
-    value = kind({nested(most, 1, wrap): 1})
+@pytest.mark.parametrize("cls", [dict, OrderedDict, Counter])
+def test_a_key_that_no_reader_would_take_fails_the_command(cls: Any, wrap: Any, most: int) -> None:
+    value = cls({nested(most, 1, wrap): 1})
     expect_none(difference(value, as_row(value)))
     with pytest.raises(TypeError, match=r"Holder\.rows\[0\] has a key that is nested too deeply"):
-        Holder().put(kind({0: 0, nested(most + 1, 1, wrap): 1}))
+        Holder().put(cls({0: 0, nested(most + 1, 1, wrap): 1}))
 
 
 def test_a_state_of_many_pieces_comes_back() -> None:
@@ -250,7 +250,7 @@ def unlike_values() -> list[object]:
         lambda each: SimpleNamespace(b=each), lambda each: [SimpleNamespace(a=SimpleNamespace(), b=each)],
         lambda each: [SimpleNamespace(a=SimpleNamespace(b=each))],
     ]  # fmt: skip
-    sets = [kind(items) for kind in (set, frozenset) for items in ([], [1, 2], [1, 3], [2, True])]
+    sets = [cls(items) for cls in (set, frozenset) for items in ([], [1, 2], [1, 3], [2, True])]
     return [*LEAVES, *sets, *[wrap(each) for wrap in wraps for each in (1, 1.0, [], {})]]
 
 

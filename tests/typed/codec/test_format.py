@@ -114,7 +114,7 @@ VALUES: list[tuple[object, bytes]] = [
     (1.5j, leaf(8, bytes(14) + b"\xf8\x3f")),
     (Fraction(-1, 16), leaf(9, b"-1 10")),
     (range(10), leaf(10, b"0 a 1")),
-    *[(kind("a"), leaf(code, b"a")) for code, kind in enumerate(PATHS, 11)],
+    *[(cls("a"), leaf(code, b"a")) for code, cls in enumerate(PATHS, 11)],
     *[(getattr(ipaddress, name)(text), leaf(code, text.encode())) for code, (name, text) in enumerate(ADDRESSES.items(), 14)],
     (msgspec.UNSET, leaf(20, b"")),
     (pydantic_core.TzInfo(3600), leaf(21, b"e10")),

@@ -334,26 +334,26 @@ def mutated(dice: Random, samples: Sequence[bytes], start: int) -> bytes:
 def attack(seed: int, inputs: int) -> None:
     dice = Random(seed)
     drawn = Drawn(dice, dice.sample(STYLES, len(STYLES)))
-    kind = drawn.module.Box
-    box, calls, results, rows = kind(), [], [], []
+    cls = drawn.module.Box
+    box, calls, results, rows = cls(), [], [], []
     codec = store_of(box.rows).codec
     bare = BareCodec(codec.forms)
     for _ in range(20):
         values = Arguments(drawn, dice)
         values.leaves = [each for each in values.leaves if type(each) is not int or each.bit_length() < 99]
-        calls.append(kind.put(values.value(), values.object(dice.choice(list(drawn.classes)), values.value)).data)
+        calls.append(cls.put(values.value(), values.object(dice.choice(list(drawn.classes)), values.value)).data)
         box.rows[0] = []
         results.append(call(box, calls[-1]))
         (row := box.items).append(row)
         rows.append(codec.encode_row(row))
-    method, failing = kind.put(None).method, Target.put("fail")
+    method, failing = cls.put(None).method, Target.put("fail")
     raised = [call(Target(), failing.data)]
 
     def restore(recorded: bytes) -> None:
-        restored(kind, snapshot_with(held_by(box)._replace(recorded=recorded))).rows.get(0)
+        restored(cls, snapshot_with(held_by(box)._replace(recorded=recorded))).rows.get(0)
 
     def propose(data: bytes) -> None:
-        fresh = kind()
+        fresh = cls()
         try:
             paxos.Command.decode(type(fresh), data)
         except (paxos.InvalidValue, paxos.VersionRefused):

@@ -87,9 +87,9 @@ def test_compiled_leaves_have_the_bytes_and_the_errors_of_their_model(examples: 
 @pytest.mark.parametrize("codec_for", [RowCodec, lambda classes: classes])
 def test_equal_members_of_two_enums_stay_apart(codec_for: Callable[[ClassCodec], Any]) -> None:
     make: Any = enum.IntEnum
-    kinds = [make(name, [f"M{n}" for n in range(600)]) for name in "AB"]  # more members than a codec caches
-    codec = codec_for(ClassCodec(kinds, {}))
-    for pair in zip(*kinds, strict=True):
+    enums = [make(name, [f"M{n}" for n in range(600)]) for name in "AB"]  # more members than a codec caches
+    codec = codec_for(ClassCodec(enums, {}))
+    for pair in zip(*enums, strict=True):
         assert repr(codec.decode_row(codec.encode_row(pair * 2))) == repr(pair * 2)
 
 
@@ -105,14 +105,14 @@ class Mixed(Slotted):
 
 def test_members_may_have_long_names() -> None:
     make: Any = enum.Enum
-    kind = make("Kind", ["A", "AB", "B", "C" * 127, "C" * 128, "C" * 129])
-    codec = RowCodec(ClassCodec([kind], {}))
-    data = codec.encode_row([*kind])
+    cls = make("Kind", ["A", "AB", "B", "C" * 127, "C" * 128, "C" * 129])
+    codec = RowCodec(ClassCodec([cls], {}))
+    data = codec.encode_row([*cls])
     for _ in range(2):  # the cache is empty at first
         for end in range(len(data)):
             with pytest.raises(Malformed):
                 codec.decode_row(data[:end])
-        assert codec.decode_row(data) == [*kind]
+        assert codec.decode_row(data) == [*cls]
 
 
 def test_the_attributes_of_one_row_do_not_affect_the_next() -> None:

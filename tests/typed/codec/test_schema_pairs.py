@@ -310,9 +310,9 @@ def assert_equal(machines: list[Any], old: Code, new: Code) -> None:
     assert all(each == states[0] for each in states)
 
 
-def violation(machine: Any, kind: type) -> str:
+def violation(machine: Any, cls: type) -> str:
     try:
-        list(check_rows(applied_state(machine), kind))
+        list(check_rows(applied_state(machine), cls))
     except TypeError as error:
         return str(error)
     return ""

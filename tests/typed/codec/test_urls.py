@@ -78,11 +78,11 @@ def test_an_old_pydantic_needs_classes_with_different_schemes(tmp_path: Path) ->
     assert printed(file, "")[0] == pydantic.VERSION
 
 
-@pytest.mark.parametrize("kind", [pydantic.AnyUrl, pydantic.HttpUrl])
-def test_a_url_keeps_its_class(kind: type) -> None:
-    codec, url = ClassCodec([kind], {}), kind("http://a.b/")
+@pytest.mark.parametrize("cls", [pydantic.AnyUrl, pydantic.HttpUrl])
+def test_a_url_keeps_its_class(cls: type) -> None:
+    codec, url = ClassCodec([cls], {}), cls("http://a.b/")
     data = codec.encode_result(url)
-    assert data.endswith(f"{kind.__name__} http://a.b/".encode())
+    assert data.endswith(f"{cls.__name__} http://a.b/".encode())
     assert repr(codec.decode_result(data)) == repr(url)
 
 

@@ -531,12 +531,12 @@ def test_a_corrected_timer_runs_without_a_call(first: type) -> None:
 
 @pytest.mark.parametrize(("code", "group"), [(Unique, ""), (Narrow, "near")])
 def test_a_lone_node_says_at_open_that_its_rows_refuse_the_class(tmp_path: Path, code: type, group: str) -> None:
-    def opened(kind: type, *, cluster: Any = book(1)) -> paxos.SyncNode:  # noqa: B008
-        machines = {"kinds": {"shop": kind}} if group else {"state_machine": kind}
+    def opened(cls: type, *, cluster: Any = book(1)) -> paxos.SyncNode:  # noqa: B008
+        machines = {"kinds": {"shop": cls}} if group else {"state_machine": cls}
         return paxos.SyncNode.open(tmp_path, node_id=1, cluster=cluster, **machines)
 
-    def put(kind: type, key: int, name: str | None) -> Any:
-        with opened(kind) as node:
+    def put(cls: type, key: int, name: str | None) -> Any:
+        with opened(cls) as node:
             shop = node.create_group(group, kind="shop", timeout=DEADLINE) if group else node
             return shop.execute(Old.put(key, name), timeout=DEADLINE)
 

@@ -60,8 +60,8 @@ class Release:
     #: The stored names that the decorators leave out by mistake.
     undeclared: set[str] = field(default_factory=set)
 
-    def literal(self, kind: str, value: Any) -> str:
-        return f"Color.{self.members[value]}" if kind == "Color" and value else repr(value)
+    def literal(self, annotation: str, value: Any) -> str:
+        return f"Color.{self.members[value]}" if annotation == "Color" and value else repr(value)
 
     def decorators(self, stored: str, name: str, names: dict[str, str], retired: list[str]) -> str:
         words = [repr(stored)] if stored != name and stored not in self.undeclared else []
@@ -77,13 +77,13 @@ class Release:
             "Row": f"part: {self.classes['Part'].name}",
             "M": f"{self.table}: paxos.Table[int, {self.classes['Row'].name}]",
         }
-        for stored, kind in self.classes.items():
-            names = {each: own.name for each, own in kind.fields.items()} | (
+        for stored, cls in self.classes.items():
+            names = {each: own.name for each, own in cls.fields.items()} | (
                 {"rows": self.table} if stored == "M" else {}
             )
-            lines += [self.decorators(stored, kind.name, names, kind.retired) + kind.style.format(kind.name)]
+            lines += [self.decorators(stored, cls.name, names, cls.retired) + cls.style.format(cls.name)]
             lines += [f"    {first[stored]}"]
-            for each in sorted(kind.fields.values(), key=lambda each: each.default is not ...):
+            for each in sorted(cls.fields.values(), key=lambda each: each.default is not ...):
                 default = "" if each.default is ... else f" = {self.literal(each.type, each.default)}"
                 lines.append(f"    {each.name}: {each.type}{' | None' if each.is_optional else ''}{default}")
         return "\n".join([*lines, "    @paxos.command", "    def nothing(self) -> None: ..."])
@@ -94,11 +94,11 @@ class Story:
         self.random, self.names = random.Random(seed), (f"n{number}" for number in range(1000))
         classes = {name: Class(name, {}, self.random.choice(STYLES)) for name in ("Part", "Row")}
         classes["M"] = Class("M", {}, "class {}(paxos.Replicated):")
-        for name, kind in classes.items():
+        for name, cls in classes.items():
             for each in VALUES:
                 own = self.new_field(each)
                 own.default = own.default if name == "M" or self.random.random() < 0.5 else ...
-                kind.fields[own.name] = own
+                cls.fields[own.name] = own
         self.release = Release(classes, {each: each for each in VALUES["Color"]})
         self.code = module(self.release.text())
         self.root = self.code["M"]()
@@ -111,8 +111,8 @@ class Story:
     def value(self, each: Field) -> Any:
         return self.random.choice(VALUES[each.type] + ([None] if each.is_optional else []))
 
-    def new_field(self, kind: str) -> Field:
-        each = Field(next(self.names), kind, self.random.random() < 0.4)
+    def new_field(self, annotation: str) -> Field:
+        each = Field(next(self.names), annotation, self.random.random() < 0.4)
         each.default = self.value(each)
         return each
 
@@ -168,30 +168,30 @@ class Story:
     # -- releases
 
     def edit(self, release: Release) -> None:
-        stored, kind = self.random.choice([*release.classes.items()])
-        name, each = self.random.choice([*kind.fields.items()])
+        stored, cls = self.random.choice([*release.classes.items()])
+        name, each = self.random.choice([*cls.fields.items()])
         match self.random.randrange(11):
             case 0:
                 new = self.new_field(self.random.choice([*VALUES]))
-                kind.fields[new.name] = new
+                cls.fields[new.name] = new
             case 1:
                 each.name = next(self.names)
             case 2 if stored != "M":
-                kind.name = next(self.names).upper()
+                cls.name = next(self.names).upper()
             case 3:
                 release.table = next(self.names)
             case 4:
                 release.members[self.random.choice([*release.members])] = next(self.names).upper()
                 release.members = dict(self.random.sample([*release.members.items()], len(release.members)))
-            case 5 if len(kind.fields) > 2 and self.release.classes[stored].fields.get(name, each).default is not ...:
-                kind.retired.append(name)
-                del kind.fields[name]
+            case 5 if len(cls.fields) > 2 and self.release.classes[stored].fields.get(name, each).default is not ...:
+                cls.retired.append(name)
+                del cls.fields[name]
             case 6:
                 each.default = self.value(each)
             case 7:
-                kind.fields = dict(self.random.sample([*kind.fields.items()], len(kind.fields)))
+                cls.fields = dict(self.random.sample([*cls.fields.items()], len(cls.fields)))
             case 8 if stored != "M":
-                kind.style = self.random.choice(STYLES)
+                cls.style = self.random.choice(STYLES)
             case 9 if each.default is not None and None not in self.values_of(stored, name, each.default):
                 each.is_optional = False
             case _:
@@ -200,14 +200,14 @@ class Story:
     def slip(self, release: Release) -> str:
         """Adds a mistake to a release. Returns a pattern for its refusal."""
         while True:
-            stored, kind = self.random.choice([*release.classes.items()])
-            name, each = self.random.choice([*kind.fields.items()])
+            stored, cls = self.random.choice([*release.classes.items()])
+            name, each = self.random.choice([*cls.fields.items()])
             if name not in self.release.classes[stored].fields:
                 continue
             values = self.values_of(stored, name, ...)
             match self.random.randrange(8):
                 case 0:
-                    del kind.fields[name]
+                    del cls.fields[name]
                     return f'retired\\("{name}"\\)'
                 case 1:
                     each.name = next(self.names)
@@ -218,14 +218,14 @@ class Story:
                     each.default = self.value(each)
                     return f"{each.name} is stored as .* and cannot become"
                 case 3:
-                    kind.fields["late"] = Field("late", "int")
+                    cls.fields["late"] = Field("late", "int")
                     return "__init__ runs only" if stored == "M" else r"4 of 4 rows .*\[0\].*late is missing"
                 case 4 if None in values:
                     each.is_optional, each.default = False, VALUES[each.type][0]
                     count = "" if stored == "M" else rf"{values.count(None)} of 4 rows .*\[{values.index(None)}\].*"
                     return rf"{count}({each.name}|\[\d+\]) is None"  # a named tuple has indexes
                 case 5 if stored != "M":
-                    kind.name = next(self.names).upper()
+                    cls.name = next(self.names).upper()
                     release.undeclared.add(stored)
                     return f'^If you have renamed .*stored_as\\("{stored}"\\)'
                 case 6 if each.type == "Color" and values[0]:
@@ -233,16 +233,16 @@ class Story:
                     release.undeclared.add(values[0])
                     return f'needs Color.{values[0]}.*stored_as\\(\\w+="{values[0]}"\\)'
                 case 7 if self.release.classes[stored].retired:
-                    return f'retired\\("{kind.retired.pop(0)}"\\) again'
+                    return f'retired\\("{cls.retired.pop(0)}"\\) again'
 
     def switch(self, release: Release, code: dict[str, Any], move: Any) -> None:
         before = [*held_by(self.root).tables["rows"].encoded()]
         self.root = move(self.root, code["M"])
         assert [*held_by(self.root).tables["rows"].encoded()] == before
         self.release, self.code = release, code
-        for stored, kind in release.classes.items():
+        for stored, cls in release.classes.items():
             for values in self.model[stored].values():
-                values.update({name: each.default for name, each in kind.fields.items() if name not in values})
+                values.update({name: each.default for name, each in cls.fields.items() if name not in values})
         self.check()
 
     def step(self, has_slip: bool) -> str:
@@ -267,7 +267,7 @@ class Story:
         return "passed"
 
     def fits(self, release: Release) -> bool:
-        fields = [(stored, *each) for stored, kind in release.classes.items() for each in kind.fields.items()]
+        fields = [(stored, *each) for stored, cls in release.classes.items() for each in cls.fields.items()]
         return all(each.is_optional or None not in self.values_of(stored, name, ...) for stored, name, each in fields)
 
 

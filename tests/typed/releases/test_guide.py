@@ -49,10 +49,10 @@ class Service:
         while self.placed < goal and not self._task.done():
             await self.cluster.sleep(0.01)
 
-    async def deploy(self, kind: Any) -> None:
+    async def deploy(self, cls: Any) -> None:
         for node in 1, 2, 3:
             await self.some_calls()
-            await (await self.cluster.deploy(node, kind)).wait_ready(timeout=60)
+            await (await self.cluster.deploy(node, cls)).wait_ready(timeout=60)
         await self.some_calls()
 
     async def end(self) -> Any:
@@ -136,8 +136,8 @@ def test_a_restored_group_asks_for_the_release_that_fills_its_new_table() -> Non
         await cluster.execute(old.place(1, "ada", 5))
         await cluster.node(1).admin.checkpoint()
         with newest_checkpoint(cluster, 1, "") as source:
-            for kind in first["Shop"], last:
-                await (await cluster.deploy(1, kind)).wait_ready(timeout=60)
+            for cls in first["Shop"], last:
+                await (await cluster.deploy(1, cls)).wait_ready(timeout=60)
             async with await cluster.connect() as client:
                 made = await GroupRestore(partial(call, client), source, "back").run(last)
                 assert "not show orders, and no command has filled Order.cents, orders_by_code" in str(made.warning)

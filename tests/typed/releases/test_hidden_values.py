@@ -154,8 +154,8 @@ def test_a_rollback_needs_a_default_for_the_rows_without_the_field(style: str) -
         upgraded(root, first)
     with pytest.raises(paxos.VersionRefused, match=r"M\.t\[1\].*b is missing"):
         moved(root, first).t[1]
-    for kind in second, releases(machine_text(f"{style}\n    a: int; b: int = 19", body))[0]:
-        root = moved(root, kind)
+    for cls in second, releases(machine_text(f"{style}\n    a: int; b: int = 19", body))[0]:
+        root = moved(root, cls)
         assert [each.b for each in root.t.values()] == [2, 9]
 
 

@@ -43,18 +43,18 @@ class Both:
 
     def __init__(self, classes: str, body: str, room: int = 1 << 20) -> None:
         self.code, self.room = modules(SOURCE.format(classes=classes, body=body)), room
-        self.kinds = [each["M"] for each in self.code]
-        self.roots = [kind() for kind in self.kinds]
+        self.classes = [each["M"] for each in self.code]
+        self.roots = [cls() for cls in self.classes]
         for root in self.roots:
             join_node(root)
         self.applied = applied_state(self.roots[NEW])
         self.apply_write_set(self.lead(OLD))
         for root in self.roots:
-            record_class(root, self.kinds[NEW])
+            record_class(root, self.classes[NEW])
             applied_state(root).show_in(root)
 
     def lead(self, side: int) -> Tentative:
-        leader = Tentative(self.roots[side], self.kinds[side], Context(), pytest.fail, checksum="first")
+        leader = Tentative(self.roots[side], self.classes[side], Context(), pytest.fail, checksum="first")
         TRANSACTIONS[id(leader.machine)].least_room = self.room
         return leader
 
@@ -65,7 +65,7 @@ class Both:
         assert self.applied.checksum() == leader.journal.checksum()
 
     def call(self, code: str, given: str = "None", caller: int = OLD) -> Any:
-        return self.kinds[caller].do(code, eval(given, self.code[caller]))
+        return self.classes[caller].do(code, eval(given, self.code[caller]))
 
     def do(self, side: int, *arguments: Any) -> None:
         leader, call = self.lead(side), self.call(*arguments)
@@ -81,7 +81,7 @@ class Both:
         assert self.applied.checksum() == before
 
     def ask(self, side: int, code: str) -> str:
-        query = self.kinds[side].ask(code)
+        query = self.classes[side].ask(code)
         return str(query.method.result(self.roots[side].read(query.data)))
 
 
@@ -150,7 +150,7 @@ def test_a_key_with_an_unknown_member_refuses_only_its_readers() -> None:
         both.refuses("no member 'Y'", OLD, f"list({read})")
     assert both.ask(OLD, "len(list(self.t.values())), C.X in self.t") == "(2, True)"
     with pytest.raises(TypeError, match=r"M\.t\['C\.Y'\] has a key"):
-        list(check_rows(both.applied, both.kinds[OLD]))
+        list(check_rows(both.applied, both.classes[OLD]))
 
 
 @pytest.mark.parametrize(
@@ -189,21 +189,21 @@ def test_both_classes_see_the_same_attributes() -> None:
         both.do(side, code)
         assert both.ask(OLD, "self.fee") == both.ask(NEW, "self.fee") == fee
     assert both.ask(NEW, "self.tax") == "7"
-    for kind, checksum in zip(both.kinds, ("first", ""), strict=True):
-        assert extended_layout(both.applied.pinned(), kind, checksum) is None
+    for cls, checksum in zip(both.classes, ("first", ""), strict=True):
+        assert extended_layout(both.applied.pinned(), cls, checksum) is None
 
 
 def test_a_class_writes_nothing_before_the_layout_has_it() -> None:
     both, other = Both("", "a: int = 0"), Both("", "b: int = 0")
     with pytest.raises(TypeError, match="has not recorded"):
-        Tentative(both.roots[OLD], other.kinds[OLD], Context(), print)
+        Tentative(both.roots[OLD], other.classes[OLD], Context(), print)
 
 
 def test_the_check_has_pages_and_sees_what_is_written_meanwhile() -> None:
     both = Both("", "t: paxos.Table[int, int« | None→»]")
     both.do(OLD, "self.t.update(dict.fromkeys(range(3000), 1))")
-    assert len([*check_rows(both.applied, both.kinds[OLD])]) <= 1
-    pages = check_rows(both.applied, both.kinds[NEW])
+    assert len([*check_rows(both.applied, both.classes[OLD])]) <= 1
+    pages = check_rows(both.applied, both.classes[NEW])
     assert len([*itertools.islice(pages, 3)]) == 3
     both.do(OLD, "self.t[0] = None; del self.t[1]")
     with pytest.raises(TypeError, match=r"1 of 2,999 rows .*M\.t\[0\] is None"):
@@ -216,7 +216,7 @@ def test_the_check_survives_the_code_of_a_row(error: str) -> None:
     both = Both(classes, "t: paxos.Table[int, frozenset[A]« | None→»]")
     both.do(OLD, "self.t[0] = frozenset([A()])")
     with pytest.raises(TypeError, match=error):
-        list(check_rows(both.applied, both.kinds[NEW]))
+        list(check_rows(both.applied, both.classes[NEW]))
 
 
 def test_a_scan_of_an_index_skips_no_row_that_it_cannot_sort() -> None:
@@ -399,14 +399,14 @@ RETURNS = """t: paxos.Table[int, Order]; a: Order | None = None
 @pytest.mark.parametrize("style", FROZEN[:-1])
 def test_a_new_caller_gets_no_default_for_a_hidden_value(style: str, place: str) -> None:
     def get(caller: int, code: str) -> Any:
-        query = both.kinds[caller].get(code)
+        query = both.classes[caller].get(code)
         return query.method.result(both.roots[OLD].read(query.data))
 
     both, stored = Both(ORDER.format(style), RETURNS), place.replace(".values()", "[0]")
     both.do(NEW, f"{stored} = Order(total=1, net=4)")
     with pytest.raises(paxos.VersionRefused, match=r"Order\.net"):
         get(NEW, place)
-    call = both.kinds[NEW].take(stored)
+    call = both.classes[NEW].take(stored)
     with pytest.raises(paxos.Applied, match=r"Order\.net"):
         call.method.result(*both.lead(OLD).run([call.data]))
     assert get(OLD, stored) == both.code[OLD]["Order"](total=1)

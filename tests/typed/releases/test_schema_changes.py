@@ -226,8 +226,8 @@ def test_an_upgrade_takes_nothing_from_init() -> None:
 @pytest.mark.parametrize("new", [*MUTABLE, FROZEN[-1]])
 def test_the_style_and_the_order_of_a_class_are_free(old: str, new: str) -> None:
     classes = f"«{old}→{new}»\n    «a: int; b: str; c: int = 0→b: str; a: int; d: int = 4; c: int = 0»"
-    machine, kind = pair(classes, "t: paxos.Table[int, Order]", "self.t[0] = Order(a=1, b='x', c=3)")
-    upgraded(machine, kind).run(
+    machine, cls = pair(classes, "t: paxos.Table[int, Order]", "self.t[0] = Order(a=1, b='x', c=3)")
+    upgraded(machine, cls).run(
         "same = Order(a=1, b='x', c=3); assert (self.t[0], repr(self.t[0])) == (same, repr(same))"
     )
 

@@ -70,17 +70,17 @@ def test_both_callers_work_with_both_releases(old: str, new: str) -> None:
         nonlocal count
         client = await cluster.connect()
         for code in callers:
-            kind, row = code["M"], code["ROW"]
-            assert await client.execute(kind.put(row), key="once") == [row]
-            async with client.events(machine=kind) as events:
-                rows = await client.execute(kind.put(row))
+            cls, row = code["M"], code["ROW"]
+            assert await client.execute(cls.put(row), key="once") == [row]
+            async with client.events(machine=cls) as events:
+                rows = await client.execute(cls.put(row))
                 assert (await anext(events)).value == row
             count += 1
             assert rows == [row] * count
             if old == new:
                 assert getattr(rows[0], "model_fields_set", None) == getattr(row, "model_fields_set", None)
             with pytest.raises(code["Error"]):
-                await client.execute(kind.put(row, is_late=True))
+                await client.execute(cls.put(row, is_late=True))
         await client.close()
 
     async def story() -> None:

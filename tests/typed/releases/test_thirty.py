@@ -54,8 +54,8 @@ def answers(program: Any, steps: list[str], call: Callable[..., object]) -> Iter
         except Exception as error:
             yield f"{step} raises {error!r}: {error}, {vars(error)}"
         else:
-            for kind, content in ((Iterator, list), (KeysView, list), (types.MappingProxyType, dict)):
-                result = (kind, content(result)) if isinstance(result, kind) else result
+            for cls, content in ((Iterator, list), (KeysView, list), (types.MappingProxyType, dict)):
+                result = (cls, content(result)) if isinstance(result, cls) else result
             yield f"{step} returns {result!r}"
 
 

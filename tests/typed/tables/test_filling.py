@@ -56,9 +56,9 @@ class Group:
         self.lead(first)
         self.do(code)
 
-    def lead(self, kind: Any) -> None:
-        checksum = getattr(kind, "__module__", "")
-        self.kind, self.tentative = kind, Tentative(self.root, kind, Context(), lambda *_: None, checksum=checksum)
+    def lead(self, cls: Any) -> None:
+        checksum = getattr(cls, "__module__", "")
+        self.cls, self.tentative = cls, Tentative(self.root, cls, Context(), lambda *_: None, checksum=checksum)
 
     def apply_write_set(self) -> bytes:
         self.applied.apply_changes(changes := self.tentative.journal.take(), max)
@@ -66,7 +66,7 @@ class Group:
         return changes
 
     def do(self, code: str) -> None:
-        (outcome,) = self.tentative.run([(call := self.kind.do(code)).data])
+        (outcome,) = self.tentative.run([(call := self.cls.do(code)).data])
         self.apply_write_set()
         call.method.result(outcome)
 
@@ -74,32 +74,32 @@ class Group:
         if layout is not None:
             self.tentative.lay_out(layout)
             self.apply_write_set()
-            self.lead(self.kind if self.kind and self.state_of(self.kind).is_complete else None)
+            self.lead(self.cls if self.cls and self.state_of(self.cls).is_complete else None)
 
-    def record(self, kind: Any) -> None:
-        self.lay_out(extended_layout(self.applied.pinned(), kind, kind.__module__))
+    def record(self, cls: Any) -> None:
+        self.lay_out(extended_layout(self.applied.pinned(), cls, cls.__module__))
 
-    def forget(self, kind: Any) -> None:
+    def forget(self, cls: Any) -> None:
         state = self.applied.pinned()
-        self.lay_out(state.with_classes(state.classes.keys() - {kind.__module__}).layout())
+        self.lay_out(state.with_classes(state.classes.keys() - {cls.__module__}).layout())
 
-    def fill(self, kind: Any) -> Any:
-        self.record(kind)
+    def fill(self, cls: Any) -> Any:
+        self.record(cls)
         while self.applied.has_backfills:
             self.tentative.do_backfill_page()
             self.apply_write_set()
-        return self.state_of(kind)
+        return self.state_of(cls)
 
     def restart(self) -> None:
         self.applied.snapshot(file := io.BytesIO())()
         self.applied.restore(io.BytesIO(file.getvalue()))
-        self.lead(self.kind)
+        self.lead(self.cls)
 
-    def state_of(self, kind: Any) -> Any:
-        return self.applied.index_state(kind.__module__)
+    def state_of(self, cls: Any) -> Any:
+        return self.applied.index_state(cls.__module__)
 
-    def view(self, kind: Any) -> Any:
-        show(view := kind(), self.applied.pinned())
+    def view(self, cls: Any) -> Any:
+        show(view := cls(), self.applied.pinned())
         return view
 
 
@@ -190,26 +190,26 @@ def check_sorts(view: Any, indexes: dict[str, str]) -> None:
 
 
 def take_step(rng: random.Random, group: Group, seen: collections.Counter[str]) -> None:
-    kind, eligible = rng.choice([*classes()]), [each for each in classes() if group.state_of(each).is_complete]
+    cls, eligible = rng.choice([*classes()]), [each for each in classes() if group.state_of(each).is_complete]
     (verb,) = rng.choices(["record", "forget", "lead", "restart", "page", "call"], [2, 2, 4, 1, 6, 14])
     if verb in ("record", "forget"):
-        getattr(group, verb)(kind)
+        getattr(group, verb)(cls)
         return
     if verb == "lead":
         group.lead(rng.choice([None, *eligible, *eligible]))
         assert group.apply_write_set() == b"", "a new leader changes nothing"
-        if group.kind is not None and rng.random() < 0.4:
+        if group.cls is not None and rng.random() < 0.4:
             TRANSACTIONS[id(group.tentative.machine)].least_room = -1  # as in a long transaction
     elif verb == "restart":
         group.restart()
-    elif verb == "page" or group.kind is None:
+    elif verb == "page" or group.cls is None:
         group.tentative.do_backfill_page()
         group.apply_write_set()
     else:
         if rng.random() < 0.2:
             group.tentative.do_backfill_page()
         try:
-            group.do("\n".join(statement(rng, classes()[group.kind][0]) for _ in range(rng.randint(1, 3))))
+            group.do("\n".join(statement(rng, classes()[group.cls][0]) for _ in range(rng.randint(1, 3))))
             seen["write while filling" if group.applied.has_backfills else "write"] += 1
         except paxos.PaxosError as error:
             expected = "KeyError", "but must be", "NaN", "time zone", "is unique"
@@ -229,10 +229,10 @@ def test_leaders_take_turns_and_each_index_equals_a_fresh_one(seeds: range, monk
             take_step(rng, group, seen)
             state = group.applied.pinned()
             assert content(state) == content(state.with_classes([]).with_indexes(state.classes)), (seed, step)
-            found = group.state_of(kind := rng.choice([*classes()]))
+            found = group.state_of(cls := rng.choice([*classes()]))
             seen["refusal"] += found.is_refused
             if found.is_complete:
-                check_sorts(group.view(kind), classes()[kind][1])
+                check_sorts(group.view(cls), classes()[cls][1])
     assert all(seen[each] for each in ("write", "write while filling", "DuplicateKey", "VersionRefused", "refusal")), (
         seen
     )

@@ -80,8 +80,8 @@ def restore_with(recorded: object) -> Any:
 @pytest.mark.parametrize("name", DEFAULTS)
 def test_forged_defaults_are_refused(name: str) -> None:
     forms, why = (recorded := schema()).forms, "default of a field contains itself, or too many"
-    for kind, default in DEFAULTS[name].items():
-        forms[kind] = Form("", dict.fromkeys(forms[kind].fields, default))
+    for class_name, default in DEFAULTS[name].items():
+        forms[class_name] = Form("", dict.fromkeys(forms[class_name].fields, default))
     with pytest.raises(ValueError, match=why):
         restore_with(recorded).rows[1]
     recorded.names["Order"].traits.append("frozen")  # now the restore reads the rows itself

@@ -200,7 +200,7 @@ def test_each_index_equals_a_sort_of_its_table(seeds: range) -> None:
                 leader.lead(Real)
             if rng.random() < 0.03:
                 leader.lead(rng.choice([Bare, Other]))
-                if leader.kind is Other:
+                if leader.cls is Other:
                     assert len(leader.tentative.machine.by_code) == len(model.rows), seed
                 leader.lead(Real)
             for name in INDEXES:

@@ -197,8 +197,8 @@ def source(**parts: str) -> str:
     )
 
 
-def filled(kind: Any, names: Any) -> Any:
-    machine = kind()
+def filled(cls: Any, names: Any) -> Any:
+    machine = cls()
     for number, name in enumerate(names):
         machine.add(number, name)
     return machine
@@ -227,8 +227,8 @@ def test_a_wrong_declaration_is_refused_at_once(parts: dict[str, str], error: st
 
 
 def test_a_checked_type_of_pydantic_is_a_key() -> None:
-    kind, _ = releases(source(style="class Order(pydantic.BaseModel):", fields="name: pydantic.AwareDatetime | None"))
-    assert [*filled(kind, [NOON, None]).by_name] == [NOON]
+    cls, _ = releases(source(style="class Order(pydantic.BaseModel):", fields="name: pydantic.AwareDatetime | None"))
+    assert [*filled(cls, [NOON, None]).by_name] == [NOON]
 
 
 def test_no_key_follows_the_largest_one() -> None:
@@ -263,9 +263,9 @@ def test_an_index_follows_the_values_of_members_in_an_int_field() -> None:
 
 @pytest.mark.parametrize("body", ["name = property(len)", "name = functools.partialmethod(len)"])
 def test_a_subclass_must_store_the_field(body: str) -> None:
-    kind, _ = releases(source(fields=f"name: str\nclass Gift(Order):\n    {body}"))
+    cls, _ = releases(source(fields=f"name: str\nclass Gift(Order):\n    {body}"))
     with pytest.raises(TypeError, match=r"Gift\.name, which is not stored"):
-        kind()
+        cls()
 
 
 def test_subclasses_of_index_and_dict_keep_rows_unique() -> None:

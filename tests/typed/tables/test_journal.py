@@ -168,8 +168,8 @@ def test_the_applied_state_equals_a_plain_object(seeds: range) -> None:
                 assert [*map(Shop.act().method.result, events)] == [event for _, event in emitted], seed
             if not waiting and rng.random() < 0.2:
                 assert leader.lead(Shop) == b"", seed
-                for kind in rng.choice([Bare, Grown]), Shop:
-                    follower.apply_changes(leader.lead(kind), print)
+                for cls in rng.choice([Bare, Grown]), Shop:
+                    follower.apply_changes(leader.lead(cls), print)
 
 
 @pytest.mark.parametrize("seed", range(3))

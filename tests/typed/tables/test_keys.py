@@ -57,8 +57,8 @@ ORDERS = [
 
 @pytest.mark.parametrize(("hint", "ordered"), ORDERS)
 def test_keys_keep_their_order_alone_and_as_parts(hint: Any, ordered: list[Any]) -> None:
-    for kind, keys in (hint, ordered), (tuple[hint, hint], [*itertools.product(ordered, ordered)]):
-        machine, restored = keyed(kind), keyed(kind)
+    for annotation, keys in (hint, ordered), (tuple[hint, hint], [*itertools.product(ordered, ordered)]):
+        machine, restored = keyed(annotation), keyed(annotation)
         with decimal.localcontext(prec=1, Emax=1, capitals=0, clamp=1, traps=[*decimal.getcontext().traps]):
             machine.rows.update((key, 0) for key in reversed(keys))
             machine.snapshot(stream := io.BytesIO())

@@ -110,7 +110,7 @@ def plant_violation(shop: Shop, key: int) -> None:
 # -- outcomes
 
 STEPS = {
-    "put": lambda shop, hand, key, n: shop.rows.update({key: KINDS[n % len(KINDS)](size=n % 2, parts=[])}),
+    "put": lambda shop, hand, key, n: shop.rows.update({key: ROW_TYPES[n % len(ROW_TYPES)](size=n % 2, parts=[])}),
     "delete": lambda shop, hand, key, n: shop.rows.__delitem__(key),
     "move": lambda shop, hand, key, n: shop.rows.update({n % 4: shop.rows.pop(key)}),
     "text": lambda shop, hand, key, n: shop.texts.update({key: str(n) if n % 4 else n}),
@@ -127,7 +127,7 @@ STEPS = {
     "scan": lambda shop, hand, key, n: [(row.size, len(row.parts)) for row in shop.rows.values()],
     "shift": lambda shop, hand, key, n: [shop.rows.update({at + 1: Row(at)}) for at in shop.rows.keys(stop=3)],
 }
-KINDS = Row, Frozen, Model, Packed, Pair, Plain
+ROW_TYPES = Row, Frozen, Model, Packed, Pair, Plain
 #: The ways in which code can keep a row or a part of it, to change it later.
 HANDLES = (
     lambda row: functools.partial(object.__setattr__, row, "size"),
@@ -286,8 +286,8 @@ def share_of_table(shop: Shop, action: Any) -> float:
         tracemalloc.stop()
 
 
-@pytest.mark.parametrize("kind", [Frozen, *long_cases(Row, Model, Packed, Pair, Plain)])
-def test_memory_follows_what_a_command_holds(kind: Any) -> None:
+@pytest.mark.parametrize("cls", [Frozen, *long_cases(Row, Model, Packed, Pair, Plain)])
+def test_memory_follows_what_a_command_holds(cls: Any) -> None:
     def read() -> int:
         return sum(row.size for row in shop.rows.values())
 
@@ -295,7 +295,7 @@ def test_memory_follows_what_a_command_holds(kind: Any) -> None:
         for row in shop.rows.values():
             row.parts.append(1)
 
-    (shop := shop_with(SOON)).rows.update((key, kind(size=1, parts=["x" * 100])) for key in range(COUNT))
+    (shop := shop_with(SOON)).rows.update((key, cls(size=1, parts=["x" * 100])) for key in range(COUNT))
     assert share_of_table(shop, read) < 0.2
     assert share_of_table(shop, lambda: call(shop.look, read)) < 0.2
     assert share_of_table(shop, lambda: call(shop.do, change)) < 2

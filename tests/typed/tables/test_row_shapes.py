@@ -62,7 +62,7 @@ STYLES = {
 
 @pytest.mark.parametrize("style", STYLES)
 def test_a_changed_row_must_fit(style: str) -> None:
-    shop = shop_of(kind := STYLES[style](), row := kind(price=1.5, tags=[]))
+    shop = shop_of(cls := STYLES[style](), row := cls(price=1.5, tags=[]))
     put, drop = (setattr, delattr) if style == "msgspec" else (object.__setattr__, object.__delattr__)
     refuses(shop, lambda rows: put(rows[3], "price", "1"), ".price is the str '1', but must be float")
     refuses(shop, lambda rows: rows[3].tags.append(None), ".tags[0] is None, but must be str")
@@ -223,8 +223,8 @@ def model_with(hint: Any, body: dict[str, Any]) -> Any:
     ],
 )
 def test_what_pydantic_has_validated_fits(hint: Any, given: Any, body: dict[str, Any]) -> None:
-    row = (kind := model_with(hint, body))(more=1, **{} if given is ... else {"x": given})
-    assert shop_of(kind, row).rows[3] == row
+    row = (cls := model_with(hint, body))(more=1, **{} if given is ... else {"x": given})
+    assert shop_of(cls, row).rows[3] == row
 
 
 @pytest.mark.parametrize(
@@ -243,14 +243,14 @@ def test_what_pydantic_has_validated_fits(hint: Any, given: Any, body: dict[str,
     ],
 )
 def test_other_fields_of_models_are_checked(hint: Any, good: Any, bad: Any, body: dict[str, Any]) -> None:
-    shop = shop_of(kind := model_with(hint, body), kind(x=good))
+    shop = shop_of(cls := model_with(hint, body), cls(x=good))
     refuses(shop, lambda rows: setattr(rows[3], "x", bad), ".x")
 
 
 def test_the_check_runs_no_validator() -> None:
     calls: list[int] = []
-    kind = model_with(Annotated[int, pydantic.BeforeValidator(lambda value: calls.append(value) or value)], {})
-    shop_of(kind, kind(x=1)).do(lambda rows: setattr(rows[3], "x", 2))
+    cls = model_with(Annotated[int, pydantic.BeforeValidator(lambda value: calls.append(value) or value)], {})
+    shop_of(cls, cls(x=1)).do(lambda rows: setattr(rows[3], "x", 2))
     assert calls == [1]
 
 

@@ -170,12 +170,12 @@ KEYS = [
 ]
 
 
-@pytest.mark.parametrize(("kind", "keys"), KEYS, ids=[str(kind) for kind, _ in KEYS])
+@pytest.mark.parametrize(("annotation", "keys"), KEYS, ids=[str(annotation) for annotation, _ in KEYS])
 @settings(max_examples=12)
 @given(st.data())
-def test_keys_come_back_in_the_order_of_python(kind: Any, keys: Any, data: Any) -> None:
+def test_keys_come_back_in_the_order_of_python(annotation: Any, keys: Any, data: Any) -> None:
     first, second, *rest = data.draw(st.lists(keys, min_size=12, max_size=12))
-    table, ordered = keyed(kind)().rows, sorted({first, *rest})
+    table, ordered = keyed(annotation)().rows, sorted({first, *rest})
     table.update((key, ordered.index(key)) for key in (first, *rest))
     assert [*table] == ordered == [*reversed(table)][::-1]
     tests = {"start": lambda key: first <= key, "stop": lambda key: key < second}
@@ -210,7 +210,7 @@ def test_equal_keys_name_one_row() -> None:
 
 
 @pytest.mark.parametrize(
-    ("kind", "good", "bad"),
+    ("annotation", "good", "bad"),
     [
         (int, 1, True),
         (int, 1, 1.0),
@@ -230,8 +230,8 @@ def test_equal_keys_name_one_row() -> None:
         (tuple[int, datetime], (1, datetime(2030, 1, 1)), (2, datetime(2030, 1, 1, tzinfo=UTC))),
     ],
 )
-def test_a_wrong_key_is_an_error_and_no_missing_row(kind: Any, good: Any, bad: Any) -> None:
-    table = keyed(kind)().rows
+def test_a_wrong_key_is_an_error_and_no_missing_row(annotation: Any, good: Any, bad: Any) -> None:
+    table = keyed(annotation)().rows
     table[good] = 0
     for use in table.get, table.__contains__, table.__delitem__, table.setdefault:
         with pytest.raises((TypeError, ValueError), match=r"the keys of Mine\.rows are `"):

@@ -69,9 +69,9 @@ def test_a_command_that_raises_is_undone(case: tuple[str, ...]) -> None:
 MUTABLE = [
     *[(each, "", "([],)") for each in ("Any", "object", "tuple", "tuple[Any, ...]", "Sequence[int]", "Final")],
     *[
-        (hint, "import array, random, types", f"{kind}({argument})")
-        for kind, argument in [("random.Random", 1), ("array.array", "'b'"), ("bytearray", ""), ("types.SimpleNamespace", "")]
-        for hint in (kind, "Any")
+        (hint, "import array, random, types", f"{name}({argument})")
+        for name, argument in [("random.Random", 1), ("array.array", "'b'"), ("bytearray", ""), ("types.SimpleNamespace", "")]
+        for hint in (name, "Any")
     ],
     ("Order", "class Order(TypedDict): a: int", "Order(a=1)"),
     ("Order", "class Order(str): ...", "Order()"),

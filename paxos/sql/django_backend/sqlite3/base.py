@@ -62,10 +62,10 @@ class DatabaseCreation(creation.DatabaseCreation):
 class ErrorWrapper(DatabaseErrorWrapper):
     """Marks the connection as failed after an error of its node. Ordinary SQL errors do not mark it."""
 
-    def __exit__(self, kind: Any, error: Any, traceback: Any) -> None:
+    def __exit__(self, error_type: Any, error: Any, traceback: Any) -> None:
         if isinstance(error, NotCommitted | MayBeCommitted | Unavailable):
             self.wrapper.failed_connection = self.wrapper.connection
-        super().__exit__(kind, error, traceback)
+        super().__exit__(error_type, error, traceback)
 
 
 class DatabaseWrapper(base.DatabaseWrapper):
