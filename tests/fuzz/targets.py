@@ -121,7 +121,7 @@ TARGETS = {
     ),
     "arguments": Target(
         "typed", (*VALUES, *CALLS), app_seeds.arguments, 4096,
-        ("typed/codec/containers.py:_scalar", "return kind.__new__(subclass, value)", "return value * (1 << 25)"),
+        ("typed/codec/containers.py:_scalar", "return cls.__new__(subclass, value)", "return value * (1 << 25)"),
         large=app_seeds.large_arguments, nightly=True,
     ),
     "backups": Target(
