@@ -28,7 +28,7 @@ from copy_tree import copy_tree
 TOP = Path(__file__).resolve().parent.parent
 TREE = TOP / "build" / "coverage"
 
-CORE = ["acceptor", "proposer", "learner", "election", "core", "replica", "formation", "codec"]
+CORE = ["acceptor", "proposer", "learner", "election", "core", "replica", "bootstrap", "codec"]
 CORE += ["log_format", "recovery", "log_writer", "segment_pool", "segments"]
 BESIDE = ["effects", "chosen_cache", "round"]
 

@@ -81,7 +81,7 @@ class Fleet:
             await paxos.connect([self.serves[n] for n in nodes], timeout=DEADLINE)
         )
 
-    async def form(self, size: int, replicas: int | None) -> None:
+    async def bootstrap(self, size: int, replicas: int | None) -> None:
         await self.start(size)
         self.client = await self._connect(1, 2, 3)
         if replicas:
@@ -182,7 +182,7 @@ def test_nine_nodes_against_three(report: Report, tmp_path: Path, steps: int, ti
         async with contextlib.AsyncExitStack() as stack:
             fleets = {size: Fleet(tmp_path / str(size), stack) for size in windows}
             for size, fleet in fleets.items():
-                await fleet.form(size, 3 if size > 3 else None)
+                await fleet.bootstrap(size, 3 if size > 3 else None)
                 async with fleet.load(steps, 1):
                     await asyncio.sleep(0.1 if tiny else 2)
             for size in [*fleets] * (1 if tiny else 3):
@@ -212,7 +212,7 @@ def test_growing_from_three_to_nine(report: Report, tmp_path: Path, steps: int, 
     async def main() -> None:
         async with contextlib.AsyncExitStack() as stack:
             fleet = Fleet(tmp_path / "nodes", stack)
-            await fleet.form(3, 3 if order == "replicas_first" else None)
+            await fleet.bootstrap(3, 3 if order == "replicas_first" else None)
             await fleet.checkpoints_mb()
             empty = statistics.median(fleet.memory_mb())
             for start in range(0, 1000 if tiny else 20_000, 1000):
@@ -250,7 +250,7 @@ def test_moving_all_copies(report: Report, tmp_path: Path, steps: int, tiny: boo
     async def main() -> None:
         async with contextlib.AsyncExitStack() as stack:
             fleet = Fleet(tmp_path / "nodes", stack)
-            await fleet.form(6, 3)
+            await fleet.bootstrap(6, 3)
             group = await fleet.client.create_group("busy", kind="tenant", voters=[1, 2, 3], timeout=DEADLINE)
             fleet.groups, moves = [group], []
             for start in range(0, 1000 if tiny else 100_000, 1000):

@@ -33,7 +33,7 @@ from pydantic import BaseModel, Field
 import paxos
 from paxos.recipes import Effect, Outbox, run_outbox
 
-# With the addresses of real machines, form the cluster once, by hand: see `paxos init --help`.
+# With the addresses of real machines, bootstrap the cluster once, by hand: see `paxos init --help`.
 CLUSTER = {1: "127.0.0.1:27171", 2: "127.0.0.1:27172", 3: "127.0.0.1:27173"}
 KEEP_ALIVE = float(os.environ.get("KEEP_ALIVE", "10"))  # seconds
 node: paxos.Client  # how a worker uses the node of its machine

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from wsgiref.types import StartResponse, WSGIEnvironment
 
 ME = int(os.environ.get("ME", 1))
-# With the addresses of real machines, form the cluster once, by hand: see `paxos init --help`.
+# With the addresses of real machines, bootstrap the cluster once, by hand: see `paxos init --help`.
 CLUSTER = {1: "127.0.0.1:27174", 2: "127.0.0.1:27175", 3: "127.0.0.1:27176"}
 SERVE = f"unix:{os.getcwd()}/wsgi-{ME}.sock"
 node: paxos.SyncNode  # in the first process

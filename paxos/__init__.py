@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from paxos.machine.calls import Command, Outcome
     from paxos.machine.context import Context
     from paxos.machine.statemachine import Consistency, SnapshotReader, SnapshotWriter, StateMachine
-    from paxos.node.founding import init
+    from paxos.node.bootstrap import init
     from paxos.node.release import __version__ as __version__
     from paxos.status import BackupInfo, GroupInfo, Leader, NodeStatus, UnusedData
     from paxos.typed.codec.stored_names import retired, stored_as
@@ -165,7 +165,7 @@ _MODULES = {
     "typed.tables.index": ("Index",),
     "typed.tables.table": ("Table",),
     "group.members.member_table": ("Member", "Members"),
-    "node.founding": ("init",),
+    "node.bootstrap": ("init",),
     "status": ("BackupInfo", "GroupInfo", "Leader", "NodeStatus", "UnusedData"),
 }
 

@@ -339,9 +339,9 @@ class Options:
     join: str | None = None
     """``HOST:PORT`` of any member. If this node is not a member yet, it asks at this address to be added. ``cluster`` then needs
     only the node itself. The node needs the ``tls`` or ``secret`` of the cluster; without TLS, the members need ``insecure``. A
-    node with this option never forms a cluster. Members skip the request. See ``paxos help members``."""
+    node with this option never bootstraps a cluster. Members skip the request. See ``paxos help members``."""
     auto_init: bool | None = None
-    """Whether empty nodes form a cluster without ``paxos init``. They would also form a new one after their disks are lost, so
+    """Whether empty nodes bootstrap a cluster without ``paxos init``. They would also do so after their disks are lost, so
     this is for throwaway clusters. Default: only if all addresses in ``cluster`` and ``bind`` are loopback. Set it to False if
     the addresses are tunnels. With other addresses, True raises the alarm ``insecure``. All initial nodes need the same value."""
     tls: str | os.PathLike[str] | None = None
@@ -569,12 +569,12 @@ def all_loopback(cluster: Mapping[int, str], bind: str | None) -> bool:
     return all(reachable_from(parse_address(at)[0]) == "this machine" for at in (*cluster.values(), bind) if at)
 
 
-def doubts(node_id: int, book: Mapping[int, tuple[str, int]], listening: str, formed: bool) -> list[str]:
+def doubts(node_id: int, book: Mapping[int, tuple[str, int]], listening: str, bootstrapped: bool) -> list[str]:
     """Returns warnings about a cluster that may not work, or not be as safe as it could be.
 
     :param book: the hosts and ports in ``cluster=``.
     :param listening: the IP address on which the node listens.
-    :param formed: whether the node already belongs to a cluster, so that ``cluster=`` no longer decides its members.
+    :param bootstrapped: whether the node already belongs to a cluster, so that ``cluster=`` no longer decides its members.
     """
     said = []
     reach = {node: reachable_from(host) for node, (host, _) in book.items()}
@@ -595,11 +595,11 @@ def doubts(node_id: int, book: Mapping[int, tuple[str, int]], listening: str, fo
             f"this node listens only on {listening}, so other machines cannot connect to it. To listen on all addresses, "
             f"use bind=0.0.0.0:{book[node_id][1]}"
         )
-    if formed or not far:  # a cluster on one machine is a test
+    if bootstrapped or not far:  # a cluster on one machine is a test
         return said
     if len(book) == 1:
         said.append(
-            "cluster= names only this node, so init would form a cluster of its own. If its disk fails, all data is lost. For "
+            "cluster= names only this node, so init would bootstrap a cluster of its own. If its disk fails, all data is lost. For "
             "a larger cluster, name the same nodes on each of them, and start with empty data directories"
         )
     elif len(book) in (2, 4):  # a larger cluster has its nodes for capacity, often in three equal zones

@@ -141,7 +141,7 @@ IF_NO_MEMBER = (
 
 
 def no_cluster_advice(knows_cluster: bool) -> str:
-    """Returns the advice of a node that has not formed or joined a cluster, for its log, its status and its errors."""
+    """Returns the advice of a node that belongs to no cluster, for its log, its status and its errors."""
     if knows_cluster:
         return (
             "Its cluster exists. If another process has its id, stop this one. Otherwise start the members. If they run, restart "

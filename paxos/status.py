@@ -11,7 +11,7 @@ __all__ = ["BackupInfo", "GroupInfo", "Leader", "NodeStatus"]
 class Leader:
     """A leader, and the version of its leadership.
 
-    ``version`` counts how often a leader has taken over since the cluster was formed. It is the same number on all
+    ``version`` counts how often a leader has taken over since the cluster was bootstrapped. It is the same number on all
     nodes and is never used twice. So it can serve as a fencing token: a service that has seen a higher version refuses
     requests with a lower one.
     """
@@ -77,12 +77,12 @@ class NodeStatus:
     lease: float
     """The length of leases in seconds. 0: leases are off."""
     members_version: int
-    """Number of membership changes since the cluster was formed."""
+    """Number of membership changes since the cluster was bootstrapped."""
     member_role: str
     """The role of this node as a member: ``voter``, ``learner``, ``observer`` or ``leaving``. ``none``: this node is
     not a member."""
-    formed: bool
-    """Whether the cluster has been formed."""
+    bootstrapped: bool
+    """Whether the cluster has been bootstrapped."""
     chosen: int
     """The chosen watermark: this node knows that all instances below it are chosen."""
     applied: int

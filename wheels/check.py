@@ -49,7 +49,7 @@ def check_cluster(folder: str, options: dict[int, dict[str, object]]) -> None:
             nodes.enter_context(node)
         node.wait_ready(60)
         assert node.execute(Counter.add("wheels", 1)) == 1
-    print("a cluster has formed over", openssl_version(), "beside", ssl.OPENSSL_VERSION)
+    print("a cluster was bootstrapped over", openssl_version(), "beside", ssl.OPENSSL_VERSION)
 
 
 def check_database(folder: str) -> None:

@@ -65,7 +65,7 @@ class Sites(contextlib.ExitStack, ABC):
         return self.result(node)[0]
 
     def start(self, round_trip: float = 0.0, rate: float = math.inf, **settings: Any) -> tuple[int, int]:
-        """Forms the cluster on such links. Returns the leader and another node."""
+        """Bootstraps the cluster on such links. Returns the leader and another node."""
         self.proxy.shape(round_trip, rate)
         self.spawn(**settings)
         for number in FIRST:  # the first write of a node takes longer

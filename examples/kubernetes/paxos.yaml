@@ -54,7 +54,7 @@ spec:
             - name: PAXOS_CLUSTER
               value: 1=paxos-1.$(DOMAIN):7101,2=paxos-2.$(DOMAIN):7101,3=paxos-3.$(DOMAIN):7101,$(PAXOS_NODE_ID)=paxos-$(PAXOS_NODE_ID).$(DOMAIN):7101
             - name: PAXOS_JOIN
-              value: ""  # After the cluster has formed: paxos-nodes:7101
+              value: ""  # After the cluster is bootstrapped: paxos-nodes:7101
             - {name: PAXOS_BIND, value: "0.0.0.0:7101"}
             - {name: PAXOS_SECRET, value: /etc/paxos/secrets/secret}
             - {name: PAXOS_PATH, value: /var/lib/paxos/data}

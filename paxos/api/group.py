@@ -484,7 +484,7 @@ class FirstGroup(Group):
         self, name: str, *, kind: str, voters: Sequence[int] | None = None, timeout: float = 10.0
     ) -> Group:
         """Creates a group, and returns it. If the group already exists with this kind, this method just returns it.
-        If the cluster is not formed yet, this method waits until it is.
+        If the cluster is not bootstrapped yet, this method waits until it is.
 
         The group has its own values, state machine and leader. All groups share the log, the connections and the thread
         of their node, so a group costs little.

@@ -139,7 +139,7 @@ class Node(FirstGroup, AnyNode):
 
         :param path: the data directory. No other node may use this directory. It is created if it does not exist.
         :param node_id: the id of this node, which must be in ``cluster``.
-        :param cluster: the addresses of all nodes, as ``{id: "HOST:PORT"}``. The node uses them to form the cluster or
+        :param cluster: the addresses of all nodes, as ``{id: "HOST:PORT"}``. The node uses them to bootstrap the cluster or
             to find it. After that, it uses the members and addresses in the log. Host names are resolved at each
             attempt to connect. With the option ``join``, the address of this node is enough.
         :param state_machine: a :class:`StateMachine` class or factory, or ``{id: factory}`` for several state machines.

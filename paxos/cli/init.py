@@ -1,4 +1,4 @@
-"""``paxos init``: forms a new cluster."""
+"""``paxos init``: bootstraps a new cluster."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ Examples:
 )
 @config_options
 def command() -> None:
-    """Form a new, empty cluster of running nodes.
+    """Bootstrap a new, empty cluster of running nodes.
 
     Run it once, by hand, with the settings of any node. It needs only cluster, and secret or tls. Never put it into a unit or
     a script that starts nodes: after the disks are lost, it would hide the loss behind an empty cluster.
@@ -27,9 +27,9 @@ def command() -> None:
     cluster, given = setting("cluster", "--set cluster=ID=HOST:PORT,..."), settings("tls", "secret", "join")
     if given.options.get("join"):
         raise paxos.ChangeRefused(
-            f"a node with the setting join forms no cluster, but waits to join one. {IF_NO_MEMBER}"
+            f"a node with the setting join bootstraps no cluster, but waits to join one. {IF_NO_MEMBER}"
         )
     made = paxos.init(
         cluster, node_id=given.node_id or None, tls=given.options.get("tls"), secret=given.options.get("secret")
     )
-    click.echo(f"the new, empty cluster {made} is formed")
+    click.echo(f"the new, empty cluster {made} is bootstrapped")

@@ -118,10 +118,10 @@ def _lines(system: System, outcome: str, newest: int | None) -> Iterator[str]:
     yield f"node          {system.node}, incarnation {system.incarnation}, started {system.restart_count} times"
     yield f"log           {outcome}"
     if system.signature is None:
-        yield "formation     " + ("none: this node has not joined yet" if outcome in ("good", "torn") else "unknown")
+        yield "bootstrap     " + ("none: this node has not joined yet" if outcome in ("good", "torn") else "unknown")
         return
-    formed = "formed" if system.formed else "not finished"
-    yield f"formation     {formed}, signature {system.signature}, alpha {system.alpha}"
+    progress = "finished" if system.bootstrapped else "not finished"
+    yield f"bootstrap     {progress}, signature {system.signature}, alpha {system.alpha}"
     for member in system.first_members:
         yield f"                {_member(member)}"
     yield f"membership    version {system.membership_version}" + (

@@ -105,7 +105,7 @@ async def _get_ready(node: paxos.Node, settings: RunSettings, missing: dict[str,
         await asyncio.sleep(0.01)
         status = await node.status()
     state = "applies no values of its class (see its log), but listens" if status.state_machine_error else "is ready"
-    if not status.formed and not settings.options.get("auto_init", all_loopback(settings.cluster, settings.bind)):
+    if not status.bootstrapped and not settings.options.get("auto_init", all_loopback(settings.cluster, settings.bind)):
         state = "waits for its cluster (see its log), and listens"
     say(
         f"paxos: node {settings.node_id} {state} at {settings.serve}{redis}, "

@@ -217,7 +217,9 @@ async def _watch(node: paxos.Node) -> None:
     warn_after = _LEADERLESS_SECONDS
     while True:
         status = await node.status()
-        if status.leader_id or not status.formed:  # before the formation, the node logs its own reasons for waiting
+        if (
+            status.leader_id or not status.bootstrapped
+        ):  # before the bootstrap, the node logs its own reasons for waiting
             since = loop.time()
             warn_after = _LEADERLESS_SECONDS
         elif loop.time() - since > warn_after:

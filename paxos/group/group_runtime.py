@@ -49,7 +49,7 @@ from paxos.native.engine.engine_events import (
     ChainsDiffer,
     Chosen,
     ChunkFailed,
-    ClusterFormed,
+    ClusterBootstrapped,
     EngineEvent,
     FellBehind,
     GivenRequest,
@@ -177,7 +177,7 @@ class GroupRuntime:
         self.skip_vote.await_decisions()
         for id_, machine in self.applier.by_id.items():
             start_hook(machine)(self.tasks.background.later, partial(self._propose_for, id_))
-        if manifest is not None and log.formed and manifest.instance > log.chosen:
+        if manifest is not None and log.bootstrapped and manifest.instance > log.chosen:
             # An earlier process of this node has installed this checkpoint, but ended before the log recorded the
             # installation.
             self.engine.install(manifest.instance, manifest.chain, manifest.membership)
@@ -417,11 +417,11 @@ class GroupRuntime:
                 self.divergence.old_copy(event.text)
             else:
                 self.alarms.sound(event.alarm, "%s", event.text, level=event.level)
-        elif type(event) is ClusterFormed:
+        elif type(event) is ClusterBootstrapped:
             logger.info("this node belongs to a cluster")  # also after a join or a restart
             self.members.mark_changed()
             self.reads.again()
-            self.guard(self.recovery.formed)
+            self.guard(self.recovery.bootstrapped)
         elif type(event) is AppliedAhead:
             self.applier.fail_ahead(event.instance)
         elif type(event) is FellBehind:

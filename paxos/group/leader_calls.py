@@ -52,7 +52,7 @@ def hand_over(group: GroupRuntime, node_id: int, completion: Completion) -> Lead
 
 def has_majority(group: GroupRuntime) -> bool:
     """Returns whether this node is connected to a majority of the voters."""
-    if not group.engine.node.formed():
+    if not group.engine.node.bootstrapped():
         return False
     voters, up = electorate(group.engine), group.engine.node.peers()
     return sum(voters.votes(True, up)) >= voters.majority

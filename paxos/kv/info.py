@@ -39,7 +39,7 @@ def wanted_sections(args: Collection[str]) -> Collection[str]:
 
 #: The fields of :class:`paxos.NodeStatus` that ``INFO`` shows as they are, with the prefix ``paxos_``.
 _SHOWN: Final = (
-    "node_id", "role", "leader_id", "members_version", "member_role", "formed", "chosen", "applied", "commits",
+    "node_id", "role", "leader_id", "members_version", "member_role", "bootstrapped", "chosen", "applied", "commits",
     "log_writes", "log_bytes", "log_records", "log_mode", "log_segments", "first_instance", "checkpoint",
     "votes", "disk_full", "checksum", "elections", "reads", "read_rounds", "pending", "version", "format",
 )  # fmt: skip

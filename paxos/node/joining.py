@@ -33,13 +33,13 @@ from paxos.syscalls import sync_all
 CONNECT_SECONDS: Final = 2.0
 ANSWER_SECONDS: Final = 4.0
 #: Reasons in a REFUSE frame.
-NOT_FORMED_CODE, OTHER_CLUSTER_CODE = 1, 2
+NOT_BOOTSTRAPPED_CODE, OTHER_CLUSTER_CODE = 1, 2
 #: The entries of a data directory, in the order of moving. The log is last, because opening the directory recreates it.
 DATA: Final = ("state", "set-aside", "group-[0-9]*", "quarantine", "checkpoints", "log")
 
 
 class _Joined(msgspec.Struct):
-    """The file ``joined``. It is needed because the table of members lacks the addresses of the founding nodes."""
+    """The file ``joined``. It is needed because the table of members lacks the addresses of the first nodes."""
 
     signature: str = ""
     addresses: dict[int, str] = {}
@@ -234,7 +234,7 @@ def _ask(
                 "cluster, give it a new directory, and keep the old one"
             )
         if reason:
-            raise (OSError if reason == NOT_FORMED_CODE else ChangeRefused)(text_of_peer(data))
+            raise (OSError if reason == NOT_BOOTSTRAPPED_CODE else ChangeRefused)(text_of_peer(data))
         try:
             answer = decode(data)
         except ValueError as error:
@@ -250,7 +250,7 @@ def _ask(
         sock.connect(where)
         asked = address_text(*sock.getpeername()[:2])
         answer = ask(sock, credentials, node, address, bytes.fromhex(signature), ANSWER_SECONDS, take)
-    # A member that has formed its cluster alone may know itself only as 0.0.0.0.
+    # A member that has bootstrapped its cluster alone may know itself only as 0.0.0.0.
     lost = {n: asked for n, at in answer.addresses.items() if reachable_from(parse_address(at)[0]) == "nowhere"}
     return msgspec.structs.replace(answer, addresses=answer.addresses | lost)
 

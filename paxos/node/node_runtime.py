@@ -350,7 +350,7 @@ class NodeRuntime:
         own, events = members.get(group.node_id), group.applier.machines.system.events
         return NodeStatus(
             node_id=s.node_id, role=s.role, leader_id=s.leader_id, leadership=s.leadership[1],
-            lease=s.lease_ns / 1e9, formed=s.formed, chosen=s.chosen or group.recovery.chosen_at_start,
+            lease=s.lease_ns / 1e9, bootstrapped=s.bootstrapped, chosen=s.chosen or group.recovery.chosen_at_start,
             members_version=members.version,
             member_role=own.role if own is not None and group.state.outside is None else "none",
             applied=group.applied + 1, commits=s.commits, checksum=group.applier.chain or 0,

@@ -54,8 +54,8 @@ if TYPE_CHECKING:
 
 #: Size of the segment that the largest value of any node needs, in bytes.
 LARGEST_FILE_BYTES: Final = int(BOUNDS["max_value"].most) + (128 << 10)
-FORMS_ITSELF: Final = (
-    "with auto_init=True, nodes that lose their disks form an empty cluster. Remove it if the data matters"
+BOOTSTRAPS_ITSELF: Final = (
+    "with auto_init=True, nodes that lose their disks bootstrap an empty cluster. Remove it if the data matters"
 )
 
 
@@ -156,7 +156,7 @@ def open_node(
             runtime.tasks.start(own.watch(sources, runtime.tasks, runtime.survey.certificates))
             if options.insecure:
                 danger = "this node has TLS, but insecure=True still lets anybody in. Remove it when all nodes have TLS"
-        for text in filter(None, (FORMS_ITSELF if auto_init and not local else None, danger, exposed)):
+        for text in filter(None, (BOOTSTRAPS_ITSELF if auto_init and not local else None, danger, exposed)):
             alarms.sound("insecure", "%s", text, level=logging.ERROR)
     except BaseException:
         threads.close()

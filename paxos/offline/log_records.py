@@ -17,8 +17,8 @@ from paxos.native.protocol._codec import checksum
 TYPES: Final = {
     1: "write",
     2: "identity",
-    3: "formation",
-    4: "formed",
+    3: "bootstrap",
+    4: "bootstrapped",
     5: "promise",
     6: "accept",
     7: "learn",
@@ -43,7 +43,7 @@ _VALUE: Final = struct.Struct("<IIII")
 _IDENTITY: Final = struct.Struct("<QQII")
 _START: Final = struct.Struct("<QQQQQII")
 _DROPPED: Final = struct.Struct("<II")
-_FORMATION: Final = struct.Struct("<QQII")
+_BOOTSTRAP: Final = struct.Struct("<QQII")
 _MEMBER: Final = struct.Struct("<IIQQ")
 _BASE: Final = struct.Struct("<II")
 _CHUNK: Final = struct.Struct("<IIIIQII")
@@ -217,8 +217,8 @@ class Record:
             ]  # fmt: skip
         elif type_ == "dropped":
             fields["groups"] = [{"first": first, "last": last} for first, last in self.dropped()]
-        elif type_ == "formation":
-            fields.update(formation_fields(body))
+        elif type_ == "bootstrap":
+            fields.update(bootstrap_fields(body))
         elif type_ == "base":
             chain, was_member = _BASE.unpack_from(body, _BALLOT.size)
             fields.update(chain=f"{chain:08x}", was_member=bool(was_member))
@@ -230,16 +230,16 @@ class Record:
         return fields
 
 
-def formation_fields(body: bytes) -> dict[str, Any]:
-    """Returns the signature, alpha and members in a formation record. If the node joined the cluster later, these are
+def bootstrap_fields(body: bytes) -> dict[str, Any]:
+    """Returns the signature, alpha and members in a bootstrap record. If the node joined the cluster later, these are
     the members that the cluster had at that time."""
-    high, low, alpha, count = _FORMATION.unpack_from(body)
+    high, low, alpha, count = _BOOTSTRAP.unpack_from(body)
     if count == 0:
-        members = membership_fields(body[_FORMATION.size :])["members"]
+        members = membership_fields(body[_BOOTSTRAP.size :])["members"]
     else:
         members = []
         for index in range(count):
-            node, role, inc_high, inc_low = _MEMBER.unpack_from(body, _FORMATION.size + index * _MEMBER.size)
+            node, role, inc_high, inc_low = _MEMBER.unpack_from(body, _BOOTSTRAP.size + index * _MEMBER.size)
             members.append({"node": node, "role": role_text(role), "incarnation": incarnation_text(inc_high, inc_low)})
     return {"signature": incarnation_text(high, low), "alpha": alpha, "members": members}
 
@@ -290,11 +290,11 @@ def ballot_bytes(round_: int, node: int = 0) -> bytes:
     return _BALLOT.pack(round_, 0, 0, node, 0)
 
 
-def formation_bytes(signature: bytes, alpha: int, members: Mapping[int, tuple[int, int]]) -> bytes:
-    """Encodes the body of a FORMATION record. ``members`` maps the id of each node to its incarnation."""
+def bootstrap_bytes(signature: bytes, alpha: int, members: Mapping[int, tuple[int, int]]) -> bytes:
+    """Encodes the body of a BOOTSTRAP record. ``members`` maps the id of each node to its incarnation."""
     high, low = int.from_bytes(signature[:8], "big"), int.from_bytes(signature[8:], "big")
     rows = (_MEMBER.pack(node, 0, *incarnation) for node, incarnation in sorted(members.items()))
-    return _FORMATION.pack(high, low, alpha, len(members)) + b"".join(rows)
+    return _BOOTSTRAP.pack(high, low, alpha, len(members)) + b"".join(rows)
 
 
 def leadership_of(membership: bytes) -> int:

@@ -344,7 +344,7 @@ class StoredGroup(GroupSource):
             raise DamagedLog(f"the log in {node.path} is damaged. `paxos inspect verify` says where, and what to do")
         start = 0 if self.row is None else self.row.start
         files = node.checkpoint_files(self.id)
-        if not system.formed or system.chosen < start or files is None or node.has_freed(self.id):
+        if not system.bootstrapped or system.chosen < start or files is None or node.has_freed(self.id):
             raise UnknownGroup(f"{node.path} does not hold {group_title(name)}. Use the directory of a node that does")
         self.store, self.skips = CheckpointStore(files), SkipList(files)
         self.signature = system.signature or ""

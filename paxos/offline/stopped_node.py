@@ -22,7 +22,7 @@ from paxos.native.log._python_files import Files
 from paxos.native.log._recovery import RecoveredLog, recover
 from paxos.native.protocol._codec import checksum
 from paxos.node.checks.shutdown_checksums import stored_checksums
-from paxos.offline.log_records import Record, formation_fields, incarnation_text, membership_fields
+from paxos.offline.log_records import Record, bootstrap_fields, incarnation_text, membership_fields
 
 #: Function that shows progress. Its arguments are the name of the present step, how much of this step is done, and the
 #: total (for example in bytes or in records).
@@ -74,11 +74,11 @@ class System:
     node: int
     incarnation: str
     restart_count: int
-    formed: bool = False
+    bootstrapped: bool = False
     signature: str | None = None
     alpha: int | None = None
     first_members: list[dict[str, Any]] = field(default_factory=list)
-    """The members that the cluster had when it was formed or, if this node joined later, when this node joined."""
+    """The members that the cluster had when it was bootstrapped or, if this node joined later, when this node joined."""
     members: list[dict[str, Any]] = field(default_factory=list)
     """The present members, each with these fields:
 
@@ -141,7 +141,7 @@ class StoppedNode:
         self._found: RecoveredLog | None = None
         self._numbers: dict[int, array[int]] | None = None  # for each group: the numbers of its records
         self._dropped: list[tuple[int, int]] = []
-        self._form: dict[str, Record] = {}  # the newest FORMATION and FORMED records
+        self._bootstrap_records: dict[str, Record] = {}  # the newest BOOTSTRAP and BOOTSTRAPPED records
         self._systems: dict[int, System] = {}
 
     def __enter__(self) -> Self:
@@ -163,7 +163,7 @@ class StoppedNode:
         self._views.clear()
         self._found = self._numbers = None
         self._systems.clear()
-        self._form.clear()
+        self._bootstrap_records.clear()
         self._dropped.clear()
         if self._own:
             self.folder.close()
@@ -311,8 +311,8 @@ class StoppedNode:
                 numbers.setdefault(record.group, array("Q")).append(number)
                 if record.type == "dropped":
                     self._dropped += record.dropped()
-                elif record.type in ("formation", "formed"):
-                    self._form[record.type] = record
+                elif record.type in ("bootstrap", "bootstrapped"):
+                    self._bootstrap_records[record.type] = record
             self._numbers = {group: found for group, found in numbers.items() if not self._is_dropped(group)}
         return self._numbers
 
@@ -365,26 +365,26 @@ class StoppedNode:
         for _, record in self.numbered(group):
             if record.type == "base":
                 base = record
-        formation, formed = self._form.get("formation"), self._form.get("formed")
-        if formation is None or (group != 0 and base is None):
+        bootstrap, bootstrapped = self._bootstrap_records.get("bootstrap"), self._bootstrap_records.get("bootstrapped")
+        if bootstrap is None or (group != 0 and base is None):
             return system
         try:
-            replay = Replay(found.node, found.incarnation, found.restart_count, formation.body, group)
+            replay = Replay(found.node, found.incarnation, found.restart_count, bootstrap.body, group)
         except ValueError:
-            system.contradiction = formation
+            system.contradiction = bootstrap
             return system
-        fields = formation_fields(formation.body)
+        fields = bootstrap_fields(bootstrap.body)
         system.signature, system.alpha = fields["signature"], fields["alpha"]
         system.first_members = fields["members"]
-        if formed is None or formed.body:
-            system.contradiction = formed
+        if bootstrapped is None or bootstrapped.body:
+            system.contradiction = bootstrapped
             return system
-        system.formed = True
+        system.bootstrapped = True
         if base is not None and not replay.restore_base(base.instance, base.body):
             system.contradiction = base
             return system
         for _, record in self.numbered(group, lambda _, done, of: progress("replaying the records", done, of)):
-            if record.type in ("identity", "formation", "formed", "starts", "dropped"):
+            if record.type in ("identity", "bootstrap", "bootstrapped", "starts", "dropped"):
                 continue
             if not replay.restore(record.number, record.instance, record.body):
                 system.contradiction = record

@@ -44,7 +44,7 @@ cdef struct Ledger:                 # what the checker knows about one node and 
     uint64_t own_lo
     uint32_t restart_count          # number of the newest run
     uint64_t durable                # position up to which the log is durable, in the form sent to other nodes
-    uint64_t sig_hi                 # signature in the formation record; 0: the log has no such record
+    uint64_t sig_hi                 # signature in the bootstrap record; 0: the log has no such record
     uint64_t sig_lo
 
 cdef struct Named:                  # the Accept frame with the highest ballot for one instance
@@ -71,8 +71,8 @@ cdef struct SafetyChecker:
     SafetyChecker **others          # only in `main`: the checkers of the other groups by id; NULL: nothing is known
     size_t other_count
     uint32_t nodes
-    uint32_t first                  # mask of the first members, as a durable formation record names them
-    uint32_t recorded               # mask of the nodes that have, or once had, a durable formation record
+    uint32_t first                  # mask of the first members, as a durable bootstrap record names them
+    uint32_t recorded               # mask of the nodes that have, or once had, a durable bootstrap record
     uint64_t sig_hi                 # signature in these records
     uint64_t sig_lo
     uint32_t changes                # version of the membership: the number of chosen changes that took effect

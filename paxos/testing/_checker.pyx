@@ -27,9 +27,9 @@
 - While a node holds a lease, it makes no promise and does not hand over the leadership. Its own readers see a chosen
   instance before the node tells other nodes that the instance is chosen (rule 21).
 - A node announces its incarnation, its cluster and the durable position of its log only after they are on its disk
-  (rules 2, 10 and 31). A node whose log has a formation record never calls itself empty (rule 9).
+  (rules 2, 10 and 31). A node whose log has a bootstrap record never calls itself empty (rule 9).
 - A node that has dropped a group never takes part in it again (rule 35).
-- There is only one cluster. A node treats it as formed only after all first members durably hold the formation record
+- There is only one cluster. A node treats it as bootstrapped only after all first members durably hold the bootstrap record
   (rule 9). A node announces only memberships that were chosen.
 
 All rules about instances, ballots and votes hold for each group separately. A group's first members are those in the first
@@ -46,14 +46,14 @@ from paxos.native.protocol._codec cimport crc32c
 from paxos.native.log._log_format cimport LOG_END_FLAG, RECORD_HEAD_BYTES, log_aligned
 from paxos.native.protocol._membership cimport membership_read
 from paxos.native.engine._state cimport HostedGroup, group_of
-from paxos.native.protocol._formation cimport STATE_FORMED
+from paxos.native.protocol._bootstrap cimport STATE_BOOTSTRAPPED
 from paxos.native.protocol._replica cimport ROLE_LEADER, Replica, Slot, slot_of
 from paxos.native.protocol._types cimport (
-    ALPHA, Accept, Accepted, BLOCK_BYTES, Ballot, Change, Dropped, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORMED,
+    ALPHA, Accept, Accepted, BLOCK_BYTES, Ballot, Change, Dropped, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_BOOTSTRAPPED,
     FRAME_HEARTBEAT, FRAME_HELLO, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PROMISE,
-    FRAME_PROMISE_VALUE, FRAME_REJECT, FRAME_SLEEP, FRAME_STARTS, FRAME_TRANSFER, FRAME_WELCOME, Form, Frame, Heartbeat,
+    FRAME_PROMISE_VALUE, FRAME_REJECT, FRAME_SLEEP, FRAME_STARTS, FRAME_TRANSFER, FRAME_WELCOME, BootstrapHead, Frame, Heartbeat,
     Hello, MEMBER_VOTER, Leadership, Member, Membership, MembershipRow, Prepare, Promise, RECORD_ACCEPT, RECORD_BASE,
-    RECORD_DROPPED, RECORD_FORMATION, RECORD_FORMED, RECORD_IDENTITY, RECORD_LEARN, RECORD_PROMISE, RECORD_STARTS,
+    RECORD_DROPPED, RECORD_BOOTSTRAP, RECORD_BOOTSTRAPPED, RECORD_IDENTITY, RECORD_LEARN, RECORD_PROMISE, RECORD_STARTS,
     RECORD_WATERMARK, RECORD_WRITE, Record, RecordAccept, RecordBase, RecordIdentity, RecordLearn, RecordPromise,
     RecordWrite, Reject, Sleep, Start, VALUE_CHANGE, VALUE_LEADER, Value, ballot_compare, bit, popcount, value_ref, value_unref, xalloc,
 )
@@ -134,11 +134,11 @@ cdef uint32_t fingerprint(uint32_t kind, const uint8_t *data, size_t size) noexc
     return crc32c(kind, data, size)
 
 
-# ---- the nodes themselves: their incarnations and logs, and the one cluster that they form ----
+# ---- the nodes themselves: their incarnations and logs, and the one cluster that they bootstrap ----
 # These rules do not depend on a group, so only the checker of the first group checks them.
 
-cdef bint nodes_formed(const SafetyChecker *c) noexcept nogil:
-    """Whether all first members durably hold the formation record."""
+cdef bint nodes_bootstrapped(const SafetyChecker *c) noexcept nogil:
+    """Whether all first members durably hold the bootstrap record."""
     return c.first != 0 and c.first & ~c.recorded == 0
 
 
@@ -152,26 +152,26 @@ cdef void nodes_identified(SafetyChecker *c, uint32_t index, const RecordIdentit
     l.own_lo = identity.inc_lo
     l.restart_count = identity.restart_count
     l.durable = l.sig_hi = l.sig_lo = 0
-    if not nodes_formed(c):
-        c.recorded &= ~bit(index)   # the others wait for this node, and may form another cluster with it
+    if not nodes_bootstrapped(c):
+        c.recorded &= ~bit(index)   # the others wait for this node, and may bootstrap another cluster with it
 
 
-cdef void nodes_formation(SafetyChecker *c, uint32_t index, const Form *form, const uint8_t *members) noexcept nogil:
-    """Call this when a node's formation record, which lists the cluster's first members, becomes durable."""
+cdef void nodes_bootstrap(SafetyChecker *c, uint32_t index, const BootstrapHead *bootstrap, const uint8_t *members) noexcept nogil:
+    """Call this when a node's bootstrap record, which lists the cluster's first members, becomes durable."""
     cdef Ledger *l = &c.ledgers[index]
     cdef Member member
     cdef uint32_t i
-    cdef bint begins = c.recorded == 0      # also true if all nodes have lost an earlier formation record
+    cdef bint begins = c.recorded == 0      # also true if all nodes have lost an earlier bootstrap record
     if begins:
-        c.sig_hi = form.sig_hi
-        c.sig_lo = form.sig_lo
+        c.sig_hi = bootstrap.sig_hi
+        c.sig_lo = bootstrap.sig_lo
         c.first = 0
-    elif form.sig_hi != c.sig_hi or form.sig_lo != c.sig_lo:
-        checker_found(c, "a second cluster was formed (rule 9)", index, 0)
-    l.sig_hi = form.sig_hi
-    l.sig_lo = form.sig_lo
+    elif bootstrap.sig_hi != c.sig_hi or bootstrap.sig_lo != c.sig_lo:
+        checker_found(c, "a second cluster was bootstrapped (rule 9)", index, 0)
+    l.sig_hi = bootstrap.sig_hi
+    l.sig_lo = bootstrap.sig_lo
     c.recorded |= bit(index)
-    for i in range(form.count):
+    for i in range(bootstrap.count):
         memcpy(&member, members + i * sizeof(member), sizeof(member))
         c.first |= bit(member.node - 1)
         if begins:
@@ -220,7 +220,7 @@ cdef void nodes_introduced(SafetyChecker *c, uint32_t index, const Frame *f, con
     """Checks what a frame says about its sender and its cluster."""
     cdef const Ledger *l = &c.ledgers[index]
     cdef uint64_t sig_lo = f.signature
-    cdef bint calls_formed = f.type >= FRAME_PREVOTE or f.type == FRAME_FORMED
+    cdef bint calls_bootstrapped = f.type >= FRAME_PREVOTE or f.type == FRAME_BOOTSTRAPPED
     cdef Hello hello
     if f.inc_hi != l.own_hi or f.inc_lo != l.own_lo:
         checker_found(c, "an incarnation was used before it was durable (rule 10)", index, 0)
@@ -229,19 +229,19 @@ cdef void nodes_introduced(SafetyChecker *c, uint32_t index, const Frame *f, con
     if f.type == FRAME_HELLO:
         memcpy(&hello, body, sizeof(hello))
         sig_lo = hello.sig_lo
-        calls_formed = hello.state == STATE_FORMED
+        calls_bootstrapped = hello.state == STATE_BOOTSTRAPPED
         starts_told(c, index, <const uint8_t *>&hello.own, 1)
         starts_told(c, index, <const uint8_t *>&hello.known, 1)
     elif f.type == FRAME_STARTS:
         starts_told(c, index, body, (f.length - sizeof(Frame)) // sizeof(Start))
     elif f.type == FRAME_WELCOME or f.type == FRAME_MEMBERS:
-        calls_formed = True
-        members_told(c, index, body + sizeof(Form), f.length - sizeof(Frame) - sizeof(Form))
+        calls_bootstrapped = True
+        members_told(c, index, body + sizeof(BootstrapHead), f.length - sizeof(Frame) - sizeof(BootstrapHead))
     if sig_lo != l.sig_lo:
-        checker_found(c, "a node with a formation record called itself empty (rule 9)" if sig_lo == 0
-                    else "a cluster was named before its formation was durable (rule 9)", index, 0)
-    if calls_formed and not nodes_formed(c):
-        checker_found(c, "a cluster was called formed before all members held its formation (rule 9)", index, 0)
+        checker_found(c, "a node with a bootstrap record called itself empty (rule 9)" if sig_lo == 0
+                    else "a cluster was named before its bootstrap record was durable (rule 9)", index, 0)
+    if calls_bootstrapped and not nodes_bootstrapped(c):
+        checker_found(c, "a cluster was called bootstrapped before all members held its bootstrap record (rule 9)", index, 0)
 
 
 # ---- records that become durable ----
@@ -312,7 +312,7 @@ cdef void checker_record(SafetyChecker *c, uint32_t index, bint again, const Rec
     cdef RecordLearn learn
     cdef RecordBase base
     cdef RecordIdentity identity
-    cdef Form form
+    cdef BootstrapHead bootstrap
     cdef Vote *v
     cdef uint32_t crc
     if l.dropped and not again:
@@ -330,11 +330,11 @@ cdef void checker_record(SafetyChecker *c, uint32_t index, bint again, const Rec
             l.promised = base.promised
         if r.instance > c.chosen_count or (r.instance > 0 and base.chain != c.chosen[r.instance - 1].chain):
             checker_found(c, "the log would begin after values that differ from the chosen ones", index, r.instance)
-    elif r.type == RECORD_FORMATION:
-        memcpy(&form, body, sizeof(form))
-        nodes_formation(c, index, &form, body + sizeof(form))
-    elif r.type == RECORD_FORMED and not nodes_formed(c):
-        checker_found(c, "a cluster was called formed before all members held its formation (rule 9)", index, 0)
+    elif r.type == RECORD_BOOTSTRAP:
+        memcpy(&bootstrap, body, sizeof(bootstrap))
+        nodes_bootstrap(c, index, &bootstrap, body + sizeof(bootstrap))
+    elif r.type == RECORD_BOOTSTRAPPED and not nodes_bootstrapped(c):
+        checker_found(c, "a cluster was called bootstrapped before all members held its bootstrap record (rule 9)", index, 0)
     elif r.type == RECORD_PROMISE:
         memcpy(&promise, body, sizeof(promise))
         if ballot_compare(&promise.ballot, &l.promised) > 0:
@@ -419,7 +419,7 @@ cdef void checker_replica(SafetyChecker *c, uint32_t index, const Replica *r) no
         return
     if r == NULL:
         if l.promised.round != 0:
-            checker_found(c, "a restart lost the group" if c.group else "a restart lost the formation of the cluster",
+            checker_found(c, "a restart lost the group" if c.group else "a restart lost the bootstrap record",
                           index, 0)
         return
     if ballot_compare(&r.promised, &l.promised) < 0:

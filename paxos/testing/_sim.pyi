@@ -25,7 +25,7 @@ class World:
     configured: list[int]
     """The list of node ids that each starting node gets. The node's own id is always added."""
     def __new__(cls, nodes: int, seed: int, first: int | None = None) -> World:
-        """The nodes 1 to ``first`` form the cluster. If ``first`` is None, all nodes form the cluster."""
+        """The nodes 1 to ``first`` bootstrap the cluster. If ``first`` is None, all nodes bootstrap the cluster."""
     def close(self) -> None:
         """Ends all processes, and frees their memory and their disks."""
     @property

@@ -7,7 +7,7 @@ from libc.string cimport memset
 
 from paxos.native.engine._queues cimport queues_free, queues_init, queues_stop
 from paxos.native.engine._old_copies cimport copies_answer, copies_hello
-from paxos.native.protocol._formation cimport Formation, HELLO_FRAME_BYTES, REFUSE_NONE, STATE_FORMED, formation_answered
+from paxos.native.protocol._bootstrap cimport Bootstrap, HELLO_FRAME_BYTES, REFUSE_NONE, STATE_BOOTSTRAPPED, bootstrap_answered
 from paxos.native.engine._node_engine cimport NodeEngine
 from paxos.native.protocol._membership cimport membership_alone, membership_index, votes
 from paxos.native.log._log_writer cimport store_length
@@ -29,7 +29,7 @@ from paxos.testing._world cimport (
 from paxos.errors import NodeClosed
 
 FRAME_NAMES = {
-    1: "HELLO", 2: "REFUSE", 3: "FORM", 4: "FORM_OK", 5: "FORMED", 16: "PREVOTE", 17: "PREVOTE_REPLY", 18: "PREPARE",
+    1: "HELLO", 2: "REFUSE", 3: "BOOTSTRAP", 4: "BOOTSTRAP_OK", 5: "BOOTSTRAPPED", 16: "PREVOTE", 17: "PREVOTE_REPLY", 18: "PREPARE",
     19: "PROMISE_VALUE", 20: "PROMISE", 21: "REJECT", 22: "ACCEPT", 23: "ACCEPTED", 24: "HEARTBEAT",
     25: "HEARTBEAT_REPLY",
     26: "LEARN", 27: "LEARNED", 28: "FORWARD", 29: "FORWARD_REFUSED", 30: "LOG_TRUNCATED", 31: "PEER_MESSAGE", 7: "JOIN",
@@ -66,7 +66,7 @@ cdef class World:
         if first is None:
             first = nodes
         if not 1 <= first <= nodes:
-            raise ValueError(f"a cluster of {nodes} nodes cannot be formed by {first} of them")
+            raise ValueError(f"a cluster of {nodes} nodes cannot be bootstrapped by {first} of them")
         self.w = <CWorld *>xzalloc(sizeof(CWorld))
         world_init(self.w, nodes, seed & 0xFFFFFFFFFFFFFFFF, first)
         self.handles = [None] * self.w.process_count
@@ -329,7 +329,7 @@ cdef class World:
         for i in range(self.w.node_count):
             other = &self.w.nodes[i]
             if i != n.index and i + 1 in members and warned(self.w, n.index, i):
-                row = starts_find(&other.host.formation.starts, n.index + 1, n.inc_hi, n.inc_lo)
+                row = starts_find(&other.host.bootstrap.starts, n.index + 1, n.inc_hi, n.inc_lo)
                 if row != NULL:
                     highest = max(highest, row.position)
         return highest
@@ -449,7 +449,7 @@ cdef class SimEngine(NodeEngine):
         If this node is the only voter, it also asks the non-members that are listed in cluster=.
         """
         cdef uint8_t hello[HELLO_FRAME_BYTES]
-        cdef Formation *f = &self.host.formation
+        cdef Bootstrap *f = &self.host.bootstrap
         cdef bint stranger
         cdef CWorld *w = self.world.w
         cdef SimNode *other
@@ -458,7 +458,7 @@ cdef class SimEngine(NodeEngine):
             return
         for i in range(w.node_count):
             stranger = membership_index(&f.members, i + 1) == NO_ROW
-            if stranger and (f.state != STATE_FORMED or not membership_alone(self.host.groups[0].replica)
+            if stranger and (f.state != STATE_BOOTSTRAPPED or not membership_alone(self.host.groups[0].replica)
                              or i + 1 not in self.world.configured):
                 continue
             for which in range(2):
@@ -466,8 +466,8 @@ cdef class SimEngine(NodeEngine):
                 if i == n.id - 1 or not linked(w, n.index, other.index) or (which and n.book[0][i] == other.index):
                     continue
                 world_hello(other, n.id, hello)
-                if (<const Frame *>hello).sender != i + 1 or formation_answered(
-                        &self.host.formation, <const Frame *>hello) != REFUSE_NONE:
+                if (<const Frame *>hello).sender != i + 1 or bootstrap_answered(
+                        &self.host.bootstrap, <const Frame *>hello) != REFUSE_NONE:
                     continue                # another node answers at this address, or a release without a common version
                 copies_answer(self.host, <const Frame *>hello)
                 if not stranger and (other.book[0][n.id - 1] == n.index or other.book[1][n.id - 1] == n.index):

@@ -134,7 +134,7 @@ cdef struct World:
     size_t heap_count
     uint32_t node_count
     uint32_t process_count          # number of all machines, including those for copies
-    uint32_t first                  # number of nodes that form the cluster; the other nodes may join later
+    uint32_t first                  # number of nodes that bootstrap the cluster; the other nodes may join later
     SimNode nodes[31]
     SafetyChecker checker
     uint64_t random                 # state of the random generator for the network

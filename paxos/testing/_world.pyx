@@ -18,9 +18,9 @@ from libc.string cimport memcpy, memset, strstr
 
 from paxos.native.protocol._codec cimport FRAME_OK, crc32c, frame_check
 from paxos.native.engine._queues cimport GroupQueue, Status, queues_group, queues_sleep, queues_wanted
-from paxos.native.protocol._formation cimport (
-    HELLO_FRAME_BYTES, HELLO_NEWER, MEMBERS_FRAME_BYTES, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_OLD_COPY, formation_answered,
-    formation_hello, formation_members,
+from paxos.native.protocol._bootstrap cimport (
+    HELLO_FRAME_BYTES, HELLO_NEWER, MEMBERS_FRAME_BYTES, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_OLD_COPY, bootstrap_answered,
+    bootstrap_hello, bootstrap_members,
 )
 from paxos.native.engine._busy cimport busy_wake
 from paxos.native.engine._member_gossip cimport members_told
@@ -237,12 +237,12 @@ cdef void post(World *w, uint32_t source, uint32_t target, const uint8_t *head, 
 
 cdef inline uint32_t node_at(const SimNode *n, uint32_t row) noexcept nogil:
     """Returns the id - 1 of the node in a row of the membership, or this node's id - 1 if the row is vacant."""
-    cdef uint32_t node = n.host.formation.members.members[row].node
+    cdef uint32_t node = n.host.bootstrap.members.members[row].node
     return node - 1 if 0 < node <= n.world.node_count else n.id - 1
 
 
 cdef inline uint32_t row_of(const SimNode *n, uint32_t peer) noexcept nogil:
-    return membership_index(&n.host.formation.members, peer + 1)
+    return membership_index(&n.host.bootstrap.members, peer + 1)
 
 
 cdef bint world_leads(const SimNode *n, const SimNode *to) noexcept nogil:
@@ -290,7 +290,7 @@ cdef void link_send(void *context, uint32_t peers, const uint8_t *head, size_t s
         leases_sent(n, <const Frame *>head)
         if (<const Frame *>head).type == FRAME_PREPARE and (<const Prepare *>(head + sizeof(Frame))).released.round == 0:
             w.unasked += 1
-    for i in range(n.host.formation.members.count):
+    for i in range(n.host.bootstrap.members.count):
         if not peers & bit(i) or not n.connected & bit(node_at(n, i)):
             continue
         if n.wires == NULL:
@@ -310,7 +310,7 @@ cdef uint32_t link_connected(void *context) noexcept nogil:
     cdef uint32_t i, mask = 0
     if n.host == NULL:
         return 0                    # the node is still starting up (in SimEngine.ask)
-    for i in range(n.host.formation.members.count):
+    for i in range(n.host.bootstrap.members.count):
         if n.connected & bit(node_at(n, i)):
             mask |= bit(i)
     return mask
@@ -377,7 +377,7 @@ cdef void dial(World *w, SimNode *n, uint32_t peer) noexcept nogil:
         greet(w, n, peer, target)
         world_hello(&w.nodes[target], n.id, members)
         if ((<const Frame *>members).sender != peer + 1
-                or formation_answered(&n.host.formation, <const Frame *>members) != REFUSE_NONE):
+                or bootstrap_answered(&n.host.bootstrap, <const Frame *>members) != REFUSE_NONE):
             w.astray += 1           # another node answers at this address (rule 29)
             answers = False
     if not answers:
@@ -390,11 +390,11 @@ cdef void dial(World *w, SimNode *n, uint32_t peer) noexcept nogil:
         queue_for(n, peer)
         wire_open(&n.wires[peer], w.now + w.delay_low, n.host.now, w.order)
     copies_answer(n.host, <const Frame *>members)
-    if not membership_has(&w.nodes[target].host.formation.members, n.id, n.inc_hi, n.inc_lo):
-        size = formation_members(&w.nodes[target].host.formation, members)      # the peer refuses us, with its members as proof
+    if not membership_has(&w.nodes[target].host.bootstrap.members, n.id, n.inc_hi, n.inc_lo):
+        size = bootstrap_members(&w.nodes[target].host.bootstrap, members)      # the peer refuses us, with its members as proof
         if size != 0:
             members_told(n.host, <const Frame *>members, True)
-    size = formation_members(&n.host.formation, members)
+    size = bootstrap_members(&n.host.bootstrap, members)
     if size != 0:
         if not n.copy:
             checker_sent(&w.checker, n.index, n.run_number, members, size, NULL)
@@ -407,7 +407,7 @@ cdef void dial(World *w, SimNode *n, uint32_t peer) noexcept nogil:
 cdef void world_hello(SimNode *n, uint32_t node, uint8_t *out) noexcept nogil:
     cdef Frame *frame = <Frame *>out
     cdef Hello *hello = <Hello *>(out + sizeof(Frame))
-    formation_hello(&n.host.formation, node, out)
+    bootstrap_hello(&n.host.bootstrap, node, out)
     if n.newer:
         hello.newest = WIRE_VERSION + 1
         if n.only_newer:

@@ -204,7 +204,9 @@ class Faults:
         self.hits: Counter[str] = Counter()
         self.log: list[tuple[int, int, str, int]] = []  # begin, end, kind, node id
         self.over = False
-        self.during_formation = 0  # the number of faults that have hit a node before it knew that the cluster is formed
+        self.during_bootstrap = (
+            0  # the number of faults that have hit a node before it knew that the cluster is bootstrapped
+        )
         #: for each node whose log a fault has damaged or removed: the incarnation of the node at that time
         self.rotten: dict[int, tuple[int, int]] = {}
         self.contradicted: set[int] = set()  # nodes that must quarantine their log when they start again
@@ -347,7 +349,7 @@ class Faults:
             return
         replica = self._target(fault)
         kind = fault.kind
-        forming = not self.world.chosen and replica.handle is not None and not replica.handle.formed()
+        bootstrapping = not self.world.chosen and replica.handle is not None and not replica.handle.bootstrapped()
         hit = True
         if kind == "forged":
             hit = self._falsify(replica, fault)
@@ -366,7 +368,7 @@ class Faults:
             hit = self._other(kind, replica, fault)
         if hit:
             self.hits[kind] += 1
-            self.during_formation += forming
+            self.during_bootstrap += bootstrapping
             self.log.append((self.world.now, self.world.now + fault.length, kind, replica.id))
 
     def _after(self, fault: Fault, undo: Callable[[], None]) -> None:
@@ -567,7 +569,7 @@ class Faults:
             self._after(fault, go_back)
         else:  # flip, wipe, contradict: the node loses its log
             # The node must recover from the other nodes. So only a minority may lose their logs, and only after the
-            # cluster has formed. As soon as a node votes as a new incarnation, this fault may hit the node again.
+            # cluster has bootstrapped. As soon as a node votes as a new incarnation, this fault may hit the node again.
             for other, lost in list(self.rotten.items()):
                 if self.cluster.votes(self.cluster.replicas[other - 1]) and world.incarnation(other - 1) != lost:
                     del self.rotten[other]

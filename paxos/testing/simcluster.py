@@ -60,9 +60,9 @@ T = TypeVar("T")
 #: or returns False if the invariant does not hold.
 Invariant = Callable[["SimCluster", int], object]
 
-#: Limits in simulated seconds. FORMED_WITHIN_SECONDS: until the cluster is formed and has a leader. LEVEL_WITHIN_SECONDS: from
+#: Limits in simulated seconds. BOOTSTRAP_WITHIN_SECONDS: until the cluster is bootstrapped and has a leader. LEVEL_WITHIN_SECONDS: from
 #: the last fault until all nodes have caught up. RUN_LIMIT_SECONDS: from the last fault until the test must end.
-FORMED_WITHIN_SECONDS: Final = 60.0
+BOOTSTRAP_WITHIN_SECONDS: Final = 60.0
 LEVEL_WITHIN_SECONDS: Final = 60.0
 RUN_LIMIT_SECONDS: Final = 600.0
 #: Options whose defaults differ from those of a real node. The sizes are much smaller, because each node of each seed writes a
@@ -120,7 +120,7 @@ def _options(options: NodeOptions, defaults: Tuning) -> Options:
                 "cluster.connect() returns a client"
             )
     if options.get("auto_init") is False:
-        raise ConfigError("option auto_init=: a simulated cluster forms by itself, so omit this option")
+        raise ConfigError("option auto_init=: a simulated cluster bootstraps itself, so omit this option")
     if options.get("join"):
         raise ConfigError(
             "option join=: simulated nodes have no addresses to ask at, so omit this option. Add the node with admin.add()"
@@ -348,7 +348,7 @@ class SimCluster:
     def run(self, work: Coroutine[Any, Any, T], *, limit: float | None = None) -> T:
         """Runs a coroutine to its end in simulated time, and returns its result.
 
-        Before the first coroutine begins, the cluster forms and elects a leader. Then the faults begin.
+        Before the first coroutine begins, the cluster is bootstrapped and elects a leader. Then the faults begin.
 
         Errors of the coroutine are passed on. Other errors are:
 
@@ -361,7 +361,7 @@ class SimCluster:
         with self._undisturbed():
             try:
                 if not self._began:
-                    self.loop.run_for(self.loop.create_task(self._formed()), 2 * FORMED_WITHIN_SECONDS)
+                    self.loop.run_for(self.loop.create_task(self._bootstrapped()), 2 * BOOTSTRAP_WITHIN_SECONDS)
                     self._began = self.cluster.now
                     self.faults.play(self.schedule)
             except BaseException:
@@ -735,11 +735,11 @@ class SimCluster:
         """Connects all nodes again, whether the test or a fault has cut them off."""
         self.cluster.world.heal()
 
-    async def _formed(self) -> None:
-        until = self.loop.time() + FORMED_WITHIN_SECONDS
+    async def _bootstrapped(self) -> None:
+        until = self.loop.time() + BOOTSTRAP_WITHIN_SECONDS
         while self.leader() is None:
             if self.loop.time() > until:
-                raise Violation(f"no leader within {FORMED_WITHIN_SECONDS:g} s: {self._states()}")
+                raise Violation(f"no leader within {BOOTSTRAP_WITHIN_SECONDS:g} s: {self._states()}")
             await asyncio.sleep(0.01)
 
     async def settle(self, within: float = LEVEL_WITHIN_SECONDS) -> list[int]:

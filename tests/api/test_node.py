@@ -326,7 +326,7 @@ def test_impossible_options_are_refused(tmp_path: Path, change: dict[str, Any], 
 
 def test_only_two_or_four_nodes_get_advice_on_their_number() -> None:
     books = [{node: (f"192.0.2.{node}", 7101) for node in range(1, size + 1)} for size in range(2, 13)]
-    assert [len(each) for each in books if doubts(1, each, "192.0.2.1", formed=False)] == [2, 4]
+    assert [len(each) for each in books if doubts(1, each, "192.0.2.1", bootstrapped=False)] == [2, 4]
 
 
 @pytest.mark.parametrize(
@@ -483,7 +483,7 @@ def test_reads_wait_for_a_new_leader_and_need_a_quorum(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-def test_reads_wait_until_the_cluster_is_formed(tmp_path: Path) -> None:
+def test_reads_wait_until_the_cluster_is_bootstrapped(tmp_path: Path) -> None:
     addresses = book()
 
     async def open_(i: int) -> paxos.Node:

@@ -149,7 +149,7 @@ class Archives:
         return _Copy(self._cluster.now, Archive(SimStore(dict(self._cluster.archived)), 0))
 
     def note_clocks(self) -> None:
-        if self._faults is None:  # the cluster is still forming
+        if self._faults is None:  # the bootstrap has not ended
             return
         replicas = self._cluster.replicas
         queue = [each.runtime.archiver._uploaders for each in replicas if each.up and each.runtime.archiver]

@@ -38,7 +38,7 @@ MAX_VALUE_BYTES: Final = 1 << 15
 
 
 class CallersCluster(SimCluster):
-    """A cluster with a small log. The ``first`` nodes form it. Its first group is of the kind ``first_kind``."""
+    """A cluster with a small log. The ``first`` nodes bootstrap it. Its first group is of the kind ``first_kind``."""
 
     _faults_class = AllFaults
 

@@ -292,7 +292,7 @@ def has_overload(seed: int) -> bool:
 
 
 class ClientsCluster(CallersCluster):
-    """The cluster of this workload. The ``first`` nodes form it."""
+    """The cluster of this workload. The ``first`` nodes bootstrap it."""
 
     def __init__(
         self,

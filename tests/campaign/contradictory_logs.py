@@ -14,17 +14,17 @@ BLOCK_BYTES: Final = 4096
 #: The position of the first record in a write. The write itself begins with a record that describes the write.
 RECORD_OFFSET: Final = 56
 
-_FORMATION, _FORMED, _PROMISE, _ACCEPT, _LEARN, _WATERMARK, _BASE = 3, 4, 5, 6, 7, 8, 9
+_BOOTSTRAP, _BOOTSTRAPPED, _PROMISE, _ACCEPT, _LEARN, _WATERMARK, _BASE = 3, 4, 5, 6, 7, 8, 9
 #: For each type of record, the possible changes: (format of the field, position of the field in the record, function
 #: that changes the field). The body of a record begins at position 32.
 _CONTRADICTIONS: Final[dict[int, list[tuple[str, int, Callable[[int], int]]]]] = {
-    _PROMISE: [("B", 13, lambda _: _WATERMARK), ("B", 13, lambda _: _FORMED)],
+    _PROMISE: [("B", 13, lambda _: _WATERMARK), ("B", 13, lambda _: _BOOTSTRAPPED)],
     _ACCEPT: [
         ("B", 13, lambda _: _PROMISE),
         ("B", 13, lambda _: _WATERMARK),
         ("B", 13, lambda _: _LEARN),
-        ("B", 13, lambda _: _FORMATION),
-        ("B", 13, lambda _: _FORMED),
+        ("B", 13, lambda _: _BOOTSTRAP),
+        ("B", 13, lambda _: _BOOTSTRAPPED),
         ("I", 16, lambda _: 1 << 30),  # group
         ("Q", 24, lambda instance: instance + (1 << 30)),
         ("Q", 32, lambda _: 0),  # round of the ballot

@@ -58,7 +58,7 @@ def scenes_of(seed: int) -> list[type[Scene]]:
 
 
 class EventsCluster(CallersCluster):
-    """The cluster of this workload. The ``first`` nodes form it."""
+    """The cluster of this workload. The ``first`` nodes bootstrap it."""
 
     def __init__(
         self,

@@ -19,7 +19,7 @@ from typing import Final, TypeAlias
 #: type, body, own, header
 Forged: TypeAlias = tuple[int, bytes, bool, dict[str, int]]
 
-HELLO, REFUSE, FORM = 1, 2, 3
+HELLO, REFUSE, BOOTSTRAP = 1, 2, 3
 PREPARE, PROMISE_VALUE, ACCEPT, HEARTBEAT = 18, 19, 22, 24
 LEARN, LEARNED, FORWARD, FORWARD_REFUSED = 26, 27, 28, 29
 NOOP, BATCH = 0, 1
@@ -53,7 +53,9 @@ def _head(size: int, count: int, kind: int) -> bytes:
 
 _WORD = struct.pack("<I", 1) + b"x"
 _HEARTBEAT = _ballot() + bytes(32)
-_HELLO = struct.pack("<QQIIIIII", 1, 1, 0, 1, 2, 0, 1, 1) + bytes(352)  # of a formed cluster; no receiver is named
+_HELLO = struct.pack("<QQIIIIII", 1, 1, 0, 1, 2, 0, 1, 1) + bytes(
+    352
+)  # of a bootstrapped cluster; no receiver is named
 
 FORGED: Final[list[Forged]] = [
     # Malformed frames: the receiver closes the connection.
@@ -76,7 +78,7 @@ FORGED: Final[list[Forged]] = [
     (FORWARD, _ballot() + struct.pack("<II", 1, 2) + _chunk(5, 1, _WORD), False, {}),
     (FORWARD_REFUSED, _ballot() + struct.pack("<IIII", 1, 9, 0, 0), False, {}),
     (FORWARD_REFUSED, _ballot() + struct.pack("<IIII", 1, 1, 2, 0) + bytes(8), False, {}),
-    (FORM, bytes(24), False, {}),
+    (BOOTSTRAP, bytes(24), False, {}),
     (REFUSE, struct.pack("<II", 1, 2000) + bytes(2000), False, {}),
     (HEARTBEAT, _HEARTBEAT + bytes(8), False, {}),
     (LEARN, bytes(24), False, {"flags": 1}),

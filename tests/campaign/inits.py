@@ -1,4 +1,4 @@
-"""Clusters that need ``paxos init``, with crashes, cuts and lost disks during their formation (rule 66)."""
+"""Clusters that need ``paxos init``, with crashes, cuts and lost disks during their bootstrap (rule 66)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from contextlib import closing
 
 from campaign.workload import Registers
 from paxos.errors import ChangeRefused, NotAvailable, OutcomeUnknown
-from paxos.node.founding import form_cluster
+from paxos.node.bootstrap import bootstrap_cluster
 from paxos.testing.cluster import Cluster, SimReplica, Violation
 from verification._sim_access import ask_init
 
@@ -49,9 +49,9 @@ class Inits:
     def wait(self, seconds: float) -> None:
         self.cluster.run(seconds)
         if self.ids() - self.allowed:
-            raise Violation("a cluster was formed without init (rule 66)")
+            raise Violation("a cluster was bootstrapped without init (rule 66)")
         if len(self.ids()) > 1:
-            raise Violation("init has formed a second cluster (rule 9)")
+            raise Violation("init has bootstrapped a second cluster (rule 9)")
 
     def calm(self) -> None:
         self.cluster.world.heal()
@@ -105,7 +105,7 @@ class Inits:
                 asked[node] = incarnation
             elif id_ in question and id_ != "0" * 16:
                 if len(asked) < cluster.nodes or asked[node] != incarnation:
-                    raise Violation("init has formed a cluster of directories that it has not asked (rule 66)")
+                    raise Violation("init has bootstrapped a cluster of directories that it has not asked (rule 66)")
                 self.allowed.add(id_)
             return answer
 
@@ -114,9 +114,9 @@ class Inits:
             return any(rounds)
 
         try:
-            form_cluster([each.id for each in cluster.replicas], self.dice.randbytes(16), send, pause)
+            bootstrap_cluster([each.id for each in cluster.replicas], self.dice.randbytes(16), send, pause)
         except (ChangeRefused, NotAvailable, OutcomeUnknown) as error:
             self.hits[f"init: {type(error).__name__}"] += 1
             return False
-        self.hits["init: formed"] += 1
+        self.hits["init: bootstrapped"] += 1
         return True

@@ -102,7 +102,7 @@ def _marks_of(row: Row) -> Marks:
 
 
 class RowsCluster(CallersCluster):
-    """The cluster of this workload. The ``first`` nodes form it. ``code`` has the class of each node."""
+    """The cluster of this workload. The ``first`` nodes bootstrap it. ``code`` has the class of each node."""
 
     def __init__(
         self,

@@ -107,7 +107,7 @@ class Plan:
     """The parameters that all seeds of a campaign share."""
 
     nodes: int = 3
-    """The number of nodes that form the cluster. 0: three or five nodes, depending on the seed."""
+    """The number of nodes that bootstrap the cluster. 0: three or five nodes, depending on the seed."""
     seconds: float = 30.0
     """The simulated seconds with faults in each run. A period without faults follows."""
     kinds: tuple[str, ...] = KINDS
@@ -184,7 +184,7 @@ class _Life:
     """The random choices of a seed that are made before the run begins."""
 
     nodes: int
-    """The number of nodes that form the cluster."""
+    """The number of nodes that bootstrap the cluster."""
     options: dict[str, Any]
     direct: list[bool]
     modes: list[list[str]]
@@ -315,16 +315,16 @@ def _links(plan: Plan, seed: int, first: int) -> Links | None:
     return links_of(seed, first + plan.spares, harsh=False) if _has_links(plan, seed) else None
 
 
-#: The groups of the faults that ``draw_for_formation`` draws. Crashes come twice as often as the others.
-DURING_FORMATION: Final = ("crash", "crash", "partition", "network", "disk")
+#: The groups of the faults that ``draw_for_bootstrap`` draws. Crashes come twice as often as the others.
+DURING_BOOTSTRAP: Final = ("crash", "crash", "partition", "network", "disk")
 
 
-def draw_for_formation(dice: random.Random, nodes: int, kinds: Sequence[str]) -> list[Fault]:
-    """Draws faults for the formation of a cluster, which takes about 3 ms, and for its first election.
+def draw_for_bootstrap(dice: random.Random, nodes: int, kinds: Sequence[str]) -> list[Fault]:
+    """Draws faults for the bootstrap of a cluster, which takes about 3 ms, and for its first election.
 
-    Each fault delays the formation. So the next fault comes soon after its beginning, or soon after its end.
+    Each fault delays the bootstrap. So the next fault comes soon after its beginning, or soon after its end.
     """
-    groups = [[kind for kind in GROUPS[name] if kind in kinds] for name in DURING_FORMATION]
+    groups = [[kind for kind in GROUPS[name] if kind in kinds] for name in DURING_BOOTSTRAP]
     groups = [group for group in groups if group]
     schedule, at = [], 0
     for _ in range(dice.randint(1, 4) if groups else 0):
@@ -341,9 +341,10 @@ def schedule_of(plan: Plan, seed: int) -> list[Fault]:
     plan, dice = _fitted(plan, seed), random.Random(seed)
     life = _life(plan, dice)
     faults = draw(random.Random(seed * 2 + 1), len(life.modes), int(plan.seconds * SECOND), plan.kinds, life.gap)
-    # The faults of a service begin after the formation.
+    # The faults of a service begin after the bootstrap.
     if seed % 10 == 8 and not plan.spares and workload_of(plan, seed) == "registers":
-        early = draw_for_formation(random.Random(f"formation {seed}"), life.nodes, plan.kinds)
+        # The text in the seed keeps its old word, so that each seed draws the same faults as before.
+        early = draw_for_bootstrap(random.Random(f"formation {seed}"), life.nodes, plan.kinds)
         faults = sorted(faults + [each for each in early if each.at < plan.seconds * SECOND], key=lambda each: each.at)
     if lease_of(seed) is not None:
         # Leases are not safe if a clock jumps ahead while no real time passes.
@@ -592,7 +593,7 @@ def _run_registers(plan: Plan, outcome: Outcome, inspect: Inspect | None, archiv
             if seed % 10 == 8 and "wipe" in plan.kinds and not brief:
                 outcome.operations.update(Inits(seed).run())
         outcome.operations.update(workload.outcomes)
-        outcome.operations["faults during the formation"] += faults.during_formation
+        outcome.operations["faults during the bootstrap"] += faults.during_bootstrap
         _count_changes(outcome, moves, leases)
         if groups is not None:
             outcome.operations.update({f"groups {what}": number for what, number in groups.hits.items()})

@@ -168,7 +168,7 @@ def check(group: str, answers: Answers, entries: Sequence[Entry]) -> None:
 
 
 class ServiceCluster(SimCluster):
-    """The cluster of the service. The ``first`` nodes form it. ``code`` has the release that each node runs.
+    """The cluster of the service. The ``first`` nodes bootstrap it. ``code`` has the release that each node runs.
 
     All nodes begin with ``release``, and perhaps with the ``disks`` of a restore. With ``on_disk``, the ledgers are in files.
     """

@@ -168,7 +168,7 @@ class SimDatabase(Database):
 
 
 class SqlCluster(CallersCluster):
-    """The cluster of this workload. The ``first`` nodes form it."""
+    """The cluster of this workload. The ``first`` nodes bootstrap it."""
 
     def __init__(
         self,

@@ -179,7 +179,7 @@ def test_logs_of_which_little_can_be_read(monkeypatch: pytest.MonkeyPatch) -> No
         $ inspect log 1  # 1
         node          0, incarnation 00000000000000000000000000000000, started 0 times
         log           damaged
-        formation     unknown
+        bootstrap     unknown
 
         segment 1  0000000000000001.seg  0 bytes: the header does not verify
         segment 2  0000000000000002.seg  4096 of 65536 bytes in use, 0 writes, 0 records; header: durable 1:4096, oldest 1
@@ -248,7 +248,7 @@ def test_directories_in_use_or_without_a_log_are_refused(command: str, tmp_path:
 def test_log_prints_an_overview(directory: Path) -> None:
     before = digest(directory)
     node, first = lines(0, "log", directory)
-    assert (node["kind"], node["formed"], node["outcome"], node["group"]) == ("node", True, "good", 0)
+    assert (node["kind"], node["bootstrapped"], node["outcome"], node["group"]) == ("node", True, "good", 0)
     assert (node["chosen"], node["checkpoint"], node["first_instance"]) == (12, 11, 11)
     assert [member["node"] for member in node["members"]] == [1]
     assert node["promised"]["node"] == 1
@@ -275,7 +275,7 @@ def test_log_prints_selected_records_and_instances() -> None:
         $ inspect log 1
         node          1, incarnation ~, started 1 times
         log           good
-        formation     formed, signature 112233445566778899aabbccddeeff00, alpha 64
+        bootstrap     finished, signature 112233445566778899aabbccddeeff00, alpha 64
                         node 1  ~  voter
                         node 2  ~  voter
         membership    version 0
@@ -292,11 +292,11 @@ def test_log_prints_selected_records_and_instances() -> None:
         $ inspect log 1 --records --limit 3
         1:4152  identity  incarnation=~ node=1 restart_count=1
         1:4208  starts  starts=1
-        1:8248  formation  signature=112233445566778899aabbccddeeff00 alpha=64 members=1,2
+        1:8248  bootstrap  signature=112233445566778899aabbccddeeff00 alpha=64 members=1,2
         $ inspect log 1 --records --from 2 --to 2 --group 0
         1:8688  learn 2  chosen=2 chain=~ kind=leader values=0 bytes=32
-        $ inspect log 1 --records --type formed --json
-        {"kind": "record", "segment": 1, "offset": 8352, "type": "formed", "group": 0, "body": {}}
+        $ inspect log 1 --records --type bootstrapped --json
+        {"kind": "record", "segment": 1, "offset": 8352, "type": "bootstrapped", "group": 0, "body": {}}
         $ inspect log 1 --records --to 1 --type base --type promise
         1:8384  base 1  ballot=1.1 ... was_member=True version=0 members=1,2 in_force=0 as_of=0 before=1,2 ... leader_as_of=0 ...
         $ inspect log 1 --records --type write --limit 2
@@ -407,7 +407,7 @@ def test_log_prints_the_membership_that_a_new_node_received(members: Leftovers) 
     out = printed(0, "inspect", "log", seven)
     assert "all instances below 2 are chosen, but this log does not have all of them" in out
     assert "in force from" not in out
-    (told,) = lines(0, "log", seven, "--records", "--type", "formation")
+    (told,) = lines(0, "log", seven, "--records", "--type", "bootstrap")
     assert told["body"]["members"][2]["address"] == "host7:1"
     (report,) = lines(0, "verify", seven)
     assert report["members"] == 4
@@ -452,7 +452,7 @@ def test_advice_about_damage_depends_on_the_present_members(tmp_path: Path) -> N
 def test_log_prints_a_damaged_log_up_to_the_damage(directory: Path) -> None:
     flip(segment(directory), 3 * 4096 + 60)
     *records, damage = lines(1, "log", directory, "--records")
-    assert [record["type"] for record in records] == ["identity", "starts", "formation", "starts"]
+    assert [record["type"] for record in records] == ["identity", "starts", "bootstrap", "starts"]
     assert (damage["kind"], damage["segment"], damage["offset"]) == ("damage", 1, 3 * 4096)
     *writes, damage = lines(1, "log", directory, "--records", "--type", "write")
     assert [write["offset"] for write in writes] == [4096, 2 * 4096]

@@ -47,9 +47,9 @@ def opened(nodes: int = 1, **more: Any) -> paxos.SyncNode:
     return paxos.SyncNode.open("data", node_id=1, **options, **more)
 
 
-def test_a_cluster_that_has_not_formed_is_down() -> None:
+def test_a_cluster_that_is_not_bootstrapped_is_down() -> None:
     with opened(2):
-        assert "sees it\n\nproblem: node 1 has not formed or joined a cluster yet" in printed(4, *AT)
+        assert "sees it\n\nproblem: node 1 does not belong to a cluster yet" in printed(4, *AT)
 
 
 def test_callers_share_one_thread_of_the_application(monkeypatch: pytest.MonkeyPatch) -> None:

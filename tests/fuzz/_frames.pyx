@@ -11,7 +11,7 @@ from paxos.native.network._pieces cimport (
 from paxos.native.protocol._codec cimport FRAME_OK, FRAME_SHORT, frame_check, frame_round, value_at
 from paxos.native.protocol._membership cimport MEMBERSHIP_MAX_BYTES, membership_read, membership_size, membership_write
 from paxos.native.protocol._types cimport (
-    FRAME_MAGIC, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_WELCOME, WHOLE_FRAME_BYTES, Form, Frame, Membership,
+    FRAME_MAGIC, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_WELCOME, WHOLE_FRAME_BYTES, BootstrapHead, Frame, Membership,
     Piece, ROUND_MAX, ValueHead, WIRE_VERSION, xalloc,
 )
 
@@ -27,8 +27,8 @@ cdef void _decode(const Frame *frame) noexcept nogil:
     require(at == 0 or at + head.size == size, b"a value ends with its frame")
     require(frame_round(frame) <= ROUND_MAX, b"a valid frame has no absurd round")
     if frame.type == FRAME_WELCOME or frame.type == FRAME_MEMBERS:
-        body += sizeof(Form)
-        size -= sizeof(Form)
+        body += sizeof(BootstrapHead)
+        size -= sizeof(BootstrapHead)
         require(membership_read(&members, body, size) == 0, b"the membership of a valid frame can be read")
         membership_write(&members, encoded)
         require(membership_size(&members) == size and memcmp(encoded, body, size) == 0,

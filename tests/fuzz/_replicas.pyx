@@ -19,14 +19,14 @@ from paxos._core cimport (
     replica_start, replica_submit, replica_tick, replica_transfer,
 )
 from paxos.native.protocol._codec cimport chain_next, out_clear, value_head
-from paxos.native.protocol._formation cimport Formation, formation_init, formation_restore
+from paxos.native.protocol._bootstrap cimport Bootstrap, bootstrap_init, bootstrap_restore
 from paxos.native.protocol._leadership cimport leadership_lease
 from paxos.native.protocol._membership cimport membership_alone, membership_derive, membership_read
 from paxos.native.protocol._replica cimport Options, Replica, Slot, slot_of
 from paxos.native.protocol._types cimport (
     Ballot, ChunkHead, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_READ, EFFECT_SEND, Effect, FRAME_LEARNED, FRAME_MAGIC,
-    FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PREVOTE, Form, Frame, Learned, Membership, RECORD_ACCEPT,
-    RECORD_BASE, RECORD_FORMATION, RECORD_FORMED, RECORD_LEARN, RECORD_WATERMARK, RecordWatermark, VALUE_BATCH, Value,
+    FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PREVOTE, BootstrapHead, Frame, Learned, Membership, RECORD_ACCEPT,
+    RECORD_BASE, RECORD_BOOTSTRAP, RECORD_BOOTSTRAPPED, RECORD_LEARN, RECORD_WATERMARK, RecordWatermark, VALUE_BATCH, Value,
     ValueHead, WIRE_VERSION, bit, incarnation_tag_of, value_new, value_ref, value_unref, xzalloc,
 )
 
@@ -45,7 +45,7 @@ cdef size_t work
 cdef Replica *nodes[NODES]
 cdef Value *history[HISTORY]
 cdef Membership first, members
-cdef Formation formation
+cdef Bootstrap bootstrap
 first_members(&first)
 
 
@@ -100,7 +100,7 @@ cdef void _effects(Replica *r) noexcept nogil:
 
 cdef void _deliver() noexcept nogil:
     cdef Parcel p = wire_next(&wire)
-    cdef size_t heads = sizeof(Frame) + sizeof(Form)
+    cdef size_t heads = sizeof(Frame) + sizeof(BootstrapHead)
     if p.frame == NULL:
         return
     if p.frame.type == FRAME_MEMBERS:
@@ -245,20 +245,20 @@ cdef int records(const uint8_t *data, size_t length) noexcept nogil:
     cdef uint64_t instance
     cdef uint32_t size
     cdef int result = 0
-    formation_init(&formation, 1, 7, 11, 1, &first, 0, 0, False)
-    formation.first = first
+    bootstrap_init(&bootstrap, 1, 7, 11, 1, &first, 0, 0, False)
+    bootstrap.first = first
     while type != 0 and result == 0:
         instance = take(&i, 8)
         size = take(&i, 2)
         size = min(size, i.size)
         body = take_block(&i, size)
-        if type == RECORD_FORMATION or type == RECORD_FORMED:
-            result = formation_restore(&formation, type, body, size)
+        if type == RECORD_BOOTSTRAP or type == RECORD_BOOTSTRAPPED:
+            result = bootstrap_restore(&bootstrap, type, body, size)
         elif r == NULL and type == RECORD_BASE:
-            r = _new(1, 0, &formation.first)
+            r = _new(1, 0, &bootstrap.first)
             result = replica_restore_base(r, instance, body, size)
         else:
-            r = r if r != NULL else _new(1, 0, &formation.first)
+            r = r if r != NULL else _new(1, 0, &bootstrap.first)
             _seal_chain(r, type, body, size)
             result = replica_restore(r, type, instance, body, size)
             out_clear(&r.out)

@@ -16,7 +16,10 @@ BALLOT = f.ballot(1, 2)
 
 def frames() -> list[bytes]:
     made = [f.frame(kind, 2) for kind in f.LAYOUTS]
-    made += [f.frame(kind, 2, sig_lo=1, alpha=64, count=3, data=FIRST) for kind in (f.FORM, f.FORM_OK, f.FORMED)]
+    made += [
+        f.frame(kind, 2, sig_lo=1, alpha=64, count=3, data=FIRST)
+        for kind in (f.BOOTSTRAP, f.BOOTSTRAP_OK, f.BOOTSTRAPPED)
+    ]
     made += [f.frame(kind, 2, sig_lo=1, alpha=64, data=f.membership(ROWS, 1)) for kind in (f.WELCOME, f.MEMBERS)]
     made.append(f.frame(f.MEMBERS, 2, sig_lo=1, data=f.membership([f.row(node) for node in range(1, 32)], 1)))
     made.append(f.frame(f.FORWARD, 2, ballot=f.ballot(1, 1), restart_count=1, count=1, data=CHUNK))
@@ -39,7 +42,7 @@ def _forged(before: bytes, after: bytes) -> list[bytes]:
     return [before + struct.pack("<BBH", 3, 0, len(frame)) + frame + after for frame in frames()]
 
 
-def formation() -> list[bytes]:
+def bootstrap() -> list[bytes]:
     greet, work = bytes([6, 1, 6, 2, 7, 0, 8, 0]), bytes([0, 9, 10, 11]) * 3
     join = bytes([17, 2, 6, 2, 0, 14, 0, 0])
     states = (
@@ -47,7 +50,7 @@ def formation() -> list[bytes]:
         greet + b"\0",
         greet + work,
         greet + work + bytes([15, 2, 7, 0, 0]),
-    )  # empty, forming, formed, joining
+    )  # empty, bootstrapping, bootstrapped, joining
     return [greet + work + join, *(seed for state in states for seed in _forged(state, b"\0"))]
 
 
@@ -67,7 +70,9 @@ def records() -> list[bytes]:
         return record(kind, f.record(kind, **fields))
 
     logs = [
-        valid(f.RECORD_FORMATION, alpha=64, **members) + valid(f.RECORD_FORMED) + valid(f.RECORD_PROMISE, ballot=BALLOT)
+        valid(f.RECORD_BOOTSTRAP, alpha=64, **members)
+        + valid(f.RECORD_BOOTSTRAPPED)
+        + valid(f.RECORD_PROMISE, ballot=BALLOT)
         for members in ({"count": 3, "data": FIRST}, {"data": f.membership(ROWS, 1)})
     ]
     logs.append(record(f.RECORD_BASE, bytes(40) + f.membership(ROWS, 1)) * 2)

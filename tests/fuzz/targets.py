@@ -74,9 +74,9 @@ TARGETS = {
         "_frames", (*CODEC, "native/network/_pieces"), seeds.pieces, 64,
         ("native/network/_pieces.pyx:transfer_take", " or piece.total != t.total", ""),
     ),
-    "formation": Target(
-        "_formation", (*CODEC, "native/protocol/_formation", "native/protocol/_starts"), seeds.formation, 1536,
-        ("native/protocol/_formation.pyx:_welcomed", "self == NO_ROW or ", ""),
+    "bootstrap": Target(
+        "_bootstrap", (*CODEC, "native/protocol/_bootstrap", "native/protocol/_starts"), seeds.bootstrap, 1536,
+        ("native/protocol/_bootstrap.pyx:_welcomed", "self == NO_ROW or ", ""),
     ),
     "segments": Target(
         "_streams", ("native/protocol/_codec", "native/log/_log_format", "native/log/_recovery"), seeds.segments, 1024,

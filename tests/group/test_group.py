@@ -604,12 +604,12 @@ def test_an_unknown_chain_checksum_stays_unknown_until_the_next_instance() -> No
         def last_applied(self) -> int:
             return 4
 
-    class Formed(Script):
+    class Bootstrapped(Script):
         def recovered(self) -> Recovered:
-            return Recovered(formed=True, signature="", first_instance=0, chosen=3)
+            return Recovered(bootstrapped=True, signature="", first_instance=0, chosen=3)
 
-    def started(known: int) -> tuple[GroupRuntime, Formed]:
-        script = Formed()
+    def started(known: int) -> tuple[GroupRuntime, Bootstrapped]:
+        script = Bootstrapped()
         script.start = lambda applied: known  # type: ignore[attr-defined]
         g = group(script, Durable)
         g.applier.applied = 4

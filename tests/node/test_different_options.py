@@ -31,7 +31,7 @@ def propose(cluster: Cluster, replica: SimReplica, value: bytes, seconds: float 
     return results[0]
 
 
-def formed(own: dict[int, dict[str, Any]], **options: Any) -> Cluster:
+def bootstrapped(own: dict[int, dict[str, Any]], **options: Any) -> Cluster:
     """A cluster that has a leader. ``own`` contains the options of single nodes."""
     cluster = Cluster(lambda node, before: Sizes(), own=own, **({"segment_size": 1 << 20} | options))
     assert cluster.run_until(lambda: cluster.leader() is not None, 10)
@@ -50,7 +50,7 @@ def lead(cluster: Cluster, replica: SimReplica) -> None:
 def test_max_value_limits_only_what_a_node_proposes_itself(leader: int) -> None:
     """Node 3 has lower limits than the others, as in the middle of a rolling change."""
     low = {"max_value": 100, "batch_bytes": 100, "max_pending_bytes": 1000, "segment_size": 1 << 16, "least_segment": 0}
-    cluster = formed({3: low}, max_value=3_000_000)
+    cluster = bootstrapped({3: low}, max_value=3_000_000)
     lead(cluster, cluster.replicas[leader - 1])
     large = bytes(2_000_000)
     for at in cluster.replicas[:2]:
@@ -67,7 +67,7 @@ def test_max_value_limits_only_what_a_node_proposes_itself(leader: int) -> None:
 
 def test_short_segments_hold_the_largest_values_of_other_nodes() -> None:
     """Nodes 2 and 3 would otherwise learn no more values, and the cluster would stop for good."""
-    cluster = formed({1: {"max_value": 3_000_000}}, max_value=60_000, batch_bytes=60_000, segment_size=1 << 17)
+    cluster = bootstrapped({1: {"max_value": 3_000_000}}, max_value=60_000, batch_bytes=60_000, segment_size=1 << 17)
     lead(cluster, cluster.replicas[0])
     assert propose(cluster, cluster.replicas[0], bytes(2_000_000)) == 1
     assert cluster.run_until(cluster.level, 5)
@@ -87,7 +87,7 @@ def beat(milliseconds: int) -> dict[str, Any]:
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_nodes_wait_longer_for_a_leader_with_rare_heartbeats(nodes: int) -> None:
     """Node 1 is preferred as the leader. The others would elect another one after 0.3 s, and hand back to node 1."""
-    cluster = formed({1: beat(1000) | {"priority": 5}}, nodes=nodes, **beat(100))
+    cluster = bootstrapped({1: beat(1000) | {"priority": 5}}, nodes=nodes, **beat(100))
     assert cluster.run_until(lambda: cluster.leader() is cluster.replicas[0], 60)
     before = cluster.leaders.copy()
     cluster.run(60)

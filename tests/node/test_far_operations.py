@@ -41,7 +41,7 @@ class Shop(Outbox[str]):
 
 
 class Sites(SimCluster):
-    """The nodes 1 to 3 form the cluster, and node 1 leads. Node 4 is down."""
+    """The nodes 1 to 3 bootstrap the cluster, and node 1 leads. Node 4 is down."""
 
     def __init__(self, machine: type[paxos.StateMachine], link: Link, seed: int = 1) -> None:
         self.link, self.alarms = link, list[paxos.Alarm]()

@@ -83,7 +83,7 @@ def test_empty_nodes_wait_for_init(site: Site, caplog: pytest.LogCaptureFixture)
     first = site.open(1, "new disk")
     with pytest.raises(paxos.ChangeRefused, match=made):
         paxos.init(site.at, secret=SECRET)
-    wait_until(lambda: first.status().formed, "the node joins")
+    wait_until(lambda: first.status().bootstrapped, "the node joins")
     assert caplog.text.count("NEW, EMPTY") == 2
 
 
@@ -97,7 +97,7 @@ def test_the_command_takes_the_certificate_of_any_node(site: Site, capsys: pytes
 
 
 @pytest.mark.long
-def test_a_first_node_does_not_form_anew_after_its_cluster_has_grown(
+def test_a_first_node_does_not_bootstrap_anew_after_its_cluster_has_grown(
     site: Site, caplog: pytest.LogCaptureFixture
 ) -> None:
     first = site.open(1, cluster=site.alone)
@@ -137,7 +137,7 @@ def test_a_directory_one_level_off_is_refused(site: Site) -> None:
 
 
 @pytest.mark.parametrize("seeds", [3, pytest.param(60, marks=pytest.mark.long)])
-def test_faults_during_init_form_no_cluster_later(seeds: int) -> None:
+def test_faults_during_init_bootstrap_no_cluster_later(seeds: int) -> None:
     with quiet():
         hits = sum((Inits(seed).run() for seed in range(seeds)), Counter())
     assert hits["init: lost disk"] + hits["init: lost disks"]

@@ -116,7 +116,7 @@ def test_any_member_answers_with_certificates_and_the_node_gets_the_groups(
 def test_a_name_may_lead_to_the_node_itself_and_to_strangers(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     site.first()
     site.open(3, secret=b"x" * 32)
-    site.open(4, cluster={4: site.at[4], 5: site.at[5]}, **SECRET)  # it is not formed
+    site.open(4, cluster={4: site.at[4], 5: site.at[5]}, **SECRET)  # it belongs to no cluster
     resolve = socket.getaddrinfo
     found = [each for n in (2, 3, 4, 1) for each in resolve(*parse_address(site.at[n]), type=socket.SOCK_STREAM)]
     monkeypatch.setattr(socket, "getaddrinfo", lambda host, *a, **k: found if host == "all" else resolve(host, *a, **k))
@@ -162,12 +162,12 @@ def test_a_node_takes_neither_the_id_nor_the_address_of_a_member(site: Site) -> 
 
 
 @pytest.mark.long
-def test_a_node_with_join_forms_no_cluster(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_with_join_bootstraps_no_cluster(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whatever an earlier answer was: all members that it has named may be empty by now."""
     monkeypatch.setattr("paxos.node.open_node.has_joined", lambda *arguments, **more: True)
     site.open(1, join=5).close()
     site.open(1, join=5).close()
-    assert not site.open(1, join=5).status().formed
+    assert not site.open(1, join=5).status().bootstrapped
 
 
 @pytest.mark.long
@@ -215,7 +215,7 @@ def test_data_of_one_cluster_never_joins_another_one(site: Site) -> None:
     first.admin.remove(2, timeout=DEADLINE)
     wait_until(lambda: not copied(site.path / "2").find(2), "the copy has the removal")
     second.close()
-    (site.path / "2/joined").unlink()  # as in a node that has formed the cluster
+    (site.path / "2/joined").unlink()  # as in a node that has bootstrapped the cluster
     other = site.open(3)
     other.execute(b"z", timeout=DEADLINE)
     with pytest.raises(paxos.ChangeRefused, match=r"belongs to another cluster.*new directory"):
@@ -240,7 +240,7 @@ def test_a_first_node_that_names_only_itself(site: Site, caplog: pytest.LogCaptu
     site.first(cluster={1: site.at[1].replace("127.0.0.1", "0.0.0.0")}, bind=site.at[1], auto_init=True, **SECRET)
     wait_until(lambda: site.asks(2, 1, **SECRET), "the node has a place")
     assert joined_addresses(site.path / "2") == {1: parse_address(site.at[1])}
-    assert "would form a second cluster" in caplog.text
+    assert "would bootstrap a second cluster" in caplog.text
 
 
 @pytest.mark.long
@@ -326,7 +326,7 @@ def test_a_node_that_waits_to_join_says_so_and_serves_after_it_has_joined(
 
 def test_init_refuses_the_settings_of_a_node_that_joins(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["init", f"--set=cluster=2={site.at[2]}", f"--set=join={site.at[1]}"]) == 1
-    assert "a node with the setting join forms no cluster" in capsys.readouterr().err
+    assert "a node with the setting join bootstraps no cluster" in capsys.readouterr().err
 
 
 def test_a_move_that_a_crash_has_interrupted_goes_on(site: Site) -> None:

@@ -268,7 +268,7 @@ def test_a_first_node_without_its_disk_is_told_to_join(site: Site, caplog: pytes
     )
     empty: Any = {"path": "empty", "cluster": {1: places[1]}, "auto_init": False, **SECRET}
     site.start(1, **empty)
-    site.says(1, "has not formed or joined", "the address of one in join=")
+    site.says(1, "does not belong to a cluster", "the address of one in join=")
     site.says(2, "does not know", "has lost its disk")
     advice = site.look(1).problems[0].advice.removesuffix(". Its log may say more")
     assert "backup" not in advice

@@ -1,4 +1,4 @@
-"""The settings of the example deployments form a secure cluster, with the files that the how-to pages make.
+"""The settings of the example deployments bootstrap a secure cluster, with the files that the how-to pages make.
 
 Only the addresses and the folders are replaced.
 """
@@ -97,7 +97,10 @@ class Example:
             yield
 
     def wait_for_init(self) -> None:
-        wait_until(lambda: all("not formed" in get(at, "/readyz")[1] for at in self.probes), "all wait for init")
+        wait_until(
+            lambda: all("does not belong to a cluster" in get(at, "/readyz")[1] for at in self.probes),
+            "all wait for init",
+        )
         assert all(get(at, "/healthz")[0] == 200 for at in self.probes)
 
     def wait_until_ready(self) -> None:
@@ -139,7 +142,7 @@ def test_the_pods_get_their_data_back_after_the_loss_of_all_volumes(tmp_path: Pa
 @pytest.mark.long
 @pytest.mark.processes
 @pytest.mark.parametrize("section", ["systemd", "Kubernetes"])
-def test_the_example_forms_a_cluster_that_needs_the_password(tmp_path: Path, section: str, bucket: Proxy) -> None:
+def test_the_example_bootstraps_a_cluster_that_needs_the_password(tmp_path: Path, section: str, bucket: Proxy) -> None:
     example = Example(section, tmp_path, bucket)
     with example.nodes(), ExitStack() as stack:
         example.wait_for_init()

@@ -53,7 +53,7 @@ WITHOUT_UNIT = {
     "native/protocol/_types.pxd": "WIRE_OLDEST",
     "node/archive/archive_format.py": "GONE",
     "offline/doctor.py": "_RECORD_ACCEPT",
-    "offline/recovery/new_cluster.py": "FORMATION|FORMED|PROMISE|LEARN|WATERMARK|BASE|DROPPED",
+    "offline/recovery/new_cluster.py": "BOOTSTRAP|BOOTSTRAPPED|PROMISE|LEARN|WATERMARK|BASE|DROPPED",
     "remote/client/link.py": "KEEPALIVE",
     "sql/_sqlite.pxd": r"\w+",  # the names are SQLite's
     "sql/_tree.pxd": "DAMAGED|FAILED",

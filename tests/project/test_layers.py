@@ -160,7 +160,7 @@ def test_pure_modules_use_no_file_socket_or_clock() -> None:
 
 def test_roles_of_the_protocol_do_not_import_each_other() -> None:
     """A role writes its messages to the output box. ``_core`` decides which roles learn of an event."""
-    roles = {"_acceptor", "_proposer", "_learner", "_election", "_read_index", "_formation"}
+    roles = {"_acceptor", "_proposer", "_learner", "_election", "_read_index", "_bootstrap"}
     wrong = [
         f"{role} imports {module}"
         for role in sorted(roles)

@@ -234,7 +234,7 @@ def test_an_error_of_the_library_gets_advice_for_sql(error: Exception, advice: s
 
 
 @pytest.mark.long
-def test_a_cluster_that_has_not_formed_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_cluster_that_is_not_bootstrapped_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(session, "_NODE_WAIT_SECONDS", 0)
     address = f"unix:{tmp_path}/s"
     with paxos.SyncNode.open(tmp_path / "data", node_id=1, cluster=book(3), kinds={"sql": Database}, serve=address):

@@ -40,7 +40,7 @@ class Fleet:
         self.nodes[number] = self.stack.enter_context(node)
         return node
 
-    def form(self, cluster: dict[int, str], *names: str) -> None:
+    def bootstrap(self, cluster: dict[int, str], *names: str) -> None:
         for number in cluster.keys() - self.nodes.keys():
             self.open(number, cluster)
         self.nodes[1].wait_ready(DEADLINE)
@@ -86,7 +86,7 @@ def files_of(folder: Path, group: int) -> list[str]:
 
 def test_one_of_ten_databases_is_dropped(fleet: Fleet) -> None:
     names = [f"shop{number}" for number in range(10)]
-    fleet.form(book(), *names)
+    fleet.bootstrap(book(), *names)
     connections = {name: fleet.connect(number % 3 + 1, name) for number, name in enumerate(names)}
     for name, db in connections.items():
         add(db, f"secret of {name}")
@@ -121,7 +121,7 @@ def test_one_of_ten_databases_is_dropped(fleet: Fleet) -> None:
 
 
 def test_a_restored_database_has_the_writes_before_the_backup(fleet: Fleet) -> None:
-    fleet.form(book(), "shop")
+    fleet.bootstrap(book(), "shop")
     add(db := fleet.connect(1, "shop"), "before")
     saved = db.serialize()
     db.execute("begin immediate")  # the new cluster must not wait for this writer for ever
@@ -143,7 +143,7 @@ def test_a_new_member_gets_the_database_over_tls(fleet: Fleet) -> None:
     old = {number: cluster[number] for number in (1, 2, 3)}
     for number in old:
         fleet.open(number, old, tls=authority.issue(number, 1), tuning=paxos.Tuning(log_hold=0))
-    fleet.form(old, "shop")
+    fleet.bootstrap(old, "shop")
     db = fleet.connect(1, "shop")
     for number in range(10):
         add(db, f"{number}" * 100_000)
@@ -166,7 +166,7 @@ def test_a_user_that_may_only_read_is_not_told_to_write_again(fleet: Fleet) -> N
     address, cluster = f"127.0.0.1:{free_port()}", book(1)
     (acl := fleet.folder / "acl").write_text("user r on >p ~* +@read")
     fleet.open(1, cluster, serve=address, access=paxos.Access(acl_file=acl))
-    fleet.form(cluster, "shop")
+    fleet.bootstrap(cluster, "shop")
     db = fleet.connect(1, "shop", address, user="r", password="p")
     for _ in range(2):
         with pytest.raises(sqlite3.DatabaseError, match="lacks the right") as denied:
@@ -186,7 +186,7 @@ def test_a_caller_logs_in_over_tls_and_the_metrics_count_its_commits(fleet: Flee
         access=paxos.Access(tls=fleet.folder / "tls", password_file=password),
         metrics=metrics,
     )
-    fleet.form(cluster, "shop")
+    fleet.bootstrap(cluster, "shop")
     db = fleet.connect(1, "shop", address, tls_ca=authority, password="open sesame")
     with pytest.raises(sqlite3.DatabaseError, match="password") as denied:
         fleet.connect(1, "shop", address, tls_ca=authority, password="wrong")
@@ -201,11 +201,11 @@ def test_a_caller_logs_in_over_tls_and_the_metrics_count_its_commits(fleet: Flee
 
 def test_a_new_cluster_at_the_same_address_is_refused_until_disconnect(fleet: Fleet) -> None:
     cluster = {1: f"127.0.0.1:{free_port()}"}
-    fleet.form(cluster, "shop")
+    fleet.bootstrap(cluster, "shop")
     add(fleet.connect(1, "shop"), "old")
     fleet.nodes.pop(1).close()
     fleet.open(1, cluster, fleet.folder / "new")
-    fleet.form(cluster, "shop")
+    fleet.bootstrap(cluster, "shop")
     with pytest.raises(paxos.sql.Unavailable, match=r"call paxos\.sql\.disconnect\(\) and connect again"):
         notes(fleet.connect(1, "shop"))
     paxos.sql.disconnect()

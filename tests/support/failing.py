@@ -69,7 +69,7 @@ def no_machine() -> paxos.StateMachine:
 
 
 class Failing(SimCluster):
-    """The ``first`` nodes form the cluster. The first group and the kind "shop" have the class ``code``."""
+    """The ``first`` nodes bootstrap the cluster. The first group and the kind "shop" have the class ``code``."""
 
     def __init__(self, code: Any = Fussy, *, first: int = 3, **options: Any) -> None:
         self._first = first

@@ -9,13 +9,15 @@ import google_crc32c
 
 from paxos.native.protocol._codec import checksum
 
-HELLO, REFUSE, FORM, FORM_OK, FORMED, PIECE, JOIN, WELCOME, MEMBERS, STARTS, ALIVE, PROBE, RECEIPT = range(1, 14)
+HELLO, REFUSE, BOOTSTRAP, BOOTSTRAP_OK, BOOTSTRAPPED, PIECE, JOIN, WELCOME, MEMBERS, STARTS, ALIVE, PROBE, RECEIPT = (
+    range(1, 14)
+)
 PREVOTE, PREVOTE_REPLY, PREPARE, PROMISE_VALUE, PROMISE, REJECT, ACCEPT, ACCEPTED = range(16, 24)
 HEARTBEAT, HEARTBEAT_REPLY, LEARN, LEARNED, FORWARD, FORWARD_REFUSED = range(24, 30)
 LOG_TRUNCATED = 30
 READ_INDEX, READ_INDEX_REPLY, TRANSFER, ASK_TRANSFER, SLEEP = range(32, 37)
-RECORD_FORMATION, RECORD_FORMED, RECORD_PROMISE, RECORD_ACCEPT, RECORD_LEARN, RECORD_WATERMARK, RECORD_BASE = range(
-    3, 10
+RECORD_BOOTSTRAP, RECORD_BOOTSTRAPPED, RECORD_PROMISE, RECORD_ACCEPT, RECORD_LEARN, RECORD_WATERMARK, RECORD_BASE = (
+    range(3, 10)
 )
 REQUEST_ID, WRITE_SETS_ID = 0xFFFF_FFF0, 0xFFFF_FFF1
 NOOP, BATCH, CHANGE, LEADER = 0, 1, 2, 3
@@ -30,7 +32,7 @@ MEMBERSHIP_HEAD = struct.Struct("<IIQQQQQII")
 ROW = struct.Struct("<IIQQQII")
 
 NAMES = {
-    HELLO: "hello", REFUSE: "refuse", FORM: "form", FORM_OK: "form_ok", FORMED: "formed", PIECE: "piece",
+    HELLO: "hello", REFUSE: "refuse", BOOTSTRAP: "bootstrap", BOOTSTRAP_OK: "bootstrap_ok", BOOTSTRAPPED: "bootstrapped", PIECE: "piece",
     PREVOTE: "prevote", JOIN: "join", WELCOME: "welcome", MEMBERS: "members", STARTS: "starts",
     PREVOTE_REPLY: "prevote_reply", PREPARE: "prepare", PROMISE_VALUE: "promise_value", PROMISE: "promise",
     REJECT: "reject", ACCEPT: "accept", ACCEPTED: "accepted", HEARTBEAT: "heartbeat",
@@ -54,7 +56,7 @@ LAYOUTS: dict[int, list[tuple[str, str]]] = {
     ],
     STARTS: START,
     REFUSE: [("reason", "I"), ("size", "I")],
-    FORM: [("sig_hi", "Q"), ("sig_lo", "Q"), ("alpha", "I"), ("count", "I")],
+    BOOTSTRAP: [("sig_hi", "Q"), ("sig_lo", "Q"), ("alpha", "I"), ("count", "I")],
     PROBE: [("sent_at", "q"), ("since", "q"), ("oldest_data", "q"), ("oldest_bulk", "q"), ("bytes_before", "Q"),
             ("in_flight", "I"), ("busy", "I"), ("arrived_at", "q"), ("log_write", "q")],
     PIECE: [("transfer", "I"), ("lane", "I"), ("total", "I"), ("offset", "I")],
@@ -83,7 +85,7 @@ LAYOUTS: dict[int, list[tuple[str, str]]] = {
     READ_INDEX: [("token", "Q"), ("restart_count", "I"), ("incarnation_tag", "I")],
     READ_INDEX_REPLY: [("token", "Q"), ("restart_count", "I"), ("incarnation_tag", "I"), ("index", "Q")],
 }  # fmt: skip
-LAYOUTS[FORM_OK] = LAYOUTS[FORMED] = LAYOUTS[WELCOME] = LAYOUTS[MEMBERS] = LAYOUTS[FORM]
+LAYOUTS[BOOTSTRAP_OK] = LAYOUTS[BOOTSTRAPPED] = LAYOUTS[WELCOME] = LAYOUTS[MEMBERS] = LAYOUTS[BOOTSTRAP]
 LAYOUTS[RECEIPT] = LAYOUTS[PROBE]
 
 MEMBERSHIP = [
@@ -99,8 +101,8 @@ MEMBERSHIP = [
 ]
 
 RECORDS: dict[int, list[tuple[str, str]]] = {
-    RECORD_FORMATION: LAYOUTS[FORM],
-    RECORD_FORMED: [],
+    RECORD_BOOTSTRAP: LAYOUTS[BOOTSTRAP],
+    RECORD_BOOTSTRAPPED: [],
     RECORD_PROMISE: [("ballot", "B")],
     RECORD_ACCEPT: [("ballot", "B"), ("chosen", "Q"), ("chain", "I"), ("zero", "I"), ("value", "V")],
     RECORD_LEARN: [("chosen", "Q"), ("chain", "I"), ("zero", "I"), ("value", "V")],

@@ -21,7 +21,7 @@ class FakeStatus:
     leader_id: int = 1
     members_version: int = 0
     member_role: str = "voter"
-    formed: bool = True
+    bootstrapped: bool = True
     chosen: int = 0
     applied: int = 0
     commits: int = 0

@@ -27,7 +27,7 @@ from paxos.offline import Recovery, RecoveryReport
 SEGMENT_BYTES = 1 << 16
 SIGNATURE = (0x1122334455667788, 0x99AABBCCDDEEFF00)
 ALPHA = 64
-FORMATION, FORMED, PROMISE, ACCEPT, LEARN, WATERMARK, BASE = 3, 4, 5, 6, 7, 8, 9
+BOOTSTRAP, BOOTSTRAPPED, PROMISE, ACCEPT, LEARN, WATERMARK, BASE = 3, 4, 5, 6, 7, 8, 9
 NOOP = (0, 0, b"")
 #: (round, node)
 Ballot = tuple[int, int]
@@ -87,21 +87,21 @@ class OldLog:
         self.incarnations: dict[int, tuple[int, int]] = {}
         self.signature = SIGNATURE
 
-    def form(self, logs: list[OldLog], signature: tuple[int, int] = SIGNATURE) -> None:
+    def bootstrap(self, logs: list[OldLog], signature: tuple[int, int] = SIGNATURE) -> None:
         self.signature = signature
         self.incarnations = {log.node: log.incarnation for log in logs}
         body = struct.pack("<QQII", *signature, ALPHA, len(logs))
         for node, incarnation in sorted(self.incarnations.items()):
             body += struct.pack("<IIQQ", node, 0, *incarnation)
-        self.store.append(FORMATION, 0, 0, body)
-        self.store.append(FORMED, 0, 0, b"")
+        self.store.append(BOOTSTRAP, 0, 0, body)
+        self.store.append(BOOTSTRAPPED, 0, 0, b"")
 
     def welcome(self, logs: list[OldLog], told: bytes, signature: tuple[int, int] = SIGNATURE) -> None:
         """The node joined later than ``logs``, and received this membership."""
         self.signature = signature
         self.incarnations = {log.node: log.incarnation for log in logs}
-        self.store.append(FORMATION, 0, 0, struct.pack("<QQII", *signature, ALPHA, 0) + told)
-        self.store.append(FORMED, 0, 0, b"")
+        self.store.append(BOOTSTRAP, 0, 0, struct.pack("<QQII", *signature, ALPHA, 0) + told)
+        self.store.append(BOOTSTRAPPED, 0, 0, b"")
 
     def _ballot(self, ballot: Ballot) -> bytes:
         round_, node = ballot
@@ -167,7 +167,7 @@ class OldLog:
 
 
 class Leftovers:
-    """A formed cluster of nodes 1 to ``count``, whose logs the test writes below ``path``. Close it before you read the
+    """A bootstrapped cluster of nodes 1 to ``count``, whose logs the test writes below ``path``. Close it before you read the
     logs."""
 
     def __init__(self, path: Path, count: int, **options: Any) -> None:
@@ -175,7 +175,7 @@ class Leftovers:
         self.chosen: dict[int, Data] = {}
         self.logs = {node: OldLog(path / str(node), node, self.chosen, **options) for node in range(1, count + 1)}
         for log in self.logs.values():
-            log.form(list(self.logs.values()))
+            log.bootstrap(list(self.logs.values()))
 
     def late(self, node: int) -> OldLog:
         """A node with an empty log that is not a member yet."""

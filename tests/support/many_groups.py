@@ -109,7 +109,7 @@ class ManyGroups:
         """Makes all groups, as after a restart from an old checkpoint. So it also tries to make dropped groups."""
         if node.handle is None or node.life != life:
             return
-        if not node.handle.group(0).status().formed:
+        if not node.handle.group(0).status().bootstrapped:
             self.later(20, lambda: self._make_groups(node, life))
             return
         for group, members in self.first.items():

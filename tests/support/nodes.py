@@ -90,7 +90,7 @@ async def leader_of(nodes: dict[int, paxos.Node]) -> paxos.Node:
 
 
 class Cluster:
-    """Nodes that the test can stop and start. Inside ``async with``, the cluster is formed and all nodes know the leader.
+    """Nodes that the test can stop and start. Inside ``async with``, the cluster is bootstrapped and all nodes know the leader.
 
     ``limits`` and ``options`` are options of the nodes.
     """
@@ -214,7 +214,7 @@ class Cluster:
 async def cluster(
     path: Path, count: int = 3, *, machine: Any = Journal, **options: Any
 ) -> AsyncIterator[dict[int, paxos.Node]]:
-    """The nodes of a formed ``Cluster`` with the default limits."""
+    """The nodes of a bootstrapped ``Cluster`` with the default limits."""
     async with Cluster(path, machine, count, limits={}, **options) as made:
         yield made.nodes
 

@@ -5,7 +5,7 @@
 - A Promise, or a value reported with it, left before the promise was durable.
 - A Prepare left before the record of its ballot was durable.
 - An Accepted left before the acceptance was durable.
-- A frame named a new cluster before the formation was durable.
+- A frame named a new cluster before the bootstrap record was durable.
 - An Accept left only after the leader's own write of that instance had begun. It should leave before.
 
 ``paxos/native/protocol/_types.pxd`` defines the formats.
@@ -23,10 +23,10 @@ from shim import Event
 BLOCK_BYTES = 4096
 FRAME_MAGIC = b"PXF1"
 FRAME_HEADER_BYTES = 64
-HELLO, FORM, FORM_OK, FORMED = 1, 3, 4, 5
+HELLO, BOOTSTRAP, BOOTSTRAP_OK, BOOTSTRAPPED = 1, 3, 4, 5
 PREPARE, PROMISE_VALUE, PROMISE, ACCEPT, ACCEPTED = 18, 19, 20, 22, 23
 RECORD = struct.Struct("<IIIBBHIIQ")
-RECORD_WRITE, RECORD_FORMATION, RECORD_PROMISE, RECORD_ACCEPT = 1, 3, 5, 6
+RECORD_WRITE, RECORD_BOOTSTRAP, RECORD_PROMISE, RECORD_ACCEPT = 1, 3, 5, 6
 BALLOT = struct.Struct("<QQQII")
 
 #: The group, and then the fields of the ballot. A record of another group must not count for a frame.
@@ -159,7 +159,7 @@ def check(events: Sequence[Event]) -> Report:
     promised: dict[Ballot, int] = {}
     accepted: dict[tuple[Ballot, int], int] = {}
     own_write: dict[tuple[Ballot, int], int] = {}
-    formed: dict[bytes, int] = {}
+    bootstrapped: dict[bytes, int] = {}
     for record in logged_records(events):
         if record.type == RECORD_ACCEPT:
             own_write.setdefault((record.ballot, record.instance), record.begin)
@@ -167,18 +167,20 @@ def check(events: Sequence[Event]) -> Report:
             continue
         if record.type in (RECORD_PROMISE, RECORD_ACCEPT):  # the accept record implies the promise
             promised[record.ballot] = min(record.durable, promised.get(record.ballot, record.durable))
-        if record.type == RECORD_FORMATION:
-            formed.setdefault(record.body[:16], record.durable)
+        if record.type == RECORD_BOOTSTRAP:
+            bootstrapped.setdefault(record.body[:16], record.durable)
         if record.type == RECORD_ACCEPT:
             key = (record.ballot, record.instance)
             accepted[key] = min(record.durable, accepted.get(key, record.durable))
     report = Report([], defaultdict(int))
     first_accept: dict[tuple[Ballot, int], int] = {}
     for frame in sent_frames(events):
-        if frame.type in (HELLO, FORM, FORM_OK, FORMED) and any(frame.body[:16]):
+        if frame.type in (HELLO, BOOTSTRAP, BOOTSTRAP_OK, BOOTSTRAPPED) and any(frame.body[:16]):
             report.seen[frame.type] += 1
-            if formed.get(frame.body[:16], frame.end) > frame.begin:
-                report.violations.append(f"frame type {frame.type} named a cluster before its formation was durable")
+            if bootstrapped.get(frame.body[:16], frame.end) > frame.begin:
+                report.violations.append(
+                    f"frame type {frame.type} named a cluster before its bootstrap record was durable"
+                )
         elif frame.type in (PREPARE, PROMISE, PROMISE_VALUE):
             report.seen[frame.type] += 1
             durable = promised.get(frame.ballot)

@@ -9,7 +9,7 @@ import struct
 from engines import PATIENCE_SECONDS, Engines
 from paxos.native.protocol._codec import checksum
 
-HELLO, REFUSE, FORM, PIECE, ACCEPT, HEARTBEAT = 1, 2, 3, 6, 22, 24
+HELLO, REFUSE, BOOTSTRAP, PIECE, ACCEPT, HEARTBEAT = 1, 2, 3, 6, 22, 24
 ANSWER_BYTES = 456  # bytes of the HELLO with which a node answers a good HELLO
 
 

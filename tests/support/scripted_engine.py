@@ -69,12 +69,12 @@ class Script(StubEngine):
         return []
 
     def recovered(self) -> Recovered:
-        return Recovered(formed=False, signature="", first_instance=0, chosen=0)
+        return Recovered(bootstrapped=False, signature="", first_instance=0, chosen=0)
 
     def knows_cluster(self) -> bool:
         return False
 
-    def formed(self) -> bool:
+    def bootstrapped(self) -> bool:
         return False
 
     def dropped_up_to(self) -> int:

@@ -9,7 +9,7 @@ from paxos.native.engine.engine_status import EngineLink
 
 
 class StubEngine:
-    """Stands for the first group of node 1 in a formed cluster of three, and for the node itself."""
+    """Stands for the first group of node 1 in a bootstrapped cluster of three, and for the node itself."""
 
     id, node_id, restart_count, incarnation = 0, 1, 1, f"{1:016x}" * 2
 
@@ -32,7 +32,7 @@ class StubEngine:
     def knows_cluster(self) -> bool:
         return False
 
-    def formed(self) -> bool:
+    def bootstrapped(self) -> bool:
         return True
 
     def peers(self) -> dict[int, bool]:

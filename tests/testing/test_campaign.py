@@ -620,7 +620,7 @@ def test_an_installed_checkpoint_drops_older_values_from_memory(make_registers) 
     assert cluster.run_until(cluster.level, 10)
 
 
-def test_faults_hit_the_formation() -> None:
+def test_faults_hit_the_bootstrap() -> None:
     outcomes = [run(Plan(nodes=0, seconds=0.5), seed) for seed in (8, 18, 28)]
     assert [outcome.violation for outcome in outcomes] == [None] * 3
-    assert sum(outcome.operations["faults during the formation"] for outcome in outcomes) > 0
+    assert sum(outcome.operations["faults during the bootstrap"] for outcome in outcomes) > 0

@@ -102,7 +102,7 @@ def test_a_fault_acts_at_its_time_and_is_undone(case: str, monkeypatch: pytest.M
         assert [*faults.rotten] == [2] * (kind in ("flip", "wipe", "contradict"))
         faults.stop()
         cluster.run(0.02)
-        assert (faults.hits, faults.log, faults.during_formation) == ({kind: 1}, [(begin, begin + 50 * MS, kind, 2)], 0)
+        assert (faults.hits, faults.log, faults.during_bootstrap) == ({kind: 1}, [(begin, begin + 50 * MS, kind, 2)], 0)
 
 
 @pytest.mark.parametrize(

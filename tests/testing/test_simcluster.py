@@ -38,7 +38,7 @@ def test_the_simulation_runs_real_nodes(sim_cluster: MakeSimCluster) -> None:
         assert await first.propose(b"5") == 5
         assert await cluster.node(2).propose_many([b"1"] * 10) == list(range(6, 16))
         status = await first.status()
-        assert (status.node_id, status.formed, status.log_mode) == (1, True, status.log_mode)
+        assert (status.node_id, status.bootstrapped, status.log_mode) == (1, True, status.log_mode)
         leader = cluster.leader()
         assert leader is not None
         assert leads(leader)

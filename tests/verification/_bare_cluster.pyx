@@ -31,8 +31,8 @@ from paxos.native.protocol._types cimport (
     EFFECT_READ, EFFECT_READ_INDEX, EFFECT_REQUEST, EFFECT_SEND, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_ACCEPTED,
     FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_LEARN, FRAME_LEARNED,
     FRAME_PREPARE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY,
-    FRAME_REJECT, FRAME_TRANSFER, Form, Frame, Learned, MEMBER_LEARNER, MEMBER_OBSERVER, MEMBER_VOTER, Member,
-    Membership, NO_ROW, PrevoteReply, RECEIPT_KIND, RECORD_ACCEPT, RECORD_BASE, RECORD_FORMATION, RECORD_IDENTITY,
+    FRAME_REJECT, FRAME_TRANSFER, BootstrapHead, Frame, Learned, MEMBER_LEARNER, MEMBER_OBSERVER, MEMBER_VOTER, Member,
+    Membership, NO_ROW, PrevoteReply, RECEIPT_KIND, RECORD_ACCEPT, RECORD_BASE, RECORD_BOOTSTRAP, RECORD_IDENTITY,
     RECORD_LEARN, REQUEST_ID, Receipt, Record, RecordIdentity, SETTLE_UNKNOWN, VALUE_BATCH, VALUE_CHANGE, Value,
     ValueHead, WRITE_SETS_ID, ballot_compare, bit, incarnation_tag_of, is_quorum, value_new, voters_at,
 )
@@ -349,17 +349,17 @@ cdef class BareCluster:
     cdef inline int64_t _clock(self, Node n):
         return self.now + n.drift * (self.now // DRIFT_DIVISOR)
 
-    cdef _identify(self, Node n, bint founds):
-        """Shows the checker the records with which an engine begins a log: the incarnation, and the formation."""
+    cdef _identify(self, Node n, bint bootstraps):
+        """Shows the checker the records with which an engine begins a log: the incarnation, and the bootstrap."""
         cdef RecordIdentity identity = RecordIdentity(n.incarnation(), n.incarnation(), n.id, 0)
-        cdef Form form = Form(0, SIGNATURE, self.first.alpha, self.first.count if founds else 0)
-        cdef bytes formation = (<char *>&form)[:sizeof(Form)] + (<char *>self.first.members)[:form.count * sizeof(Member)]
+        cdef BootstrapHead fixed = BootstrapHead(0, SIGNATURE, self.first.alpha, self.first.count if bootstraps else 0)
+        cdef bytes bootstrap = (<char *>&fixed)[:sizeof(BootstrapHead)] + (<char *>self.first.members)[:fixed.count * sizeof(Member)]
         cdef Record head
         memset(&head, 0, sizeof(Record))
         head.type = RECORD_IDENTITY
         checker_record(&self.main, n.id - 1, False, &head, <const uint8_t *>&identity)
-        head.type = RECORD_FORMATION
-        checker_record(&self.main, n.id - 1, False, &head, <const uint8_t *><const char *>formation)
+        head.type = RECORD_BOOTSTRAP
+        checker_record(&self.main, n.id - 1, False, &head, <const uint8_t *><const char *>bootstrap)
 
     cdef _start(self, Node n):
         cdef Written w

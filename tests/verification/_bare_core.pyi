@@ -1,4 +1,4 @@
-"""A replica and a formation for tests, without a running node. Python calls each step."""
+"""A replica and a bootstrap for tests, without a running node. Python calls each step."""
 
 from collections.abc import Iterable, Sequence
 from typing import Any, Self, TypeAlias, final
@@ -101,8 +101,8 @@ class Core:
     def membership(self) -> bytes: ...
 
 @final
-class FormationCore:
-    """Runs the formation of one node, one step with each call. Times are in ns. Not thread-safe."""
+class BootstrapCore:
+    """Runs the bootstrap of one node, one step with each call. Times are in ns. Not thread-safe."""
 
     def __new__(
         cls,

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""A replica and a formation for tests, without a running node. Python calls each step, and can check frames.
+"""A replica and a bootstrap for tests, without a running node. Python calls each step, and can check frames.
 
 The engine calls the same functions from C.
 """
@@ -7,9 +7,9 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 
 from paxos.native.protocol._codec cimport FRAME_OK, common_version, frame_check, out_clear, out_free
-from paxos.native.protocol._formation cimport (
-    Formation, HELLO_FRAME_BYTES, formation_admits, formation_durable, formation_hello, formation_init, formation_receive,
-    formation_restore, formation_start, formation_tick, formation_try,
+from paxos.native.protocol._bootstrap cimport (
+    Bootstrap, HELLO_FRAME_BYTES, bootstrap_admits, bootstrap_durable, bootstrap_hello, bootstrap_init, bootstrap_receive,
+    bootstrap_restore, bootstrap_start, bootstrap_tick, bootstrap_try,
 )
 from paxos._core cimport (
     replica_allow_leading, replica_base, replica_change, replica_deadline, replica_durable,
@@ -25,7 +25,7 @@ from paxos.native.protocol._membership cimport (
 from paxos.native.protocol._replica cimport Chunk, Options, Replica, Slot, slot_of
 from paxos.native.protocol._starts cimport Starts, starts_greeted, starts_heard, starts_learn, starts_met, starts_own
 from paxos.native.protocol._types cimport (
-    ALPHA, Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_FORMED, EFFECT_INSTALLED,
+    ALPHA, Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_BOOTSTRAPPED, EFFECT_INSTALLED,
     EFFECT_LOG, EFFECT_LEADER, EFFECT_LEADERSHIP, EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_READ_INDEX, EFFECT_SEND,
     EFFECT_SETTLED, Effect, FRAME_HELLO, Frame, Hello, MAX_MEMBERS, Membership, Outbox, RING_INSTANCES, Start,
     EFFECT_LEADER_BUSY, EFFECT_REQUEST, VALUE_BATCH, Value, WIRE_VERSION, incarnation_tag_of, value_new,
@@ -73,8 +73,8 @@ cdef list _effects(Outbox *out):
             result.append(("leader", e.code, e.instance, bool(e.end)))
         elif e.type == EFFECT_DIVERGED:
             result.append(("diverged", e.instance, e.code))
-        elif e.type == EFFECT_FORMED:
-            result.append(("formed",))
+        elif e.type == EFFECT_BOOTSTRAPPED:
+            result.append(("bootstrapped",))
         elif e.type == EFFECT_MEMBERSHIP:
             result.append(("membership", e.code, e.instance))
         elif e.type == EFFECT_BEHIND:
@@ -388,13 +388,13 @@ cdef class Core:
         }
 
 
-cdef class FormationCore:
-    """Runs the formation of one node, one step with each call.
+cdef class BootstrapCore:
+    """Runs the bootstrap of one node, one step with each call.
 
     ``nodes`` holds the configured ids. Times are in ns. Steps return their effects as tuples:
-    ``("send", peers, after, frame)``, ``("log", number, type, body)`` or ``("formed",)``. Not thread-safe.
+    ``("send", peers, after, frame)``, ``("log", number, type, body)`` or ``("bootstrapped",)``. Not thread-safe.
     """
-    cdef Formation f
+    cdef Bootstrap f
 
     def __cinit__(self, uint32_t node, nodes, incarnation, fresh, *, uint32_t restart_count=1, bint lost=False):
         cdef Membership configured
@@ -407,7 +407,7 @@ cdef class FormationCore:
         configured.count = <uint32_t>len(rows)
         for i in range(configured.count):
             configured.members[i].node = rows[i]
-        formation_init(&self.f, node, incarnation[0], incarnation[1], restart_count, &configured, fresh[0], fresh[1],
+        bootstrap_init(&self.f, node, incarnation[0], incarnation[1], restart_count, &configured, fresh[0], fresh[1],
                        lost)
         memset(&own, 0, sizeof(Start))
         own.node, own.restart_count, own.number = node, restart_count, fresh[0]
@@ -429,16 +429,16 @@ cdef class FormationCore:
             elif e.type == EFFECT_LOG:
                 result.append(("log", e.after, e.code, body))
             else:
-                result.append(("formed",))
+                result.append(("bootstrapped",))
         out_clear(&self.f.out)
         return result
 
     def restore(self, uint8_t type, bytes body not None):
         """Restores a record from the log. Returns False if the record cannot belong to this node."""
-        return formation_restore(&self.f, type, <const uint8_t *><const char *>body, <uint32_t>len(body)) == 0
+        return bootstrap_restore(&self.f, type, <const uint8_t *><const char *>body, <uint32_t>len(body)) == 0
 
     def start(self, int64_t now):
-        formation_start(&self.f, now)
+        bootstrap_start(&self.f, now)
         return self._take()
 
     def hello(self, uint32_t index):
@@ -446,7 +446,7 @@ cdef class FormationCore:
         cdef uint8_t out[HELLO_FRAME_BYTES]
         if index >= self.f.members.count:
             raise ValueError(f"there is no member {index}")
-        formation_hello(&self.f, self.f.members.members[index].node, out)
+        bootstrap_hello(&self.f, self.f.members.members[index].node, out)
         return (<const char *>out)[:HELLO_FRAME_BYTES]
 
     def receive(self, int64_t now, bytes frame not None, *, bint answers=True):
@@ -459,36 +459,36 @@ cdef class FormationCore:
         cdef int code = frame_check(data, len(frame), WIRE_VERSION, 0xFFFFFFFF, &need)
         if code != FRAME_OK or need != <size_t>len(frame):
             raise ValueError(f"not one whole valid frame: check says {code}")
-        code = formation_receive(&self.f, now, <const Frame *>data)
+        code = bootstrap_receive(&self.f, now, <const Frame *>data)
         if (<const Frame *>data).type == FRAME_HELLO and code == 0:
             starts_greeted(&self.f.starts, &self.f.members, &hello.own)
             if answers:
                 starts_met(&self.f.starts, &self.f.members, &hello.own)
-            formation_try(&self.f)
+            bootstrap_try(&self.f)
         return code, self._take()
 
     def admits(self, bytes frame not None):
         """Whether a frame for a group comes from a node of this cluster."""
         if len(frame) < <Py_ssize_t>sizeof(Frame):
             raise ValueError("shorter than a frame's header")
-        return bool(formation_admits(&self.f, <const Frame *><const char *>frame))
+        return bool(bootstrap_admits(&self.f, <const Frame *><const char *>frame))
 
     def durable(self, int64_t now, uint64_t logged):
-        formation_durable(&self.f, now, logged)
+        bootstrap_durable(&self.f, now, logged)
         return self._take()
 
     def tick(self, int64_t now):
-        formation_tick(&self.f, now)
+        bootstrap_tick(&self.f, now)
         return self._take()
 
     def state(self):
-        """Returns ``(state, signature, members, met)``. ``state`` is 0 (empty), 1 (forming) or 2 (formed). Each
+        """Returns ``(state, signature, members, met)``. ``state`` is 0 (empty), 1 (bootstrapping) or 2 (bootstrapped). Each
         member is ``(node, incarnation)``. ``met`` has a bit for each member that has told this empty node about its
         cluster."""
         members = tuple(
             (self.f.members.members[i].node, (self.f.members.members[i].inc_hi, self.f.members.members[i].inc_lo))
             for i in range(self.f.members.count))
-        return self.f.state, (self.f.sig_hi, self.f.sig_lo), members, self.f.met_formed
+        return self.f.state, (self.f.sig_hi, self.f.sig_lo), members, self.f.met_bootstrapped
 
 
 cdef class KnownStarts:

@@ -5,7 +5,7 @@ from libc.string cimport memcpy
 
 from paxos.native.engine._init_request cimport INIT_ANSWER_BYTES, init_asked
 from paxos.native.protocol._codec cimport crc32c
-from paxos.native.protocol._formation cimport STATE_FORMED
+from paxos.native.protocol._bootstrap cimport STATE_BOOTSTRAPPED
 from paxos.native.protocol._membership cimport membership_index
 from paxos.native.protocol._replica cimport Origin, Replica
 from paxos.native.protocol._types cimport FRAME_MAGIC, Forward, Frame, Hello, WIRE_VERSION, bit, xzalloc
@@ -51,7 +51,7 @@ def forge(World world not None, index, source, uint8_t type, bytes body, bint ow
     cdef Forward *forward
     cdef uint32_t row
     world.node(source)
-    if r == NULL or n.host.formation.state != STATE_FORMED or not n.accepted & bit(source):
+    if r == NULL or n.host.bootstrap.state != STATE_BOOTSTRAPPED or not n.accepted & bit(source):
         return False
     row = membership_index(&r.members, <uint32_t>source + 1)
     data = <uint8_t *>xzalloc(size)

@@ -87,7 +87,7 @@ class Cluster(Nodes):
         self.start(node)
         if self.handles[node].group(0).status().quarantined:
             raise Violation(f"node {node} sets its log aside, although no fault has damaged it")
-        self.expect(f"node {node} does not find its cluster", lambda: self.handles[node].group(0).status().formed)
+        self.expect(f"node {node} does not find its cluster", lambda: self.handles[node].group(0).status().bootstrapped)
         if 1 in self.groups:
             self.make(1, node)
         else:

@@ -310,19 +310,19 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "    if r.queue_head != NULL:\n        _propose_batches(r, r.chosen + 500)\n",
     ),
     Mutant(
-        "formed-by-a-majority",
-        "9: a cluster is formed after only a majority says that it is empty",
-        "native/protocol/_formation.pyx:formation_try",
-        "f.empty != f.members.present or f.met_formed != 0:\n        return\n    for i in range(f.members.count):\n",
-        "2 * popcount(f.empty) <= <int>f.members.count or f.met_formed != 0:\n        return\n    for i in range(0):\n",
+        "bootstrapped-by-a-majority",
+        "9: a cluster is bootstrapped after only a majority says that it is empty",
+        "native/protocol/_bootstrap.pyx:bootstrap_try",
+        "f.empty != f.members.present or f.met_bootstrapped != 0:\n        return\n    for i in range(f.members.count):\n",
+        "2 * popcount(f.empty) <= <int>f.members.count or f.met_bootstrapped != 0:\n        return\n    for i in range(0):\n",
         imports="from paxos.native.protocol._types cimport popcount\n",
     ),
     Mutant(
-        "formed-before-durable-on-all",
-        "9: a cluster counts as formed before its record is durable on all members",
-        "native/protocol/_formation.pyx:_try_to_finish",
-        "if f.state == STATE_FORMING and f.formed_ok == f.members.present:",
-        "if f.state == STATE_FORMING:",
+        "bootstrapped-before-durable-on-all",
+        "9: a cluster counts as bootstrapped before its record is durable on all members",
+        "native/protocol/_bootstrap.pyx:_try_to_finish",
+        "if f.state == STATE_BOOTSTRAPPING and f.bootstrap_ok == f.members.present:",
+        "if f.state == STATE_BOOTSTRAPPING:",
     ),
     # -- rules 11 to 14: log and disk
     Mutant(
@@ -658,10 +658,10 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "    record.promised.round = 0\n",
     ),
     Mutant(
-        "segment-held-the-only-formation",
-        "15: a segment is deleted before its formation is written again",
+        "segment-held-the-only-bootstrap",
+        "15: a segment is deleted before its bootstrap record is written again",
         "native/engine/_prune.pyx:_rewrite_node",
-        "    formation_rewrite(&h.formation)\n",
+        "    bootstrap_rewrite(&h.bootstrap)\n",
         "",
     ),
     Mutant(

@@ -148,11 +148,11 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "late-cluster-not-named",
-        "47: a client that has connected before the formation never learns its cluster",
+        "47: a client that has connected before the bootstrap never learns its cluster",
         "remote/server/server.py:greet",
         "not identity.signature",
         "False",
-        hunt="test remote/client/test_cluster_identity.py::test_a_client_learns_a_cluster_that_forms_after_the_first_connection",
+        hunt="test remote/client/test_cluster_identity.py::test_a_client_learns_a_cluster_that_is_bootstrapped_after_the_first_connection",
     ),
     Mutant(
         "first-group-not-asked",
@@ -319,7 +319,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "7: a node takes the present members of the cluster for the first members of a group",
         "native/engine/_groups.pyx:groups_make",
         "    make_replica(h, g, &m)\n",
-        "    m = h.formation.members\n    m.version = 0\n    make_replica(h, g, &m)\n",
+        "    m = h.bootstrap.members\n    m.version = 0\n    make_replica(h, g, &m)\n",
         hunt="test testing/test_two_groups.py::test_a_late_node_does_not_take_the_clusters_members_for_the_groups",
     ),
     Mutant(
@@ -344,8 +344,8 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "native/engine/_groups.pyx:groups_make",
         "    make_replica(h, g, &m)\n",
         (
-            "    m.members[membership_index(&m, h.options.node)].inc_hi = h.formation.inc_hi\n"
-            "    m.members[membership_index(&m, h.options.node)].inc_lo = h.formation.inc_lo\n"
+            "    m.members[membership_index(&m, h.options.node)].inc_hi = h.bootstrap.inc_hi\n"
+            "    m.members[membership_index(&m, h.options.node)].inc_lo = h.bootstrap.inc_lo\n"
             "    make_replica(h, g, &m)\n"
         ),
         imports="from paxos.native.protocol._membership cimport membership_index\n",

@@ -52,8 +52,8 @@ def test_with_others_it_gets_well() -> None:
     # The log had records of every type.
     assert set(report["types"]) == {
         "identity",
-        "formation",
-        "formed",
+        "bootstrap",
+        "bootstrapped",
         "promise",
         "accept",
         "learn",

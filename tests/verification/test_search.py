@@ -204,7 +204,7 @@ def test_a_search_that_misses_a_rare_state_fails(capsys: pytest.CaptureFixture[s
 
 
 def test_each_rule_of_the_replica_has_a_rare_state() -> None:
-    """The other rules of the page concern the log, the formation and the connections. Their faults are counted instead."""
+    """The other rules of the page concern the log, the bootstrap and the connections. Their faults are counted instead."""
     parts = re.split(r"^## (\d+)\. ", (TOP / "docs/internals/rules.md").read_text(), flags=re.MULTILINE)
     of_replica = re.compile(
         r"`(_core|native/protocol/_(acceptor|election|proposer|learner|leadership|replica|membership))\.pyx"
@@ -301,7 +301,7 @@ NOT_FOUND = {name for names in REASONS.values() for name in names}
 SEARCHED = [
     mutant.name
     for mutant in MUTANTS
-    if mutant.file.startswith(("_core.pyx", "native/protocol/")) and "_formation" not in mutant.file
+    if mutant.file.startswith(("_core.pyx", "native/protocol/")) and "_bootstrap" not in mutant.file
     if mutant.label not in OTHER_SUBJECTS and mutant.name not in NOT_FOUND and mutant.hunt != "search"
 ]
 

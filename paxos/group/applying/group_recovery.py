@@ -60,7 +60,7 @@ class GroupRecovery:
         self._directory = directory
         self._folders = folders
         self._alarms = alarms
-        self._foreign: Manifest | None = None  # checkpoint that was restored before the cluster was formed
+        self._foreign: Manifest | None = None  # checkpoint that was restored before the cluster was bootstrapped
         self._values: deque[tuple[int, int, Runs]] | None = None  # instances that were read from a file
         self._next = 0  # the instance after the last one that was taken from `_values`
         #: The chosen watermark of the log at the start. The engine's status reports it only after the engine's first step.
@@ -143,7 +143,7 @@ class GroupRecovery:
         if (
             not needed
             and not self._machines.half_restored
-            and log.formed
+            and log.bootstrapped
             and chosen.instance <= log.chosen
             and (
                 not older or (any(last[id_] >= 0 for id_ in older if id_ != SYSTEM_ID) and self._machines.reach_back())
@@ -152,7 +152,7 @@ class GroupRecovery:
             return None
         if restore or self._applier.restores_here(chosen):
             self._read_checkpoint(chosen, older)
-        if not log.formed:
+        if not log.bootstrapped:
             self._foreign = chosen
         return chosen
 
@@ -165,10 +165,10 @@ class GroupRecovery:
             + (". Keep this directory: its stored state may be newer than the backup" if stored else "")
         )
 
-    def formed(self) -> None:
+    def bootstrapped(self) -> None:
         """Checks that a restored checkpoint belongs to this cluster.
 
-        Call this method after the cluster was formed, or after this node has joined.
+        Call this method after the cluster was bootstrapped, or after this node has joined.
         """
         signature = self._engine.node.signature()
         manifest, self._foreign = self._foreign, None

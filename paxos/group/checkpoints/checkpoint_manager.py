@@ -220,11 +220,11 @@ class CheckpointManager:
         large = stored if restore else self._state.machines.large()
 
         def unneeded(manifest: Manifest) -> set[int]:
-            if not log.formed or manifest.instance > log.chosen:
+            if not log.bootstrapped or manifest.instance > log.chosen:
                 return set()  # the log will continue after this checkpoint
             return {id_ for id_ in large if not restore or last[id_] >= manifest.instance - 1}
 
-        self.retention.open(log.signature if log.formed else None, unneeded if large else None)
+        self.retention.open(log.signature if log.bootstrapped else None, unneeded if large else None)
         if self.retention.unverified:
             self._tasks.start(self.retention.verify_rest(self._found_damaged))
         if stored and self.newest < (lost := max([first_instance, *self.retention.damaged])):
@@ -407,7 +407,7 @@ class CheckpointManager:
         if self._state.stopped:
             return "the state machine of this node has failed, perhaps in the middle of an instance"
         applied, chain = self._state.applied, self._state.chain
-        if applied < 0 or chain is None or not self._engine.node.formed():
+        if applied < 0 or chain is None or not self._engine.node.bootstrapped():
             return "nothing has been applied since the start, so there is no state for a checkpoint"
         if self._state.machines.skips.contains_skipped(applied + 1):
             return "the node has not yet applied the instance that has decided to skip a value"

@@ -152,7 +152,7 @@ class Divergence:
 
     def compare(self) -> None:
         """Starts a comparison now. Asks all other nodes for their chain checksum at one instance."""
-        if not self._engine.node.formed() or self._ended:
+        if not self._engine.node.bootstrapped() or self._ended:
             return
         own = self._engine.chosen()
         voters = electorate(self._engine)

@@ -106,7 +106,7 @@ class SkipVote:
         self._node = applier.state.node_id
         self._skips = applier.machines.skips
         # No earlier process of this node has run the instances from this one on. The log cannot tell: it may lack its end.
-        self._fresh_from = math.inf if engine.recovered().formed else 0
+        self._fresh_from = math.inf if engine.recovered().bootstrapped else 0
         self._polling: Task | None = None
         # The calls that have proposed their record. Another node's record may be chosen first, so `learn` completes them.
         self._proposed: dict[Future[None], ValueId] = {}

@@ -111,7 +111,7 @@ class Publisher:
         each skip changes the origin.
         """
         system, node = self._applier.machines.system, self._engine.node
-        history = node.formed(), system.agreed.epoch, len(system.skipped)
+        history = node.bootstrapped(), system.agreed.epoch, len(system.skipped)
         if history != self._history:
             self._history = history
             self._origin = origin_of(self._state.name, (node.signature() if history[0] else "", *history[1:]))

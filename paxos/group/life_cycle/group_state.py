@@ -313,7 +313,7 @@ class GroupState:
         elif (
             type(error) is NotAvailable
             and self.serves
-            and not self._engine.node.formed()
+            and not self._engine.node.bootstrapped()
             and (advice := no_cluster_advice(self._engine.node.knows_cluster())) not in str(error)
         ):
             error.args = (f"{error}. This node has no cluster yet. {advice}",)

@@ -49,7 +49,7 @@ class KnownMembers:
         self._changed = False  # whether the engine has reported a new table that `refresh` has not read yet
         self._in_force = 0  # the instance at which the pending change takes effect
         #: The members that were last reported to the subscribers. At first, these are the members in the log.
-        self.now = self.present() if engine.recovered().formed else NO_MEMBERS
+        self.now = self.present() if engine.recovered().bootstrapped else NO_MEMBERS
         peers.on(AskMembers, self._send_table)
         peers.on(MemberTable, self._learn_table)
 

@@ -145,9 +145,9 @@ def lease_not_chosen(timeout: float) -> OutcomeUnknown:
 def no_leader(timeout: float, engine: NodeEngine) -> NotAvailable:
     """Returns the error that ``wait_ready()`` raises after its timeout."""
     missing = sorted(node for node, up in engine.peers().items() if not up)
-    if engine.formed():
+    if engine.bootstrapped():
         advice = "Check that a majority of the nodes is running, and that they reach each other"
     else:
-        advice = f"This node has not formed or joined a cluster yet. {no_cluster_advice(engine.knows_cluster())}"
+        advice = f"This node does not belong to a cluster yet. {no_cluster_advice(engine.knows_cluster())}"
     who = f". This node has no connection to the nodes {missing}" if missing else ""
     return NotAvailable(f"no leader within {timeout} s. {advice}{who}")

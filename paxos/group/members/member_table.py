@@ -73,7 +73,7 @@ class Members:
     """The members of the cluster at one moment, as far as one node knows them."""
 
     version: int
-    """The number of changes since the cluster was formed. Nodes with the same version have the same members."""
+    """The number of changes since the cluster was bootstrapped. Nodes with the same version have the same members."""
     members: tuple[Member, ...]
     """The members, ordered by id. Empty: this node knows of no cluster yet."""
     pending: bool

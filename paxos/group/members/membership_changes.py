@@ -422,7 +422,7 @@ def admit_nodes(
         if len(configured) == 1:
             logger.warning(
                 "node %d joins, and cluster= names only this node. After the loss of its disk, it would not find the others, "
-                "and with auto_init it would form a second cluster. Give it join= with the address of another member", node,
+                "and with auto_init it would bootstrap a second cluster. Give it join= with the address of another member", node,
             )  # fmt: skip
         addresses = {m.node_id: at for m in members.members if (at := m.address or configured.get(m.node_id))}
         peers.send(ASKING_ID, JoinAnswer(node, address, b"", True, engine.node.signature(), members.version, addresses))

@@ -222,7 +222,7 @@ class MarkedMachines(Machines):
     def open_all(self, wrong: str | None) -> None:
         """Opens the files, and sets ``last``. Sets a state aside if its marks do not fit, or if ``wrong`` gives a reason."""
         log = self._engine.recovered()
-        self._signature = bytes.fromhex(log.signature) if log.formed else b""
+        self._signature = bytes.fromhex(log.signature) if log.bootstrapped else b""
         for id_, files in self._files.items():
             self._folders.prepare(files.folder)
             if files.lease is None:  # this node may be elected again before its old lease is over
@@ -429,7 +429,7 @@ class MarkedMachines(Machines):
             raise found
         if self._lacks_checkpoint:
             raise DamagedState("the checkpoint for its repair cannot be used")
-        if not self._signature and self._engine.node.formed():
+        if not self._signature and self._engine.node.bootstrapped():
             self._signature = bytes.fromhex(self._engine.node.signature())
 
     def _commit_all(self, instance: int, size: int, whole: bytes) -> None:

@@ -37,7 +37,7 @@ from paxos.native.engine._state cimport Host, HostedGroup
 from paxos.native.engine._peer_clocks cimport peer_clocks_check_own, peer_clocks_note
 from paxos.native.protocol._codec cimport crc32c, out_free
 from paxos.native.protocol._election cimport election_deaf
-from paxos.native.protocol._formation cimport formation_admits
+from paxos.native.protocol._bootstrap cimport bootstrap_admits
 from paxos.native.protocol._links cimport DELAY_MAX_NS, link_crowded, link_slack
 from paxos.native.protocol._membership cimport membership_index
 from paxos.native.protocol._proposer cimport idle_heartbeat
@@ -60,7 +60,7 @@ cdef inline int64_t _tell_all_at(const Host *h) noexcept nogil:
 
 cdef inline int64_t _send_at(const Host *h, uint32_t index) noexcept nogil:
     """Returns when a member needs the next sign of life. The extra quarter period lets a heartbeat go out first."""
-    if index == h.formation.self or not h.formation.members.present & bit(index):
+    if index == h.bootstrap.self or not h.bootstrap.members.present & bit(index):
         return INT64_MAX
     return h.alive_sent[index] + h.alive_period + (h.alive_period >> 2)
 
@@ -73,8 +73,8 @@ cdef inline int64_t _lost_at(const Host *h, uint32_t index) noexcept nogil:
 
 
 cdef inline bint _tells(const Host *h) noexcept nogil:
-    # The frame names the cluster, so the formation record must be durable (rule 9).
-    return (h.group_count > 1 or (h.wall_known and h.groups[0].begun)) and h.formation.durable >= h.formation.record
+    # The frame names the cluster, so the bootstrap record must be durable (rule 9).
+    return (h.group_count > 1 or (h.wall_known and h.groups[0].begun)) and h.bootstrap.durable >= h.bootstrap.record
 
 
 cdef void _send(Host *h, uint32_t peers, bint asks) noexcept nogil:
@@ -92,7 +92,7 @@ cdef void _send(Host *h, uint32_t peers, bint asks) noexcept nogil:
     memcpy(out + sizeof(Frame), &body, sizeof(Alive))
     f.crc = crc32c(0, out + 12, sizeof(out) - 12)
     memcpy(out, &f, sizeof(Frame))
-    h.link.send(h.link.context, peers & ~bit(h.formation.self), out, sizeof(out), NULL)
+    h.link.send(h.link.context, peers & ~bit(h.bootstrap.self), out, sizeof(out), NULL)
 
 
 cdef void _rouse(Host *h, HostedGroup *g, uint32_t member_index) noexcept nogil:
@@ -128,9 +128,9 @@ cdef void _doubt(Host *h) noexcept nogil:
 cdef void alive_heard(Host *h, const Frame *frame) noexcept nogil:
     cdef Alive body
     cdef uint32_t i, member_index
-    if not formation_admits(&h.formation, frame):
+    if not bootstrap_admits(&h.bootstrap, frame):
         return
-    member_index = membership_index(&h.formation.members, frame.sender)
+    member_index = membership_index(&h.bootstrap.members, frame.sender)
     if h.alive[member_index] == 0:
         for i in range(1, h.group_count):
             if h.groups[i].replica != NULL:
@@ -173,7 +173,7 @@ cdef void _lost(Host *h, uint32_t index) noexcept nogil:
     for i in range(1, h.group_count):
         g = h.groups[i]
         member_index = group_member_index(g, index)
-        if member_index != NO_ROW and g.replica.leader == h.formation.members.members[index].node:
+        if member_index != NO_ROW and g.replica.leader == h.bootstrap.members.members[index].node:
             replica_peer(g.replica, h.now, member_index, False)
             execute_effects(h, &g.replica.out, g)
         elif member_index != NO_ROW and g.replica.role == ROLE_LEADER:
@@ -188,18 +188,18 @@ cdef void alive_check(Host *h) noexcept nogil:
     h.alive_peers = up
     if h.peer_clocks_wanted and h.now - h.peer_clocks_asked >= h.options.heartbeat:
         h.peer_clocks_asked = h.now
-        _send(h, h.formation.members.present, True)
+        _send(h, h.bootstrap.members.present, True)
     h.peer_clocks_wanted = False
     if h.now >= _tell_all_at(h) or h.alive_period != _period(h):
         h.alive_told = h.now
         h.alive_period = _period(h)
-        _send(h, h.formation.members.present, False)
+        _send(h, h.bootstrap.members.present, False)
         if h.wall_known and h.groups[0].begun:
             peer_clocks_check_own(h)
     if h.now >= h.doubted_at + h.alive_period:
         h.doubted_at = h.now
         _doubt(h)
-    for i in range(h.formation.members.count):
+    for i in range(h.bootstrap.members.count):
         if h.now >= _send_at(h, i):
             _send(h, bit(i), False)
         if h.now >= _lost_at(h, i):
@@ -210,7 +210,7 @@ cdef void alive_check(Host *h) noexcept nogil:
 cdef void alive_deaf(Host *h, int64_t time) noexcept nogil:
     """Extends the liveness deadlines of all peers by `time` ns, during which this node was not reading frames."""
     cdef uint32_t i
-    for i in range(h.formation.members.count):
+    for i in range(h.bootstrap.members.count):
         if h.alive[i] != 0:
             h.alive[i] += time
 
@@ -218,7 +218,7 @@ cdef void alive_deaf(Host *h, int64_t time) noexcept nogil:
 cdef int64_t alive_deadline(const Host *h) noexcept nogil:
     cdef int64_t when = min(_tell_all_at(h), h.doubted_at + _period(h)) if _tells(h) else INT64_MAX
     cdef uint32_t i
-    for i in range(h.formation.members.count):
+    for i in range(h.bootstrap.members.count):
         when = min(when, _lost_at(h, i), _send_at(h, i) if _tells(h) else INT64_MAX)
     return when
 
@@ -252,7 +252,7 @@ cdef void long_write_pause(void *host) noexcept nogil:
     if show:
         h.shown_at = now
         if h.group_count > 1:
-            _send(h, h.formation.members.present, False)
+            _send(h, h.bootstrap.members.present, False)
     alive_deaf(h, deaf)
     for i in range(h.group_count):
         if h.groups[i].replica != NULL and not h.groups[i].replica.asleep:

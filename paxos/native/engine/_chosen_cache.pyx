@@ -43,9 +43,9 @@ cdef void frame_head(Host *h, Frame *f, uint8_t type, size_t length) noexcept no
     f.version = WIRE_VERSION
     f.type = type
     f.sender = h.options.node
-    f.signature = h.formation.sig_lo
-    f.inc_hi = h.formation.inc_hi
-    f.inc_lo = h.formation.inc_lo
+    f.signature = h.bootstrap.sig_lo
+    f.inc_hi = h.bootstrap.inc_hi
+    f.inc_lo = h.bootstrap.inc_lo
 
 
 # ---- to Python ----
@@ -84,7 +84,7 @@ cdef bint handed_in_here(const Host *h, const Value *value) noexcept nogil:
     while at < value.size:
         memcpy(&head, value.data + at, sizeof(ChunkHead))
         if (head.origin == h.options.node and head.restart_count == h.restart_count
-                and head.incarnation_tag == incarnation_tag_of(h.formation.inc_lo)):
+                and head.incarnation_tag == incarnation_tag_of(h.bootstrap.inc_lo)):
             return True
         at += sizeof(ChunkHead) + head.size
     return False

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Carries out the effects that the replicas and the formation return. Also creates and starts replicas.
+"""Carries out the effects that the replicas and the bootstrap return. Also creates and starts replicas.
 
 An effect is an action that a step of the protocol requests, such as sending a frame or writing a log record.
 """
@@ -8,7 +8,7 @@ from paxos.native.engine._queues cimport Submission
 from paxos.native.engine._state cimport HeldQueue, Host, HostedGroup
 from paxos.native.protocol._types cimport Membership, Outbox, Value
 
-# Carries out the effects in `out`. g is the group whose step returned them, or NULL for a step of the formation.
+# Carries out the effects in `out`. g is the group whose step returned them, or NULL for a step of the bootstrap.
 cdef void execute_effects(Host *h, Outbox *out, HostedGroup *g) noexcept nogil
 # Sends a frame to members of the first group, and completes its header. After groups_stop_voting, sends nothing.
 cdef void send(Host *h, uint32_t peers, uint8_t *head, size_t size, Value *value) noexcept nogil
@@ -31,9 +31,9 @@ cdef void begin_delivery(Host *h, HostedGroup *g, uint64_t instance) noexcept no
 # record in the index of instances. Returns 0, or -1 if the record contradicts earlier records.
 cdef int restore_record(HostedGroup *g, uint8_t type, uint64_t instance, const uint8_t *body, uint32_t size,
                         uint64_t position, uint64_t segment) noexcept nogil
-# Gives a submitted chunk to the replica of its group. Before the cluster is formed, the chunk waits in the host.
+# Gives a submitted chunk to the replica of its group. Before the cluster is bootstrapped, the chunk waits in the host.
 cdef void submit(Host *h, const Submission *s) noexcept nogil
-# Fails the chunks that timed out while waiting for the cluster to form.
+# Fails the chunks that timed out while waiting for the bootstrap.
 cdef void expire(Host *h) noexcept nogil
 # Records that these members are being sent a sign of life now; see _alive.
 cdef void note_sign_of_life(Host *h, uint32_t peers) noexcept nogil

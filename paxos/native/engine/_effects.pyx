@@ -16,7 +16,7 @@ from paxos._core cimport (
 )
 from paxos.native.engine._busy cimport busy_wake
 from paxos.native.engine._queues cimport (
-    EVENT_BEHIND, EVENT_DIVERGED, EVENT_FORMED, EVENT_LEADER, EVENT_LEADERSHIP, EVENT_MEMBERSHIP, EVENT_READ_INDEX,
+    EVENT_BEHIND, EVENT_DIVERGED, EVENT_BOOTSTRAPPED, EVENT_LEADER, EVENT_LEADERSHIP, EVENT_MEMBERSHIP, EVENT_READ_INDEX,
     EVENT_LEADER_BUSY, EVENT_REQUEST, EVENT_SETTLED, Event, Submission, clock_now, queues_event, queues_lease, queues_log,
     queues_members,
 )
@@ -28,7 +28,7 @@ from paxos.native.protocol._replica cimport Replica
 from paxos.native.protocol._requests cimport requests_note_given
 from paxos.native.log._log_writer cimport highs_note, index_set, index_set_chain
 from paxos.native.protocol._types cimport (
-    BLOCK_BYTES, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_FORMED, EFFECT_LEADER, EFFECT_LEADERSHIP,
+    BLOCK_BYTES, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_BOOTSTRAPPED, EFFECT_LEADER, EFFECT_LEADERSHIP,
     EFFECT_LEADER_BUSY, EFFECT_LOG, EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_READ_INDEX, EFFECT_REQUEST, EFFECT_SEND,
     EFFECT_SETTLED, Effect, Frame, NO_ROW, Outbox, RECORD_ACCEPT, RECORD_BASE, RECORD_LEARN, SETTLE_NOT_AVAILABLE,
     VALUE_BATCH, Value, bit, value_ref, value_unref, xalloc, xrealloc,
@@ -41,7 +41,7 @@ from paxos.native.engine._step_log cimport step_log
 
 cdef void note_sign_of_life(Host *h, uint32_t peers) noexcept nogil:
     cdef uint32_t i
-    for i in range(h.formation.members.count):
+    for i in range(h.bootstrap.members.count):
         if peers & bit(i):
             h.alive_sent[i] = h.now
 
@@ -129,8 +129,8 @@ cdef void execute_effects(Host *h, Outbox *out, HostedGroup *g) noexcept nogil:
     cdef ReadJob *job
     cdef uint32_t k, peers
     cdef uint32_t group = g.id if g != NULL else 0
-    cdef uint64_t durable = g.replica.durable if g != NULL else h.formation_reported
-    cdef HeldQueue *held = &g.held if g != NULL else &h.formation_held
+    cdef uint64_t durable = g.replica.durable if g != NULL else h.bootstrap_reported
+    cdef HeldQueue *held = &g.held if g != NULL else &h.bootstrap_held
     if h.step_log and g != NULL:
         step_log(h, g)
     if g != NULL:
@@ -179,7 +179,7 @@ cdef void execute_effects(Host *h, Outbox *out, HostedGroup *g) noexcept nogil:
             event.b = <uint64_t>h.now
         elif e.type == EFFECT_READ:
             peers = node_member_indexes(g, e.peers)
-            for k in range(h.formation.members.count):
+            for k in range(h.bootstrap.members.count):
                 if peers & bit(k):
                     job = &g.reads[k]
                     g.reading |= bit(k)
@@ -218,10 +218,10 @@ cdef void execute_effects(Host *h, Outbox *out, HostedGroup *g) noexcept nogil:
             g.read_index = max(g.read_index, e.instance)
             event.instance = e.instance
             event.a = e.after
-        elif e.type == EFFECT_FORMED:
-            h.link.members(h.link.context, &h.formation.members)
-            queues_event(&h.queues, EVENT_FORMED, 0)
-            form(h)
+        elif e.type == EFFECT_BOOTSTRAPPED:
+            h.link.members(h.link.context, &h.bootstrap.members)
+            queues_event(&h.queues, EVENT_BOOTSTRAPPED, 0)
+            start_first_group(h)
     out_clear(out)
 
 
@@ -256,7 +256,7 @@ cdef uint32_t group_member_index(const HostedGroup *g, uint32_t index) noexcept 
 cdef void _find_member_indexes(Host *h, HostedGroup *g) noexcept nogil:
     cdef uint32_t i
     for i in range(g.replica.members.count):
-        g.member_indexes[i] = membership_index(&h.formation.members, g.replica.members.members[i].node)
+        g.member_indexes[i] = membership_index(&h.bootstrap.members, g.replica.members.members[i].node)
 
 
 cdef void _without_leader(Host *h, HostedGroup *g) noexcept nogil:
@@ -270,7 +270,7 @@ cdef void _without_leader(Host *h, HostedGroup *g) noexcept nogil:
 cdef void members_changed(Host *h, HostedGroup *g) noexcept nogil:
     """Copies the membership of the replica to Python.
 
-    The membership of the first group is also copied to the formation and the network. Afterwards, all parts of this
+    The membership of the first group is also copied to the bootstrap and the network. Afterwards, all parts of this
     node find the same member in the same row of the table.
     """
     cdef const Replica *r = g.replica
@@ -281,11 +281,11 @@ cdef void members_changed(Host *h, HostedGroup *g) noexcept nogil:
     membership_write(&r.members, members)
     queues_members(&h.queues, g.id, members, size)
     if g.id == 0:
-        moved = memcmp(h.formation.members.members, r.members.members, sizeof(r.members.members)) != 0
-        h.formation.members = r.members
-        h.formation.self = r.self
-        h.formation.was_member = r.was_member
-        h.link.members(h.link.context, &h.formation.members)
+        moved = memcmp(h.bootstrap.members.members, r.members.members, sizeof(r.members.members)) != 0
+        h.bootstrap.members = r.members
+        h.bootstrap.self = r.self
+        h.bootstrap.was_member = r.was_member
+        h.link.members(h.link.context, &h.bootstrap.members)
         if moved:
             memset(h.alive, 0, sizeof(h.alive))
         for i in range(1, h.group_count if moved else 1):
@@ -307,7 +307,7 @@ cdef uint64_t next_seed(uint64_t seed) noexcept nogil:
 cdef void make_replica(Host *h, HostedGroup *g, const Membership *members) noexcept nogil:
     h.options.group = g.id
     h.seed = next_seed(h.seed)
-    g.replica = replica_new(&h.options, members, h.formation.sig_lo, h.formation.inc_hi, h.formation.inc_lo,
+    g.replica = replica_new(&h.options, members, h.bootstrap.sig_lo, h.bootstrap.inc_hi, h.bootstrap.inc_lo,
                             h.restart_count, h.seed if h.seed else 1)
     g.replica.disk_full = h.disk_full
     g.replica.links = h.links
@@ -346,7 +346,7 @@ cdef void begin(Host *h, HostedGroup *g) noexcept nogil:
     if not may_stand(h, g):
         replica_allow_leading(g.replica, h.now, False)
         execute_effects(h, &g.replica.out, g)
-    for i in range(h.formation.members.count):
+    for i in range(h.bootstrap.members.count):
         member_index = group_member_index(g, i)
         if up & bit(i) and member_index != NO_ROW:
             replica_peer(g.replica, h.now, member_index, True)
@@ -370,13 +370,13 @@ cdef void begin_delivery(Host *h, HostedGroup *g, uint64_t instance) noexcept no
         queues_event(&h.queues, EVENT_BEHIND, g.id).instance = r.first_instance
 
 
-cdef void form(Host *h) noexcept nogil:
-    """Starts the first group, the only group so far, right after the cluster has formed. Submits the waiting chunks."""
+cdef void start_first_group(Host *h) noexcept nogil:
+    """Starts the first group, the only group so far, right after the cluster is bootstrapped. Submits the waiting chunks."""
     cdef size_t n
     if h.groups[0].replica == NULL:
-        make_replica(h, h.groups[0], &h.formation.first)
+        make_replica(h, h.groups[0], &h.bootstrap.first)
         if not h.groups[0].replica.outsider:
-            queues_log(&h.queues, 20 if h.formation.fresh_lo else 30, "this node has formed a NEW, EMPTY cluster")
+            queues_log(&h.queues, 20 if h.bootstrap.fresh_lo else 30, "this node has bootstrapped a NEW, EMPTY cluster")
     begin(h, h.groups[0])
     for n in range(h.waiting_count):
         submit(h, &h.waiting[n])
@@ -411,7 +411,7 @@ cdef void submit(Host *h, const Submission *s) noexcept nogil:
 cdef void expire(Host *h) noexcept nogil:
     """Fails the waiting chunks whose deadline has passed.
 
-    These chunks were certainly not executed, because no chunk is proposed before the cluster is formed.
+    These chunks were certainly not executed, because no chunk is proposed before the cluster is bootstrapped.
     """
     cdef size_t i
     cdef size_t remaining = 0

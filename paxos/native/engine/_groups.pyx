@@ -79,7 +79,7 @@ cdef void groups_make(Host *h, uint32_t id, const Value *members) noexcept nogil
     cdef HostedGroup *g
     cdef uint64_t segment = h.store.writer.segment
     memset(&m, 0, sizeof(Membership))
-    # NodeEngine.make_group() has checked the bytes, and that the cluster is formed.
+    # NodeEngine.make_group() has checked the bytes, and that the cluster is bootstrapped.
     if (group_of(h, id) != NULL or groups_dropped(h, id)
             or membership_read(&m, members.data, members.size) != 0):
         return

@@ -14,7 +14,7 @@ cdef extern from *:
     const unsigned long long NOT_LOGGED "PX_NOT_LOGGED"
 
 # Writes the record of an effect to the log. If the log has no room, adds the record to the backlog. g is NULL for a
-# record of the formation.
+# record of the bootstrap.
 cdef void log_record(Host *h, uint32_t group, const Effect *e, const uint8_t *head, HostedGroup *g) noexcept nogil
 # Returns whether the log has room for records of `size` bytes. The room that a checkpoint needs to free old segments
 # is treated as occupied.

@@ -16,8 +16,8 @@ would use the room that a checkpoint needs to free old segments. So only these r
   LEARNED frame, the values that a follower has kept (rule 5) or, on a leader, one window of values. The kept values and the
   window are in memory anyway, and the size of a LEARNED frame is limited.
 - A ballot or a seal that was due in the same round.
-- The records of the formation. There are at most two while the process runs.
-- For each checkpoint made while the disk was full: a RECORD_BASE, and the records of the formation that follow it.
+- The records of the bootstrap. There are at most two while the process runs.
+- For each checkpoint made while the disk was full: a RECORD_BASE, and the records of the bootstrap that follow it.
   There are few such checkpoints, because a full disk seldom has room for a checkpoint.
 """
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
@@ -51,7 +51,7 @@ cdef uint64_t _append(Host *h, HostedGroup *g, uint8_t type, uint32_t group, uin
     if value != NULL and value.size >= CRC_JOIN_BYTES:
         log_body_crc(&h.store.writer, position, crc_with_value(crc32c(0, head, size), value))
     if g == NULL:
-        h.formation_appended += 1
+        h.bootstrap_appended += 1
         return position
     g.appended += 1
     busy_unsealed(h, g)
@@ -71,7 +71,7 @@ cdef void _wait(Host *h, HostedGroup *g, const Effect *e, const uint8_t *head, u
     u = &q.items[q.count]
     q.count += 1
     u.type = <uint8_t>e.code
-    u.formation = g == NULL
+    u.bootstrap = g == NULL
     u.group = group
     u.instance = e.instance
     u.size = e.head_size
@@ -104,9 +104,9 @@ cdef void log_backlog(Host *h) noexcept nogil:
     cdef HostedGroup *g
     while q.first < q.count:
         u = &q.items[q.first]
-        g = NULL if u.formation else group_of(h, u.group)
+        g = NULL if u.bootstrap else group_of(h, u.group)
         # A record of a group that was dropped is not needed any more.
-        if (u.formation or g != NULL) and _append(h, g, u.type, u.group, u.instance, u.head, u.size, u.value) == 0:
+        if (u.bootstrap or g != NULL) and _append(h, g, u.type, u.group, u.instance, u.head, u.size, u.value) == 0:
             return
         value_unref(u.value)
         free(u.head)

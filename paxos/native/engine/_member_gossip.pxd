@@ -3,7 +3,7 @@ from paxos.native.engine._state cimport Host, HostedGroup
 from paxos.native.protocol._types cimport Frame, Value
 
 # Handles a JOIN frame. With this frame, a new incarnation of a member asks to replace the old incarnation. The
-# new incarnation has already stored the formation durably.
+# new incarnation has already stored the bootstrap record durably.
 cdef void members_join(Host *h, const Frame *frame) noexcept nogil
 # Notes that this node has reached a member.
 cdef void members_met(Host *h) noexcept nogil

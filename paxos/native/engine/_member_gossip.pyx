@@ -7,7 +7,7 @@ from libc.string cimport memcpy
 from paxos._core cimport replica_change, replica_members, replica_replace
 from paxos.native.engine._effects cimport execute_effects
 from paxos.native.engine._queues cimport ALARM_NEWER_MEMBERS, queues_alarm
-from paxos.native.protocol._formation cimport formation_newer
+from paxos.native.protocol._bootstrap cimport bootstrap_newer
 from paxos.native.protocol._membership cimport membership_alone, membership_has, membership_index, membership_rows
 from paxos.native.engine._state cimport group_of
 from paxos.native.protocol._replica cimport ROLE_LEADER, Replica
@@ -27,7 +27,7 @@ cdef void members_join(Host *h, const Frame *frame) noexcept nogil:
                                                                  frame.inc_lo)):
         return
     # A copy of an earlier incarnation, running elsewhere, must not replace the current incarnation.
-    if g != NULL and g.replica != NULL and starts_newest(&h.formation.starts, frame):
+    if g != NULL and g.replica != NULL and starts_newest(&h.bootstrap.starts, frame):
         replica_replace(g.replica, h.now, frame.sender, frame.inc_hi, frame.inc_lo)
         execute_effects(h, &g.replica.out, g)
 
@@ -61,7 +61,7 @@ cdef void _outgrown(Host *h, const Frame *frame) noexcept nogil:
     cdef char text[768]
     cdef Membership members
     if (h.outgrown or not membership_alone(h.groups[0].replica)
-            or not formation_newer(&h.formation, frame, &members)):
+            or not bootstrap_newer(&h.bootstrap, frame, &members)):
         return
     h.outgrown = frame.sender
     snprintf(text, sizeof(text), "node %u has newer members of this cluster, but this node was its only voter. So one "
@@ -80,13 +80,13 @@ cdef void members_told(Host *h, const Frame *frame, bint answers) noexcept nogil
     """
     cdef Membership members
     cdef HostedGroup *g = h.groups[0]     # the sender's membership is that of the first group
-    cdef bint known = membership_index(&h.formation.members, frame.sender) != NO_ROW
-    if g.replica == NULL or not (answers or (starts_newest(&h.formation.starts, frame) if known
+    cdef bint known = membership_index(&h.bootstrap.members, frame.sender) != NO_ROW
+    if g.replica == NULL or not (answers or (starts_newest(&h.bootstrap.starts, frame) if known
                                              else _is_alone(h, g.replica))):
         if g.replica != NULL and not known:
             _outgrown(h, frame)
         return
-    if formation_newer(&h.formation, frame, &members):
+    if bootstrap_newer(&h.bootstrap, frame, &members):
         replica_members(g.replica, h.now, &members)
         execute_effects(h, &g.replica.out, g)
 
@@ -117,7 +117,7 @@ cdef bint _keeps_majority(const Host *h, const Membership *next) noexcept nogil:
         if not next.voters & bit(i):
             continue
         voters += 1
-        met = starts_answered(&h.formation.starts, m.node)
+        met = starts_answered(&h.bootstrap.starts, m.node)
         lost += met != NULL and (m.inc_hi != 0 or m.inc_lo != 0) and (met.inc_hi != m.inc_hi or met.inc_lo != m.inc_lo)
     return lost == 0 or 2 * (voters - lost) > voters
 

@@ -48,7 +48,7 @@ class NodeEngine:
 
         ``membership`` contains the first members of the group in the encoded form: version 1, and only voters with
         known incarnations. It must be the same on all nodes. After this call, group() returns the group. Raises
-        ConfigError if the id or the membership is not valid, and NotAvailable before the cluster is formed.
+        ConfigError if the id or the membership is not valid, and NotAvailable before the cluster is bootstrapped.
         """
     def drop_group(self, id: int) -> None:
         """Drops this node's replica of a group. The node never makes a group with this id again.
@@ -146,9 +146,9 @@ class NodeEngine:
     def restart_count(self) -> int:
         """The number of starts with this log, including the present start."""
     def knows_cluster(self) -> bool:
-        """Returns whether a node that is not formed knows that its cluster exists."""
-    def formed(self) -> bool:
-        """Returns whether the cluster is formed."""
+        """Returns whether a node that belongs to no cluster yet knows that its cluster exists."""
+    def bootstrapped(self) -> bool:
+        """Returns whether the cluster is bootstrapped."""
     def signature(self) -> str:
         """Returns the signature of the cluster, as 32 hexadecimal digits."""
     def peers(self) -> dict[int, bool]:

@@ -20,7 +20,7 @@ from paxos.native.engine._queues cimport (
     queues_forget, queues_gather, queues_group, queues_leased, queues_members, queues_membership, queues_order, queues_poke,
     queues_note_turn, queues_remove, queues_share_lease, queues_status,
 )
-from paxos.native.protocol._formation cimport STATE_EMPTY, STATE_FORMED, formation_init
+from paxos.native.protocol._bootstrap cimport STATE_EMPTY, STATE_BOOTSTRAPPED, bootstrap_init
 from paxos.native.log._log_format cimport SEGMENT_FOR_ANY_BYTES, SEGMENT_MAX_BYTES, SEGMENT_MIN_BYTES, RecordRef
 from paxos.native.protocol._membership cimport MEMBERSHIP_MAX_BYTES, membership_index, membership_read, membership_rows
 from paxos.native.engine._round cimport host_free, host_restore, host_restore_first, host_restored
@@ -163,7 +163,7 @@ cdef class NodeEngine:
             marked = distrusted(self.log.files())
             if marked is not None:
                 self.replay(seed, fresh_hi, fresh_lo)
-                unused = h.formation.state == STATE_EMPTY
+                unused = h.bootstrap.state == STATE_EMPTY
                 raise DamagedLog(marked[1])
             self.replay(seed, fresh_hi, fresh_lo)
             return 0
@@ -175,7 +175,7 @@ cdef class NodeEngine:
             h.store = NULL
             host_free(h)
             h.pruning = False
-            h.formation_segment = h.starts_segment = 0
+            h.bootstrap_segment = h.starts_segment = 0
             try:
                 others = others_of(folder, h.options.node)
             finally:
@@ -203,7 +203,7 @@ cdef class NodeEngine:
         h.old_copy_reason[0] = 0
         h.greeted_by = 0
         h.pruning = False
-        h.formation_segment = h.starts_segment = 0
+        h.bootstrap_segment = h.starts_segment = 0
         return 0
 
     cdef int refuse_outgrown(self) except -1:
@@ -264,11 +264,11 @@ cdef class NodeEngine:
         h.queues.inc_lo = self.log.incarnation_lo
         h.seed = seed
         queues_forget(&h.queues)        # a log that was set aside may have had other groups, and belonged to a cluster
-        h.queues.status.formed = False
+        h.queues.status.bootstrapped = False
         groups_add(h, 0).delivers = True
-        formation_init(&h.formation, h.options.node, self.log.incarnation_hi, self.log.incarnation_lo, h.restart_count,
+        bootstrap_init(&h.bootstrap, h.options.node, self.log.incarnation_hi, self.log.incarnation_lo, h.restart_count,
                        &self.host.configured, fresh_hi, fresh_lo, self.log._folder.lived())
-        # Read the log three times: for the formation, for the newest RECORD_BASE of each group, and for all records.
+        # Read the log three times: for the bootstrap, for the newest RECORD_BASE of each group, and for all records.
         for n in range(self.log.record_count):
             self.restore_one(n, &self.log.records[n], 0)
         for n in range(self.log.record_count):
@@ -276,13 +276,13 @@ cdef class NodeEngine:
         for n in range(self.log.record_count):
             self.restore_one(n, &self.log.records[n], 2)
         self.log.release_replay()
-        if h.formation.state == STATE_EMPTY and h.formation.lost:
+        if h.bootstrap.state == STATE_EMPTY and h.bootstrap.lost:
             self.log_is_gone()
-            formation_init(&h.formation, h.options.node, self.log.incarnation_hi, self.log.incarnation_lo,
+            bootstrap_init(&h.bootstrap, h.options.node, self.log.incarnation_hi, self.log.incarnation_lo,
                            h.restart_count, &self.host.configured, fresh_hi, fresh_lo, True)
-        starts_own(&h.formation.starts, &self.log.start)
+        starts_own(&h.bootstrap.starts, &self.log.start)
         h.starts_segment = h.store.writer.segment
-        h.formation.starts.unlogged = True
+        h.bootstrap.starts.unlogged = True
         host_restored(h)
         for n in range(h.group_count):
             g = h.groups[n]
@@ -291,8 +291,8 @@ cdef class NodeEngine:
                 raise DamagedLog(f"the log in {self.log.directory} has promised a ballot of round "
                                  f"{g.replica.promised.round}. No cluster ever reaches this round: a forged message or "
                                  "damaged memory has caused it")
-        if h.formation.state == STATE_FORMED:
-            self.host.configured = h.formation.members       # the members in the log replace the members in the options
+        if h.bootstrap.state == STATE_BOOTSTRAPPED:
+            self.host.configured = h.bootstrap.members       # the members in the log replace the members in the options
         return 0
 
     cdef int log_is_gone(self) except -1:
@@ -306,13 +306,13 @@ cdef class NodeEngine:
         cdef bytes table = newest(self.log._folder)
         others = decide(self.host.options.node, None if table is None else voters_in(table)[1])
         if others is Others.UNKNOWN and self.host.configured.count > 1:
-            # This node will not form a new cluster, so it is safe to dial the nodes in cluster=.
+            # This node will not bootstrap a new cluster, so it is safe to dial the nodes in cluster=.
             logger.warning("the log in %s is gone. This node asks the other nodes in cluster= to take it in again. If "
                            "they do not know it: %s", self.log.directory, others.value)
             return 0
         if others is not Others.MAJORITY:
             raise StorageError(f"the log in {self.log.directory} is gone, but other files of this node are there. "
-                               f"The node forms no new cluster: {others.value}")
+                               f"The node bootstraps no new cluster: {others.value}")
         memset(&m, 0, sizeof(Membership))
         membership_read(&m, <const uint8_t *><const char *>table, len(table))
         if membership_index(&m, self.host.options.node) == NO_ROW:
@@ -390,8 +390,8 @@ cdef class NodeEngine:
         self.ensure_open()
         in_bounds("the id of a group", id, 1, GROUP_ID_MAX)
         queues_status(&self.host.queues, 0, &s)
-        if not s.formed:
-            raise NotAvailable(f"group {id} cannot be made here before the cluster is formed")
+        if not s.bootstrapped:
+            raise NotAvailable(f"group {id} cannot be made here before the cluster is bootstrapped")
         memset(&m, 0, sizeof(Membership))
         if (membership_read(&m, <const uint8_t *><const char *>membership, len(membership)) != 0 or m.version != 1
                 or m.voters != m.present or m.before != m.voters or m.in_force or m.as_of or m.leader_as_of):
@@ -510,12 +510,12 @@ cdef class NodeEngine:
         return 0
 
     def knows_cluster(self):
-        return bool(self.host.formation.lost)       # constant since startup
+        return bool(self.host.bootstrap.lost)       # constant since startup
 
-    def formed(self):
+    def bootstrapped(self):
         cdef Status s
         self.read_status(&s)
-        return bool(s.formed)
+        return bool(s.bootstrapped)
 
     def signature(self):
         cdef Status s
@@ -711,10 +711,10 @@ cdef class GroupEngine:
         cdef Status s
         cdef const Host *h = self.host
         if self.id == 0 and h.groups[0].replica != NULL:        # the engine's thread is not running yet
-            return Recovered(h.formation.state == STATE_FORMED, hex_id(h.formation.sig_hi, h.formation.sig_lo),
+            return Recovered(h.bootstrap.state == STATE_BOOTSTRAPPED, hex_id(h.bootstrap.sig_hi, h.bootstrap.sig_lo),
                              h.groups[0].replica.first_instance, h.groups[0].replica.chosen)
         queues_status(&self.host.queues, self.id, &s)
-        return Recovered(bool(s.formed), hex_id(s.sig_hi, s.sig_lo), s.group.first_instance, s.group.chosen)
+        return Recovered(bool(s.bootstrapped), hex_id(s.sig_hi, s.sig_lo), s.group.first_instance, s.group.chosen)
 
     def files(self):
         files = self.node.log.files()
@@ -766,8 +766,8 @@ cdef class GroupEngine:
     @property
     def alone(self):
         cdef Membership m
-        if self.id == 0:                # the members of this group are known even before the cluster is formed
-            return popcount(self.host.formation.members.present) == 1
+        if self.id == 0:                # the members of this group are known even before the cluster is bootstrapped
+            return popcount(self.host.bootstrap.members.present) == 1
         self.members(&m)
         return popcount(m.present) == 1 and membership_index(&m, self.host.options.node) != NO_ROW
 
@@ -864,7 +864,7 @@ cdef class GroupEngine:
             rounds=g.rounds, proposed_values=g.proposed_values, elections=g.elections,
             pending_chunks=q.pending_chunks, pending_bytes=q.pending_bytes,
             node_id=h.options.node, restart_count=h.restart_count, incarnation=node.incarnation,
-            signature=hex_id(s.sig_hi, s.sig_lo), formed=bool(s.formed), peers=peers_in(&s, h.options.node),
+            signature=hex_id(s.sig_hi, s.sig_lo), bootstrapped=bool(s.bootstrapped), peers=peers_in(&s, h.options.node),
             frames_sent=s.frames_sent, frames_received=s.frames_received, bytes_sent=s.bytes_sent,
             bytes_received=s.bytes_received, frames_dropped=s.frames_dropped,
             frames_refused={REASON_NAMES[i]: s.refused[i] for i in range(REASON_COUNT)},

@@ -18,7 +18,7 @@ from paxos.native.engine._chosen_cache cimport frame_head
 from paxos.native.engine._effects cimport execute_effects
 from paxos.native.log._log_writer cimport store_append
 from paxos.native.protocol._codec cimport crc32c
-from paxos.native.protocol._formation cimport REFUSE_NONE, REFUSE_OLD_COPY, STATE_FORMED, formation_try
+from paxos.native.protocol._bootstrap cimport REFUSE_NONE, REFUSE_OLD_COPY, STATE_BOOTSTRAPPED, bootstrap_try
 from paxos.native.protocol._membership cimport membership_index
 from paxos.native.protocol._replica cimport Replica
 from paxos.native.protocol._starts cimport (
@@ -34,12 +34,12 @@ cdef enum:
 cdef void _claimed(Host *h, uint32_t node, const Start *claim) noexcept nogil:
     """Checks a peer's claim of how far this node's log once reached, to detect that the data directory is an old copy."""
     cdef const Start *own
-    if not starts_proved(&h.formation.starts, node):
+    if not starts_proved(&h.bootstrap.starts, node):
         return
-    h.greeted_by |= bit(membership_index(&h.formation.members, node))
-    if h.old_copy_reason[0] or not starts_copied(&h.formation.starts, claim):
+    h.greeted_by |= bit(membership_index(&h.bootstrap.members, node))
+    if h.old_copy_reason[0] or not starts_copied(&h.bootstrap.starts, claim):
         return
-    own = &h.formation.starts.own[h.formation.starts.own_count - 1]
+    own = &h.bootstrap.starts.own[h.bootstrap.starts.own_count - 1]
     snprintf(h.old_copy_reason, sizeof(h.old_copy_reason),
              "the data directory is an old copy: node %u knows that this node wrote its "
              "log up to position %llu in its start number %u, but the log ended at position %llu when start number %u "
@@ -51,16 +51,16 @@ cdef void _claimed(Host *h, uint32_t node, const Start *claim) noexcept nogil:
 cdef void _proved(Host *h, uint32_t node, const Start *claim) noexcept nogil:
     """Handles a HELLO. Together with an earlier HELLO, it may prove that this run of the sender answers at its address."""
     _claimed(h, node, claim)
-    if (h.formation.members.present & ~bit(h.formation.self) & ~h.link.connected(h.link.context)) == 0:
-        formation_try(&h.formation)
-    execute_effects(h, &h.formation.out, NULL)
+    if (h.bootstrap.members.present & ~bit(h.bootstrap.self) & ~h.link.connected(h.link.context)) == 0:
+        bootstrap_try(&h.bootstrap)
+    execute_effects(h, &h.bootstrap.out, NULL)
 
 
 cdef bint _lives(Host *h, const Start *next) noexcept nogil:
     """Whether another run of the sender is alive. That run then keeps its connections."""
     cdef const Replica *r = h.groups[0].replica
-    cdef const Starts *s = &h.formation.starts
-    cdef uint32_t member_index = membership_index(&h.formation.members, next.node), at = 0
+    cdef const Starts *s = &h.bootstrap.starts
+    cdef uint32_t member_index = membership_index(&h.bootstrap.members, next.node), at = 0
     while at < s.count and s.entries[at].node != next.node:
         at += 1
     if (r == NULL or member_index == NO_ROW or at == s.count or s.entries[at].number == next.number
@@ -78,12 +78,12 @@ cdef int copies_hello(Host *h, const Frame *frame) noexcept nogil:
     memcpy(&hello, frame + 1, sizeof(Hello))
     if hello.own.node != frame.sender or hello.own.inc_hi != frame.inc_hi or hello.own.inc_lo != frame.inc_lo:
         return REFUSE_NONE          # the HELLO does not identify the sender's run, so its log positions are ignored
-    if h.formation.state == STATE_FORMED:
+    if h.bootstrap.state == STATE_BOOTSTRAPPED:
         # Check even a sender that knows no cluster yet: its log may be a copy from before the member joined.
-        known = starts_find(&h.formation.starts, frame.sender, frame.inc_hi, frame.inc_lo)
+        known = starts_find(&h.bootstrap.starts, frame.sender, frame.inc_hi, frame.inc_lo)
         if (known != NULL and not start_follows(known, &hello.own)) or _lives(h, &hello.own):
             return REFUSE_OLD_COPY
-    starts_greeted(&h.formation.starts, &h.formation.members, &hello.own)
+    starts_greeted(&h.bootstrap.starts, &h.bootstrap.members, &hello.own)
     _proved(h, frame.sender, &hello.known)
     return REFUSE_NONE
 
@@ -91,14 +91,14 @@ cdef int copies_hello(Host *h, const Frame *frame) noexcept nogil:
 cdef void copies_answer(Host *h, const Frame *frame) noexcept nogil:
     cdef Hello hello
     memcpy(&hello, frame + 1, sizeof(Hello))
-    if membership_index(&h.formation.members, frame.sender) == NO_ROW:
+    if membership_index(&h.bootstrap.members, frame.sender) == NO_ROW:
         # Only cluster= names the sender. The sender may run on a copy itself, so the rest of its HELLO has no effect.
-        if hello.state == STATE_FORMED and hello.config > h.formation.members.version:
+        if hello.state == STATE_BOOTSTRAPPED and hello.config > h.bootstrap.members.version:
             h.outgrown = frame.sender
         return
     if hello.own.node == frame.sender and hello.own.inc_hi == frame.inc_hi and hello.own.inc_lo == frame.inc_lo:
-        starts_met(&h.formation.starts, &h.formation.members, &hello.own)
-        h.formation.starts.untold = True
+        starts_met(&h.bootstrap.starts, &h.bootstrap.members, &hello.own)
+        h.bootstrap.starts.untold = True
         _proved(h, frame.sender, &hello.known)
 
 
@@ -106,41 +106,41 @@ cdef void copies_told(Host *h, const Frame *frame) noexcept nogil:
     cdef const Start *entries = <const Start *>(frame + 1)
     cdef Start entry
     cdef size_t i
-    if not starts_proved(&h.formation.starts, frame.sender):
+    if not starts_proved(&h.bootstrap.starts, frame.sender):
         return
     for i in range((frame.length - sizeof(Frame)) // sizeof(Start)):
         memcpy(&entry, entries + i, sizeof(Start))
         if entry.node == h.options.node:
             _claimed(h, frame.sender, &entry)
         elif entry.node != frame.sender:
-            starts_learn(&h.formation.starts, &h.formation.members, &entry)
+            starts_learn(&h.bootstrap.starts, &h.bootstrap.members, &entry)
 
 
 cdef void copies_tell(Host *h) noexcept nogil:
     cdef uint8_t out[STARTS_FRAME_BYTES]
     cdef Frame f
     cdef size_t size
-    if not h.formation.starts.untold or h.now < h.tell_due or h.stopped_voting or h.formation.durable < h.formation.record:
-        return                      # the frame names the cluster, so the formation record must be durable (rule 9)
-    h.formation.starts.untold = False
+    if not h.bootstrap.starts.untold or h.now < h.tell_due or h.stopped_voting or h.bootstrap.durable < h.bootstrap.record:
+        return                      # the frame names the cluster, so the bootstrap record must be durable (rule 9)
+    h.bootstrap.starts.untold = False
     h.tell_due = h.now + STARTS_EVERY_NS
-    size = sizeof(Frame) + starts_write(&h.formation.starts, <Start *>(out + sizeof(Frame)))
+    size = sizeof(Frame) + starts_write(&h.bootstrap.starts, <Start *>(out + sizeof(Frame)))
     frame_head(h, &f, FRAME_STARTS, size)
     memcpy(out, &f, sizeof(Frame))
     f.crc = crc32c(0, out + 12, size - 12)
     memcpy(out, &f, sizeof(Frame))
-    h.link.send(h.link.context, h.formation.members.present & ~bit(h.formation.self), out, size, NULL)
+    h.link.send(h.link.context, h.bootstrap.members.present & ~bit(h.bootstrap.self), out, size, NULL)
 
 
 cdef void copies_log(Host *h) noexcept nogil:
     cdef Start entries[MAX_RUNS]
     cdef uint64_t segment = h.store.writer.segment
     cdef int error = 0
-    if not h.formation.starts.unlogged or h.now < h.starts_due or h.backlog.count:
+    if not h.bootstrap.starts.unlogged or h.now < h.starts_due or h.backlog.count:
         return
     # If the log has no room now, `unlogged` stays set and a later call retries.
-    if store_append(h.store, RECORD_STARTS, 0, 0, entries, starts_write(&h.formation.starts, entries), NULL, 0, &error) != 0:
-        h.formation.starts.unlogged = False
+    if store_append(h.store, RECORD_STARTS, 0, 0, entries, starts_write(&h.bootstrap.starts, entries), NULL, 0, &error) != 0:
+        h.bootstrap.starts.unlogged = False
         h.starts_due = h.now + STARTS_EVERY_NS
         h.starts_segment = segment
 
@@ -153,8 +153,8 @@ cdef int copies_restore(Host *h, const uint8_t *body, uint32_t size, uint64_t se
     for i in range(size // <uint32_t>sizeof(Start)):
         memcpy(&entry, body + i * sizeof(Start), sizeof(Start))
         if entry.node == h.options.node:
-            starts_own(&h.formation.starts, &entry)
+            starts_own(&h.bootstrap.starts, &entry)
         else:
-            starts_learn(&h.formation.starts, NULL, &entry)
+            starts_learn(&h.bootstrap.starts, NULL, &entry)
     h.starts_segment = segment
     return 0

@@ -21,7 +21,7 @@ from paxos.native.engine._state cimport PEER_BACKLOG_BYTES, HostedGroup, group_o
 from paxos.native.engine._step_log cimport step_log_switch
 from paxos.native.log._log_writer cimport index_chain
 from paxos.native.protocol._codec cimport chain_next, crc32c
-from paxos.native.protocol._formation cimport STATE_FORMED
+from paxos.native.protocol._bootstrap cimport STATE_BOOTSTRAPPED
 from paxos.native.protocol._leadership cimport leadership_best
 from paxos.native.protocol._links cimport LANE_BULK
 from paxos.native.protocol._membership cimport membership_index, membership_read
@@ -63,8 +63,8 @@ cdef void send_peer_message(Host *h, uint32_t group, uint32_t node, Value *bytes
     if node == 0:                   # for the nodes that ask to join, which are not members yet
         h.link.send(h.link.context, 0, out, sizeof(out), bytes)
         return
-    for i in range(h.formation.members.count):
-        if h.formation.members.members[i].node == node and (
+    for i in range(h.bootstrap.members.count):
+        if h.bootstrap.members.members[i].node == node and (
                 f.length <= PIECE_MIN_BYTES or h.links[i].waiting[<int>LANE_BULK] <= PEER_BACKLOG_BYTES):
             h.link.send(h.link.context, bit(i), out, sizeof(out), bytes)
 
@@ -96,7 +96,7 @@ cdef void tell_chain(Host *h, const HostedGroup *g, uint64_t instance) noexcept 
 cdef bint _for_node(Host *h, const Order *o) noexcept nogil:
     """Carries out an order that concerns the whole node. Returns False if the order concerns a group."""
     if o.type == ORDER_PEER_MESSAGE:
-        if h.formation.state == STATE_FORMED:
+        if h.bootstrap.state == STATE_BOOTSTRAPPED:
             send_peer_message(h, o.group, o.node, o.value)
     elif o.type == ORDER_DAMAGED_SEGMENT:
         h.damaged_segment = max(h.damaged_segment, o.instance)
@@ -119,7 +119,7 @@ cdef bint _for_node(Host *h, const Order *o) noexcept nogil:
 cdef void _for_group(Host *h, HostedGroup *g, const Order *o) noexcept nogil:
     """Carries out an order that concerns a group.
 
-    Before the cluster is formed, the first group has no replica. Then most orders have no effect. Python sees this in
+    Before the cluster is bootstrapped, the first group has no replica. Then most orders have no effect. Python sees this in
     the status, or its call ends with a timeout.
     """
     cdef Membership members

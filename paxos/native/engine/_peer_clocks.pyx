@@ -21,7 +21,7 @@ cdef int64_t LATEST_NS = <int64_t>1 << 62  # later times could overflow
 
 
 cdef bint peer_clocks_note(Host *h, uint32_t node, int64_t wall) noexcept nogil:
-    cdef PeerClock *known = &h.peer_clocks[membership_index(&h.formation.members, node)]
+    cdef PeerClock *known = &h.peer_clocks[membership_index(&h.bootstrap.members, node)]
     cdef int64_t now = clock_now(&h.queues.clock)      # h.now may be older than the frame
     cdef bint new = known.node != node or now - known.heard >= FRESH_NS
     if not 0 < wall < LATEST_NS:

@@ -16,7 +16,7 @@ from paxos.native.engine._admission cimport (
     admission_begin, admission_done, admission_refuses, admission_settled, admission_take,
 )
 from paxos.native.engine._queues cimport (
-    EVENT_AHEAD, EVENT_BEHIND, EVENT_CHAIN, EVENT_CHOSEN, EVENT_FORMED, EVENT_LOG, EVENT_LEADER, EVENT_LEADERSHIP,
+    EVENT_AHEAD, EVENT_BEHIND, EVENT_CHAIN, EVENT_CHOSEN, EVENT_BOOTSTRAPPED, EVENT_LOG, EVENT_LEADER, EVENT_LEADERSHIP,
     EVENT_MEMBERSHIP, EVENT_PEER_MESSAGE, EVENT_READ_INDEX, EVENT_SETTLED, EVENT_STEP, Event, GroupQueue,
     EVENT_LEADER_BUSY, EVENT_REQUEST, PendingProposal, Queues, Status, Step, clock_now, queues_group, queues_pop, queues_put,
     EVENT_OWN_REQUEST, queues_put_given, queues_status,
@@ -30,7 +30,7 @@ from paxos.native.log._values cimport chunk_head, chunk_values
 
 from paxos.alarm import text_of_peer
 from paxos.native.engine.engine_events import (
-    AppliedAhead, ChainAnswer, ChainsDiffer, Chosen, ChunkFailed, ClusterFormed, FellBehind, LogMessage, LeaderChanged,
+    AppliedAhead, ChainAnswer, ChainsDiffer, Chosen, ChunkFailed, ClusterBootstrapped, FellBehind, LogMessage, LeaderChanged,
     LeaderBusy, LeadershipChosen, MembershipChanged, PeerMessage, ReadAnswer, GivenRequest,
 )
 from paxos.errors import NodeClosed, Overloaded, ValueTooLarge
@@ -317,8 +317,8 @@ cdef object to_python(Queues *d, const Event *e):
         return LeaderChanged(e.group, e.a, e.instance, e.b != 0)
     if e.type == EVENT_LOG:
         return LogMessage(<int>e.a, text_of_peer(<bytes>e.text), ALARMS[<int>e.b])
-    if e.type == EVENT_FORMED:
-        return ClusterFormed()
+    if e.type == EVENT_BOOTSTRAPPED:
+        return ClusterBootstrapped()
     if e.type == EVENT_AHEAD:
         return AppliedAhead(e.group, e.instance)
     if e.type == EVENT_BEHIND:

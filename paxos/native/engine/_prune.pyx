@@ -4,7 +4,7 @@
 A segment is deleted if all these conditions hold:
 
 - A durable RECORD_BASE contains the number of the first instance in the log. This record repeats the data that the
-  replica would lose with the segment: promise, chain checksum and membership. The formation was written again after the
+  replica would lose with the segment: promise, chain checksum and membership. The bootstrap record was written again after the
   RECORD_BASE (rule 15).
 - All values in the segment belong to instances before the first instance in the log. The value of a later instance may
   be accepted but not yet chosen, so its segment stays.
@@ -29,7 +29,7 @@ from libc.stdint cimport uint32_t, uint64_t
 from paxos._core cimport replica_base, replica_base_again, replica_install
 from paxos.native.engine._queues cimport EVENT_SETTLED, Event, queues_event
 from paxos.native.engine._effects cimport execute_effects
-from paxos.native.protocol._formation cimport formation_rewrite
+from paxos.native.protocol._bootstrap cimport bootstrap_rewrite
 from paxos.native.engine._chosen_cache cimport cache_jump
 from paxos.native.protocol._acceptor cimport acceptor_log_again
 from paxos.native.protocol._replica cimport Pending, Replica
@@ -68,10 +68,10 @@ cdef void _rewritten(Host *h, HostedGroup *g, uint64_t segment) noexcept nogil:
 
 cdef void _rewrite_node(Host *h, uint64_t segment) noexcept nogil:
     """Rewrites the node-wide records that a restart needs. The RECORD_BASE of each group is not included."""
-    h.formation_segment = segment
-    formation_rewrite(&h.formation)
-    execute_effects(h, &h.formation.out, NULL)
-    h.formation.starts.unlogged = True
+    h.bootstrap_segment = segment
+    bootstrap_rewrite(&h.bootstrap)
+    execute_effects(h, &h.bootstrap.out, NULL)
+    h.bootstrap.starts.unlogged = True
     h.starts_due = 0
     h.dropped_unlogged = h.dropped_count > 0
 
@@ -91,7 +91,7 @@ cdef void prune_base(Host *h, HostedGroup *g, uint64_t instance) noexcept nogil:
         newest = store_newest(h.store, h.budget // 4)
         if newest > h.store.writer.oldest:
             first = max(first, min(instance, highs_at(&g.highs, newest - 1)))
-        for i in range(h.formation.members.count):
+        for i in range(h.bootstrap.members.count):
             if g.reading & bit(i) and g.reads[i].next < first:
                 first = g.reads[i].next
     first = min(first, g.cursor)    # Python still has to get the instances from g.cursor on
@@ -175,7 +175,7 @@ cdef void prune_idle_groups(Host *h) noexcept nogil:
         return
     # Until a majority has greeted this node, its log may be an old copy, so it must not append records unprompted (rule 31).
     # The exception is a log that has grown anyway, because named groups can choose values without a majority of the cluster.
-    if (not is_majority(h.formation.members.voters, h.greeted_by | bit(h.formation.self))
+    if (not is_majority(h.bootstrap.members.voters, h.greeted_by | bit(h.bootstrap.self))
             and h.store.bytes < h.budget // 4):
         return
     h.log_pinned = False
@@ -192,7 +192,7 @@ cdef void prune_idle_groups(Host *h) noexcept nogil:
             return
         moved += 1
         _move(h, h.groups[i])
-    if oldest >= h.formation_segment or oldest >= h.starts_segment or (h.dropped_count and oldest >= h.dropped_segment):
+    if oldest >= h.bootstrap_segment or oldest >= h.starts_segment or (h.dropped_count and oldest >= h.dropped_segment):
         _rewrite_node(h, segment)
 
 
@@ -201,7 +201,7 @@ cdef uint64_t prune_next(Host *h) noexcept nogil:
     cdef uint32_t i
     # While records wait in the backlog, a RECORD_BASE may be among them. So no segment can be deleted yet.
     cdef bint free = (h.pruning and h.backlog.count == 0 and oldest < h.store.writer.segment
-                      and oldest < h.formation_segment and oldest < h.starts_segment and not h.dropped_unlogged
+                      and oldest < h.bootstrap_segment and oldest < h.starts_segment and not h.dropped_unlogged
                       and (h.dropped_count == 0 or oldest < h.dropped_segment))
     for i in range(h.group_count):
         if not free:

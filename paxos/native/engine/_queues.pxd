@@ -25,7 +25,7 @@ cdef enum EventType:                # the kinds of events for Python
     EVENT_SETTLED = 1
     EVENT_LEADER = 2
     EVENT_LOG = 3
-    EVENT_FORMED = 4
+    EVENT_BOOTSTRAPPED = 4
     EVENT_DIVERGED = 5
     EVENT_AHEAD = 6                 # the state machine claimed `instance` as applied before the cluster chose it
     EVENT_BEHIND = 7                # this node needs instances that node `a` has deleted; a = 0: this node deleted them
@@ -142,7 +142,7 @@ cdef struct GroupStatus:            # the state of one group on this node
 
 cdef struct Status:                 # the state of the node; the engine updates it at the end of each round
     GroupStatus group               # the state of the first group
-    bint formed
+    bint bootstrapped
     bint disk_full
     bint log_pinned                 # true if the log can get shorter only after a checkpoint of `oldest_log_user`
     uint32_t oldest_log_user

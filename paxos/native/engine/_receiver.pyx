@@ -21,7 +21,7 @@ from paxos.native.engine._meter cimport Meter
 from paxos.native.engine._pending_proposals cimport own_chunk, proposal, settle, to_python
 from paxos.native.engine._prefetch cimport prefetch
 from paxos.native.engine._queues cimport (
-    EVENT_CHOSEN, EVENT_FORMED, EVENT_LOG, EVENT_READ_INDEX, Event, GroupQueue, PendingProposal, Queues, clock_now,
+    EVENT_CHOSEN, EVENT_BOOTSTRAPPED, EVENT_LOG, EVENT_READ_INDEX, Event, GroupQueue, PendingProposal, Queues, clock_now,
     queues_group, queues_pop,
 )
 from paxos.native.engine._timeline cimport Timeline
@@ -546,7 +546,7 @@ cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict recei
             e = &events[i]
             if i + 4 < count:
                 _events_ahead(d, e, receivers)
-            group = 0 if e.type == EVENT_LOG or e.type == EVENT_FORMED else e.group
+            group = 0 if e.type == EVENT_LOG or e.type == EVENT_BOOTSTRAPPED else e.group
             part = parts.get(group)
             if part is None and has_time and problem is None and e.type == EVENT_CHOSEN:
                 receiver = receivers.get(group)

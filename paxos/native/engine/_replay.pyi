@@ -12,12 +12,12 @@ def voters_in(membership: bytes) -> tuple[tuple[int, int], list[int]] | None:
 class Replay:
     """Restores the records of a log, and returns the state that the next start of the node would find.
 
-    ``formation`` is the body of the newest formation record. Raises ValueError if it is invalid or does not name the
+    ``bootstrap`` is the body of the newest bootstrap record. Raises ValueError if it is invalid or does not name the
     node. restore() and restore_base() return False if a record contradicts earlier records. Not thread-safe.
     """
 
     def __new__(
-        cls, node: int, incarnation: tuple[int, int], restart_count: int, formation: bytes, group: int
+        cls, node: int, incarnation: tuple[int, int], restart_count: int, bootstrap: bytes, group: int
     ) -> Replay: ...
     def restore_base(self, first: int, body: bytes) -> bool:
         """Restores the newest BASE record. Call this before restore()."""

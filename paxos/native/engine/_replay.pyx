@@ -5,10 +5,10 @@ from libc.string cimport memset
 
 from paxos._core cimport replica_free, replica_new, replica_restore, replica_restore_base
 from paxos.native.protocol._codec cimport out_clear
-from paxos.native.protocol._formation cimport Formation, formation_init, formation_restore
+from paxos.native.protocol._bootstrap cimport Bootstrap, bootstrap_init, bootstrap_restore
 from paxos.native.protocol._membership cimport MEMBERSHIP_MAX_BYTES, membership_read, membership_size, membership_write
 from paxos.native.protocol._replica cimport Options, Replica, slot_of
-from paxos.native.protocol._types cimport Membership, RECORD_FORMATION, RING_INSTANCES, bit
+from paxos.native.protocol._types cimport Membership, RECORD_BOOTSTRAP, RING_INSTANCES, bit
 
 
 def voters_in(bytes membership not None):
@@ -23,17 +23,17 @@ def voters_in(bytes membership not None):
 cdef class Replay:
     cdef Replica *replica
 
-    def __cinit__(self, uint32_t node, incarnation, uint32_t restart_count, bytes formation not None, uint32_t group):
-        cdef Formation f
+    def __cinit__(self, uint32_t node, incarnation, uint32_t restart_count, bytes bootstrap not None, uint32_t group):
+        cdef Bootstrap f
         cdef Membership alone
         cdef Options options
         memset(&alone, 0, sizeof(Membership))
         memset(&options, 0, sizeof(Options))
         alone.count = 1
         alone.members[0].node = options.node = node
-        formation_init(&f, node, incarnation[0], incarnation[1], restart_count, &alone, 0, 0, False)
-        if formation_restore(&f, RECORD_FORMATION, formation, <uint32_t>len(formation)) != 0:
-            raise ValueError(f"this is not a formation of a cluster with node {node}")
+        bootstrap_init(&f, node, incarnation[0], incarnation[1], restart_count, &alone, 0, 0, False)
+        if bootstrap_restore(&f, RECORD_BOOTSTRAP, bootstrap, <uint32_t>len(bootstrap)) != 0:
+            raise ValueError(f"this is not the bootstrap record of a cluster with node {node}")
         if group != 0:
             # The group's members are in its RECORD_BASE. Clear the cluster's members: on a late joiner they would look newer.
             memset(&f.first, 0, sizeof(Membership))

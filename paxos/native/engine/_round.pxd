@@ -11,7 +11,7 @@ cdef enum RoundFrame:               # the result of round_frame()
     ROUND_TOO_LARGE = 3             # a value in the frame is too large for the segments of this log
 
 # -- Before the first round, recovery reads the records of the log three times:
-# 1. host_restore_first, oldest record first: restores the formation.
+# 1. host_restore_first, oldest record first: restores the bootstrap.
 # 2. host_restore_first with `newest`, newest record first: restores the newest RECORD_BASE of each group.
 # 3. host_restore, oldest record first: restores everything else. Then host_restored ends the recovery.
 # host_restore_first and host_restore return 0, or -1 if the record contradicts earlier records.

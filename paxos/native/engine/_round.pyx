@@ -13,7 +13,7 @@ lost. Then it calls these functions in order:
 Accept frames are sent before the log write, so the network and the disk work at the same time. Frames and submissions
 that arrive during a write are handled in the next round, and share its log write. This is group commit without a timer.
 
-The replicas and the formation make all decisions. This module makes sure that everything happens in the right order:
+The replicas and the bootstrap make all decisions. This module makes sure that everything happens in the right order:
 
 - The effects of a step are carried out before the next step.
 - A frame that depends on log records waits until they are durable.
@@ -46,9 +46,9 @@ from paxos.native.engine._groups cimport (
 )
 from paxos.native.engine._histogram cimport histogram_add, shared_get, shared_set
 from paxos.native.engine._orders cimport handle_orders
-from paxos.native.protocol._formation cimport (
-    HELLO_NEWER, REFUSE_NONE, REFUSE_OTHER_INCARNATION, STATE_EMPTY, STATE_FORMED, formation_admits, formation_durable,
-    formation_outside, formation_receive, formation_restore, formation_start, formation_tick,
+from paxos.native.protocol._bootstrap cimport (
+    HELLO_NEWER, REFUSE_NONE, REFUSE_OTHER_INCARNATION, STATE_EMPTY, STATE_BOOTSTRAPPED, bootstrap_admits, bootstrap_durable,
+    bootstrap_outside, bootstrap_receive, bootstrap_restore, bootstrap_start, bootstrap_tick,
 )
 from paxos.native.engine._chosen_cache cimport cache_behind, cache_free, cache_refill, cache_serve
 from paxos.native.protocol._leadership cimport leadership_best
@@ -69,8 +69,8 @@ from paxos.native.log._log_writer cimport (
 )
 from paxos.native.protocol._types cimport (
     FRAME_ALIVE, FRAME_PEER_MESSAGE, FRAME_JOIN, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED, FRAME_MEMBERS,
-    FRAME_PREVOTE, FRAME_READ_INDEX_REPLY, FRAME_STARTS, GROUP_ID_MAX, RECORD_BASE, RECORD_DROPPED, RECORD_FORMATION,
-    RECORD_FORMED, RECORD_IDENTITY, RECORD_STARTS, PeerMessage, Frame, Membership, NO_ROW, Value, bit, value_new,
+    FRAME_PREVOTE, FRAME_READ_INDEX_REPLY, FRAME_STARTS, GROUP_ID_MAX, RECORD_BASE, RECORD_DROPPED, RECORD_BOOTSTRAP,
+    RECORD_BOOTSTRAPPED, RECORD_IDENTITY, RECORD_STARTS, PeerMessage, Frame, Membership, NO_ROW, Value, bit, value_new,
     value_unref,
 )
 from paxos.native.engine._log_backlog cimport (
@@ -81,7 +81,7 @@ from paxos.native.protocol._membership cimport membership_has, membership_index,
 cdef enum:
     SECOND = 1000000000
     MILLISECOND = 1000000
-    FORMATION_TICK_MS = 100         # ms between two calls of formation_tick()
+    BOOTSTRAP_TICK_MS = 100         # ms between two calls of bootstrap_tick()
     SEAL_AFTER_MS = 100             # the log is sealed after this many ms without a write
     LEADER_STAYS_MS = 500           # maximum ms that a stopping leader waits for a new leader, plus round trips
     NOTICE_NS_PER_GROUP = 200000    # ns per busy group by which the notices of named groups may be delayed
@@ -122,7 +122,7 @@ cdef void leave_old_copy(Host *h) noexcept nogil:
 
 cdef bint _superseded(const Host *h, const HostedGroup *g, uint32_t node, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil:
     """Whether a named group still lists an incarnation of a node that the first group has already replaced."""
-    cdef const Membership *cluster = &h.formation.members
+    cdef const Membership *cluster = &h.bootstrap.members
     cdef uint32_t member_index = membership_index(cluster, node)
     if member_index == NO_ROW or (cluster.members[member_index].inc_hi == inc_hi and cluster.members[member_index].inc_lo == inc_lo):
         return False
@@ -145,13 +145,13 @@ cdef void _check_earlier_log(Host *h) noexcept nogil:
     A newly added node raises no alarm, because its row has no incarnation yet. The member that sent the WELCOME may be behind, so
     the check is repeated until this node is a member.
     """
-    cdef const Membership *members = &h.formation.members
-    if not h.met_formed or h.formation.state != STATE_FORMED:
+    cdef const Membership *members = &h.bootstrap.members
+    if not h.met_bootstrapped or h.bootstrap.state != STATE_BOOTSTRAPPED:
         return
-    if h.formation.lost or not formation_outside(&h.formation):     # if `lost`, round_hello has already raised the alarm
-        h.met_formed = 0
+    if h.bootstrap.lost or not bootstrap_outside(&h.bootstrap):     # if `lost`, round_hello has already raised the alarm
+        h.met_bootstrapped = 0
     elif not membership_has(members, h.options.node, 0, 0):
-        h.met_formed = 0
+        h.met_bootstrapped = 0
         _alarm_log_lost(h)
 
 
@@ -164,23 +164,23 @@ cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
         members_told(h, frame, False)
         return ROUND_TAKEN
     if frame.type == FRAME_ALIVE:
-        if starts_newest(&h.formation.starts, frame):
+        if starts_newest(&h.bootstrap.starts, frame):
             alive_heard(h, frame)
         return ROUND_TAKEN
     if frame.type == FRAME_STARTS:
-        if formation_admits(&h.formation, frame):
+        if bootstrap_admits(&h.bootstrap, frame):
             copies_told(h, frame)
         return ROUND_TAKEN
     if frame.type < FRAME_PREVOTE:
-        formation_receive(&h.formation, h.now, frame)
-        execute_effects(h, &h.formation.out, NULL)
+        bootstrap_receive(&h.bootstrap, h.now, frame)
+        execute_effects(h, &h.bootstrap.out, NULL)
         _check_earlier_log(h)
-        if frame.type == FRAME_JOIN and frame.signature != 0 and formation_admits(&h.formation, frame):
+        if frame.type == FRAME_JOIN and frame.signature != 0 and bootstrap_admits(&h.bootstrap, frame):
             members_join(h, frame)
         return ROUND_TAKEN
-    if h.formation.state != STATE_FORMED or h.formation.durable < h.formation.record:
-        return ROUND_TAKEN          # ignore the frame: no reply may name the cluster until its formation is durable (rule 9)
-    if not formation_admits(&h.formation, frame):
+    if h.bootstrap.state != STATE_BOOTSTRAPPED or h.bootstrap.durable < h.bootstrap.record:
+        return ROUND_TAKEN          # ignore the frame: no reply may name the cluster until its bootstrap record is durable (rule 9)
+    if not bootstrap_admits(&h.bootstrap, frame):
         return ROUND_NOT_ADMITTED
     g = group_of(h, frame.group)
     if g == NULL:
@@ -188,9 +188,9 @@ cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
     if not fits_log(h, frame):
         log_too_small(h, frame.sender)
         return ROUND_TOO_LARGE
-    if not starts_newest(&h.formation.starts, frame):
+    if not starts_newest(&h.bootstrap.starts, frame):
         return ROUND_TAKEN          # ignore the frame until the sender's run answers at the address of the member (rule 31)
-    starts_heard(&h.formation.starts, &h.formation.members, frame)
+    starts_heard(&h.bootstrap.starts, &h.bootstrap.members, frame)
     if shows_life(frame):
         alive_heard(h, frame)
     if frame.type == FRAME_PEER_MESSAGE:
@@ -203,7 +203,7 @@ cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
         return ROUND_TAKEN
     if (frame.group != 0 and frame.type != FRAME_LEARN and frame.type != FRAME_LEARNED and frame.type != FRAME_LOG_TRUNCATED
             and (_superseded(h, g, frame.sender, frame.inc_hi, frame.inc_lo)
-                 or _superseded(h, g, h.options.node, h.formation.inc_hi, h.formation.inc_lo))):
+                 or _superseded(h, g, h.options.node, h.bootstrap.inc_hi, h.bootstrap.inc_lo))):
         # Ignore the frame. The nodes track only the log of the new incarnation, so they could not detect that the replaced one
         # runs on an old copy (rules 10 and 31). Chosen values may still be learned from the replaced incarnation.
         return ROUND_TAKEN
@@ -213,17 +213,17 @@ cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
 
 
 cdef int round_hello(Host *h, const Frame *frame) noexcept nogil:
-    cdef int reason = formation_receive(&h.formation, h.now, frame)
-    execute_effects(h, &h.formation.out, NULL)
+    cdef int reason = bootstrap_receive(&h.bootstrap, h.now, frame)
+    execute_effects(h, &h.bootstrap.out, NULL)
     if reason == HELLO_NEWER:
         return reason
     if reason == REFUSE_NONE and members_heard(h, frame):
         return REFUSE_OTHER_INCARNATION
     if reason == REFUSE_NONE:
         reason = copies_hello(h, frame)
-    if h.formation.state == STATE_EMPTY and h.formation.met_formed and not h.met_formed:
-        h.met_formed = h.formation.met_formed
-        if h.formation.lost:
+    if h.bootstrap.state == STATE_EMPTY and h.bootstrap.met_bootstrapped and not h.met_bootstrapped:
+        h.met_bootstrapped = h.bootstrap.met_bootstrapped
+        if h.bootstrap.lost:
             _alarm_log_lost(h)
         else:
             queues_log(&h.queues, 30, "this node has an empty data directory, and asks to join the cluster of the others")
@@ -350,9 +350,9 @@ cdef void fill_group(const Host *h, const HostedGroup *g, GroupStatus *s) noexce
 cdef void fill_node(Host *h, Status *s) noexcept nogil:
     cdef uint32_t i
     memset(s, 0, sizeof(Status))
-    s.formed = h.formation.state == STATE_FORMED
-    s.sig_hi = h.formation.sig_hi
-    s.sig_lo = h.formation.sig_lo
+    s.bootstrapped = h.bootstrap.state == STATE_BOOTSTRAPPED
+    s.sig_hi = h.bootstrap.sig_hi
+    s.sig_lo = h.bootstrap.sig_lo
     s.writes = h.store.writes
     s.log_bytes = h.store.bytes
     s.log_records = h.store.records
@@ -364,9 +364,9 @@ cdef void fill_node(Host *h, Status *s) noexcept nogil:
     s.disk_full = h.disk_full
     s.log_pinned = h.log_pinned
     s.oldest_log_user = h.oldest_log_user
-    s.members = h.formation.members.count         # a free row has node id 0
+    s.members = h.bootstrap.members.count         # a free row has node id 0
     for i in range(s.members):
-        s.nodes[i] = h.formation.members.members[i].node
+        s.nodes[i] = h.bootstrap.members.members[i].node
     s.connected = h.link.connected(h.link.context)
     h.link.report(h.link.context, s)
 
@@ -385,7 +385,7 @@ cdef void tell_links(Host *h) noexcept nogil:
     cdef const LinkState *link
     cdef LinkFigures *figures
     cdef uint32_t i
-    for i in range(h.formation.members.count):
+    for i in range(h.bootstrap.members.count):
         link, figures = &h.links[i], &h.timings.links[i]
         shared_set(&figures.round_trip, link.round_trip)
         shared_set(&figures.queued, link.waiting[0] + link.waiting[1] + link.in_flight)
@@ -396,9 +396,9 @@ cdef void tell_links(Host *h) noexcept nogil:
 
 cdef void publish_restored(Host *h) noexcept nogil:
     """Call this at the end of recovery. Python may ask for the state of a group before the first round ends."""
-    h.queues.status.formed = h.formation.state == STATE_FORMED
-    h.queues.status.sig_hi = h.formation.sig_hi
-    h.queues.status.sig_lo = h.formation.sig_lo
+    h.queues.status.bootstrapped = h.bootstrap.state == STATE_BOOTSTRAPPED
+    h.queues.status.sig_hi = h.bootstrap.sig_hi
+    h.queues.status.sig_lo = h.bootstrap.sig_lo
     tell_groups(h)
 
 
@@ -493,8 +493,8 @@ cdef void flush(Host *h) noexcept nogil:
         error = store_flush(h.store)
     if error:
         log_failed(h, error)
-    if h.formation.starts.own_count:
-        h.formation.starts.own[h.formation.starts.own_count - 1].position = h.store.told
+    if h.bootstrap.starts.own_count:
+        h.bootstrap.starts.own[h.bootstrap.starts.own_count - 1].position = h.store.told
     h.now = clock_now(&h.queues.clock)
     shared_set(&h.timings.round_at, h.now)
     if h.store.writes != writes:
@@ -508,13 +508,13 @@ cdef void flush(Host *h) noexcept nogil:
             replica_durable(g.replica, h.now, g.reported)
             held_release(h, &g.held, g.replica.durable)
             execute_effects(h, &g.replica.out, g)
-    # The formation comes last: once it knows that its records are durable, it may start the groups. The first records of
+    # The bootstrap comes last: once it knows that its records are durable, it may start the groups. The first records of
     # the groups were not part of this write, so they must not be reported as durable.
-    if h.formation_appended > h.formation_reported:
-        h.formation_reported = h.formation_appended
-        formation_durable(&h.formation, h.now, h.formation_reported)
-        held_release(h, &h.formation_held, h.formation_reported)
-        execute_effects(h, &h.formation.out, NULL)
+    if h.bootstrap_appended > h.bootstrap_reported:
+        h.bootstrap_reported = h.bootstrap_appended
+        bootstrap_durable(&h.bootstrap, h.now, h.bootstrap_reported)
+        held_release(h, &h.bootstrap_held, h.bootstrap_reported)
+        execute_effects(h, &h.bootstrap.out, NULL)
 
 
 cdef void seal(Host *h) noexcept nogil:
@@ -622,10 +622,10 @@ cdef bint round_steps(Host *h) noexcept nogil:
     watch_disk(h)
     leave_old_copy(h)
     expire(h)
-    if (h.formation.state != STATE_FORMED or formation_outside(&h.formation)) and h.now >= h.formation_due:
-        h.formation_due = h.now + FORMATION_TICK_MS * <int64_t>MILLISECOND
-        formation_tick(&h.formation, h.now)
-        execute_effects(h, &h.formation.out, NULL)
+    if (h.bootstrap.state != STATE_BOOTSTRAPPED or bootstrap_outside(&h.bootstrap)) and h.now >= h.bootstrap_due:
+        h.bootstrap_due = h.now + BOOTSTRAP_TICK_MS * <int64_t>MILLISECOND
+        bootstrap_tick(&h.bootstrap, h.now)
+        execute_effects(h, &h.bootstrap.out, NULL)
     busy_due(h)
     h.elections_begun = 0
     for k in range(h.busy_count):
@@ -690,7 +690,7 @@ cdef void round_end(Host *h) noexcept nogil:
             cache_refill(h, g)
             if g.cursor < g.replica.chosen:
                 blocked = True
-        for member in range(h.formation.members.count if g.reading else 0):
+        for member in range(h.bootstrap.members.count if g.reading else 0):
             if g.reading & bit(member) and cache_serve(h, g, member):
                 h.link.flush(h.link.context, h.now)
                 break               # one frame per round is enough: a peer that catches up must not delay other work
@@ -710,13 +710,13 @@ cdef int64_t round_deadline(Host *h) noexcept nogil:
     cdef HostedGroup *g
     if store_pending(h.store):
         return h.now
-    if h.formation.state != STATE_FORMED or formation_outside(&h.formation):
-        when = min(when, h.formation_due)
+    if h.bootstrap.state != STATE_BOOTSTRAPPED or bootstrap_outside(&h.bootstrap):
+        when = min(when, h.bootstrap_due)
     if (h.pruning or prune_rotates(h)) and h.backlog.count == 0:
         return h.now
     if h.seal_due:
         when = min(when, h.seal_due)
-    if h.formation.starts.untold and not h.stopped_voting:
+    if h.bootstrap.starts.untold and not h.stopped_voting:
         when = min(when, h.tell_due)
     if h.queues.seen_due:
         when = min(when, h.queues.seen_due)
@@ -738,7 +738,7 @@ cdef int64_t round_deadline(Host *h) noexcept nogil:
         when = min(when, _due(g))
         if cache_behind(g) and queues_room(&h.queues):
             return h.now
-        for k in range(h.formation.members.count if g.reading else 0):
+        for k in range(h.bootstrap.members.count if g.reading else 0):
             if g.reading & bit(k) and h.links[k].waiting[<int>LANE_BULK] <= PEER_BACKLOG_BYTES:
                 return h.now
     return when
@@ -748,7 +748,7 @@ cdef int64_t round_deadline(Host *h) noexcept nogil:
 
 cdef int host_restore_first(Host *h, uint8_t type, uint32_t group, uint64_t instance, const uint8_t *body,
                             uint32_t size, uint64_t position, bint newest) noexcept nogil:
-    """Restores a record of the formation. With `newest`, restores instead the newest RECORD_BASE of each group, and the
+    """Restores a record of the bootstrap. With `newest`, restores instead the newest RECORD_BASE of each group, and the
     ids of dropped groups.
 
     Ignores all other records.
@@ -757,17 +757,17 @@ cdef int host_restore_first(Host *h, uint8_t type, uint32_t group, uint64_t inst
     cdef Membership none            # empty: a named group gets its initial members from its RECORD_BASE
     cdef uint64_t segment = position / h.store.writer.segment_size
     if not newest:
-        if type != RECORD_FORMATION and type != RECORD_FORMED:
+        if type != RECORD_BOOTSTRAP and type != RECORD_BOOTSTRAPPED:
             return 0
-        if type == RECORD_FORMED and h.formation.state == STATE_EMPTY and h.store.writer.oldest > 1:
-            return 0                # the matching RECORD_FORMATION was deleted; newer copies of both records follow
-        h.formation_segment = segment
-        return formation_restore(&h.formation, type, body, size)
+        if type == RECORD_BOOTSTRAPPED and h.bootstrap.state == STATE_EMPTY and h.store.writer.oldest > 1:
+            return 0                # the matching RECORD_BOOTSTRAP was deleted; newer copies of both records follow
+        h.bootstrap_segment = segment
+        return bootstrap_restore(&h.bootstrap, type, body, size)
     if type == RECORD_DROPPED:
         return groups_restore(h, body, size, segment)
     if type != RECORD_BASE or groups_dropped(h, group):
         return 0
-    if group > GROUP_ID_MAX or h.formation.state != STATE_FORMED:
+    if group > GROUP_ID_MAX or h.bootstrap.state != STATE_BOOTSTRAPPED:
         return -1
     g = group_of(h, group)
     if g == NULL:
@@ -776,7 +776,7 @@ cdef int host_restore_first(Host *h, uint8_t type, uint32_t group, uint64_t inst
     if g.replica != NULL:
         return 0
     memset(&none, 0, sizeof(Membership))
-    make_replica(h, g, &h.formation.first if group == 0 else &none)
+    make_replica(h, g, &h.bootstrap.first if group == 0 else &none)
     g.base_segment = segment
     h.pruning = True                # a crash may have prevented the deletion of old segments
     return replica_restore_base(g.replica, instance, body, size)
@@ -787,23 +787,23 @@ cdef int host_restore(Host *h, uint8_t type, uint32_t group, uint64_t instance, 
     cdef HostedGroup *g
     if type == RECORD_IDENTITY:
         return 0                    # the log has checked this record, and the replicas do not need it
-    if type == RECORD_FORMATION or type == RECORD_FORMED or type == RECORD_DROPPED or groups_dropped(h, group):
+    if type == RECORD_BOOTSTRAP or type == RECORD_BOOTSTRAPPED or type == RECORD_DROPPED or groups_dropped(h, group):
         return 0                    # host_restore_first has restored these records
     if type == RECORD_STARTS:
         return copies_restore(h, body, size, position / h.store.writer.segment_size)
     g = group_of(h, group)
-    if g == NULL or h.formation.state != STATE_FORMED:
+    if g == NULL or h.bootstrap.state != STATE_BOOTSTRAPPED:
         return -1
     if g.replica == NULL:
-        make_replica(h, g, &h.formation.first)
+        make_replica(h, g, &h.bootstrap.first)
     return restore_record(g, type, instance, body, size, position, position / h.store.writer.segment_size)
 
 
 cdef void host_restored(Host *h) noexcept nogil:
     cdef uint32_t i
-    if h.formation.state == STATE_FORMED:
+    if h.bootstrap.state == STATE_BOOTSTRAPPED:
         if h.groups[0].replica == NULL:
-            make_replica(h, h.groups[0], &h.formation.first)
+            make_replica(h, h.groups[0], &h.bootstrap.first)
         for i in range(h.group_count):
             members_changed(h, h.groups[i])
     publish_restored(h)             # also for an empty log: the status may still describe a log that was set aside
@@ -814,11 +814,11 @@ cdef void round_start(Host *h, int64_t now) noexcept nogil:
     h.now = now
     h.awake = now
     shared_set(&h.timings.round_at, now)
-    h.formation_due = now + FORMATION_TICK_MS * <int64_t>MILLISECOND
+    h.bootstrap_due = now + BOOTSTRAP_TICK_MS * <int64_t>MILLISECOND
     h.queues.seen_drain = now
     h.seal_due = now + SEAL_AFTER_MS * <int64_t>MILLISECOND    # the records written during the start need a seal
-    formation_start(&h.formation, now)
-    execute_effects(h, &h.formation.out, NULL)
+    bootstrap_start(&h.bootstrap, now)
+    execute_effects(h, &h.bootstrap.out, NULL)
     for k in range(h.group_count):
         if h.groups[k].replica != NULL:
             begin(h, h.groups[k])
@@ -830,8 +830,8 @@ cdef void host_free(Host *h) noexcept nogil:
     cdef size_t n
     groups_free(h)
     backlog_free(h)
-    held_free(&h.formation_held)
-    out_free(&h.formation.out)
+    held_free(&h.bootstrap_held)
+    out_free(&h.bootstrap.out)
     for n in range(h.waiting_count):
         value_unref(h.waiting[n].chunk)
     free(h.waiting)

@@ -10,7 +10,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from paxos.native.engine._histogram cimport Histogram
 from paxos.native.engine._ids cimport Ids, ids_get
 from paxos.native.engine._queues cimport Queues, Status, Submission
-from paxos.native.protocol._formation cimport Formation
+from paxos.native.protocol._bootstrap cimport Bootstrap
 from paxos.native.engine._prefetch cimport prefetch
 from paxos.native.protocol._links cimport LinkState
 from paxos.native.protocol._replica cimport Options, Replica
@@ -61,7 +61,7 @@ cdef struct Told:                   # the replica's state as last reported in th
 
 cdef struct HostedGroup:
     uint32_t id                     # 0: the first group, which every node has
-    Replica *replica                # NULL until the cluster is formed
+    Replica *replica                # NULL until the cluster is bootstrapped
     bint begun                      # true after the replica was started
     bint delivers                   # true while chosen values are delivered to Python
     bint patient                    # true if a follower may collect more values before it wakes Python; see _queues
@@ -111,7 +111,7 @@ cdef struct HostedGroup:
 
 cdef struct BacklogRecord:          # a record that waits until the log has room; see _log_backlog
     uint8_t type
-    bint formation                  # true if the record belongs to the formation and not to a group
+    bint bootstrap                  # true if the record belongs to the bootstrap and not to a group
     uint32_t group
     uint64_t instance
     size_t size                     # bytes of the head
@@ -159,10 +159,10 @@ cdef struct Host:
     NetworkLink link
     HostHooks hooks
     bint step_log                   # true while the debug log of the protocol is on
-    Formation formation
-    HeldQueue formation_held
-    uint64_t formation_appended
-    uint64_t formation_reported
+    Bootstrap bootstrap
+    HeldQueue bootstrap_held
+    uint64_t bootstrap_appended
+    uint64_t bootstrap_reported
     HostedGroup **groups            # groups[0] is the first group
     uint32_t group_count
     Ids ids                         # the other groups by id
@@ -209,10 +209,10 @@ cdef struct Host:
     uint32_t restart_count
     uint64_t seed
     int64_t now
-    int64_t formation_due
+    int64_t bootstrap_due
     int64_t seal_due                # time at which to seal the log, unless a write happens before; 0: nothing to seal
     bint sealing                    # true if the pending write is a seal
-    uint64_t formation_segment      # the newest records of the formation are in this segment or a newer one
+    uint64_t bootstrap_segment      # the newest records of the bootstrap are in this segment or a newer one
     uint32_t awaits_checkpoint      # number of groups with `awaits_checkpoint`
     bint pruning                    # true if there may be segments that can be deleted
     uint64_t damaged_segment        # number of the newest segment that is damaged on the disk; 0: none
@@ -241,8 +241,8 @@ cdef struct Host:
     bint disk_full                  # true while the disk has no room for another segment
     bint silent                     # true while the log has no room for records. Most frames are then ignored
     LogBacklog backlog
-    uint32_t met_formed             # bit i: member i has told this empty node that the cluster is formed
-    Submission *waiting             # chunks for the first group that were submitted before the cluster was formed
+    uint32_t met_bootstrapped       # bit i: member i has told this empty node that the cluster is bootstrapped
+    Submission *waiting             # chunks for the first group that were submitted before the cluster was bootstrapped
     size_t waiting_count
     size_t waiting_size
     uint8_t *scratch

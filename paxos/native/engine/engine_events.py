@@ -148,8 +148,8 @@ class PeerMessage(GroupEvent):
     data: bytes
 
 
-class ClusterFormed(EngineEvent):
-    """The cluster was formed."""
+class ClusterBootstrapped(EngineEvent):
+    """The cluster was bootstrapped."""
 
 
 class LogMessage(EngineEvent):

@@ -8,7 +8,7 @@ from msgspec import Struct
 class Recovered(Struct, frozen=True):
     """The state of a group in the log, at the moment when the node was opened."""
 
-    formed: bool
+    bootstrapped: bool
     signature: str
     #: The first instance in the log.
     first_instance: int
@@ -76,7 +76,7 @@ class EngineStatus(Struct, frozen=True, kw_only=True):
     restart_count: int
     incarnation: str
     signature: str
-    formed: bool
+    bootstrapped: bool
     peers: dict[int, bool]
     frames_sent: int
     frames_received: int

@@ -1,6 +1,6 @@
 """Decides whether other nodes can replace the lost log of a node (rule 9).
 
-The decision is based on the newest table of members that can still be read. The option ``cluster=`` is not used: a formed cluster
+The decision is based on the newest table of members that can still be read. The option ``cluster=`` is not used: a bootstrapped cluster
 ignores the option, so it may be years out of date.
 
 While a node runs, it keeps a copy of the table outside its log, in the file ``members`` beside its checkpoints. It writes
@@ -30,7 +30,7 @@ COPY: Final = "members"
 ROWS_OFFSET: Final = 56
 #: The part of a manifest before its membership: see docs/internals/checkpoint-format.md.
 MANIFEST: Final = struct.Struct("<4sIIB3sQIIII16s")
-FORMATION, BASE, DROPPED, OF_GROUP = 3, 9, 11, range(5, 10)  # types of log records
+BOOTSTRAP, BASE, DROPPED, OF_GROUP = 3, 9, 11, range(5, 10)  # types of log records
 
 
 class Others(enum.Enum):
@@ -162,7 +162,7 @@ def signature_of(folder: DataDir) -> str:
             continue
         for index in range(found.legible):
             _, type_, _, _, body = found.record(index)
-            if type_ == FORMATION:
+            if type_ == BOOTSTRAP:
                 return "{:016x}{:016x}".format(*struct.unpack_from("<QQ", body))
     return next((signature.hex() for _, signature in _manifests(folder.files())), "")
 
@@ -196,23 +196,23 @@ def _recovered(folder: DataDir) -> RecoveredLog | None:
 
 
 def _logged(found: RecoveredLog) -> dict[int, bytes]:
-    formation = None
+    bootstrap = None
     bases: dict[int, tuple[int, bytes]] = {}
     replays: dict[int, Replay] = {}
     for index in range(found.legible):
         _, type_, group, instance, body = found.record(index)
-        if type_ == FORMATION:
-            formation = body
+        if type_ == BOOTSTRAP:
+            bootstrap = body
         elif type_ == BASE:
             bases[group] = instance, body
         elif type_ == DROPPED:
             for first, last in struct.iter_unpack("<II", body):
                 bases = {group: base for group, base in bases.items() if not first <= group <= last}
-    if formation is None:
+    if bootstrap is None:
         return {}
     for group in {0, *bases}:
         try:
-            replay = Replay(found.node, found.incarnation, found.restart_count, formation, group)
+            replay = Replay(found.node, found.incarnation, found.restart_count, bootstrap, group)
         except ValueError:
             return {}
         if group not in bases or replay.restore_base(*bases[group]):

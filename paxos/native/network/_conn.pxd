@@ -126,8 +126,8 @@ cdef struct Net:
     Queues *queues
     LinkState *links                # Host.links
     const int64_t *log_write        # Host.log_write
-    int64_t waits_since             # time when this node began to wait for the cluster to form; 0: it has not begun yet
-    int64_t told_missing            # time of the last log message about nodes that are missing for the formation
+    int64_t waits_since             # time when this node began to wait for the bootstrap; 0: it has not begun yet
+    int64_t told_missing            # time of the last log message about nodes that are missing for the bootstrap
     uint32_t peer_count
     Peer peers[31]                  # one entry for each member, in the order of the membership
     Obstacle obstacles[32]          # by the index of the peer, and then VISITOR_INDEX

@@ -15,7 +15,7 @@ from paxos.native.network._outqueue cimport out_reset
 from paxos.native.network._pieces cimport transfer_free
 from paxos.native.network._sockets cimport address_text, close
 from paxos.native.network._tls cimport tls_free
-from paxos.native.protocol._formation cimport REFUSE_OTHER_CLUSTER
+from paxos.native.protocol._bootstrap cimport REFUSE_OTHER_CLUSTER
 from paxos.native.protocol._types cimport WIRE_VERSION, bit, xrealloc, xzalloc
 
 cdef enum:

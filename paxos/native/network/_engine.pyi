@@ -19,8 +19,8 @@ class Engine(NodeEngine):
     ``addresses``. ``options`` are those of ``_configure`` in ``native/engine/_node_engine.pyx``.
 
     With ``credentials``, the engine talks only TLS, unless it is ``insecure``. If ``refuse_new`` is given and the directory
-    has never belonged to a cluster, the constructor raises ConfigError with this text. With ``joins``, the node forms no
-    cluster. Without ``auto_init``, it forms one only at ``paxos init``.
+    has never belonged to a cluster, the constructor raises ConfigError with this text. With ``joins``, the node bootstraps no
+    cluster. Without ``auto_init``, it bootstraps one only at ``paxos init``.
 
     The constructor raises ConfigError (for a wrong option or address, or a port in use), DirectoryInUse,
     WrongDirectory, DamagedLog or StorageError. If a log write fails later, the process ends with status 74 and a

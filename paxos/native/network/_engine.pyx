@@ -22,7 +22,7 @@ from paxos.native.network._stream cimport stream_renew
 from paxos.native.network._tls cimport TlsContext, context_free, context_new
 from paxos.native.engine._running cimport CallSlots
 from paxos.native.engine._state cimport Host
-from paxos.native.protocol._formation cimport STATE_EMPTY, STATE_FORMED
+from paxos.native.protocol._bootstrap cimport STATE_EMPTY, STATE_BOOTSTRAPPED
 from paxos.native.protocol._types cimport Membership, xzalloc
 
 from paxos.config import address_text, doubts, parse_address, reachable_from
@@ -126,11 +126,11 @@ cdef class Engine(NodeEngine):
         try:
             seed, fresh_hi, fresh_lo = struct.unpack(">3Q", os.urandom(8) + (new_signature() if auto_init else bytes(16)))
             self.recover(directory, segment_size, bool(direct), bool(quarantine), seed, fresh_hi, fresh_lo)
-            if refuse_new is not None and self.host.formation.state == STATE_EMPTY and not self.host.formation.lost:
+            if refuse_new is not None and self.host.bootstrap.state == STATE_EMPTY and not self.host.bootstrap.lost:
                 raise ConfigError(refuse_new)
             where_found = "" if listens_only else book[node_id]
             if joins:
-                self.host.formation.empty = 0       # so this node takes part in no formation (rule 9)
+                self.host.bootstrap.empty = 0       # so this node takes part in no bootstrap (rule 9)
             sock = listen(node_id, where, named)
             self.open_net(book, sock, where_found, credentials, insecure)
             with nogil:
@@ -195,18 +195,18 @@ cdef class Engine(NodeEngine):
         net.insecure = insecure
         net.links, net.log_write = h.links, &h.log_write
         text = own.encode("ascii")
-        snprintf(h.formation.address, sizeof(h.formation.address), "%s", <const char *>text)
+        snprintf(h.bootstrap.address, sizeof(h.bootstrap.address), "%s", <const char *>text)
         for node, address in book.items():
             text = address.encode("ascii")
             net.configured[net.configured_count].node = node
             snprintf(net.configured[net.configured_count].text, sizeof(net.configured[0].text), "%s",
                      <const char *>text)
             net.configured_count += 1
-        net_members(net, &h.formation.members)
+        net_members(net, &h.bootstrap.members)
         members = sorted([net.peers[i].node for i in range(net.peer_count) if net.peers[i].node != 0])
         # The engine's thread is not running yet, so this thread may write to its queue.
         for said in doubts(h.options.node, {node: parse_address(address) for node, address in book.items()}, listening,
-                           h.formation.state == STATE_FORMED or not h.formation.empty):
+                           h.bootstrap.state == STATE_BOOTSTRAPPED or not h.bootstrap.empty):
             text = said.encode()
             queues_log(&h.queues, 30, text)
         if len(members) == 1 and h.options.priority == 0:
@@ -218,9 +218,9 @@ cdef class Engine(NodeEngine):
             text = (f"the members are the nodes {members}. cluster= names {list(book)}, but is used for addresses "
                     "only").encode()
             queues_log(&h.queues, 20 if set(book) <= set(members) else 30, text)
-        for i in range(h.formation.members.count):
-            node = h.formation.members.members[i].node
-            address = (<bytes>h.formation.members.address[i]).decode("ascii")
+        for i in range(h.bootstrap.members.count):
+            node = h.bootstrap.members.members[i].node
+            address = (<bytes>h.bootstrap.members.address[i]).decode("ascii")
             if node in book and address and address != book[node]:
                 text = (f"node {node} has the address {address} in the membership, which takes precedence over "
                         f"{book[node]} in cluster=").encode()

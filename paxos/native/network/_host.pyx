@@ -21,10 +21,10 @@ from paxos.native.engine._busy cimport busy_wake
 from paxos.native.protocol._election cimport election_start
 from paxos.native.protocol._replica cimport ROLE_PRE_CANDIDATE, Replica
 from paxos.native.engine._queues cimport Status, clock_now, queues_alive, queues_log, queues_peer_message, queues_room, queues_sleep
-from paxos.native.protocol._formation cimport (
-    Formation, HELLO_FRAME_BYTES, HELLO_NEWER, MEMBERS_FRAME_BYTES, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_NOT_MEMBER,
-    REFUSE_NO_VERSION, REFUSE_OLD_COPY, REFUSE_OTHER_CLUSTER, REFUSE_OTHER_CONFIG, REFUSE_OTHER_INCARNATION, STATE_FORMED,
-    STATE_FORMING, formation_answered, formation_hello, formation_kin, formation_members, formation_version,
+from paxos.native.protocol._bootstrap cimport (
+    Bootstrap, HELLO_FRAME_BYTES, HELLO_NEWER, MEMBERS_FRAME_BYTES, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_NOT_MEMBER,
+    REFUSE_NO_VERSION, REFUSE_OLD_COPY, REFUSE_OTHER_CLUSTER, REFUSE_OTHER_CONFIG, REFUSE_OTHER_INCARNATION, STATE_BOOTSTRAPPED,
+    STATE_BOOTSTRAPPING, bootstrap_answered, bootstrap_hello, bootstrap_kin, bootstrap_members, bootstrap_version,
 )
 from paxos.native.engine._chosen_cache cimport frame_head
 from paxos.native.network._net cimport (
@@ -154,7 +154,7 @@ cdef void refuse(Native *n, Conn *conn, int reason, const Frame *frame) noexcept
     memset(&body, 0, sizeof(body))
     body.reason = <uint32_t>reason
     if reason == REFUSE_NOT_FOR_ME and hello.to == 0:
-        snprintf(text, sizeof(text), "node %u has not formed or joined a cluster yet", h.options.node)
+        snprintf(text, sizeof(text), "node %u does not belong to a cluster yet", h.options.node)
     elif reason == REFUSE_NOT_MEMBER and hello.to == 0:
         snprintf(text, sizeof(text), "node %u lets no node join without TLS. Give all nodes secret= or tls=. If you trust "
                  "the whole network, give the members insecure=True", h.options.node)
@@ -208,8 +208,8 @@ cdef int member_of(const Native *n, uint32_t node) noexcept nogil:
 cdef bint answer(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
     """Answers a valid HELLO with the HELLO of this node. The two frames determine which version both nodes use."""
     cdef uint8_t hello[HELLO_FRAME_BYTES]
-    formation_hello(&n.host.formation, frame.sender, hello)
-    return net_hello(&n.net, conn, formation_version(<const Hello *>(frame + 1)), hello, HELLO_FRAME_BYTES)
+    bootstrap_hello(&n.host.bootstrap, frame.sender, hello)
+    return net_hello(&n.net, conn, bootstrap_version(<const Hello *>(frame + 1)), hello, HELLO_FRAME_BYTES)
 
 
 cdef void prove(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
@@ -218,8 +218,8 @@ cdef void prove(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
     The refused node needs the membership as proof, because it does not trust a refusal alone (rule 30).
     """
     cdef uint8_t members[MEMBERS_FRAME_BYTES]
-    cdef size_t size = formation_members(&n.host.formation, members)
-    if size != 0 and conn.state == CONN_HANDSHAKE and formation_kin(&n.host.formation, frame) and answer(n, conn, frame):
+    cdef size_t size = bootstrap_members(&n.host.bootstrap, members)
+    if size != 0 and conn.state == CONN_HANDSHAKE and bootstrap_kin(&n.host.bootstrap, frame) and answer(n, conn, frame):
         net_hello(&n.net, conn, conn.version, members, size)
 
 
@@ -232,7 +232,7 @@ cdef void dial_back(Native *n, uint32_t index) noexcept nogil:
         p.next_dial = n.net.now
         return
     # If the peer's process has died silently, this frame makes its machine close the connection. This node then redials.
-    formation_hello(&n.host.formation, p.node, hello)
+    bootstrap_hello(&n.host.bootstrap, p.node, hello)
     net_send(&n.net, bit(index), hello, HELLO_FRAME_BYTES, NULL)
 
 
@@ -281,15 +281,15 @@ cdef void asked_to_join(Native *n, Conn *conn, const Frame *frame) noexcept nogi
     cdef const Hello *hello = <const Hello *>(frame + 1)
     cdef Value *message
     cdef size_t size = strlen(hello.address)
-    if strncmp(hello.address, "init/", 5) == 0 and formation_version(hello) != 0:
+    if strncmp(hello.address, "init/", 5) == 0 and bootstrap_version(hello) != 0:
         asked_to_init(n, conn, hello)
     elif conn.tls == NULL and not n.net.insecure:
         refuse(n, conn, REFUSE_NOT_MEMBER, frame)
-    elif formation_version(hello) == 0:
+    elif bootstrap_version(hello) == 0:
         refuse(n, conn, REFUSE_NO_VERSION, frame)
-    elif n.host.formation.state != STATE_FORMED:
+    elif n.host.bootstrap.state != STATE_BOOTSTRAPPED:
         refuse(n, conn, REFUSE_NOT_FOR_ME, frame)
-    elif hello.state == STATE_FORMED and not formation_kin(&n.host.formation, frame):
+    elif hello.state == STATE_BOOTSTRAPPED and not bootstrap_kin(&n.host.bootstrap, frame):
         refuse(n, conn, REFUSE_OTHER_CLUSTER, frame)
     elif queues_room(&n.host.queues):
         net_stranger(&n.net, conn, 0)
@@ -323,7 +323,7 @@ cdef void receive(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
                 return
             reason = REFUSE_NOT_MEMBER          # the peer should have sent MEMBERS after its first HELLO
         index = member_of(n, frame.sender)
-        if reason == REFUSE_NONE and (index < 0 or <uint32_t>index == h.formation.self):
+        if reason == REFUSE_NONE and (index < 0 or <uint32_t>index == h.bootstrap.self):
             reason = REFUSE_NOT_MEMBER
         if reason != REFUSE_NONE:
             note_obstacle(net, conn, frame.sender, <uint32_t>reason)
@@ -439,7 +439,7 @@ cdef void read_answer(Native *n, Conn *conn, bint only_hello) noexcept nogil:
             conn.inc_hi = frame.inc_hi
             conn.inc_lo = frame.inc_lo
             accepted = net.peers[conn.peer].accepted
-            reason = formation_answered(&n.host.formation, frame)
+            reason = bootstrap_answered(&n.host.bootstrap, frame)
             if reason == REFUSE_NONE and accepted != NULL and not net_same(accepted, conn):
                 reason = REFUSE_OTHER_INCARNATION       # the peer has connected to us, but a different process answered
             if reason == REFUSE_NONE:
@@ -463,7 +463,7 @@ cdef void say_hello(Native *n) noexcept nogil:
     n.net.to_greet = 0
     for i in range(n.net.peer_count):
         if new & bit(i):
-            formation_hello(&n.host.formation, n.net.peers[i].node, hello)
+            bootstrap_hello(&n.host.bootstrap, n.net.peers[i].node, hello)
             net_hello(&n.net, n.net.peers[i].dialled, WIRE_VERSION, hello, HELLO_FRAME_BYTES)
 
 
@@ -484,7 +484,7 @@ cdef void greet(Native *n) noexcept nogil:
             n.net.peers[i].greeted = True
             out_open(&n.net.peers[i].out, n.net.now)
             if size == 0:
-                size = formation_members(&n.host.formation, members)
+                size = bootstrap_members(&n.host.bootstrap, members)
             if size != 0:
                 net_send(&n.net, bit(i), members, size, NULL)
             out_fill(&n.net.peers[i].out, n.net.now)        # the first probe. It must follow the MEMBERS frame
@@ -537,19 +537,19 @@ cdef void replace_forgotten(Native *n) noexcept nogil:
 
 cdef void tell_missing(Native *n) noexcept nogil:
     """Logs what a node without a cluster waits for, after two seconds and then every minute."""
-    cdef const Formation *f = &n.host.formation
+    cdef const Bootstrap *f = &n.host.bootstrap
     cdef Net *net = &n.net
-    cdef uint32_t missing = f.members.present & ~(f.formed_ok if f.state == STATE_FORMING else f.empty) & ~bit(f.self)
+    cdef uint32_t missing = f.members.present & ~(f.bootstrap_ok if f.state == STATE_BOOTSTRAPPING else f.empty) & ~bit(f.self)
     cdef char text[1024]
     cdef size_t size
     cdef uint32_t i
     cdef bint counted = not f.empty & bit(f.self)
-    if f.state == STATE_FORMED:
+    if f.state == STATE_BOOTSTRAPPED:
         return
     for i in range(f.members.count):
         counted |= net.obstacles[i].cause in (REFUSE_OTHER_INCARNATION, REFUSE_OLD_COPY)
-    shared_set(&n.knows_cluster, f.state != STATE_FORMING and (counted or f.met_formed != 0))
-    if f.met_formed:
+    shared_set(&n.knows_cluster, f.state != STATE_BOOTSTRAPPING and (counted or f.met_bootstrapped != 0))
+    if f.met_bootstrapped:
         return
     if net.waits_since == 0:
         net.waits_since = net.now
@@ -557,17 +557,17 @@ cdef void tell_missing(Native *n) noexcept nogil:
             or (net.told_missing and net.now - net.told_missing < 60 * <int64_t>SECOND)):
         return
     net.told_missing = net.now
-    if f.state != STATE_FORMING and (f.lost or counted):
+    if f.state != STATE_BOOTSTRAPPING and (f.lost or counted):
         queues_log(&n.host.queues, 30, KNOWS_CLUSTER)
         if not f.lost:
             return
-    elif f.state != STATE_FORMING and not f.fresh_lo:
+    elif f.state != STATE_BOOTSTRAPPING and not f.fresh_lo:
         queues_log(&n.host.queues, 30, KNOWS_NONE)
     if not missing:
         return
     size = <size_t>snprintf(text, sizeof(text), "%s. It waits for node",
                             <const char *>"this node has lost its log, and needs a node that has the data" if f.lost else
-                            <const char *>"the cluster is not formed yet. At the first start, all nodes must run once")
+                            <const char *>"the cluster is not bootstrapped yet. At the first start, all nodes must run once")
     for i in range(f.members.count):
         if missing & bit(i):
             size += <size_t>snprintf(text + size, sizeof(text) - size, " %u,", f.members.members[i].node)
@@ -578,7 +578,7 @@ cdef void tell_missing(Native *n) noexcept nogil:
 # ---- before the node takes part ----
 
 cdef bint _heard_all(const Host *h) noexcept nogil:
-    return (h.formation.members.present & ~bit(h.formation.self) & ~h.greeted_by) == 0
+    return (h.bootstrap.members.present & ~bit(h.bootstrap.self) & ~h.greeted_by) == 0
 
 
 cdef bint _all_far(const Native *n) noexcept nogil:
@@ -596,10 +596,10 @@ cdef uint32_t _strangers(Native *n) noexcept nogil:
     The directory may be a copy from a time when this node was the only voter. Then its table of members names no node with newer
     data, and this node would accept writes alone.
     """
-    cdef Formation *f = &n.host.formation
+    cdef Bootstrap *f = &n.host.bootstrap
     cdef Membership m = f.members
     cdef uint32_t i, added = 0
-    if f.state != STATE_FORMED or not membership_alone(n.host.groups[0].replica):
+    if f.state != STATE_BOOTSTRAPPED or not membership_alone(n.host.groups[0].replica):
         return 0
     for i in range(n.net.configured_count):
         if m.count == MAX_MEMBERS or membership_index(&m, n.net.configured[i].node) != NO_ROW:
@@ -663,7 +663,7 @@ cdef void native_ask(Native *n) noexcept nogil:
         net_sweep(net)
         usleep(200)
     if strangers:
-        net_members(net, &h.formation.members)
+        net_members(net, &h.bootstrap.members)
 
 
 # ---- the loop ----

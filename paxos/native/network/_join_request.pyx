@@ -9,7 +9,7 @@ from paxos.native.network._obstacle cimport OBSTACLE_LACKS_TLS, TLS_ALERT_CODE, 
 from paxos.native.network._sockets cimport iovec
 from paxos.native.network._tls cimport Tls, TlsContext, context_free, context_new, tls_flush, tls_free, tls_new, tls_read, tls_write
 from paxos.native.protocol._codec cimport FRAME_OK, FRAME_SHORT, crc32c, frame_check
-from paxos.native.protocol._formation cimport STATE_FORMED, STATE_LOST
+from paxos.native.protocol._bootstrap cimport STATE_BOOTSTRAPPED, STATE_LOST
 from paxos.native.protocol._types cimport (
     FRAME_HELLO, FRAME_MAGIC, FRAME_PEER_MESSAGE, FRAME_REFUSE, WHOLE_FRAME_BYTES, Frame, Hello, PeerMessage, Refuse, WIRE_OLDEST,
     WIRE_VERSION,
@@ -26,7 +26,7 @@ cdef bytes _hello(uint32_t node, bytes address, bytes signature, bint trial):
     hello.to = <uint32_t>NOBODY_ID if trial else 0
     hello.oldest = WIRE_OLDEST
     hello.newest = WIRE_VERSION
-    hello.state = STATE_FORMED if signature else STATE_LOST
+    hello.state = STATE_BOOTSTRAPPED if signature else STATE_LOST
     hello.sig_hi = int.from_bytes(signature[:8], "big")
     hello.sig_lo = int.from_bytes(signature[8:], "big")
     memcpy(hello.address, <const char *>address, min(<size_t>len(address), sizeof(hello.address) - 1))

@@ -23,7 +23,7 @@ from paxos.native.network._obstacle cimport (
     OBSTACLE_OWN_CERTIFICATE, OBSTACLE_OWN_EXPIRED, OBSTACLE_SECRET, TLS_ALERT_CODE, TLS_BEGINS_CODE,
 )
 from paxos.native.network._sockets cimport MSG_NOSIGNAL, iovec, recv, send
-from paxos.native.protocol._formation cimport REFUSE_NOT_FOR_ME
+from paxos.native.protocol._bootstrap cimport REFUSE_NOT_FOR_ME
 from paxos.native.protocol._types cimport FRAME_MAGIC, xrealloc, xzalloc
 
 from paxos.errors import ConfigError

@@ -14,12 +14,12 @@ from libc.string cimport memcpy, memset
 from paxos.native.protocol._links cimport LANE_COUNT
 from paxos.native.protocol._types cimport (
     ADDRESS_MAX_BYTES, ALPHA, Accept, Accepted, Alive, AskTransfer, Ballot, Change, ChunkHead, Dropped, Effect,
-    FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_ALIVE, FRAME_ASK_TRANSFER, FRAME_FORM, FRAME_FORMED, FRAME_FORM_OK,
+    FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_ALIVE, FRAME_ASK_TRANSFER, FRAME_BOOTSTRAP, FRAME_BOOTSTRAPPED, FRAME_BOOTSTRAP_OK,
     FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_HELLO, FRAME_JOIN, FRAME_LEARN,
     FRAME_LEARNED, FRAME_LOG_TRUNCATED, FRAME_MAGIC, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_PREPARE,
     FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROBE, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX,
     FRAME_READ_INDEX_REPLY, FRAME_RECEIPT, FRAME_REFUSE, FRAME_REJECT, FRAME_SLEEP, FRAME_STARTS, FRAME_TRANSFER,
-    FRAME_WELCOME, Form, Forward, ForwardRefused, Frame, Heartbeat, HeartbeatReply, Hello, INSTANCE_MAX, Join,
+    FRAME_WELCOME, BootstrapHead, Forward, ForwardRefused, Frame, Heartbeat, HeartbeatReply, Hello, INSTANCE_MAX, Join,
     LEASE_MAX_NS, Leadership, Learn, Learned, LogTruncated, MAX_MEMBERS, MEMBER_LEAVING, MEMBER_VOTER, Member,
     MembershipHead, MembershipRow, Outbox, PIECE_MIN_BYTES, PeerMessage, Piece, Prepare, Prevote, PrevoteReply, Probe,
     Promise, PromiseValue, ROUND_MAX, ReadIndex, ReadIndexReply, Receipt, Record, RecordAccept, RecordBase,
@@ -101,7 +101,7 @@ if not _works(_extend):
 
 _SIZES = {
     "Ballot": (sizeof(Ballot), 32), "Frame": (sizeof(Frame), 64), "ValueHead": (sizeof(ValueHead), 16),
-    "Hello": (sizeof(Hello), 392), "Refuse": (sizeof(Refuse), 8), "Form": (sizeof(Form), 24),
+    "Hello": (sizeof(Hello), 392), "Refuse": (sizeof(Refuse), 8), "BootstrapHead": (sizeof(BootstrapHead), 24),
     "ChunkHead": (sizeof(ChunkHead), 32), "Piece": (sizeof(Piece), 16), "Prevote": (sizeof(Prevote), 40),
     "PrevoteReply": (sizeof(PrevoteReply), 72), "Prepare": (sizeof(Prepare), 80),
     "PromiseValue": (sizeof(PromiseValue), 96), "Promise": (sizeof(Promise), 48), "Reject": (sizeof(Reject), 64),
@@ -183,9 +183,9 @@ def checksum(const uint8_t[::1] data not None, uint32_t crc=0):
 
 cdef size_t _fixed[256]             # by frame type: size of the fixed part of the body; 0: the type does not exist
 for _type, _size in {
-    FRAME_HELLO: sizeof(Hello), FRAME_REFUSE: sizeof(Refuse), FRAME_FORM: sizeof(Form), FRAME_FORM_OK: sizeof(Form),
-    FRAME_FORMED: sizeof(Form), FRAME_PIECE: sizeof(Piece), FRAME_JOIN: sizeof(Join), FRAME_WELCOME: sizeof(Form),
-    FRAME_MEMBERS: sizeof(Form), FRAME_STARTS: sizeof(Start), FRAME_PREVOTE: sizeof(Prevote),
+    FRAME_HELLO: sizeof(Hello), FRAME_REFUSE: sizeof(Refuse), FRAME_BOOTSTRAP: sizeof(BootstrapHead), FRAME_BOOTSTRAP_OK: sizeof(BootstrapHead),
+    FRAME_BOOTSTRAPPED: sizeof(BootstrapHead), FRAME_PIECE: sizeof(Piece), FRAME_JOIN: sizeof(Join), FRAME_WELCOME: sizeof(BootstrapHead),
+    FRAME_MEMBERS: sizeof(BootstrapHead), FRAME_STARTS: sizeof(Start), FRAME_PREVOTE: sizeof(Prevote),
     FRAME_PREVOTE_REPLY: sizeof(PrevoteReply),
     FRAME_PREPARE: sizeof(Prepare), FRAME_PROMISE_VALUE: sizeof(PromiseValue), FRAME_PROMISE: sizeof(Promise),
     FRAME_REJECT: sizeof(Reject), FRAME_ACCEPT: sizeof(Accept), FRAME_ACCEPTED: sizeof(Accepted),
@@ -234,7 +234,7 @@ cdef bint _absurd(const Frame *frame, const uint8_t *body) noexcept nogil:
     if _round(frame.type, body) > ROUND_MAX:
         return True
     if frame.type == FRAME_WELCOME or frame.type == FRAME_MEMBERS:
-        memcpy(&head, body + sizeof(Form), sizeof(MembershipHead))
+        memcpy(&head, body + sizeof(BootstrapHead), sizeof(MembershipHead))
         return head.version > VERSION_MAX or head.leadership > INSTANCE_MAX or head.as_of > INSTANCE_MAX
     return frame.chosen > INSTANCE_MAX or (
         _instance[frame.type] != 0 and _number(body, _instance[frame.type] - 1) > INSTANCE_MAX)
@@ -374,7 +374,7 @@ cdef int _check_body(uint8_t type, const uint8_t *body, size_t size) noexcept no
     cdef Forward forward
     cdef ForwardRefused refused
     cdef Piece piece
-    cdef Form form
+    cdef BootstrapHead bootstrap
     cdef Refuse refuse
     cdef const Hello *hello = <const Hello *>body
     cdef uint32_t i, values = 0
@@ -410,9 +410,9 @@ cdef int _check_body(uint8_t type, const uint8_t *body, size_t size) noexcept no
         return 0                    # the Python code checks these messages
     if type == FRAME_WELCOME or type == FRAME_MEMBERS:
         return members_check(body + fixed, size - fixed)
-    if type == FRAME_FORM or type == FRAME_FORM_OK or type == FRAME_FORMED:
-        memcpy(&form, body, sizeof(Form))
-        return 0 if 0 < form.count <= MAX_MEMBERS and size - fixed == form.count * sizeof(Member) else -1
+    if type == FRAME_BOOTSTRAP or type == FRAME_BOOTSTRAP_OK or type == FRAME_BOOTSTRAPPED:
+        memcpy(&bootstrap, body, sizeof(BootstrapHead))
+        return 0 if 0 < bootstrap.count <= MAX_MEMBERS and size - fixed == bootstrap.count * sizeof(Member) else -1
     # A HELLO or REFUSE may be longer, because later releases add fields at its end.
     if type == FRAME_HELLO:
         return _check_text(<const uint8_t *>hello.address, sizeof(hello.address))

@@ -476,7 +476,7 @@ cdef int learner_restore_base(Replica *r, uint64_t first, const uint8_t *body, u
     if base.was_member > 1 or membership_read(&members, body + sizeof(RecordBase), size - sizeof(RecordBase)) != 0:
         return -1
     if members.version == 0 and not _same_nodes(&members, &r.members):
-        # Until the first change, the members must be the founding members. Otherwise the record belongs to another cluster.
+        # Until the first change, the members must be the first members. Otherwise the record belongs to another cluster.
         return -1
     if members.alpha:               # the replica of a group is made before this record is read
         r.alpha = r.members.alpha = members.alpha

@@ -48,7 +48,7 @@ cdef struct Frame:                  # 64 bytes
     uint16_t flags
     uint32_t group
     uint32_t sender
-    uint64_t signature              # low 64 bits of the cluster's signature; 0 before the cluster is formed
+    uint64_t signature              # low 64 bits of the cluster's signature; 0 before the cluster is bootstrapped
     uint64_t inc_hi                 # the sender's incarnation
     uint64_t inc_lo
     uint64_t chosen                 # chosen watermark n: the sender knows that instances 0 to n - 1 are chosen
@@ -69,8 +69,8 @@ cdef struct Hello:                  # all releases use this layout; later releas
     uint64_t sig_lo
     uint32_t to                     # id of the node that the sender wants to reach
     uint32_t restart_count          # restart count of the sender
-    uint32_t state                  # FormationState of the sender
-    uint32_t config                 # formed cluster: version of the membership; else: checksum of the configured ids
+    uint32_t state                  # BootstrapState of the sender
+    uint32_t config                 # bootstrapped cluster: version of the membership; else: checksum of the configured ids
     uint32_t oldest                 # oldest frame version that the sender speaks
     uint32_t newest                 # newest frame version that the sender speaks
     Start own                       # the present run of the sender
@@ -81,7 +81,7 @@ cdef struct Refuse:                 # followed by `size` bytes of text; later re
     uint32_t reason                 # see RefuseReason
     uint32_t size
 
-cdef struct Form:                   # followed by `count` rows of type Member, or by a membership if `count` is 0
+cdef struct BootstrapHead:          # followed by `count` rows of type Member, or by a membership if `count` is 0
     uint64_t sig_hi
     uint64_t sig_lo
     uint32_t alpha
@@ -440,9 +440,9 @@ cdef enum Role:                     # role of a member
 cdef enum FrameType:
     FRAME_HELLO = 1                 # introduces the sender. Frames of types 1 to 13 concern a whole node, not one group
     FRAME_REFUSE = 2                # refuses a HELLO and says why
-    FRAME_FORM = 3                  # asks a member to log the formation of the new cluster
-    FRAME_FORM_OK = 4               # the sender has logged the formation durably
-    FRAME_FORMED = 5                # all members have logged the formation durably
+    FRAME_BOOTSTRAP = 3             # asks a member to log the bootstrap record of the new cluster
+    FRAME_BOOTSTRAP_OK = 4          # the sender has logged the bootstrap record durably
+    FRAME_BOOTSTRAPPED = 5          # all members have logged the bootstrap record durably
     FRAME_PIECE = 6                 # a piece of a larger frame: see native/network/_pieces
     FRAME_JOIN = 7                  # asks to become a member, because the sender's incarnation is new to the cluster
     FRAME_WELCOME = 8               # answers a JOIN with the signature and the members of the cluster
@@ -476,8 +476,8 @@ cdef enum FrameType:
 cdef enum RecordType:
     RECORD_WRITE = 1                # first record of each write; names the position up to which the log is durable
     RECORD_IDENTITY = 2             # node id, incarnation and restart count; logged at each start
-    RECORD_FORMATION = 3            # signature, alpha and members of the cluster
-    RECORD_FORMED = 4               # all members have logged the formation durably
+    RECORD_BOOTSTRAP = 3            # signature, alpha and members of the cluster
+    RECORD_BOOTSTRAPPED = 4         # all members have logged the bootstrap record durably
     RECORD_PROMISE = 5              # a promised ballot
     RECORD_ACCEPT = 6               # an accepted value
     RECORD_LEARN = 7                # a chosen value that was fetched from another node
@@ -502,7 +502,7 @@ cdef enum EffectType:
     # In EFFECT_LEADER, `code` is 0 if no leader is known. `end` is 1 if the leader is established: see leader_settled.
     EFFECT_LEADER = 6               # node `code` is now the leader; the round of its ballot is `instance`
     EFFECT_DIVERGED = 7             # this node and node `code` have different chain checksums at `instance`
-    EFFECT_FORMED = 8               # the cluster is formed; only _formation adds this effect
+    EFFECT_BOOTSTRAPPED = 8         # the cluster is bootstrapped; only _bootstrap adds this effect
     EFFECT_MEMBERSHIP = 9           # row `code` of the membership has changed; NO_ROW: only the version has changed
     EFFECT_BEHIND = 10              # node `code` has deleted values below `instance` that this node needs
     EFFECT_INSTALLED = 11           # a checkpoint set the watermark to `instance` and the chain checksum to `after`

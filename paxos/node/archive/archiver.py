@@ -68,7 +68,7 @@ class Archiver:
     def step(self, changed: Iterable[int]) -> None:
         """Call this once a second, with the groups that may have new values."""
         now = self._stepped_at = self._tasks.now()
-        if not self._engine.formed() or self._groups.first.state.outside is not None:
+        if not self._engine.bootstrapped() or self._groups.first.state.outside is not None:
             return  # a removed node receives no ArchiveNews, so it must leave the queue of uploaders
         self.backlog.look(changed)
         self._decline_troubled()

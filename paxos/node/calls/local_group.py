@@ -365,10 +365,10 @@ class LocalGroup:
 
     def _set(self, done: Completion, record: Lifetime | KeyLimit | EventLimit | Quota, timeout: float) -> None:
         def begin(group: GroupRuntime, done: Completion, left: float) -> None:
-            if not self._runtime.cluster.versions.formed:
+            if not self._runtime.cluster.versions.bootstrapped:
                 advice = no_cluster_advice(self._runtime.engine.knows_cluster())
                 raise NotAvailable(
-                    f"the cluster has not been formed yet: call this after wait_ready() has returned. {advice}"
+                    f"the cluster has not been bootstrapped yet: call this after wait_ready() has returned. {advice}"
                 )
             _submit(record, group, done, left)
 

@@ -58,7 +58,7 @@ class Proposing:
         group, agreed, versions = self.group, self.group.agreed, self.node.cluster.versions
         has_time = False  # whether the empty record of this call was applied
         while True:
-            if (refusal := group.state.refusal(None)) is not None or not versions.formed:
+            if (refusal := group.state.refusal(None)) is not None or not versions.bootstrapped:
                 await self._failed(refusal or group.state.explain(NotAvailable(_NO_MAJORITY)), empty=True)
                 continue
             # Read the time first. Then a lifetime that is replaced after these reads was still in force at the time `seen`.

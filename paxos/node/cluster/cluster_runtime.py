@@ -202,7 +202,7 @@ class ClusterRuntime:
     ) -> None:
         """Makes a group. ``completion`` gets its row after this node has applied the record.
 
-        Waits until the cluster is formed, and until all nodes know the kind.
+        Waits until the cluster is bootstrapped, and until all nodes know the kind.
         """
         checked_name("group", name)
         if kind not in self.kinds:
@@ -272,7 +272,7 @@ class ClusterRuntime:
             obstacle: PaxosError
             async for _ in self._tasks.attempts(deadline, first=0.02):
                 if not first.members.present().voters:
-                    obstacle = self._not_formed()
+                    obstacle = self._not_bootstrapped()
                     continue
                 seen = first.applier.table_applied
                 early = table.newest == 0 and first.leadership.leader_id not in table.kinds
@@ -344,11 +344,11 @@ class ClusterRuntime:
         answer: GroupAnswer = await self._first.proposals.commit(record, deadline)
         return answer
 
-    def _not_formed(self) -> NotAvailable:
+    def _not_bootstrapped(self) -> NotAvailable:
         down = [node for node, connected in self._first.engine.node.peers().items() if not connected]
         who = f". There is no connection to the nodes {down}" if down else ""
         advice = no_cluster_advice(self._first.engine.node.knows_cluster())
-        return NotAvailable(f"this node has not formed or joined a cluster in time. {advice}{who}")
+        return NotAvailable(f"this node has not bootstrapped or joined a cluster in time. {advice}{who}")
 
     def _first_voters(self, name: str, voters: list[int] | None) -> list[tuple[int, str]]:
         """Returns the first members of a new group. Raises ConfigError if they cannot be members."""

@@ -119,8 +119,8 @@ class GroupRestorer:
         now, then = first.agreed.versions, VersionTable(lambda: first.agreed.versions.version_of(kind))
         then.restore(now.entries, now.kinds, now.classes)
         if not self._table.has_groups(kind):  # its first group may raise the version
-            founders = [(each.node_id, each.incarnation) for each in members.members if each.node_id in wanted]
-            then.begin_kind(kind, founders, self._table.nodes_with(kind))
+            first_members = [(each.node_id, each.incarnation) for each in members.members if each.node_id in wanted]
+            then.begin_kind(kind, first_members, self._table.nodes_with(kind))
         classes = now.classes.get(kind, NO_CLASSES).of_members(members.ids)
         return SeedPlan(classes, then.version_of(kind), self._stride)
 

@@ -108,7 +108,7 @@ class Groups:
         A checkpoint may bring thousands of groups. After ``limit`` ns, leaves the rest of them to the next call.
         """
         self._follow_changes()
-        if self._early and self._engine.formed():
+        if self._early and self._engine.bootstrapped():
             self._early = False
             self._unstarted = self.table.rows.copy()
         until = self._engine.now() + limit if self._unstarted else 0

@@ -57,7 +57,7 @@ class HeardClasses:
         self._on_loopback = on_loopback
         log = first.engine.recovered()
         #: By kind. The file may be ahead of the first group, while that replays its log.
-        self.heard = read_classes(first.engine.files(), log.signature) if log.formed else {}
+        self.heard = read_classes(first.engine.files(), log.signature) if log.bootstrapped else {}
         self._written = self.heard
         self._write_fails = False
         #: Why the cluster does not take the state machines of this node, by kind.
@@ -67,7 +67,7 @@ class HeardClasses:
         self._open_error: SchemaDiffers | None = None
         self._counting: Task | None = None
         self._recording: Task | None = None
-        self._ordered = read_classes(first.engine.files(), log.signature, DROPS_FILE) if log.formed else {}
+        self._ordered = read_classes(first.engine.files(), log.signature, DROPS_FILE) if log.bootstrapped else {}
         first.peers.on(AskUnused, self._count_for)
 
     @property
@@ -264,11 +264,11 @@ class HeardClasses:
         if heard != self.heard:
             self.heard = heard
 
-    def follow(self, *, formed: bool, has_caught_up: bool) -> None:
+    def follow(self, *, bootstrapped: bool, has_caught_up: bool) -> None:
         """Call this after the agreed state or the members of the first group have changed, and every second."""
         heard, refusals = self.heard, self.refusals
         self._hear()
-        if formed and self._written is not self.heard:
+        if bootstrapped and self._written is not self.heard:
             self._write()
         if has_caught_up:
             self._validate_classes()
@@ -287,7 +287,7 @@ class HeardClasses:
         engine = self._first.engine
         log = engine.recovered()
         try:
-            write_classes(engine.files(), log.signature if log.formed else engine.node.signature(), self.heard)
+            write_classes(engine.files(), log.signature if log.bootstrapped else engine.node.signature(), self.heard)
         except OSError as error:  # a class that does not fit is still refused, when its node has caught up
             if not self._write_fails:
                 logger.warning("the copy of the classes in %s was not written: %s", engine.files().path, error)
@@ -335,6 +335,6 @@ class HeardClasses:
             with contextlib.suppress(PaxosError):  # the next round tries again
                 record = (self._ordered_drops(kinds[0]) or self._record_for(kinds[0])).encode()
                 await first.proposals.commit(record, first.peers.deadline(ATTEMPT_SECONDS, 2))
-            self.follow(formed=True, has_caught_up=True)
+            self.follow(bootstrapped=True, has_caught_up=True)
             if kinds[0] in self._unrecorded():
                 await self._tasks.sleep(PAUSE_SECONDS)

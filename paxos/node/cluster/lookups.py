@@ -109,7 +109,7 @@ class Lookups(FastLookups):
         except (NotAvailable, OutcomeUnknown, StateMachineFailed) as error:
             refusal = None if first.state.follows_cluster else first.state.refusal(None, "call")
             why = refusal or "no leader has answered in time. Try again, or try another node"
-            if not refusal and not first.engine.node.formed():
+            if not refusal and not first.engine.node.bootstrapped():
                 why = f"there was {no_leader(round(seconds, 1), first.engine.node)}"
             raise NotAvailable(
                 f"this node must ask the first group which group has the name {call.reference.name!r}, but {why}"

@@ -50,7 +50,7 @@ class _Seen(NamedTuple):
 class RuleVersions(Protocol):
     """The versions of the rules; see :class:`paxos.node.cluster.versions.Versions`."""
 
-    formed: bool
+    bootstrapped: bool
 
     def wanted(self, kind: str) -> int: ...
 
@@ -144,9 +144,9 @@ class Timestamps:
 
     def update(self, group: GroupRuntime, least: float = MIN_WAIT_SECONDS) -> None:
         """Call this after the agreed state of a group has changed. A timer waits at least for ``least`` seconds."""
-        agreed, formed = group.agreed, self._versions.formed
+        agreed, bootstrapped = group.agreed, self._versions.bootstrapped
         version = 0 if agreed.is_typed else self._versions.wanted(group.kind)
-        timestamps = version if version > agreed.goal else 0, agreed.known != UNVERSIONED and not formed
+        timestamps = version if version > agreed.goal else 0, agreed.known != UNVERSIONED and not bootstrapped
         if timestamps != self._told.get(group.id, NO_VERSION):
             self._told[group.id] = timestamps
             group.engine.set_timestamps(*timestamps)

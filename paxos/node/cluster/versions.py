@@ -70,15 +70,17 @@ class Versions:
         self._kinds = kinds
         #: The versions that the code of this node knows, by kind.
         self.known = {FIRST: first.agreed.known, **kinds.versions}
-        #: Whether this node has formed or joined a cluster.
-        self.formed = self._engine.recovered().formed
+        #: Whether this node belongs to a cluster.
+        self.bootstrapped = self._engine.recovered().bootstrapped
         #: Whether ``continue_start`` must be called after the next events.
         self.starting = True
         self._automatic = automatic
         self._ask_at = 0
         self._reports: dict[int, Report] = {}  # the newest answer of each node
         self._incarnation: str = self._engine.node.incarnation
-        self._founds = not self.formed  # whether this process forms the cluster, and no value was chosen since
+        self._is_new_cluster = (
+            not self.bootstrapped
+        )  # whether this process bootstraps the cluster, and no value was chosen since
         self._goal: int | None = None  # after this many instances, the node has caught up
         self.classes = HeardClasses(first, running, tasks, kinds, on_loopback=on_loopback)
         self._seen: object = None
@@ -152,17 +154,17 @@ class Versions:
             self._tasks.start(self._upgrade_when_possible())
 
     def continue_start(self) -> None:
-        """Finds out whether the cluster is formed. Once caught up, records new classes and reports the version entry."""
+        """Finds out whether the cluster is bootstrapped. Once caught up, records new classes and reports the version entry."""
         first = self._first
-        if not self.formed and first.members.now.members and self._engine.node.formed():
-            self.formed = True
+        if not self.bootstrapped and first.members.now.members and self._engine.node.bootstrapped():
+            self.bootstrapped = True
             self._update(first)
         if self._goal is None and first.leadership.settled:
             heard_chosen, _, _ = self._engine.backlog()
             self._goal = max(self._engine.chosen(), heard_chosen)
         # A group that waits for disk space to open its files will still catch up. Until then its state is out of date.
         given_up = first.error is not None and not first.recovery.unopened
-        if self.formed and self._goal is not None and (first.applied + 1 >= self._goal or given_up):
+        if self.bootstrapped and self._goal is not None and (first.applied + 1 >= self._goal or given_up):
             self.starting = False
             self._update(first)
 
@@ -192,14 +194,14 @@ class Versions:
 
     def wanted(self, kind: str) -> int:
         """Returns the version that the timestamps for groups of a kind must name."""
-        if kind == FIRST and self._founds and self.formed and self.known[FIRST] != UNVERSIONED:
+        if kind == FIRST and self._is_new_cluster and self.bootstrapped and self.known[FIRST] != UNVERSIONED:
             # A new cluster has no old state, so it begins with the newest rules.
             status = self._engine.status()
-            self._founds = (
+            self._is_new_cluster = (
                 status.commits == status.first_instance == self._first.members.present().version == 0
                 and (self._first.node_id, self._incarnation) in self.members()
             )
-            if self._founds:
+            if self._is_new_cluster:
                 return self.known[FIRST][1]
         return self._first.agreed.versions.version_of(kind)
 
@@ -214,7 +216,7 @@ class Versions:
     def _update(self, group: GroupRuntime) -> None:
         agreed = self._first.agreed
         seen = (
-            self.formed,
+            self.bootstrapped,
             self.starting,
             agreed.in_force,
             agreed.versions.kinds,
@@ -252,7 +254,7 @@ class Versions:
             alarms.sound("upgrade-overdue", "for an hour, %s", ". And ".join(reasons), level=logging.WARNING)
 
     def _follow_table(self) -> None:
-        self.classes.follow(formed=self.formed, has_caught_up=not self.starting)
+        self.classes.follow(bootstrapped=self.bootstrapped, has_caught_up=not self.starting)
         self._admit_learner()
         if (self._reporting is None or self._reporting.done()) and self._must_report():
             self._reporting = self._tasks.start(self._report())
@@ -302,7 +304,7 @@ class Versions:
                 and agreed.versions.has_classes(learner, self.in_use(agreed.versions.classes))
             ]
             admitted = next((node for node in eligible if node > self._admitted), min(eligible, default=NO_NODE_ID))
-        if admitted != self._admitted and self.formed:
+        if admitted != self._admitted and self.bootstrapped:
             self._admitted = admitted
             self._engine.promote_only(admitted)
 

@@ -128,7 +128,7 @@ class Overview(Struct, frozen=True):
     groups: list[GroupView]  #: up to 100 groups with problems or changes, the worst first
     slow: list[Problem]  #: the slow commands and calls of the last five minutes; they do not change the health
     cluster_id: str | None = None  #: None while the node has no cluster
-    cluster_age: float | None = None  #: seconds since the cluster was formed, restored or recovered
+    cluster_age: float | None = None  #: seconds since the cluster was bootstrapped, restored or recovered
     replicas: int | None = None  #: the number of voters that a new group gets; None: all
     unused: list[str] = []  #: the stored names that no member's class has
 
@@ -194,8 +194,8 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool, fresh_ns: int) -
         "down" if outages else "degraded" if degraded else "healthy", own, leader, members.version, members.pending,
         views, problems, alarms, [*map(printable, waiting)],
         len(runtime.groups.table.rows), attention, groups if every_group else groups[:MOST_FACTS], _slow(facts),
-        cluster_id=id_of(status.signature) if status.formed else None,
-        cluster_age=age_of(status.signature) if status.formed else None,
+        cluster_id=id_of(status.signature) if status.bootstrapped else None,
+        cluster_age=age_of(status.signature) if status.bootstrapped else None,
         replicas=runtime.groups.table.replicas or None,
         unused=[*map(printable, classes.drops.unused_names())] if classes.has_typed() else [],
     )  # fmt: skip
@@ -274,7 +274,7 @@ def _outages(
         )
     elif not voters:
         advice = no_cluster_advice(runtime.engine.knows_cluster())
-        yield Problem(f"node {own} has not formed or joined a cluster yet", f"{advice}. Its log may say more")
+        yield Problem(f"node {own} does not belong to a cluster yet", f"{advice}. Its log may say more")
     elif runtime.first.state.outside is not None:
         yield Problem(f"node {own} is not a member of the cluster", "Ask a member")
     elif 2 * len(lost) >= len(voters):

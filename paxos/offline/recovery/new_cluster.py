@@ -2,7 +2,7 @@
 gets a log and a checkpoint.
 
 All files are written to ``<to>.unfinished`` and then verified. At the end, this directory is renamed to ``<to>``. The
-formation records are written last. No node starts with a log that lacks these records. So an unfinished log can do no
+bootstrap records are written last. No node starts with a log that lacks these records. So an unfinished log can do no
 harm, even if it was copied to another machine.
 """
 
@@ -58,8 +58,8 @@ from paxos.offline.log_records import (
     ballot_bytes,
     base_bytes,
     batch_value,
+    bootstrap_bytes,
     dropped_bytes,
-    formation_bytes,
     incarnation_text,
     leadership_values,
     learn_bytes,
@@ -79,7 +79,7 @@ MARKER: Final = "paxos-recover"
 REPORT: Final = "recovered.json"
 FLUSH_BYTES: Final = 1 << 20
 _SKIPS: Final = SKIPS_ID.to_bytes(4, "little")
-FORMATION, FORMED, PROMISE, LEARN, WATERMARK, BASE, DROPPED = 3, 4, 5, 7, 8, 9, 11
+BOOTSTRAP, BOOTSTRAPPED, PROMISE, LEARN, WATERMARK, BASE, DROPPED = 3, 4, 5, 7, 8, 9, 11
 #: The maximum number of records for the table of groups in one instance.
 MOST_RECORDS: Final = 256
 NOTHING: Final = Value(0, 0, b"")
@@ -428,7 +428,7 @@ class ClusterMaker:
                 stack.callback(log.close)
                 logs[node] = log
                 # Write a promise for a ballot that belongs to no node. The first election will use a higher ballot.
-                # Without this record, nodes that are started too early would find empty logs, and could form a new,
+                # Without this record, nodes that are started too early would find empty logs, and could bootstrap a new,
                 # empty cluster.
                 log.append(PROMISE, 0, 0, ballot_bytes(self.origin.first.round))
                 log.flush()
@@ -456,7 +456,7 @@ class ClusterMaker:
                     self._members_of(row, recovered),
                     group_values([NewEpoch(row.epoch, paused=self.origin.copy).encode()]),
                 )
-            self._write_formation(logs)
+            self._write_bootstrap(logs)
         for node in self.nodes:
             self._remove_spares(self.folder / str(node))
             self._verify_node(node)
@@ -580,12 +580,12 @@ class ClusterMaker:
                 incoming.finish()
         return old.chain
 
-    def _write_formation(self, logs: dict[int, LogStore]) -> None:
-        """Writes the formation records. Nodes cannot start with logs that lack them."""
-        form = formation_bytes(self.signature, ALPHA, self.incarnations)
+    def _write_bootstrap(self, logs: dict[int, LogStore]) -> None:
+        """Writes the bootstrap records. Nodes cannot start with logs that lack them."""
+        body = bootstrap_bytes(self.signature, ALPHA, self.incarnations)
         for log in logs.values():
-            log.append(FORMATION, 0, 0, form)
-            log.append(FORMED, 0, 0, b"")
+            log.append(BOOTSTRAP, 0, 0, body)
+            log.append(BOOTSTRAPPED, 0, 0, b"")
             log.flush()
         for node, log in logs.items():
             # Recovery cannot notice that the last write of a log is missing. So the last write contains only
@@ -616,7 +616,7 @@ class ClusterMaker:
                 system = stopped.system(group=group)
                 members = [(member["node"], member["incarnation"]) for member in system.members]
                 found["groups"][group] = (
-                    system.contradiction, system.formed, system.signature, system.first_instance, system.chosen,
+                    system.contradiction, system.bootstrapped, system.signature, system.first_instance, system.chosen,
                     system.chain, members,
                 )  # fmt: skip
         for group, written in self.written.items():

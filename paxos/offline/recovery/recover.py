@@ -134,7 +134,7 @@ class Recovery:
             )
         if not of:
             raise RecoveryRefused(
-                "none of these directories was ever part of a cluster that was formed: there is nothing to recover"
+                "none of these directories was ever part of a bootstrapped cluster: there is nothing to recover"
             )
         return next(iter(of))
 

@@ -344,10 +344,10 @@ class GroupAnalysis:
 
     def _membership(self) -> _Known:
         """Returns the newest membership in the logs and checkpoints."""
-        if self._first is None and not any(survivor.system.formed for survivor in self.survivors):
+        if self._first is None and not any(survivor.system.bootstrapped for survivor in self.survivors):
             raise RecoveryRefused(
                 "no log here contains the members of the cluster, so it is unknown what may be lost. Name a directory "
-                "whose log is undamaged up to its formation record; paxos inspect log shows that"
+                "whose log is undamaged up to its bootstrap record; paxos inspect log shows that"
             )
         return max(self._tables(), key=lambda known: (known.trusted, known.version, known.chosen))
 
@@ -357,7 +357,7 @@ class GroupAnalysis:
             yield _Known.decode(self._first, True, 0)
         for survivor in self.survivors:
             system, trusted = survivor.system, survivor.state != "distrusted"
-            if system.formed:
+            if system.bootstrapped:
                 yield _Known(
                     trusted, system.membership_version, system.chosen, system.members, system.in_force, system.before,
                     system.as_of,

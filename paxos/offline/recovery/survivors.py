@@ -179,7 +179,7 @@ class Survivor:
     - ``damaged``
     - ``distrusted``: values from some instance on differ from those of the majority
     - ``empty``
-    - ``not formed``
+    - ``not bootstrapped``
     """
     why: str = ""
     id: int = 0
@@ -266,8 +266,8 @@ class Survivor:
             if self.state == "damaged":
                 one.state, one.why = self.state, self.why
             one._read_checkpoint_folder()
-        if self.state in ("good", "torn") and not self.system.formed:
-            self.state = "not formed"
+        if self.state in ("good", "torn") and not self.system.bootstrapped:
+            self.state = "not bootstrapped"
 
     def _names(self) -> list[str]:
         files = None if self.quarantined else self.log.checkpoint_files()
@@ -289,7 +289,7 @@ class Survivor:
         system = self.system
         if self.state in ("good", "torn") and system.contradiction is not None:
             self._note_contradiction(system.contradiction)
-        elif self.state in ("good", "torn") and system.formed:
+        elif self.state in ("good", "torn") and system.bootstrapped:
             end = (self.runs[-1].end, self.runs[-1].chains[-1]) if self.runs else (0, 0)
             if end != (system.chosen, system.chain):
                 # This module and the core have read the same log. If their results differ, neither result is reliable.

@@ -126,8 +126,8 @@ def _why_not_ready(group: GroupSnapshot) -> str:
         return "this node has stopped applying values: see the alarm in its log"
     if status.disk_full:
         return "the log cannot grow: the disk is full, or too many files are open"
-    if not status.formed:
-        return "this node has not formed or joined a cluster yet"
+    if not status.bootstrapped:
+        return "this node does not belong to a cluster yet"
     if group.outside:
         return "this node is not a member of the cluster"
     if not status.leader_id or not status.established:

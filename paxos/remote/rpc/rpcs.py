@@ -22,6 +22,8 @@ from paxos.status import FailedValue, GroupInfo, Leader, NodeStatus, UnusedData
 
 #: Seconds for which a node holds a long poll for a change. The node then answers anyway, to show that it still works.
 HOLD_SECONDS: Final = 5.0
+#: The fields of a :class:`paxos.NodeStatus` that are sent under another key, because older nodes and clients expect that key.
+_SENT_STATUS_KEYS: Final = {"bootstrapped": "formed"}
 
 
 class Scope(enum.Enum):
@@ -70,8 +72,15 @@ class Rpc:
         except (msgspec.ValidationError, ValueError) as error:
             raise ConfigError(f"the arguments {arguments!r:.300} are not valid: {error}") from None
 
+    def encode_result(self, result: object) -> bytes:
+        """Returns the reply of a node."""
+        data = msgspec.json.encode(result)
+        return _with_keys(data, _SENT_STATUS_KEYS) if self.result is NodeStatus else data
+
     def decode(self, result: bytes) -> Any:
         """Returns the result in the reply of a node."""
+        if self.result is NodeStatus:
+            result = _with_keys(result, {key: name for name, key in _SENT_STATUS_KEYS.items()})
         return msgspec.json.decode(result, type=self.result)
 
     def parse(self, data: bytes) -> dict[str, Any]:
@@ -80,6 +89,12 @@ class Rpc:
             return msgspec.structs.asdict(msgspec.json.decode(data, type=self._struct))
         except (msgspec.DecodeError, ValueError) as error:
             raise ConfigError(f"the arguments {data!r:.300} are not valid: {error}") from None
+
+
+def _with_keys(data: bytes, new_keys: dict[str, str]) -> bytes:
+    """Renames keys at the top level of a JSON object."""
+    entries = msgspec.json.decode(data, type=dict[str, msgspec.Raw])
+    return msgspec.json.encode({new_keys.get(key, key): value for key, value in entries.items()})
 
 
 class Place(msgspec.Struct, frozen=True):

@@ -638,7 +638,7 @@ def _is_write(args: list[bytes]) -> bool:
 
 def _identity(server: Server) -> Identity:
     first, connections = server.runtime.first, server.budgets.connections
-    if not (node := first.engine.node).formed():
+    if not (node := first.engine.node).bootstrapped():
         return Identity("")
     crowded = connections.used > connections.total // 8
     signature = node.signature()

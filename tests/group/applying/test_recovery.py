@@ -392,9 +392,9 @@ def test_a_sync_node_makes_checkpoints(tmp_path: Path) -> None:
 # ---- regressions, each with its reason ----
 
 
-def test_nodes_that_all_have_damaged_logs_form_no_new_cluster(tmp_path: Path) -> None:
+def test_nodes_that_all_have_damaged_logs_bootstrap_no_new_cluster(tmp_path: Path) -> None:
     """After a faulty disk firmware and a power loss all logs may be damaged. If each node counted as empty, they would
-    form a new cluster without asking the operator (rule 9). So they wait for a node that still has its log."""
+    bootstrap a new cluster without asking the operator (rule 9). So they wait for a node that still has its log."""
 
     async def story(c: Cluster) -> None:
         await c.write(250)
@@ -416,7 +416,7 @@ def test_nodes_that_all_have_damaged_logs_form_no_new_cluster(tmp_path: Path) ->
         kept.rename(tmp_path / "1")
         await c.start(1)
         await until(
-            lambda: all(n.status().result().formed for n in c.nodes.values()),
+            lambda: all(n.status().result().bootstrapped for n in c.nodes.values()),
             "the node with its log takes the others in",
         )
         assert {n._engine.group(0).status().signature for n in c.nodes.values()} == {signature}  # type: ignore[attr-defined]

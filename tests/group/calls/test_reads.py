@@ -345,10 +345,10 @@ def test_a_read_may_have_an_infinite_timeout() -> None:
     assert call.result == ("a", 0)
 
 
-# ---- formation ----
+# ---- bootstrap ----
 
 
-def test_questions_from_before_the_formation_are_asked_again() -> None:
+def test_questions_from_before_the_bootstrap_are_asked_again() -> None:
     world = World()
     world.reads.again()
     assert world.engine.asked == [], "no read waits"

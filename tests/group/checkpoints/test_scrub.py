@@ -413,10 +413,10 @@ def test_a_negative_scrub_rate_is_refused() -> None:
         paxos.Options(tuning=paxos.Tuning(scrub_rate=-1))
 
 
-def test_a_log_that_begins_between_formation_and_formed_is_intact() -> None:
+def test_a_log_that_begins_between_bootstrap_and_bootstrapped_is_intact() -> None:
     """The two records are written again with each BASE, and a segment may end between them. After that segment is
     deleted, only the second record is left."""
-    formation_, formed, watermark = 3, 4, 8
+    bootstrap, bootstrapped, watermark = 3, 4, 8
     life = Life()
     try:
         life.idle()
@@ -425,12 +425,12 @@ def test_a_log_that_begins_between_formation_and_formed_is_intact() -> None:
         life.cluster.world.disable_checker()  # the promises of this node are lost here
         life.cluster.crash(replica)
         with LogStore(life.cluster.world.folder(1), 2) as log:
-            (body, *_) = [body for _, kind, _, _, body in log.replay if kind == formation_]
+            (body, *_) = [body for _, kind, _, _, body in log.replay if kind == bootstrap]
             log.release_replay()
             while log.position[0] == 1:
                 log.append(watermark, 0, 0, bytes(16))
                 log.flush()
-            for kind, data in ((formed, b""), (formation_, body), (formed, b"")):
+            for kind, data in ((bootstrapped, b""), (bootstrap, body), (bootstrapped, b"")):
                 log.append(kind, 0, 0, data)
             log.flush()
             log.recycle(1)

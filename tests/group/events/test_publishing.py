@@ -38,7 +38,7 @@ class Group:
         self.state = SimpleNamespace(name="g", serves=True, refusal=lambda *_: None, explain=lambda error: error)
         self.system = SimpleNamespace(events=self.log, agreed=SimpleNamespace(epoch=0), skipped=[])
         self.machines, self.leadership = SimpleNamespace(system=self.system), SimpleNamespace(now=1)
-        self.node = SimpleNamespace(formed=lambda: True, signature=lambda: "cluster")
+        self.node = SimpleNamespace(bootstrapped=lambda: True, signature=lambda: "cluster")
         self.by_id = {id_: SimpleNamespace(commands_of=owner) for id_, owner in {1: Board, 2: Board, 3: None}.items()}
         self.reads: list[tuple[Any, ...]] = []
         self.marked, self.paused = None, False
@@ -261,7 +261,7 @@ def test_each_feed_bears_a_stalled_node_for_its_own_time(
     assert feeds[0].checks() == (None if stalls else 12)
 
 
-@pytest.mark.parametrize("change", ["checkpoint", "epoch", "skip", "formed", "failure"])
+@pytest.mark.parametrize("change", ["checkpoint", "epoch", "skip", "bootstrapped", "failure"])
 def test_no_feed_gets_the_events_of_another_history(group: Group, change: str) -> None:
     feeds = [group.feed(), group.feed(b"quiet")]
     group.confirm()
@@ -270,7 +270,9 @@ def test_no_feed_gets_the_events_of_another_history(group: Group, change: str) -
         "checkpoint": group.log.withdraw_news,
         "epoch": partial(setattr, group.system.agreed, "epoch", 1),
         "skip": partial(group.system.skipped.append, 1),
-        "formed": partial(vars(group.node).update, formed=lambda: False, signature=Mock(side_effect=AssertionError)),
+        "bootstrapped": partial(
+            vars(group.node).update, bootstrapped=lambda: False, signature=Mock(side_effect=AssertionError)
+        ),
         "failure": group.stop,
     }[change]()
     group.time.deliver()

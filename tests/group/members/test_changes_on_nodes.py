@@ -98,7 +98,7 @@ async def test_a_node_may_start_before_it_is_added(tmp_path: Path) -> None:
 
 @story
 async def test_a_cluster_of_one_moves_to_another_node(tmp_path: Path) -> None:
-    """At the end no node of those that formed the cluster is left."""
+    """At the end no node of those that bootstrapped the cluster is left."""
     async with Fleet(tmp_path, 1) as f:
         await f.nodes[1].propose(b"x", timeout=DEADLINE)
         await f.nodes[1].admin.add(2, f.address(2), timeout=DEADLINE)

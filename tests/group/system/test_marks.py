@@ -1202,7 +1202,7 @@ def test_a_first_group_that_starts_on_a_full_disk_waits_for_room(monkeypatch: py
 
 
 @pytest.mark.long
-def test_a_cluster_that_is_founded_on_a_full_disk_gets_its_schema(
+def test_a_cluster_that_is_bootstrapped_on_a_full_disk_gets_its_schema(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> None:

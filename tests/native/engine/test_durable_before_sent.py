@@ -60,8 +60,8 @@ def test_messages_leave_after_their_records_are_durable(run: tuple[Trace, int]) 
         for kind, count in report.seen.items():
             seen[kind] = seen.get(kind, 0) + count
     # Everything that the checker looks at did happen.
-    assert seen[order.FORM] >= 2
-    assert seen[order.FORM_OK] >= 2
+    assert seen[order.BOOTSTRAP] >= 2
+    assert seen[order.BOOTSTRAP_OK] >= 2
     assert seen[order.PREPARE] >= 2
     assert seen[order.PROMISE] >= 1
     assert seen[order.ACCEPTED] >= WRITES

@@ -53,7 +53,7 @@ class Sides:
         self.engines: Engines = make(1, gather_ns=HOUR_NS)
         self.engines.start()
         self.engine = self.engines.running[1]
-        self.engines.until(lambda: self.engine.group(0).status().formed)
+        self.engines.until(lambda: self.engine.group(0).status().bootstrapped)
         self.engines.make_groups(1, 2)
         self.engines.until(lambda: all(self.engine.group(id_).status().chosen for id_ in (1, 2)), [1])
         self.alarms = Alarms(1)

@@ -32,7 +32,7 @@ from paxos.testing.cluster import Cluster, quiet
 from support.alarm_causes import causes
 from virtual_time import VirtualTime
 
-FORM = 3  # the frame with which the first node asks the others to store the formation
+BOOTSTRAP = 3  # the frame with which the first node asks the others to store the bootstrap record
 
 
 @pytest.mark.parametrize(
@@ -125,7 +125,7 @@ def test_a_node_that_began_alone_joins_the_others_again(tmp_path: Path, loss: st
         await c.open(1, [1])
         await c.votes(1)
         signatures = {n._engine.group(0).status().signature for n in c.nodes.values()}  # type: ignore[attr-defined]
-        assert len(signatures) == 1, "it has not formed a cluster of its own"
+        assert len(signatures) == 1, "it has not bootstrapped a cluster of its own"
 
     run(tmp_path, story)
 
@@ -339,15 +339,15 @@ def test_a_log_that_is_set_aside_leaves_the_newest_members_behind() -> None:
             cluster.close()
 
 
-def test_a_disk_lost_before_the_formation_only_delays_it() -> None:
-    """Then the second formation counts. The safety checker must know this, and expects no earlier votes."""
+def test_a_disk_lost_before_the_bootstrap_only_delays_it() -> None:
+    """Then the second bootstrap counts. The safety checker must know this, and expects no earlier votes."""
     with quiet():
         cluster = Cluster(lambda node, old: Journal())
         try:
-            cluster.world.picky({FORM: 1.0})
+            cluster.world.picky({BOOTSTRAP: 1.0})
             cluster.run(1)
             first, second, _ = cluster.replicas
-            assert not first.status().formed
+            assert not first.status().bootstrapped
             cluster.crash(first)
             cluster.world.wipe(first.index)
             cluster.world.picky({})
@@ -398,8 +398,8 @@ def test_a_node_that_was_never_a_member_keeps_no_copy(outsider: bool, replaced: 
 
 
 @pytest.mark.parametrize("gone", [2, 3])
-def test_a_node_wiped_before_the_first_formation_does_not_prevent_it(tmp_path: Path, gone: int) -> None:
-    """Node 1 has heard that the old directory is empty. It must not form the cluster with it, because it is gone."""
+def test_a_node_wiped_before_the_first_bootstrap_does_not_prevent_it(tmp_path: Path, gone: int) -> None:
+    """Node 1 has heard that the old directory is empty. It must not bootstrap the cluster with it, because it is gone."""
 
     async def story(c: Changed) -> None:
         last = 5 - gone
@@ -419,7 +419,7 @@ def test_a_node_wiped_before_the_first_formation_does_not_prevent_it(tmp_path: P
 
 
 @pytest.mark.parametrize("crash", [False, True])
-def test_a_copy_from_before_the_cluster_was_formed_joins_anew(tmp_path: Path, crash: bool) -> None:
+def test_a_copy_from_before_the_cluster_was_bootstrapped_joins_anew(tmp_path: Path, crash: bool) -> None:
     """With ``crash``, an earlier start has ended between the two steps that set the log aside."""
 
     async def story(c: Changed) -> None:

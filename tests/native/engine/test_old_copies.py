@@ -316,7 +316,7 @@ def test_a_copy_from_before_the_node_was_a_member_is_set_aside(cluster: Cluster)
     cluster.crash(node)
     cluster.world.wipe(node.index)
     assert node.start()
-    assert cluster.run_until(lambda: bool(node.status().formed), 20)
+    assert cluster.run_until(lambda: bool(node.status().bootstrapped), 20)
     assert not cluster.world.votes(node.index)
     before = cluster.world.snapshot(node.index)
     assert cluster.run_until(lambda: cluster.world.votes(node.index) and cluster.level(), 20)
@@ -500,7 +500,7 @@ def test_a_node_without_a_vote_does_not_call_itself_the_only_voter() -> None:
         cluster.world.configured = [1, 2, 3]
         assert two.start()
         assert one.start()
-        assert cluster.run_until(lambda: one.status().formed, 20), "node 2 passes on its old table"
+        assert cluster.run_until(lambda: one.status().bootstrapped, 20), "node 2 passes on its old table"
         cluster.run(1)
         cluster.crash(one)
         cluster.crash(two)
@@ -556,7 +556,7 @@ def test_a_copy_of_an_earlier_incarnation_cannot_join_in_place_of_its_node(clust
         cluster.crash(node)
         cluster.world.wipe(node.index)
         assert node.start()
-        assert cluster.run_until(lambda: bool(node.status().formed), 20)
+        assert cluster.run_until(lambda: bool(node.status().bootstrapped), 20)
         if copied:
             cluster.run(0.02)  # until its log knows the cluster, too
             assert not cluster.world.votes(node.index)

@@ -19,7 +19,7 @@ from paxos.native.log._recovery import RecoveredLog, recover
 BLOCK = 4096
 SIZE = 65536
 INCARNATION = (0xFEEDFACE12345678, 0x0123456789ABCDEF)
-IDENTITY, FORMATION, FORMED, PROMISE, ACCEPT, LEARN, WATERMARK = range(2, 9)
+IDENTITY, BOOTSTRAP, BOOTSTRAPPED, PROMISE, ACCEPT, LEARN, WATERMARK = range(2, 9)
 Entry = tuple[int, int, int, bytes]  # type, group, instance, body
 Files = dict[int, bytes]
 
@@ -117,8 +117,8 @@ def repair(files: Files, found: RecoveredLog) -> tuple[Files, Writer]:
 
 def all_types() -> list[Entry]:
     return [
-        (FORMATION, 0, 0, bytes(range(96))),
-        (FORMED, 0, 0, b""),
+        (BOOTSTRAP, 0, 0, bytes(range(96))),
+        (BOOTSTRAPPED, 0, 0, b""),
         (PROMISE, 1, 0, b"\x07" * 32),
         (ACCEPT, 1, 0, b"\x08" * 64 + b"value" * 99),
         (LEARN, 2, 1, b"\x09" * 32 + b"learnt"),

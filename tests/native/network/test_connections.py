@@ -23,7 +23,7 @@ from paxos.native.protocol._codec import checksum
 from raw_peer import (
     ACCEPT,
     ANSWER_BYTES,
-    FORM,
+    BOOTSTRAP,
     HEARTBEAT,
     HELLO,
     PIECE,
@@ -52,12 +52,12 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Engines]:
 
 GARBAGE = {
     "magic": b"GET / HTTP/1.1\r\n" * 8,
-    "version": frame(FORM, bytes(48), version=1),
+    "version": frame(BOOTSTRAP, bytes(48), version=1),
     "length": frame(HELLO, bytes(40), length=0x7FFFFFFF),
     "crc": frame(HELLO, bytes(392))[:-1] + b"\1",
     "type": frame(99, bytes(32)),
-    "body": frame(FORM, bytes(33)),
-    "no_hello": frame(FORM, bytes(20) + b"\1\0\0\0" + bytes(24)),
+    "body": frame(BOOTSTRAP, bytes(33)),
+    "no_hello": frame(BOOTSTRAP, bytes(20) + b"\1\0\0\0" + bytes(24)),
 }
 
 
@@ -250,7 +250,7 @@ def test_no_input_ends_the_node(cluster: Engines, data: st.DataObject) -> None:
             s.shutdown(socket.SHUT_WR)
         until_closed(s)
     cluster.pump(0.0)
-    assert cluster.running[1].group(0).status().formed
+    assert cluster.running[1].group(0).status().bootstrapped
 
 
 def test_the_cluster_still_chooses_after_all_bad_input(cluster: Engines) -> None:
@@ -358,14 +358,14 @@ def test_a_cluster_option_that_differs_from_the_membership_is_logged(tmp_path: P
         c.propose(c.wait_leader(), b"v")
 
 
-def test_empty_nodes_with_different_cluster_lists_form_no_cluster(tmp_path: Path) -> None:
+def test_empty_nodes_with_different_cluster_lists_bootstrap_no_cluster(tmp_path: Path) -> None:
     with Engines(tmp_path, 2) as c:
         c.start(1)
         c.addresses[3] = ("127.0.0.1", 1)
         c.start(2)
         c.until(lambda: c.running[1].group(0).status().frames_refused["other_config"] > 0)
         c.until(lambda: "refused this node: node 1 was given other members" in c.logs(2))
-        assert not c.running[1].group(0).status().formed
+        assert not c.running[1].group(0).status().bootstrapped
 
 
 def _watched() -> set[int]:

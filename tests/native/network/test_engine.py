@@ -14,11 +14,11 @@ import pytest
 
 from engines import HOUR_NS, MakeEngines
 from paxos.errors import ConfigError, DirectoryInUse, NodeClosed, Overloaded, ValueTooLarge, WrongDirectory
-from paxos.native.engine.engine_events import Chosen, ClusterFormed
+from paxos.native.engine.engine_events import Chosen, ClusterBootstrapped
 from paxos.native.network._engine import Engine
 
 
-def test_three_nodes_form_a_cluster_and_deliver_the_same_values(make_engines: MakeEngines) -> None:
+def test_three_nodes_bootstrap_a_cluster_and_deliver_the_same_values(make_engines: MakeEngines) -> None:
     c = make_engines()
     c.start()
     c.wait_leader()
@@ -31,18 +31,18 @@ def test_three_nodes_form_a_cluster_and_deliver_the_same_values(make_engines: Ma
     assert c.chosen(3) == first
     assert [instance for instance, _ in first] == list(range(len(first)))
     assert sorted(c.values(1)) == sorted(b"%d of %d" % (i, n) for i in range(20) for n in (1, 2, 3))
-    assert all(ClusterFormed() in c.events[n] for n in c.running)
+    assert all(ClusterBootstrapped() in c.events[n] for n in c.running)
     statuses = [e.group(0).status() for e in c.running.values()]
     assert len({s.signature for s in statuses}) == 1
     assert len({s.incarnation for s in statuses}) == 3
     for s in statuses:
-        assert (s.formed, s.commits, s.pending_chunks, s.pending_bytes) == (True, 60, 0, 0)
+        assert (s.bootstrapped, s.commits, s.pending_chunks, s.pending_bytes) == (True, 60, 0, 0)
         assert s.peers == {n: True for n in c.addresses if n != s.node_id}
         assert s.log_writes > 0
         assert sum(s.frames_refused.values()) == 0
 
 
-def test_a_single_node_forms_a_cluster(make_engines: MakeEngines) -> None:
+def test_a_single_node_bootstraps_a_cluster(make_engines: MakeEngines) -> None:
     c = make_engines(1)
     c.start()
     c.propose(1, b"alone")

@@ -21,7 +21,7 @@ def ends(c: Engines, *nodes: int) -> Iterator[socket.socket]:
                 yield end
 
 
-def formed(c: Engines) -> int:
+def bootstrapped(c: Engines) -> int:
     """Waits until all nodes are connected, and have chosen a value. Returns the leader."""
     c.until(lambda: all(all(engine.group(0).status().peers.values()) for engine in c.running.values()))
     c.propose(c.wait_leader(), b"before")
@@ -37,7 +37,7 @@ def test_an_election_replaces_forgotten_connections(make_engines: MakeEngines, p
     c = make_engines()
     c.start(1, 2)
     c.start(3, priority=priority)
-    leader = formed(c)
+    leader = bootstrapped(c)
     others = [node for node in c.running if node != leader]
     for end in ends(c, *others):
         # The kernel would give up after 5 s. Without these limits, only the election can end a connection.
@@ -55,7 +55,7 @@ def test_a_peer_that_lives_but_does_not_answer_keeps_its_connection(make_engines
     """The other nodes lack the groups. So they answer no election, like nodes that are too busy."""
     c = make_engines()
     c.start()
-    formed(c)
+    bootstrapped(c)
 
     def connections() -> set[tuple[object, object]]:
         return {(end.getsockname(), end.getpeername()) for end in ends(c, 1, 2, 3)}

@@ -120,7 +120,7 @@ def test_messages_of_python_name_their_group(make_engines: MakeEngines) -> None:
     ]
 
 
-def test_no_group_is_made_before_the_cluster_is_formed(make_engines: MakeEngines) -> None:
+def test_no_group_is_made_before_the_cluster_is_bootstrapped(make_engines: MakeEngines) -> None:
     c = make_engines()
     c.start(1)
     c.start(2)
@@ -129,7 +129,7 @@ def test_no_group_is_made_before_the_cluster_is_formed(make_engines: MakeEngines
     assert c.running[1].group_ids() == []
 
 
-def test_a_group_may_be_dropped_before_the_cluster_is_formed(make_engines: MakeEngines) -> None:
+def test_a_group_may_be_dropped_before_the_cluster_is_bootstrapped(make_engines: MakeEngines) -> None:
     c = make_engines()
     c.start(1)
     c.running[1].drop_group(7)
@@ -211,7 +211,7 @@ def test_a_node_without_its_log_votes_again_in_all_groups(make_engines: MakeEngi
     shutil.rmtree(c.directory / "3")
     c.wait_leader()
     c.start(3)
-    c.until(lambda: c.running[3].group(0).status().formed)
+    c.until(lambda: c.running[3].group(0).status().bootstrapped)
     c.make_groups(*groups, nodes=(3,))
     assert not any(c.running[3].group(group).status().votes for group in groups)
     c.until(lambda: all(c.running[3].group(group).status().votes for group in (0, *groups)))
@@ -375,7 +375,7 @@ def test_a_wiped_node_and_a_late_one_choose_nothing(make_engines: MakeEngines) -
     c.stop()
     shutil.rmtree(c.directory / "2")
     c.start(2, 3)
-    c.until(lambda: c.running[2].group(0).status().formed)
+    c.until(lambda: c.running[2].group(0).status().bootstrapped)
     c.make_groups(1)
     late = c.running[3].group(1)
     seq = late.submit(0, [b"late"], c.running[3].now() + 10**9)

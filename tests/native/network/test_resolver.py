@@ -149,7 +149,7 @@ def test_an_unresolved_name_is_logged_and_tried_again(c: Engines, names: Names) 
         "the name does not resolve (Name or service not known); trying again"
     )
     c.until(lambda: words in c.logs(1) and words in c.logs(2))
-    assert not c.running[1].group(0).status().formed
+    assert not c.running[1].group(0).status().bootstrapped
     names.book["db3.test"] = ["127.0.0.1"]
     c.wait_leader()
     c.until(lambda: connected(c))
@@ -416,8 +416,8 @@ def test_only_a_newer_table_of_members_proves_a_removal(c: Engines, newer: int) 
     signature = int(c.running[3].group(0).status().signature, 16)
     c.stop(1, 2)
     table = membership([row(1), row(2), bytes(40)], 1 + newer)
-    form = struct.pack("<QQII", signature >> 64, signature & (2**64 - 1), 64, 0)
-    answer = answering(to=3, sig=signature, state=2) + frame(MEMBERS, form + table) + frame(REFUSE, bytes(8))
+    bootstrap = struct.pack("<QQII", signature >> 64, signature & (2**64 - 1), 64, 0)
+    answer = answering(to=3, sig=signature, state=2) + frame(MEMBERS, bootstrap + table) + frame(REFUSE, bytes(8))
     with socket.create_server(c.addresses[2]) as listening:
         listening.settimeout(PATIENCE_SECONDS)
         for _ in range(4):  # node 3 believes the table after it has heard from no majority for an election timeout

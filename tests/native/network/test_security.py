@@ -42,7 +42,7 @@ def test_a_new_node_that_others_can_reach_needs_a_decision() -> None:
     far = {"cluster": {1: "192.0.2.1:7101"}, "bind": book(1)[1]}
     for options, alarms in (
         ({"insecure": True}, {}),
-        ({}, {"insecure": 1}),  # the cluster is formed now, so it goes on
+        ({}, {"insecure": 1}),  # the cluster is bootstrapped now, so it goes on
         ({"secret": bytes(32), "insecure": True}, {"insecure": 1}),
         ({"secret": bytes(32)}, {}),
     ):

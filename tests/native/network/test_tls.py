@@ -45,7 +45,7 @@ def c(tmp_path: Path) -> Iterator[Engines]:
     engines.stop()
 
 
-def form(c: Engines, authority: Authority) -> None:
+def bootstrap(c: Engines, authority: Authority) -> None:
     for node in c.addresses:
         c.start(node, credentials=certified(authority.issue(node, 1)))
     c.wait_leader()
@@ -68,7 +68,7 @@ def answer(c: Engines, context: ssl.SSLContext, said: bytes) -> bytes:
 
 
 def test_only_the_certificate_of_a_member_gets_an_answer(c: Engines, authority: Authority, tmp_path: Path) -> None:
-    form(c, authority)
+    bootstrap(c, authority)
     perfect = hello(c)  # the stranger even knows the signature of the cluster, and the incarnation of node 2
     c.stop(2)
     elsewhere = Authority(tmp_path / "certs")
@@ -96,7 +96,7 @@ def test_only_the_certificate_of_a_member_gets_an_answer(c: Engines, authority: 
 
 
 def test_a_certificate_does_not_make_a_member(c: Engines, authority: Authority) -> None:
-    form(c, authority)
+    bootstrap(c, authority)
     said = answer(c, client_context(authority.issue(9, 1)), hello(c, sender=9, sig=0, state=0, inc=(9, 9)))
     assert said[13] == REFUSE
     assert said[24:48] == bytes(24)  # signature and incarnation
@@ -237,7 +237,7 @@ def test_a_handshake_byte_by_byte_is_ended(c: Engines) -> None:
 
 
 def test_strangers_use_up_only_their_own_budget(c: Engines, authority: Authority) -> None:
-    form(c, authority)
+    bootstrap(c, authority)
     costly = client_hello()
 
     def served(*sources: str) -> list[bool]:
@@ -297,7 +297,7 @@ def test_a_lonely_node_believes_only_certificates_that_its_configuration_names(
     c: Engines, authority: Authority
 ) -> None:
     """Node 9 stands for a node that was removed, and knows the signature. After ten seconds, node 1 believes node 8."""
-    form(c, authority)
+    bootstrap(c, authority)
     c.stop()
     c.addresses[8] = ("127.0.0.8", c.addresses[2][1])
     c.start(1, credentials=certified(authority.issue(1, 1)))

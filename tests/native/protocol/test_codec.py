@@ -16,10 +16,10 @@ import frames
 from frames import (
     ACCEPT,
     ACCEPTED,
+    BOOTSTRAP,
+    BOOTSTRAP_OK,
+    BOOTSTRAPPED,
     CHANGE,
-    FORM,
-    FORM_OK,
-    FORMED,
     FORWARD,
     FORWARD_REFUSED,
     HEARTBEAT,
@@ -47,7 +47,7 @@ from frames import (
 )
 from paxos.native.protocol._codec import checksum
 from sources import TOP
-from verification._bare_core import Core, FormationCore, check_frame, highest_common_version
+from verification._bare_core import BootstrapCore, Core, check_frame, highest_common_version
 
 OK, SHORT, MAGIC, VERSION, LENGTH, CRC, TYPE, BODY = range(8)
 
@@ -76,7 +76,7 @@ def valid(kind: int) -> bytes:
         return frames.frame(kind, 2, data=struct.pack("<QQ", 4, 5), count=2, reason=1)
     if kind == PIECE:
         return frames.frame(kind, 2, data=b"x" * 50, transfer=1, total=1 << 20, offset=1000)
-    if kind in (FORM, FORM_OK, FORMED):
+    if kind in (BOOTSTRAP, BOOTSTRAP_OK, BOOTSTRAPPED):
         return frames.frame(kind, 2, data=bytes(48), count=2)
     if kind in (WELCOME, MEMBERS):
         return told(
@@ -515,7 +515,7 @@ def test_a_core_survives_any_chosen_member_table(values: list[bytes]) -> None:
 @pytest.mark.long
 @given(memberships(), st.sampled_from([WELCOME, MEMBERS]))
 def test_a_joining_node_survives_any_membership_it_receives(data: bytes, kind: int) -> None:
-    core = FormationCore(2, [1, 2], (7, 7), (3, 4))
+    core = BootstrapCore(2, [1, 2], (7, 7), (3, 4))
     core.start(0)
     hello = frames.frame(
         HELLO, 1, signature=6, sig_hi=5, sig_lo=6, to=2, restart_count=1, state=2, config=1, oldest=1, newest=1
@@ -529,7 +529,7 @@ def test_a_joining_node_survives_any_membership_it_receives(data: bytes, kind: i
     core.tick(10**9)
     for effect in effects:
         if effect[0] == "log" and effect[2] == 3:
-            again = FormationCore(2, [1, 2], (7, 7), (8, 9))
+            again = BootstrapCore(2, [1, 2], (7, 7), (8, 9))
             assert again.restore(3, effect[3]), "the node can read the records that it logs"
             assert again.state()[1:3] == core.state()[1:3]
             if effect[3][20:24] == bytes(4):  # otherwise it has version 0, and is logged like the first members

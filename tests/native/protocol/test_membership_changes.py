@@ -329,7 +329,7 @@ def test_a_node_that_is_no_member_learns_but_does_not_vote() -> None:
 
 
 def test_a_joining_node_learns_from_members_it_does_not_know() -> None:
-    """All other members may have been replaced since the formation. It still uses their watermarks and answers."""
+    """All other members may have been replaced since the bootstrap. It still uses their watermarks and answers."""
     core = newcomer()
     asked = core.receive(T, frame(HEARTBEAT, 2, chosen=1, ballot=ballot(1, 2), inc=(5, 5)))
     assert kinds(asked) == ["learn"]

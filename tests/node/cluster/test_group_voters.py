@@ -21,7 +21,7 @@ from user_machines import Account
 
 
 class Sim(SimCluster):
-    """The ``first`` nodes form the cluster. The others are down until the test starts them."""
+    """The ``first`` nodes bootstrap the cluster. The others are down until the test starts them."""
 
     def __init__(self, first: int, nodes: int, code: type[paxos.StateMachine]) -> None:
         self.first = first

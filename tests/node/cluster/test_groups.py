@@ -42,14 +42,14 @@ def test_a_group_is_made_and_dropped_without_a_time_limit(tmp_path: Path) -> Non
     run(tmp_path, story, kinds=KINDS)
 
 
-def test_a_group_is_made_as_soon_as_the_cluster_is_formed(tmp_path: Path) -> None:
+def test_a_group_is_made_as_soon_as_the_cluster_is_bootstrapped(tmp_path: Path) -> None:
     """The call failed at once with an error about ``voters=[]``."""
 
     async def main() -> None:
         c = Cluster(tmp_path, kinds=KINDS)
         await c.start(1)
         with pytest.raises(
-            paxos.NotAvailable, match=r"'a': this node has not formed .* no connection to the nodes \[2, 3\]"
+            paxos.NotAvailable, match=r"'a': this node has not bootstrapped .* no connection to the nodes \[2, 3\]"
         ):
             await c.nodes[1].create_group("a", kind="sum", timeout=0.1)
         early = asyncio.create_task(c.nodes[1].create_group("a", kind="sum", timeout=DEADLINE))

@@ -179,7 +179,7 @@ def test_a_node_with_an_old_copy_votes_again_in_its_groups(cluster: Cluster) -> 
     cluster.crash(old)
     cluster.world.restore(old.index, snapshot)
     assert old.start()
-    assert not old.status().formed
+    assert not old.status().bootstrapped
     assert cluster.run_until(lambda: cluster.level(group=group) and old.status(group).votes, 20)
 
 

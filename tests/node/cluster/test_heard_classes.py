@@ -250,11 +250,11 @@ def test_a_schema_that_fits_into_no_value_is_refused_at_open(tmp_path: Path) -> 
 # -- a new cluster
 
 
-def found(story: Any, classes: list[Any], seed: int) -> None:
+def bootstrap(story: Any, classes: list[Any], seed: int) -> None:
     made = iter(classes)
     with (
         mock.patch.object(SimCluster, "check"),  # it would call the function, too
-        mock.patch.object(SimCluster, "_formed", mock.AsyncMock()),
+        mock.patch.object(SimCluster, "_bootstrapped", mock.AsyncMock()),
     ):
         play(story, lambda: next(made)(), seed=seed)
 
@@ -272,18 +272,18 @@ def test_a_new_cluster_with_two_schemas_applies_the_values_of_one(other: Any, se
         for node in (1, 2):
             assert world.machine(node).total == (0 if stopped[0] else sum(done))
 
-    found(story, [Shop, Shop, other], seed)
+    bootstrap(story, [Shop, Shop, other], seed)
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_founders_with_three_classes_that_fit_get_three_numbers(seed: int) -> None:
+def test_first_members_with_three_classes_that_fit_get_three_numbers(seed: int) -> None:
     async def story(world: SimCluster) -> None:
         assert sorted(await asyncio.gather(*[node.execute(Shop.add(1)) for node in world.nodes])) == [1, 2, 3]
         await asyncio.gather(*[node.wait_ready() for node in world.nodes])
         assert [await node.read(Shop.get()) for node in world.nodes] == [3, 3, 3]
         assert sorted(numbers(world)) == [1, 2, 3]
 
-    found(story, [type("Shop", (Shop,), {"emits": each}) for each in (int, str, bytes)], seed)
+    bootstrap(story, [type("Shop", (Shop,), {"emits": each}) for each in (int, str, bytes)], seed)
 
 
 def test_a_value_that_waits_for_the_schema_ends_in_time_and_is_not_executed(tmp_path: Path) -> None:

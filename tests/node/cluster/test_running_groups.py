@@ -21,7 +21,7 @@ from paxos.group.members.member_table import MembershipTable
 from paxos.group.system.group_table import GroupRow, GroupTable
 from paxos.group.system.key_table import KeyTable
 from paxos.group.system.records import CreateGroup, DropGroup, KnownKinds, SetHosts
-from paxos.native.engine.engine_events import ClusterFormed, LeaderChanged
+from paxos.native.engine.engine_events import ClusterBootstrapped, LeaderChanged
 from paxos.node.node_runtime import NodeRuntime
 from scripted_engine import Script, node
 
@@ -31,7 +31,7 @@ class Other(Script):
 
     def __init__(self) -> None:
         super().__init__()
-        self.is_formed = True
+        self.is_bootstrapped = True
         self.made: list[int] = []
         self.dropped: list[int] = []
 
@@ -39,8 +39,8 @@ class Other(Script):
         return [7]
 
     def make_group(self, id_: int, members: bytes) -> None:
-        if not self.is_formed:
-            raise NotAvailable("the cluster is not formed")
+        if not self.is_bootstrapped:
+            raise NotAvailable("the cluster is not bootstrapped")
         self.made.append(id_)
 
     def drop_group(self, id_: int) -> None:
@@ -49,8 +49,8 @@ class Other(Script):
     def knows_cluster(self) -> bool:
         return False
 
-    def formed(self) -> bool:
-        return self.is_formed
+    def bootstrapped(self) -> bool:
+        return self.is_bootstrapped
 
 
 def mock_group(row: GroupRow) -> Any:
@@ -135,13 +135,13 @@ def test_a_node_without_log_makes_its_groups_after_it_has_joined() -> None:
     """The node had a checkpoint with groups, but its log was set aside. It could not start. Simulated campaigns found
     this."""
     engine = Other()
-    engine.is_formed = False
+    engine.is_bootstrapped = False
     runtime = node_of(engine)
     fill(runtime.groups.table, "a")
     restore(engine, 5)
     assert engine.made == []
-    engine.is_formed = True
-    engine.events = [[ClusterFormed()]]
+    engine.is_bootstrapped = True
+    engine.events = [[ClusterBootstrapped()]]
     runtime.drain()
     assert engine.made == [1]
 

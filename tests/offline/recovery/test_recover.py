@@ -370,7 +370,7 @@ def test_directories_of_two_clusters_are_refused(tmp_path: Path) -> None:
         other.dirs(1)[0],
     )
     foreign = OldLog(tmp_path / "c", 1, {})
-    foreign.form([foreign], (7, 8))
+    foreign.bootstrap([foreign], (7, 8))
     foreign.close()
     refused("name directories of one cluster only", one.dirs(2)[0], tmp_path / "c")
 
@@ -498,8 +498,22 @@ def test_new_logs_belong_to_a_new_cluster_and_hold_all_values(
         assert manifest.signature.hex() == made.signature
         assert body.endswith(manifest.membership), "the new members are in it, otherwise no other node could install it"
         assert len(manifest.membership) > 30 * len(nodes)
-        assert types == ["identity", "starts", "promise", "base", *["learn"] * 6, "formation", "formed", "watermark"]
-        assert (system.signature, system.formed, system.chosen, system.first_instance) == (made.signature, True, 13, 7)
+        assert types == [
+            "identity",
+            "starts",
+            "promise",
+            "base",
+            *["learn"] * 6,
+            "bootstrap",
+            "bootstrapped",
+            "watermark",
+        ]
+        assert (system.signature, system.bootstrapped, system.chosen, system.first_instance) == (
+            made.signature,
+            True,
+            13,
+            7,
+        )
         assert made.signature != report.signature
         assert [member["node"] for member in system.members] == nodes
         assert (system.incarnation, node) in [(member["incarnation"], member["node"]) for member in system.members]

@@ -353,11 +353,11 @@ def test_a_killed_recovery_can_be_run_again(left: Path, tmp_path: Path) -> None:
     assert sorted(path.name for path in (tmp_path / "new").iterdir()) == ["1", "2", "recovered.json"]
 
 
-@pytest.mark.parametrize("step", ["_copy_checkpoint", "_write_values", "_write_formation"])
+@pytest.mark.parametrize("step", ["_copy_checkpoint", "_write_values", "_write_bootstrap"])
 def test_a_node_refuses_the_log_of_an_unfinished_recovery(
     left: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
-    """A node that is started on the leftovers of a crash refuses them, since the formation is written last."""
+    """A node that is started on the leftovers of a crash refuses them, since the bootstrap record is written last."""
 
     def broken_off(*arguments: object) -> None:
         raise KeyboardInterrupt
@@ -368,7 +368,7 @@ def test_a_node_refuses_the_log_of_an_unfinished_recovery(
         make_cluster(recovery, tmp_path / "new", [1])
     path = tmp_path / "new.unfinished" / "1"
     with StoppedNode(path) as node:
-        assert not node.system().formed
+        assert not node.system().bootstrapped
 
     async def story() -> None:
         with pytest.raises(DamagedLog, match="contradicts itself"):

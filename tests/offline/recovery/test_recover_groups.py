@@ -250,9 +250,9 @@ def test_a_node_that_joined_later_knows_the_members_of_its_groups(tmp_path: Path
         await write(c, "pair", b"first", node=4)
 
     run(tmp_path, live, **OPTIONS)
-    with StoppedNode(tmp_path / "2") as founder, StoppedNode(tmp_path / "4") as late:
-        assert len(founder.system(group=1).members) == 2
-        assert late.system(group=1).members == founder.system(group=1).members
+    with StoppedNode(tmp_path / "2") as first, StoppedNode(tmp_path / "4") as late:
+        assert len(first.system(group=1).members) == 2
+        assert late.system(group=1).members == first.system(group=1).members
 
 
 @pytest.mark.parametrize("changed", [False, True])

@@ -162,7 +162,7 @@ def test_voters_of_a_possibly_chosen_change_count(tmp_path: Path) -> None:
     old.late(5)
     data = table(old.rows(_3=LEAVING, _4=LEAVING))
     old[2].accept(3, (1, 1), (CHANGE, 0, data))
-    old[5].form([old[node] for node in range(1, 6)])
+    old[5].bootstrap([old[node] for node in range(1, 6)])
     old.close()
     report = analyze(*old.dirs(2, 3))
     assert [(one.when, one.nodes, one.here) for one in report.electorates] == [

@@ -237,7 +237,7 @@ async def test_a_node_waits_once_for_its_groups(
         ({}, "ok", False, ""),
         ({"failed": True, "has_leader": False}, "failed", False, "this node has stopped applying values: ..."),
         ({"disk_full": True}, "ok", True, "the log cannot grow: ..."),
-        ({"formed": False}, "ok", True, "this node has not formed ..."),
+        ({"bootstrapped": False}, "ok", True, "this node does not belong ..."),
         ({"outside": True, "has_leader": False}, "ok", False, "this node is not a member of the cluster"),
         ({"has_leader": False}, "no_leader", True, ""),
         ({"leader_id": 0, "peers": {2: True}}, "ok", True, "this node knows no leader"),

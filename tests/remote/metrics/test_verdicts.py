@@ -142,7 +142,7 @@ REASONS: dict[str, Callable[[Watched], object]] = {
     "node 1 knows no leader": lambda w: w.sim.partition([1], [2, 3]),
     "no majority can vote": lambda w: (w.forge(1, troubles={0: NO_VOTE}), w.sim.partition([1], [2]), w.crash(3))[-1],
     "node 1 is not a member": lambda w: w.pretend("first.state.outside", "removed"),
-    "node 1 has not formed or joined": lambda w: w.pretend("first.members.now.voters", ()),
+    "node 1 does not belong to a cluster": lambda w: w.pretend("first.members.now.voters", ()),
     "but another node can": lambda w: (w.forge(2, links=[LinkFact(3, None, 0)]), w.crash(3))[-1],
     "gets no writes of": lambda w: [w.forge(node, archive_lag=0.0, archive_id=node) for node in (1, 2, 3)],
     "the loss of zone a would stop": lambda w: (w.forge(1, 2, zone="a"), w.forge(3, zone="b")),

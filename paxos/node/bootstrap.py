@@ -1,4 +1,4 @@
-"""``paxos init``: asks each node whether it is empty, and then lets the coordinator form the cluster (rule 66)."""
+"""``paxos init``: asks each node whether it is empty, and then lets the coordinator bootstrap the cluster (rule 66)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from paxos.native.network.credentials import Sources
 from paxos.native.protocol.signatures import new_signature
 from paxos.node.joining import ANSWER_SECONDS, CONNECT_SECONDS, why_closed
 
-EMPTY, FORMING, FORMED, LOST = range(4)
+EMPTY, BOOTSTRAPPING, BOOTSTRAPPED, LOST = range(4)
 #: Seconds between two polls of the nodes.
 POLL_SECONDS: Final = 0.2
 
@@ -43,7 +43,7 @@ def init(
     secret: bytes | str | os.PathLike[str] | None = None,
     timeout: float = 10.0,
 ) -> str:
-    """Forms a new, empty cluster of running nodes, and returns its id. Blocks; any thread or process may call it.
+    """Bootstraps a new, empty cluster of running nodes, and returns its id. Blocks; any thread or process may call it.
 
     Call it once, by hand. In start-up code, it would make an empty cluster after the disks are lost. The arguments are those
     of :meth:`Node.open` at any node; only ``tls`` needs ``node_id``. After ``timeout`` seconds, no node is asked again.
@@ -51,7 +51,7 @@ def init(
     :raises ChangeRefused: a node has or had a cluster.
     :raises ConfigError: a node has a different ``cluster`` setting, or does not accept the secret or the certificate.
     :raises NotAvailable: a node has not answered. This call has no effect, now or later.
-    :raises OutcomeUnknown: the formation has not finished. You may retry the call.
+    :raises OutcomeUnknown: the bootstrap has not finished. You may retry the call.
     """
     own = min(cluster, default=1) if node_id is None else node_id
     book, credentials = parse_cluster(own, cluster), Sources(Options(tls=tls, secret=secret)).read()
@@ -72,10 +72,10 @@ def init(
         time.sleep(POLL_SECONDS)
         return time.monotonic_ns() < deadline
 
-    return form_cluster(sorted(book), new_signature(), send, pause)
+    return bootstrap_cluster(sorted(book), new_signature(), send, pause)
 
 
-def form_cluster(
+def bootstrap_cluster(
     nodes: list[int], signature: bytes, send: Callable[[int, str], bytes], pause: Callable[[], bool]
 ) -> str:
     """Does the work of :func:`init`. ``send`` raises OSError for a silent node. ``pause`` returns whether time is left."""
@@ -88,7 +88,9 @@ def form_cluster(
             except OSError as error:
                 silent += f"node {node} does not answer: {error}. "
         begun |= any(each.state != EMPTY for each in answers)
-        if not silent and all(each.state == FORMED and each.cluster_id == answers[0].cluster_id for each in answers):
+        if not silent and all(
+            each.state == BOOTSTRAPPED and each.cluster_id == answers[0].cluster_id for each in answers
+        ):
             return answers[0].cluster_id
         if not silent and not begun:
             incarnations = reduce(operator.xor, [each.incarnation for each in answers])
@@ -98,9 +100,9 @@ def form_cluster(
         if not pause():
             break
     if not consent and not begun:
-        raise NotAvailable(f"{silent}All nodes must answer that they are empty, so nothing was formed")
+        raise NotAvailable(f"{silent}All nodes must answer that they are empty, so nothing was bootstrapped")
     raise OutcomeUnknown(
-        f"{silent}The formation has not ended. All nodes must reach each other: see their logs, and repeat init. If a node has "
+        f"{silent}The bootstrap has not ended. All nodes must reach each other: see their logs, and repeat init. If a node has "
         "lost its disk since the first init, first restart all nodes with new data directories, and keep the old ones"
     )
 
@@ -110,13 +112,13 @@ def _checked(data: bytes, node: int, nodes: list[int], under_way: bool) -> _Answ
         answer = msgspec.json.decode(data, type=_Answer)
     except msgspec.DecodeError:
         raise ConfigError(f"node {node} refuses init: {text_of_peer(data)}") from None
-    if answer.state == FORMED and not under_way:
+    if answer.state == BOOTSTRAPPED and not under_way:
         raise ChangeRefused(f"node {node} belongs to the cluster {answer.cluster_id!r} already. Nothing was changed")
     if answer.state == LOST:
         raise ChangeRefused(
             f"node {node} refuses init: it has lost its log, a cluster counts it as a member, or it has join=. See its log"
         )
-    if answer.node != node or (answer.state != FORMED and answer.nodes != nodes):
+    if answer.node != node or (answer.state != BOOTSTRAPPED and answer.nodes != nodes):
         raise ConfigError(
             f"init expects node {node} of the nodes {nodes}, but node {answer.node} of {answer.nodes} answers there: compare "
             "the cluster= settings"

@@ -1,18 +1,18 @@
 # cython: language_level=3
-"""Formation: how empty nodes form a cluster, and which nodes may connect (rule 9).
+"""Bootstrap: how empty nodes create a cluster, and which nodes may connect (rule 9).
 
-The host calls one of the functions below for each event. Each call adds its effects to `formation.out`. The possible
-effects are EFFECT_SEND, EFFECT_LOG and EFFECT_FORMED. The first members of a cluster are sorted by node id.
+The host calls one of the functions below for each event. Each call adds its effects to `bootstrap.out`. The possible
+effects are EFFECT_SEND, EFFECT_LOG and EFFECT_BOOTSTRAPPED. The first members of a cluster are sorted by node id.
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from paxos.native.protocol._starts cimport Starts
 from paxos.native.protocol._types cimport Frame, Hello, Membership, Outbox
 
-cdef enum FormationState:
+cdef enum BootstrapState:
     STATE_EMPTY = 0                 # the node belongs to no cluster yet
-    STATE_FORMING = 1               # the formation is logged on this node, but perhaps not on all members
-    STATE_FORMED = 2                # the node belongs to a cluster
-    STATE_LOST = 3                  # only in a HELLO: the sender has lost its log, and forms no new cluster
+    STATE_BOOTSTRAPPING = 1         # the bootstrap record is logged on this node, but perhaps not on all members
+    STATE_BOOTSTRAPPED = 2          # the node belongs to a cluster
+    STATE_LOST = 3                  # only in a HELLO: the sender has lost its log, and bootstraps no new cluster
 
 cdef enum RefuseReason:             # why a node refuses a HELLO; its REFUSE frame names the reason
     REFUSE_NONE = 0
@@ -27,9 +27,9 @@ cdef enum RefuseReason:             # why a node refuses a HELLO; its REFUSE fra
 
 cdef enum:
     HELLO_FRAME_BYTES = 456         # size of a HELLO of this release in bytes, including the frame header
-    MEMBERS_FRAME_BYTES = 9289      # largest size of a MEMBERS frame in bytes: header, Form and membership
+    MEMBERS_FRAME_BYTES = 9289      # largest size of a MEMBERS frame in bytes: header, BootstrapHead and membership
 
-cdef struct Formation:
+cdef struct Bootstrap:
     uint32_t node
     uint32_t self                   # row of this node
     uint32_t restart_count
@@ -38,56 +38,56 @@ cdef struct Formation:
     uint64_t inc_lo
     uint64_t sig_hi
     uint64_t sig_lo
-    uint64_t fresh_hi               # random number from the host; the new signature if this node forms a cluster
+    uint64_t fresh_hi               # random number from the host; the new signature if this node bootstraps a cluster
     uint64_t fresh_lo
     int state
-    Membership members              # the configured members; after the formation, the members of the cluster
-    Membership first                # the members in the formation record
-    bint lost                       # true if this node has lost its log; such a node forms no new cluster
+    Membership members              # the configured members; after the bootstrap, the members of the cluster
+    Membership first                # the members in the bootstrap record
+    bint lost                       # true if this node has lost its log; such a node bootstraps no new cluster
     bint was_member                 # true if this incarnation is or was a member, and so need not ask to join
     uint32_t config_crc             # checksum of the configured node ids
     uint32_t empty                  # bits of the members that have said that they are empty
-    uint32_t formed_ok              # bits of the members that hold the formation record durably
-    uint32_t met_formed             # bits of the members that have told this empty node about their cluster
+    uint32_t bootstrap_ok           # bits of the members that hold the bootstrap record durably
+    uint32_t met_bootstrapped       # bits of the members that have told this empty node about their cluster
     uint64_t logged                 # number of the newest log record
-    uint64_t record                 # number of the formation record
+    uint64_t record                 # number of the bootstrap record
     uint64_t durable                # all records up to this number are durable
     int64_t next_send               # time when unanswered frames are sent again
     Starts starts                   # the runs of this node and of the other members (rule 31)
     Outbox out
 
-cdef void formation_init(Formation *f, uint32_t node, uint64_t inc_hi, uint64_t inc_lo, uint32_t restart_count,
+cdef void bootstrap_init(Bootstrap *f, uint32_t node, uint64_t inc_hi, uint64_t inc_lo, uint32_t restart_count,
                          const Membership *configured, uint64_t fresh_hi, uint64_t fresh_lo, bint lost) noexcept nogil
 # Recovery: restores a record from the log. Returns 0, or -1 if the record cannot belong to this node.
-cdef int formation_restore(Formation *f, uint8_t type, const uint8_t *body, uint32_t size) noexcept nogil
-cdef void formation_start(Formation *f, int64_t now) noexcept nogil
-# Forms the cluster if all members are empty. The host calls this when another node has proved its address (rule 9).
-cdef void formation_try(Formation *f) noexcept nogil
+cdef int bootstrap_restore(Bootstrap *f, uint8_t type, const uint8_t *body, uint32_t size) noexcept nogil
+cdef void bootstrap_start(Bootstrap *f, int64_t now) noexcept nogil
+# Bootstraps the cluster if all members are empty. The host calls this when another node has proved its address (rule 9).
+cdef void bootstrap_try(Bootstrap *f) noexcept nogil
 # Writes a MEMBERS frame into `out` and returns its size. Returns 0 if this node need not send a MEMBERS frame.
-cdef size_t formation_members(const Formation *f, uint8_t *out) noexcept nogil
+cdef size_t bootstrap_members(const Bootstrap *f, uint8_t *out) noexcept nogil
 # Whether a MEMBERS frame contains a newer membership of this cluster that this node cannot learn from the log. That is the case
 # if the sender is unknown, or if this node is not a member any more (rule 30). Copies the membership in the frame to *m.
-cdef bint formation_newer(const Formation *f, const Frame *frame, Membership *m) noexcept nogil
+cdef bint bootstrap_newer(const Bootstrap *f, const Frame *frame, Membership *m) noexcept nogil
 # Writes a HELLO frame for node `node` into `out`. The frame has HELLO_FRAME_BYTES.
-cdef void formation_hello(Formation *f, uint32_t node, uint8_t *out) noexcept nogil
+cdef void bootstrap_hello(Bootstrap *f, uint32_t node, uint8_t *out) noexcept nogil
 # Checks the HELLO with which a dialled node has answered. Returns a RefuseReason; REFUSE_NONE means that the node is the
 # right one, and that other frames may be sent to it (rule 29).
-cdef int formation_answered(const Formation *f, const Frame *frame) noexcept nogil
+cdef int bootstrap_answered(const Bootstrap *f, const Frame *frame) noexcept nogil
 # Whether the sender of a HELLO belongs to the cluster of this node, or has belonged to it.
-cdef bint formation_kin(const Formation *f, const Frame *frame) noexcept nogil
+cdef bint bootstrap_kin(const Bootstrap *f, const Frame *frame) noexcept nogil
 # Returns the frame version to use after a HELLO: the highest version that both nodes speak. Returns 0 if the nodes have
 # no version in common.
-cdef uint8_t formation_version(const Hello *hello) noexcept nogil
+cdef uint8_t bootstrap_version(const Hello *hello) noexcept nogil
 # Handles a frame that concerns the whole node (types 1 to 9). For a HELLO, the result is a RefuseReason. REFUSE_NONE
 # means that the connection is accepted.
-cdef int formation_receive(Formation *f, int64_t now, const Frame *frame) noexcept nogil
+cdef int bootstrap_receive(Bootstrap *f, int64_t now, const Frame *frame) noexcept nogil
 # Whether a frame for a group (a type from 16 on) comes from a node of this cluster. The replica checks the sender's
 # incarnation later.
-cdef bint formation_admits(const Formation *f, const Frame *frame) noexcept nogil
-cdef void formation_durable(Formation *f, int64_t now, uint64_t logged) noexcept nogil
-# Logs the formation again, so that the segment with the older copy can be deleted (rule 15).
-cdef void formation_rewrite(Formation *f) noexcept nogil
+cdef bint bootstrap_admits(const Bootstrap *f, const Frame *frame) noexcept nogil
+cdef void bootstrap_durable(Bootstrap *f, int64_t now, uint64_t logged) noexcept nogil
+# Logs the bootstrap record again, so that the segment with the older copy can be deleted (rule 15).
+cdef void bootstrap_rewrite(Bootstrap *f) noexcept nogil
 # Whether this incarnation must still ask to join its cluster.
-cdef bint formation_outside(const Formation *f) noexcept nogil
-# The host calls this every 100 ms until the cluster is formed, and while this node asks to join.
-cdef void formation_tick(Formation *f, int64_t now) noexcept nogil
+cdef bint bootstrap_outside(const Bootstrap *f) noexcept nogil
+# The host calls this every 100 ms until the cluster is bootstrapped, and while this node asks to join.
+cdef void bootstrap_tick(Bootstrap *f, int64_t now) noexcept nogil

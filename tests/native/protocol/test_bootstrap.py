@@ -1,4 +1,4 @@
-"""Formation: only nodes that are all empty make a cluster, and exactly one. Messages are lost, repeated and reordered,
+"""Bootstrap: only nodes that are all empty make a cluster, and exactly one. Messages are lost, repeated and reordered,
 and nodes crash."""
 
 from __future__ import annotations
@@ -9,15 +9,15 @@ import struct
 import pytest
 
 from frames import resealed
-from verification._bare_core import FormationCore
+from verification._bare_core import BootstrapCore
 
-EMPTY, FORMING, FORMED = 0, 1, 2
+EMPTY, BOOTSTRAPPING, BOOTSTRAPPED = 0, 1, 2
 NONE, NOT_FOR_ME, OTHER_CLUSTER, NOT_MEMBER, OTHER_INCARNATION, OTHER_CONFIG, NO_VERSION = range(7)
 MS = 1_000_000
 
 
 class Node:
-    """A node: its formation, its disk, and the messages that wait for the disk."""
+    """A node: its bootstrap, its disk, and the messages that wait for the disk."""
 
     def __init__(self, world: World, node: int, incarnation: int) -> None:
         self.world, self.node, self.incarnation = world, node, incarnation
@@ -29,7 +29,7 @@ class Node:
     def start(self) -> None:
         self.restart_count += 1
         fresh = (self.world.random.getrandbits(63), self.world.random.getrandbits(63))
-        self.core = FormationCore(
+        self.core = BootstrapCore(
             self.node, self.world.nodes, (self.incarnation, 1), fresh, restart_count=self.restart_count, lost=self.lost
         )
         for kind, body in self.disk:
@@ -102,18 +102,18 @@ class World:
             r.choice(list(self.members.values())).crash()
 
     def check(self) -> None:
-        formed = {m.core.state()[1:3] for m in self.members.values() if m.core.state()[0] == FORMED}
-        assert len(formed) <= 1, "two clusters"
-        for signature, members in formed:
+        bootstrapped = {m.core.state()[1:3] for m in self.members.values() if m.core.state()[0] == BOOTSTRAPPED}
+        assert len(bootstrapped) <= 1, "two clusters"
+        for signature, members in bootstrapped:
             assert members == tuple((m.node, (m.incarnation, 1)) for m in self.members.values())
             for m in self.members.values():
                 on_disk = [body for kind, body in m.disk if kind == 3]
-                assert len(on_disk) == 1, "after the formation every member holds exactly one durable formation record"
+                assert len(on_disk) == 1, "after the bootstrap every member holds exactly one durable bootstrap record"
                 assert int.from_bytes(on_disk[0][:8], "little") == signature[0]
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 5])
-def test_empty_nodes_form_one_cluster(count: int) -> None:
+def test_empty_nodes_bootstrap_one_cluster(count: int) -> None:
     for seed in range(60):
         world = World(seed * 31 + count, count)
         for _ in range(300):
@@ -123,23 +123,23 @@ def test_empty_nodes_form_one_cluster(count: int) -> None:
         for _ in range(5000):
             world.step()
             world.check()
-            if all(m.core.state()[0] == FORMED for m in world.members.values()):
+            if all(m.core.state()[0] == BOOTSTRAPPED for m in world.members.values()):
                 break
         else:
-            raise AssertionError(f"seed {seed}: not formed: {[m.core.state() for m in world.members.values()]}")
+            raise AssertionError(f"seed {seed}: not bootstrapped: {[m.core.state() for m in world.members.values()]}")
 
 
-def formed(count: int = 3) -> World:
+def bootstrapped(count: int = 3) -> World:
     world = World(1, count)
     world.lossy = False
-    while not all(m.core.state()[0] == FORMED for m in world.members.values()):
+    while not all(m.core.state()[0] == BOOTSTRAPPED for m in world.members.values()):
         world.step()
     return world
 
 
-def test_an_empty_node_asks_a_formed_cluster_for_a_place() -> None:
-    world = formed()
-    wiped = Node(world, 1, 12345)  # node 1 with a new disk; node 1 is the coordinator of formations
+def test_an_empty_node_asks_a_bootstrapped_cluster_for_a_place() -> None:
+    world = bootstrapped()
+    wiped = Node(world, 1, 12345)  # node 1 with a new disk; node 1 is the coordinator of a bootstrap
     for other in (2, 3):
         refused, effects = wiped.core.receive(world.now, world.members[other].core.hello(0))
         assert (refused, effects) == (0, []), "it listens, and does nothing yet"
@@ -151,9 +151,9 @@ def test_an_empty_node_asks_a_formed_cluster_for_a_place() -> None:
     assert asking[:3] == ("send", 0b110, 0)
     (welcome,) = world.members[2].core.receive(world.now, asking[3])[1]
     assert welcome[:2] == ("send", 0b001)
-    assert [effect[0] for effect in wiped.core.receive(world.now, welcome[3])[1]] == ["log", "log", "formed"]
+    assert [effect[0] for effect in wiped.core.receive(world.now, welcome[3])[1]] == ["log", "log", "bootstrapped"]
     assert wiped.core.receive(world.now, welcome[3])[1] == [], "a second welcome changes nothing"
-    assert wiped.core.state()[0] == FORMED
+    assert wiped.core.state()[0] == BOOTSTRAPPED
     assert wiped.core.state()[1] == world.members[2].core.state()[1]
     assert (1, (12345, 1)) not in wiped.core.state()[2], "the membership still has the old incarnation of node 1"
     wiped.core.durable(world.now, 2)
@@ -164,7 +164,7 @@ def test_an_empty_node_asks_a_formed_cluster_for_a_place() -> None:
 
 def test_a_node_cannot_join_under_the_incarnation_of_a_member() -> None:
     """It has lost the promises of this incarnation, so it must not start again under it (rule 10)."""
-    world = formed()
+    world = bootstrapped()
     amnesiac = Node(world, 1, world.members[1].incarnation)
     for other in (2, 3):
         amnesiac.core.receive(world.now, world.members[other].core.hello(0))
@@ -174,7 +174,7 @@ def test_a_node_cannot_join_under_the_incarnation_of_a_member() -> None:
 
 
 def test_an_unrequested_welcome_is_ignored() -> None:
-    world = formed()
+    world = bootstrapped()
     stranger = Node(world, 1, 777)
     stranger.core.receive(world.now, world.members[2].core.hello(0))
     world.now += 1000 * MS
@@ -185,8 +185,8 @@ def test_an_unrequested_welcome_is_ignored() -> None:
     assert fresh.core.state()[0] == EMPTY
 
 
-def test_a_formation_finishes_without_its_coordinator() -> None:
-    """All nodes hold the record, and the coordinator dies before it can say that the cluster is formed."""
+def test_a_bootstrap_finishes_without_its_coordinator() -> None:
+    """All nodes hold the record, and the coordinator dies before it can say that the cluster is bootstrapped."""
     world = World(3)
     one, two, three = (world.members[i] for i in (1, 2, 3))
     for other in (2, 3):
@@ -205,11 +205,11 @@ def test_a_formation_finishes_without_its_coordinator() -> None:
         for node, frame in wire:
             if node != 1:
                 world.members[node].take(world.members[node].core.receive(world.now, frame)[1])
-    assert [m.core.state()[0] for m in (two, three)] == [FORMED, FORMED]
+    assert [m.core.state()[0] for m in (two, three)] == [BOOTSTRAPPED, BOOTSTRAPPED]
     world.check()
 
 
-def test_a_majority_of_empty_nodes_forms_no_new_cluster() -> None:
+def test_a_majority_of_empty_nodes_bootstraps_no_new_cluster() -> None:
     """Rule 9: all configured nodes must say that they are empty. A majority is not enough."""
     world = World(5)
     a, b = Node(world, 1, 71), Node(world, 2, 72)
@@ -220,24 +220,24 @@ def test_a_majority_of_empty_nodes_forms_no_new_cluster() -> None:
 
 def test_an_empty_copy_that_runs_elsewhere_does_not_count_for_its_node() -> None:
     """The node itself may belong to a cluster since the copy was made (rule 9)."""
-    a = FormationCore(1, [1, 2], (1, 1), (1, 1))
-    copy = FormationCore(2, [1, 2], (2, 2), (3, 1))
-    node = FormationCore(2, [1, 2], (2, 2), (5, 1))
+    a = BootstrapCore(1, [1, 2], (1, 1), (1, 1))
+    copy = BootstrapCore(2, [1, 2], (2, 2), (3, 1))
+    node = BootstrapCore(2, [1, 2], (2, 2), (5, 1))
     assert a.receive(0, copy.hello(0), answers=False) == (0, [])
     assert a.state()[0] == EMPTY
-    assert a.receive(0, node.hello(0))[1], "the node is empty, too, so now the cluster forms"
+    assert a.receive(0, node.hello(0))[1], "the node is empty, too, so now the bootstrap begins"
 
 
 def test_a_node_that_has_lost_its_log_since_its_first_hello_does_not_count_as_empty() -> None:
-    a = FormationCore(1, [1, 2, 3], (1, 1), (1, 1))
-    a.receive(0, FormationCore(2, [1, 2, 3], (2, 2), (5, 1)).hello(0))
-    a.receive(0, FormationCore(2, [1, 2, 3], (2, 3), (6, 1), lost=True).hello(0))
-    assert a.receive(0, FormationCore(3, [1, 2, 3], (3, 3), (7, 1)).hello(0)) == (0, [])
+    a = BootstrapCore(1, [1, 2, 3], (1, 1), (1, 1))
+    a.receive(0, BootstrapCore(2, [1, 2, 3], (2, 2), (5, 1)).hello(0))
+    a.receive(0, BootstrapCore(2, [1, 2, 3], (2, 3), (6, 1), lost=True).hello(0))
+    assert a.receive(0, BootstrapCore(3, [1, 2, 3], (3, 3), (7, 1)).hello(0)) == (0, [])
 
 
 @pytest.mark.parametrize("lost", [{1, 2, 3}, {2}, {1}, {3}, {1, 2}])
-def test_no_cluster_forms_if_a_node_has_lost_its_log(lost: set[int]) -> None:
-    """If nodes with a lost log counted as empty, they could form a new cluster without being asked to (rule 9)."""
+def test_no_cluster_is_bootstrapped_if_a_node_has_lost_its_log(lost: set[int]) -> None:
+    """If nodes with a lost log counted as empty, they could bootstrap a new cluster without being asked to (rule 9)."""
     world = World(6)
     world.lossy = False
     for id_ in lost:
@@ -252,13 +252,13 @@ def test_no_cluster_forms_if_a_node_has_lost_its_log(lost: set[int]) -> None:
 @pytest.mark.parametrize(
     ("sender", "reason"),
     [
-        (lambda w: FormationCore(9, [1, 9], (9, 9), (1, 1)).hello(0), NOT_MEMBER),
+        (lambda w: BootstrapCore(9, [1, 9], (9, 9), (1, 1)).hello(0), NOT_MEMBER),
         (lambda w: w.members[2].core.hello(2), NOT_FOR_ME),
-        (lambda w: formed_elsewhere().members[2].core.hello(0), OTHER_CLUSTER),
+        (lambda w: bootstrapped_elsewhere().members[2].core.hello(0), OTHER_CLUSTER),
     ],
 )
-def test_a_formed_node_refuses_a_wrong_hello_with_a_reason(sender: object, reason: int) -> None:
-    world = formed()
+def test_a_bootstrapped_node_refuses_a_wrong_hello_with_a_reason(sender: object, reason: int) -> None:
+    world = bootstrapped()
     assert world.members[1].core.receive(world.now, sender(world))[0] == reason  # type: ignore[operator]
 
 
@@ -266,38 +266,38 @@ def test_a_formed_node_refuses_a_wrong_hello_with_a_reason(sender: object, reaso
     ("versions", "reason"), [((1, 12), NONE), ((0, 11), NONE), ((12, 13), NO_VERSION), ((10, 10), NO_VERSION)]
 )
 def test_a_hello_names_the_versions_that_its_sender_speaks(versions: tuple[int, int], reason: int) -> None:
-    world = formed()
+    world = bootstrapped()
     hello = bytearray(world.members[2].core.hello(0) + b"of a later release")
     assert struct.unpack_from("<II", hello, 96) == (11, 11)
     hello[96:104] = struct.pack("<II", *versions)
     assert world.members[1].core.receive(world.now, resealed(hello)) == (reason, [])
 
 
-def test_nodes_that_have_no_version_in_common_form_no_cluster() -> None:
-    a = FormationCore(1, [1, 2], (1, 1), (1, 1))
-    b = FormationCore(2, [1, 2], (2, 2), (1, 1))
+def test_nodes_that_have_no_version_in_common_bootstrap_no_cluster() -> None:
+    a = BootstrapCore(1, [1, 2], (1, 1), (1, 1))
+    b = BootstrapCore(2, [1, 2], (2, 2), (1, 1))
     hello = bytearray(b.hello(0))
     hello[96:104] = struct.pack("<II", 12, 13)
     assert a.receive(0, resealed(hello)) == (NO_VERSION, [])
-    assert a.receive(0, b.hello(0))[1], "else it is formed now"
+    assert a.receive(0, b.hello(0))[1], "else it is bootstrapped now"
 
 
-def formed_elsewhere() -> World:
+def bootstrapped_elsewhere() -> World:
     world = World(2)
     world.lossy = False
-    while not all(m.core.state()[0] == FORMED for m in world.members.values()):
+    while not all(m.core.state()[0] == BOOTSTRAPPED for m in world.members.values()):
         world.step()
     return world
 
 
 def test_different_cluster_lists_are_refused() -> None:
-    a = FormationCore(1, [1, 2, 3], (1, 1), (1, 1))
-    b = FormationCore(2, [1, 2], (2, 2), (1, 1))
+    a = BootstrapCore(1, [1, 2, 3], (1, 1), (1, 1))
+    b = BootstrapCore(2, [1, 2], (2, 2), (1, 1))
     assert a.receive(0, b.hello(0))[0] == OTHER_CONFIG
 
 
 def test_group_frames_are_admitted_from_nodes_of_the_cluster_only() -> None:
-    world = formed()
+    world = bootstrapped()
     member = world.members[2].core.hello(0)
     core = world.members[1].core
     assert core.admits(member)
@@ -305,29 +305,29 @@ def test_group_frames_are_admitted_from_nodes_of_the_cluster_only() -> None:
         other = bytearray(member)
         other[offset] ^= 0x40
         assert not core.admits(bytes(other)), f"byte {offset} must be checked"
-    assert not FormationCore(1, [1, 2, 3], (1, 1), (1, 1)).admits(member), "an empty node admits no node"
+    assert not BootstrapCore(1, [1, 2, 3], (1, 1), (1, 1)).admits(member), "an empty node admits no node"
 
 
-def test_formation_records_that_do_not_fit_the_node_are_damage() -> None:
-    world = formed()
+def test_bootstrap_records_that_do_not_fit_the_node_are_damage() -> None:
+    world = bootstrapped()
     records = world.members[1].disk
-    formation = next(body for kind, body in records if kind == 3)
+    bootstrap = next(body for kind, body in records if kind == 3)
 
-    def fresh() -> FormationCore:
-        return FormationCore(1, [1, 2, 3], (world.members[1].incarnation, 1), (1, 1))
+    def fresh() -> BootstrapCore:
+        return BootstrapCore(1, [1, 2, 3], (world.members[1].incarnation, 1), (1, 1))
 
-    assert fresh().restore(3, formation)
-    assert not fresh().restore(4, b""), "FORMED without a formation"
-    assert not fresh().restore(3, formation[:-1])
+    assert fresh().restore(3, bootstrap)
+    assert not fresh().restore(4, b""), "BOOTSTRAPPED without a bootstrap record"
+    assert not fresh().restore(3, bootstrap[:-1])
     assert not fresh().restore(3, b"")
-    assert not fresh().restore(9, formation)
-    assert FormationCore(1, [1, 2, 3], (4, 4), (1, 1)).restore(3, formation), "of a node that joins later"
-    assert not FormationCore(7, [7], (world.members[1].incarnation, 1), (1, 1)).restore(3, formation), "of another node"
+    assert not fresh().restore(9, bootstrap)
+    assert BootstrapCore(1, [1, 2, 3], (4, 4), (1, 1)).restore(3, bootstrap), "of a node that joins later"
+    assert not BootstrapCore(7, [7], (world.members[1].incarnation, 1), (1, 1)).restore(3, bootstrap), "of another node"
 
 
-def test_after_the_formation_the_membership_in_the_log_counts() -> None:
-    world = formed()
-    core = FormationCore(1, [1, 2, 3, 4], (world.members[1].incarnation, 1), (1, 1))
+def test_after_the_bootstrap_the_membership_in_the_log_counts() -> None:
+    world = bootstrapped()
+    core = BootstrapCore(1, [1, 2, 3, 4], (world.members[1].incarnation, 1), (1, 1))
     for kind, body in world.members[1].disk:
         assert core.restore(kind, body)
     assert [node for node, _ in core.state()[2]] == [1, 2, 3]

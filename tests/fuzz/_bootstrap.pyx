@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""The target `formation`: three empty nodes form a cluster. Each byte of the input names a node and an Event."""
+"""The target `bootstrap`: three empty nodes create a cluster. Each byte of the input names a node and an Event."""
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t, uintptr_t
 from libc.stdlib cimport free
 
@@ -8,10 +8,10 @@ from fuzz._wire cimport (
     NODES, Parcel, Wire, effect_bytes, first_members, wire_clear, wire_disturb, wire_next, wire_put, wire_send,
 )
 from paxos.native.protocol._codec cimport out_clear, out_free
-from paxos.native.protocol._formation cimport (
-    Formation, MEMBERS_FRAME_BYTES, REFUSE_NONE, formation_admits, formation_answered, formation_durable, formation_hello,
-    formation_init, formation_members, formation_newer, formation_receive, formation_start, formation_tick,
-    formation_try,
+from paxos.native.protocol._bootstrap cimport (
+    Bootstrap, MEMBERS_FRAME_BYTES, REFUSE_NONE, bootstrap_admits, bootstrap_answered, bootstrap_durable, bootstrap_hello,
+    bootstrap_init, bootstrap_members, bootstrap_newer, bootstrap_receive, bootstrap_start, bootstrap_tick,
+    bootstrap_try,
 )
 from paxos.native.protocol._starts cimport (
     starts_copied, starts_greeted, starts_heard, starts_learn, starts_met, starts_newest, starts_own, starts_write,
@@ -27,13 +27,13 @@ cdef Wire wire
 cdef int64_t now
 cdef Membership configured, newer
 cdef uint8_t *scratch = <uint8_t *>xalloc(MEMBERS_FRAME_BYTES)
-cdef Formation *nodes[NODES]
+cdef Bootstrap *nodes[NODES]
 first_members(&configured)
 for _index in range(NODES):
-    nodes[_index] = <Formation *>xalloc(sizeof(Formation))
+    nodes[_index] = <Bootstrap *>xalloc(sizeof(Bootstrap))
 
 
-cdef void _effects(Formation *f) noexcept nogil:
+cdef void _effects(Bootstrap *f) noexcept nogil:
     cdef uint32_t size
     cdef size_t k
     cdef Effect *e
@@ -44,38 +44,38 @@ cdef void _effects(Formation *f) noexcept nogil:
     out_clear(&f.out)
 
 
-cdef void _start(Formation *f, uint32_t node, uint64_t disk) noexcept nogil:
+cdef void _start(Bootstrap *f, uint32_t node, uint64_t disk) noexcept nogil:
     cdef Start own = Start(7 * node, 11 * node + disk, 1 + disk, 0, 0, node, 1)
-    formation_init(f, node, own.inc_hi, own.inc_lo, 1, &configured, disk, 1, disk % 2)
+    bootstrap_init(f, node, own.inc_hi, own.inc_lo, 1, &configured, disk, 1, disk % 2)
     starts_own(&f.starts, &own)
-    formation_start(f, now)
+    bootstrap_start(f, now)
 
 
-cdef void _receive(Formation *f, const Frame *frame) noexcept nogil:
+cdef void _receive(Bootstrap *f, const Frame *frame) noexcept nogil:
     """Passes a frame to the functions that the engine calls for it."""
     cdef const Hello *hello = <const Hello *>(frame + 1)
     cdef size_t k
     if frame.type == FRAME_HELLO:
-        if formation_receive(f, now, frame) == REFUSE_NONE:
+        if bootstrap_receive(f, now, frame) == REFUSE_NONE:
             starts_greeted(&f.starts, &f.members, &hello.own)
             starts_copied(&f.starts, &hello.known)
-        if formation_answered(f, frame) == REFUSE_NONE:
+        if bootstrap_answered(f, frame) == REFUSE_NONE:
             starts_met(&f.starts, &f.members, &hello.own)
-        formation_try(f)
+        bootstrap_try(f)
     elif frame.type == FRAME_MEMBERS:
-        formation_newer(f, frame, &newer)
+        bootstrap_newer(f, frame, &newer)
     elif frame.type == FRAME_STARTS:
         for k in range((frame.length - sizeof(Frame)) // sizeof(Start)):
             starts_learn(&f.starts, &f.members, <const Start *>(frame + 1) + k)
         starts_write(&f.starts, <Start *>scratch)
     elif frame.type < FRAME_PREVOTE:
-        formation_receive(f, now, frame)
-    elif formation_admits(f, frame) and starts_newest(&f.starts, frame):
+        bootstrap_receive(f, now, frame)
+    elif bootstrap_admits(f, frame) and starts_newest(&f.starts, frame):
         starts_heard(&f.starts, &f.members, frame)
     _effects(f)
 
 
-cdef void _step(Input *i, Formation *f, uint32_t event) noexcept nogil:
+cdef void _step(Input *i, Bootstrap *f, uint32_t event) noexcept nogil:
     global now
     cdef uint32_t k
     cdef Parcel p
@@ -89,15 +89,15 @@ cdef void _step(Input *i, Formation *f, uint32_t event) noexcept nogil:
         wire_disturb(&wire, i, f.node - 1)
     elif event == GREET:
         k = take(i, 1) % NODES
-        formation_hello(f, k + 1, scratch)
+        bootstrap_hello(f, k + 1, scratch)
         wire_put(&wire, k, <Frame *>scratch)
-        if formation_members(f, scratch):
+        if bootstrap_members(f, scratch):
             wire_put(&wire, k, <Frame *>scratch)
     elif event == DURABLE:
-        formation_durable(f, now, f.logged)
+        bootstrap_durable(f, now, f.logged)
     elif event == TICK:
         now += 100_000_000
-        formation_tick(f, now)
+        bootstrap_tick(f, now)
     elif event == WIPE:
         out_free(&f.out)
         _start(f, f.node, take(i, 1))
@@ -105,7 +105,7 @@ cdef void _step(Input *i, Formation *f, uint32_t event) noexcept nogil:
     require(f.members.members[f.self].node == f.node, b"a node knows its own place")
 
 
-cdef int formation(const uint8_t *data, size_t size) noexcept nogil:
+cdef int bootstrap(const uint8_t *data, size_t size) noexcept nogil:
     global now
     cdef Input i = Input(data, size)
     cdef uint32_t k, byte, steps = 0
@@ -122,4 +122,4 @@ cdef int formation(const uint8_t *data, size_t size) noexcept nogil:
     return 0
 
 
-TARGETS = {"formation": <uintptr_t>formation}
+TARGETS = {"bootstrap": <uintptr_t>bootstrap}
