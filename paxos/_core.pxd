@@ -15,7 +15,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from paxos.native.protocol._replica cimport Options, Replica
 from paxos.native.protocol._types cimport Frame, Membership, Value
 
-cdef Replica *replica_new(const Options *options, const Membership *members, uint64_t signature, uint64_t inc_hi,
+cdef Replica *replica_new(const Options *options, const Membership *members, uint64_t cluster_token, uint64_t inc_hi,
                           uint64_t inc_lo, uint32_t restart_count, uint64_t seed) noexcept nogil
 cdef void replica_free(Replica *r) noexcept nogil
 

@@ -119,7 +119,7 @@ cdef LinkState _unmeasured[32]      # default link states, used if the host does
 
 # ---- creating and freeing a replica ----
 
-cdef Replica *replica_new(const Options *options, const Membership *members, uint64_t signature, uint64_t inc_hi,
+cdef Replica *replica_new(const Options *options, const Membership *members, uint64_t cluster_token, uint64_t inc_hi,
                           uint64_t inc_lo, uint32_t restart_count, uint64_t seed) noexcept nogil:
     cdef Replica *r = <Replica *>xzalloc(sizeof(Replica))
     r.options = options[0]
@@ -127,7 +127,7 @@ cdef Replica *replica_new(const Options *options, const Membership *members, uin
     r.members = members[0]
     if r.members.version == 0:
         membership_first(&r.members)
-    r.signature = signature
+    r.cluster_token = cluster_token
     r.inc_hi = inc_hi
     r.inc_lo = inc_lo
     r.restart_count = restart_count

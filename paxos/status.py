@@ -230,8 +230,8 @@ class UnusedData:
 class BackupInfo:
     """Describes a backup that was verified; see :meth:`paxos.Admin.backup`."""
 
-    signature: str
-    """The signature of the cluster."""
+    cluster_token: str
+    """The cluster token."""
     node_id: int
     """The node that has made the backup."""
     time: float

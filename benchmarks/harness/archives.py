@@ -133,6 +133,6 @@ def spread(place: Path, rate: int) -> int:
     for second, run in enumerate(each for _, whole in catalog.runs(old) for each in _split(whole, rate)):
         if not second % VOLUME_PACKS:
             volume = Volume(0, Date(second * 1000, second * 1000))
-        archive.put(*volume.add([run], ArchiveIndex(catalog.signature, second * 1000, rows=catalog.rows)), [run])
+        archive.put(*volume.add([run], ArchiveIndex(catalog.cluster_token, second * 1000, rows=catalog.rows)), [run])
     archive.delete(old)
     return second + 1

@@ -31,7 +31,7 @@ def answer(hello: bytes) -> bytes:
 
     The rest is the sender's own: both belong to the same cluster.
     """
-    magic, length, _, version, kind, flags, group, sender, signature, *_ = HEAD.unpack_from(hello)
+    magic, length, _, version, kind, flags, group, sender, cluster_token, *_ = HEAD.unpack_from(hello)
     *cluster, to, _, state, config, oldest, newest = HELLO_HEAD.unpack_from(hello, HEAD.size)
     starts = HEAD.size + HELLO_HEAD.size
     of_sender, of_receiver = (
@@ -39,7 +39,7 @@ def answer(hello: bytes) -> bytes:
         hello[starts + START_BYTES : starts + 2 * START_BYTES],
     )
     incarnation_high, incarnation_low, *_, restarts = struct.unpack("<QQQQQII", of_receiver)
-    header = (version, kind, flags, group, to, signature, incarnation_high, incarnation_low, 0, 0, 0)
+    header = (version, kind, flags, group, to, cluster_token, incarnation_high, incarnation_low, 0, 0, 0)
     rest = struct.pack("<BBHIIQQQQII", *header)
     rest += HELLO_HEAD.pack(*cluster, sender, restarts, state, config, oldest, newest) + of_receiver + of_sender
     rest += bytes(length - HEAD.size - HELLO_HEAD.size - 2 * START_BYTES)

@@ -47,7 +47,7 @@ def print_backup(name: str, info: BackupInfo, as_json: bool, err: bool = False) 
         click.echo(
             f"{name}: a verified{', PARTIAL' if info.missing else ''} backup of {info.bytes:,} bytes{groups}\n"
             f"begun {datetime.fromtimestamp(info.time, UTC):%Y-%m-%d %H:%M:%S} UTC at node {info.node_id} of the cluster "
-            f"{id_of(info.signature)}",
+            f"{id_of(info.cluster_token)}",
             err=err,
         )
     for group, why in list(info.missing.items())[:GROUPS_SHOWN]:
@@ -173,7 +173,7 @@ def restore_(
     if as_json:
         click.echo(json.dumps(asdict(made)))
         return
-    click.echo(f"A new cluster was made, id {id_of(made.signature)}:")
+    click.echo(f"A new cluster was made, id {id_of(made.cluster_token)}:")
     for node, path in made.directories.items():
         click.echo(f"  node {node} at {cluster[node]}: {path}")
     if made.time:

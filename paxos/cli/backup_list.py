@@ -102,7 +102,7 @@ def _compare_with_node(archive: str, cluster_id: str | None) -> tuple[str | None
     try:
         if not (settings().path or settings().options.get("serve")):
             raise NotRunning("give -c FILE with the settings of one")
-        running = id_of((node := own_node()).run(Operator.signature))
+        running = id_of((node := own_node()).run(Operator.cluster_token))
         if not running or cluster_id not in (None, running):
             return None, ""
         lacking = listed([*map(group_title, _lacking(archive, node, running))])

@@ -117,11 +117,11 @@ def _fields(system: System) -> dict[str, Any]:
 def _lines(system: System, outcome: str, newest: int | None) -> Iterator[str]:
     yield f"node          {system.node}, incarnation {system.incarnation}, started {system.restart_count} times"
     yield f"log           {outcome}"
-    if system.signature is None:
+    if system.cluster_token is None:
         yield "bootstrap     " + ("none: this node has not joined yet" if outcome in ("good", "torn") else "unknown")
         return
     progress = "finished" if system.bootstrapped else "not finished"
-    yield f"bootstrap     {progress}, signature {system.signature}, alpha {system.alpha}"
+    yield f"bootstrap     {progress}, cluster token {system.cluster_token}, alpha {system.alpha}"
     for member in system.first_members:
         yield f"                {_member(member)}"
     yield f"membership    version {system.membership_version}" + (

@@ -159,16 +159,16 @@ def _prepare(source: GroupSource, before: Moment | None, since: Moment | None, *
 def running_cluster() -> str | None:
     """Returns the cluster id that the configured node reports, or None if that node does not answer."""
     try:
-        return id_of(own_node().run(Operator.signature)) or None
+        return id_of(own_node().run(Operator.cluster_token)) or None
     except (PaxosError, click.UsageError):
         return None
 
 
 def _cluster_id(locations: dict[str, Any], known: GroupSource | None) -> str | None:
     if isinstance(known, StoredGroup):
-        return id_of(known.signature)
+        return id_of(known.cluster_token)
     try:
-        return id_of(locations["at"].run(Operator.signature)) or None
+        return id_of(locations["at"].run(Operator.cluster_token)) or None
     except NotRunning:
         return None
 

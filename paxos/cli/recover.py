@@ -36,7 +36,7 @@ def _confirm(report: RecoveryReport, nodes: tuple[int, ...], to: Path, copies: b
 def _lines(report: RecoveryReport) -> Iterator[str]:
     voters = "" if len(report.voters) == len(report.members) else f", {len(report.voters)} of them voters"
     yield (
-        f"cluster       id {id_of(report.signature)}, {len(report.members)} members{voters}, a majority is "
+        f"cluster       id {id_of(report.cluster_token)}, {len(report.members)} members{voters}, a majority is "
         f"{report.quorum}"
     )
     for member in report.members:
@@ -130,7 +130,7 @@ def _instances(found: list[Found]) -> Iterator[str]:
 
 def _made(made: NewCluster, nodes: tuple[int, ...]) -> Iterator[str]:
     yield (
-        f"\nA new cluster was made, id {id_of(made.signature)}, {made.chosen} instances, chain checksum "
+        f"\nA new cluster was made, id {id_of(made.cluster_token)}, {made.chosen} instances, chain checksum "
         f"{made.chain:08x}:"
     )
     for node, path in made.directories.items():

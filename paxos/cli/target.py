@@ -72,9 +72,9 @@ class NotRunning(RequestFailed):
 class Operator(Client):
     """A client that can also make the calls of ``RPCS`` that only the command line needs."""
 
-    async def signature(self) -> str:
-        """Returns the signature of the node's cluster, or an empty string. This call needs no permission."""
-        return self._link.cluster_identity.signature
+    async def cluster_token(self) -> str:
+        """Returns the token of the node's cluster, or an empty string. This call needs no permission."""
+        return self._link.cluster_identity.cluster_token
 
     async def ask(self, name: str, /, timeout: float = STEP_SECONDS, **arguments: object) -> Any:
         done = self._link.loop.create_future()
@@ -125,7 +125,7 @@ class Target:
     def explain_refused_login(self, error: Exception) -> None:
         """If a refused login caused this :mod:`paxos.sql` error, raises RequestFailed with advice for the command line."""
         if isinstance(error.__cause__, AccessDenied):
-            self.run(Operator.signature)  # logs in again; does not raise if the user merely lacks a permission
+            self.run(Operator.cluster_token)  # logs in again; does not raise if the user merely lacks a permission
 
     def _denied(self, error: AccessDenied) -> RequestFailed:
         local = self.address.startswith("unix:")  # of the Unix sockets, only those of the option `share` deny calls

@@ -19,7 +19,7 @@ from paxos.errors import ChangeRefused, ConfigError, NotAvailable, OutcomeUnknow
 from paxos.group.tasks.completion import nanoseconds
 from paxos.native.network._join_request import ask
 from paxos.native.network.credentials import Sources
-from paxos.native.protocol.signatures import new_signature
+from paxos.native.protocol.cluster_tokens import new_cluster_token
 from paxos.node.joining import ANSWER_SECONDS, CONNECT_SECONDS, why_closed
 
 EMPTY, BOOTSTRAPPING, BOOTSTRAPPED, LOST = range(4)
@@ -72,11 +72,11 @@ def init(
         time.sleep(POLL_SECONDS)
         return time.monotonic_ns() < deadline
 
-    return bootstrap_cluster(sorted(book), new_signature(), send, pause)
+    return bootstrap_cluster(sorted(book), new_cluster_token(), send, pause)
 
 
 def bootstrap_cluster(
-    nodes: list[int], signature: bytes, send: Callable[[int, str], bytes], pause: Callable[[], bool]
+    nodes: list[int], cluster_token: bytes, send: Callable[[int, str], bytes], pause: Callable[[], bool]
 ) -> str:
     """Does the work of :func:`init`. ``send`` raises OSError for a silent node. ``pause`` returns whether time is left."""
     consent, begun = "", False
@@ -94,7 +94,9 @@ def bootstrap_cluster(
             return answers[0].cluster_id
         if not silent and not begun:
             incarnations = reduce(operator.xor, [each.incarnation for each in answers])
-            consent = consent or f"init/{signature.hex()}/{incarnations:016x}"  # valid only for these data directories
+            consent = (
+                consent or f"init/{cluster_token.hex()}/{incarnations:016x}"
+            )  # valid only for these data directories
             with suppress(OSError):  # the next round shows the effect
                 send(nodes[0], consent)
         if not pause():

@@ -24,7 +24,7 @@ from paxos.errors import ChangeRefused, ConfigError, StorageError, WrongDirector
 from paxos.group.members.member_table import MembershipTable, member_address
 from paxos.group.tasks.messages import JoinAnswer, decode
 from paxos.logger import logger
-from paxos.native.engine.known_members import copy_in, newest, owner_of, signature_of
+from paxos.native.engine.known_members import cluster_token_of, copy_in, newest, owner_of
 from paxos.native.log._data_dir import DataDir, sync_directory
 from paxos.native.network.credentials import Credentials, Sources
 from paxos.syscalls import sync_all
@@ -41,7 +41,7 @@ DATA: Final = ("state", "set-aside", "group-[0-9]*", "quarantine", "checkpoints"
 class _Joined(msgspec.Struct):
     """The file ``joined``. It is needed because the table of members lacks the addresses of the first nodes."""
 
-    signature: str = ""
+    cluster_token: str = msgspec.field(default="", name="signature")  # existing data directories have this key
     addresses: dict[int, str] = {}
 
 
@@ -121,19 +121,21 @@ def has_joined(
         if row is not None and (row.incarnation or copy is None):
             present = {each.node for each in table.rows if each.address in ("", joined.addresses.get(each.node))}
             if joined.addresses.keys() - present:
-                _write(top, _Joined(joined.signature, {n: at for n, at in joined.addresses.items() if n in present}))
+                _write(
+                    top, _Joined(joined.cluster_token, {n: at for n, at in joined.addresses.items() if n in present})
+                )
             return True
         if (owner := owner_of(folder)) not in (None, node):  # the directory may hold the promises of a member
             raise WrongDirectory(
                 f"{top} belongs to node {owner}, not to node {node}: name this node's own data directory"
             )
         _check_port(own if bind is None else parse_address(bind))
-        signature = signature_of(folder) or joined.signature
+        cluster_token = cluster_token_of(folder) or joined.cluster_token
         contacts = [options.join, *joined.addresses.values(), *(each.address for each in table.rows if each.address)]
-        answer = _ask_all(contacts, node, member_address(address_text(*own)), signature, options, tell, sockets)
+        answer = _ask_all(contacts, node, member_address(address_text(*own)), cluster_token, options, tell, sockets)
         if answer is None or answer.version < table.version:  # an older table may be from before the removal
             return False
-        _write(top, _Joined(answer.signature, {n: at for n, at in answer.addresses.items() if n != node}))
+        _write(top, _Joined(answer.cluster_token, {n: at for n, at in answer.addresses.items() if n != node}))
         if table.rows:
             _set_aside(top)
         return True
@@ -158,7 +160,7 @@ def _check_port(address: tuple[str, int]) -> None:
 
 
 def _ask_all(
-    contacts: Iterable[str], node: int, address: str, signature: str, options: Options, tell: bool, sockets: Sockets
+    contacts: Iterable[str], node: int, address: str, cluster_token: str, options: Options, tell: bool, sockets: Sockets
 ) -> JoinAnswer | None:
     """Tries each IP address of each contact, until a member gives a final answer. A name may also resolve to non-members."""
     credentials, silent = Sources(options).read(), []
@@ -171,7 +173,7 @@ def _ask_all(
             silent.append(f"{contact}: {error}")
             continue
         for family, _, _, _, where in found:
-            question = partial(_ask, sockets, family, where, node, address, signature)
+            question = partial(_ask, sockets, family, where, node, address, cluster_token)
             try:
                 try:
                     answer = question(credentials)
@@ -203,7 +205,7 @@ def _ask_all(
             "node %d cannot join yet, and keeps trying: %s. If no member is left, use `paxos backup restore`%s",
             node,
             "; ".join(silent),
-            "" if signature else ". For a new cluster, start the nodes without join=, and run `paxos init`",
+            "" if cluster_token else ". For a new cluster, start the nodes without join=, and run `paxos init`",
         )
     return None
 
@@ -221,7 +223,7 @@ def _ask(
     where: tuple[object, ...],
     node: int,
     address: str,
-    signature: str,
+    cluster_token: str,
     credentials: Credentials | None,
 ) -> JoinAnswer:
     """Asks one member. Raises OSError or EOFError if a later attempt may succeed."""
@@ -249,7 +251,7 @@ def _ask(
         sock.settimeout(CONNECT_SECONDS)
         sock.connect(where)
         asked = address_text(*sock.getpeername()[:2])
-        answer = ask(sock, credentials, node, address, bytes.fromhex(signature), ANSWER_SECONDS, take)
+        answer = ask(sock, credentials, node, address, bytes.fromhex(cluster_token), ANSWER_SECONDS, take)
     # A member that has bootstrapped its cluster alone may know itself only as 0.0.0.0.
     lost = {n: asked for n, at in answer.addresses.items() if reachable_from(parse_address(at)[0]) == "nowhere"}
     return msgspec.structs.replace(answer, addresses=answer.addresses | lost)

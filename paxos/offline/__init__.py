@@ -11,7 +11,7 @@ and show the state and the history of a group."""
 # doctor, authority                     check a machine, and make certificates
 
 from paxos.group.backups.backup_file import new_file, save_backup
-from paxos.native.protocol.signatures import id_of
+from paxos.native.protocol.cluster_tokens import id_of
 from paxos.offline.backups.restore import restore, verify_backup
 from paxos.offline.history import HistoryEntry
 from paxos.offline.recovery.new_cluster import NewCluster, make_cluster

@@ -25,15 +25,15 @@ def count_data(node: StoppedNode, *, also_used: bool) -> list[UnusedData]:
             source = StoredGroup(node, name, first=first, alone=True) if name else first
             with replayed(source, source.without_code(), 0, None, Rehearsal(name)) as copy:
                 list(count_group(copy.stored_states(), used, groups.setdefault(source.id, {})))
-        found += summed(first.signature, kind, known, used, groups)
+        found += summed(first.cluster_token, kind, known, used, groups)
     return found
 
 
 def order_drops(node: StoppedNode, tickets: Sequence[bytes]) -> None:
     """Adds drops to the node's file. The directory must have been locked since the count."""
     first, files = StoredGroup(node, alone=True), node.folder.files()
-    ordered = read_classes(files, first.signature, DROPS_FILE)
+    ordered = read_classes(files, first.cluster_token, DROPS_FILE)
     for kind, of_kind in by_kind(tickets).items():
         drops = [each.drop(first.classes[kind]) for each in of_kind]
         ordered[kind] = KindClasses(drops=(*ordered.get(kind, NO_CLASSES).drops, *drops))
-    write_classes(files, first.signature, ordered, DROPS_FILE)
+    write_classes(files, first.cluster_token, ordered, DROPS_FILE)

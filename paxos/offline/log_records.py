@@ -231,7 +231,7 @@ class Record:
 
 
 def bootstrap_fields(body: bytes) -> dict[str, Any]:
-    """Returns the signature, alpha and members in a bootstrap record. If the node joined the cluster later, these are
+    """Returns the cluster token, alpha and members in a bootstrap record. If the node joined the cluster later, these are
     the members that the cluster had at that time."""
     high, low, alpha, count = _BOOTSTRAP.unpack_from(body)
     if count == 0:
@@ -241,7 +241,7 @@ def bootstrap_fields(body: bytes) -> dict[str, Any]:
         for index in range(count):
             node, role, inc_high, inc_low = _MEMBER.unpack_from(body, _BOOTSTRAP.size + index * _MEMBER.size)
             members.append({"node": node, "role": role_text(role), "incarnation": incarnation_text(inc_high, inc_low)})
-    return {"signature": incarnation_text(high, low), "alpha": alpha, "members": members}
+    return {"cluster_token": incarnation_text(high, low), "alpha": alpha, "members": members}
 
 
 def role_text(role: int) -> str:
@@ -290,9 +290,9 @@ def ballot_bytes(round_: int, node: int = 0) -> bytes:
     return _BALLOT.pack(round_, 0, 0, node, 0)
 
 
-def bootstrap_bytes(signature: bytes, alpha: int, members: Mapping[int, tuple[int, int]]) -> bytes:
+def bootstrap_bytes(cluster_token: bytes, alpha: int, members: Mapping[int, tuple[int, int]]) -> bytes:
     """Encodes the body of a BOOTSTRAP record. ``members`` maps the id of each node to its incarnation."""
-    high, low = int.from_bytes(signature[:8], "big"), int.from_bytes(signature[8:], "big")
+    high, low = int.from_bytes(cluster_token[:8], "big"), int.from_bytes(cluster_token[8:], "big")
     rows = (_MEMBER.pack(node, 0, *incarnation) for node, incarnation in sorted(members.items()))
     return _BOOTSTRAP.pack(high, low, alpha, len(members)) + b"".join(rows)
 

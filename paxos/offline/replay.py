@@ -347,9 +347,9 @@ class StoredGroup(GroupSource):
         if not system.bootstrapped or system.chosen < start or files is None or node.has_freed(self.id):
             raise UnknownGroup(f"{node.path} does not hold {group_title(name)}. Use the directory of a node that does")
         self.store, self.skips = CheckpointStore(files), SkipList(files)
-        self.signature = system.signature or ""
+        self.cluster_token = system.cluster_token or ""
         self.tail = node.shutdown_checksums.get(self.id)
-        self.checkpoints = usable_checkpoints(self.store, self.skips, system.signature, start)
+        self.checkpoints = usable_checkpoints(self.store, self.skips, system.cluster_token, start)
         self._log = ChosenLog(node.path, system.node, system.incarnation, self.id, files, system.chosen, system.chain)
         self.first, self.end = self._log.oldest(system.first_instance), system.chosen
         self._accepted: dict[int, Runs] = {}
@@ -364,7 +364,7 @@ class StoredGroup(GroupSource):
                 cluster.apply_cluster_records(instance, runs)
             self._rows: dict[str, GroupRow] = rows_by_name(cluster)
             self.classes, ids = classes_of(cluster, system.members), set(node.groups())
-            self.ordered = read_classes(files, self.signature, DROPS_FILE)
+            self.ordered = read_classes(files, self.cluster_token, DROPS_FILE)
             self.kinds = {name: row.kind for name, row in self._rows.items()}
             kept = {id_ for id_ in ids if not node.has_freed(id_)}
             self.held = {name for name, row in self._rows.items() if row.id in kept and row.is_on(system.node)}

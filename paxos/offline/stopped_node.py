@@ -75,7 +75,7 @@ class System:
     incarnation: str
     restart_count: int
     bootstrapped: bool = False
-    signature: str | None = None
+    cluster_token: str | None = None
     alpha: int | None = None
     first_members: list[dict[str, Any]] = field(default_factory=list)
     """The members that the cluster had when it was bootstrapped or, if this node joined later, when this node joined."""
@@ -374,7 +374,7 @@ class StoppedNode:
             system.contradiction = bootstrap
             return system
         fields = bootstrap_fields(bootstrap.body)
-        system.signature, system.alpha = fields["signature"], fields["alpha"]
+        system.cluster_token, system.alpha = fields["cluster_token"], fields["alpha"]
         system.first_members = fields["members"]
         if bootstrapped is None or bootstrapped.body:
             system.contradiction = bootstrapped

@@ -283,7 +283,7 @@ class _CheckpointsCheck:
         self._check_unapplied(files)
         store = CheckpointStore(files)
         there = store.list()
-        self._check_signatures(there)
+        self._check_cluster_tokens(there)
         total, done = sum(manifest.stored for manifest in there), 0
         for instance, text in store.damaged:
             self._note_damage(instance, text)
@@ -349,14 +349,14 @@ class _CheckpointsCheck:
             return False
         return True
 
-    def _check_signatures(self, there: list[Manifest]) -> None:
+    def _check_cluster_tokens(self, there: list[Manifest]) -> None:
         log = self.node
-        signature = log.system().signature if self.report.node is not None else None
+        cluster_token = log.system().cluster_token if self.report.node is not None else None
         for manifest in there:
-            if signature is not None and manifest.signature.hex() != signature:
+            if cluster_token is not None and manifest.cluster_token.hex() != cluster_token:
                 self.report.find(
                     f"{self.prefix}{file_name(manifest.instance, MANIFEST)}", 40, "damage",
-                    f"the checkpoint is of cluster {manifest.signature.hex()}, but the log is of cluster {signature}",
+                    f"the checkpoint is of cluster {manifest.cluster_token.hex()}, but the log is of cluster {cluster_token}",
                     f"{self.refuses}.", "Move this checkpoint to the directory that it belongs to.",
                 )  # fmt: skip
 

@@ -44,8 +44,8 @@ cdef struct Ledger:                 # what the checker knows about one node and 
     uint64_t own_lo
     uint32_t restart_count          # number of the newest run
     uint64_t durable                # position up to which the log is durable, in the form sent to other nodes
-    uint64_t sig_hi                 # signature in the bootstrap record; 0: the log has no such record
-    uint64_t sig_lo
+    uint64_t token_hi               # cluster token in the bootstrap record; 0: the log has no such record
+    uint64_t token_lo
 
 cdef struct Named:                  # the Accept frame with the highest ballot for one instance
     Ballot ballot
@@ -73,8 +73,8 @@ cdef struct SafetyChecker:
     uint32_t nodes
     uint32_t first                  # mask of the first members, as a durable bootstrap record names them
     uint32_t recorded               # mask of the nodes that have, or once had, a durable bootstrap record
-    uint64_t sig_hi                 # signature in these records
-    uint64_t sig_lo
+    uint64_t token_hi               # cluster token in these records
+    uint64_t token_lo
     uint32_t changes                # version of the membership: the number of chosen changes that took effect
     uint32_t alpha                  # the alpha in the group's first log record
     bint leases                     # true once the group has chosen a non-zero lease length; in group 0: once any group has

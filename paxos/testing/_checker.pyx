@@ -151,7 +151,7 @@ cdef void nodes_identified(SafetyChecker *c, uint32_t index, const RecordIdentit
     l.own_hi = identity.inc_hi
     l.own_lo = identity.inc_lo
     l.restart_count = identity.restart_count
-    l.durable = l.sig_hi = l.sig_lo = 0
+    l.durable = l.token_hi = l.token_lo = 0
     if not nodes_bootstrapped(c):
         c.recorded &= ~bit(index)   # the others wait for this node, and may bootstrap another cluster with it
 
@@ -163,13 +163,13 @@ cdef void nodes_bootstrap(SafetyChecker *c, uint32_t index, const BootstrapHead 
     cdef uint32_t i
     cdef bint begins = c.recorded == 0      # also true if all nodes have lost an earlier bootstrap record
     if begins:
-        c.sig_hi = bootstrap.sig_hi
-        c.sig_lo = bootstrap.sig_lo
+        c.token_hi = bootstrap.token_hi
+        c.token_lo = bootstrap.token_lo
         c.first = 0
-    elif bootstrap.sig_hi != c.sig_hi or bootstrap.sig_lo != c.sig_lo:
+    elif bootstrap.token_hi != c.token_hi or bootstrap.token_lo != c.token_lo:
         checker_found(c, "a second cluster was bootstrapped (rule 9)", index, 0)
-    l.sig_hi = bootstrap.sig_hi
-    l.sig_lo = bootstrap.sig_lo
+    l.token_hi = bootstrap.token_hi
+    l.token_lo = bootstrap.token_lo
     c.recorded |= bit(index)
     for i in range(bootstrap.count):
         memcpy(&member, members + i * sizeof(member), sizeof(member))
@@ -219,7 +219,7 @@ cdef void members_told(SafetyChecker *c, uint32_t index, const uint8_t *table, s
 cdef void nodes_introduced(SafetyChecker *c, uint32_t index, const Frame *f, const uint8_t *body) noexcept nogil:
     """Checks what a frame says about its sender and its cluster."""
     cdef const Ledger *l = &c.ledgers[index]
-    cdef uint64_t sig_lo = f.signature
+    cdef uint64_t token_lo = f.cluster_token
     cdef bint calls_bootstrapped = f.type >= FRAME_PREVOTE or f.type == FRAME_BOOTSTRAPPED
     cdef Hello hello
     if f.inc_hi != l.own_hi or f.inc_lo != l.own_lo:
@@ -228,7 +228,7 @@ cdef void nodes_introduced(SafetyChecker *c, uint32_t index, const Frame *f, con
         checker_found(c, "a position in a log was told before it was durable (rule 31)", index, 0)
     if f.type == FRAME_HELLO:
         memcpy(&hello, body, sizeof(hello))
-        sig_lo = hello.sig_lo
+        token_lo = hello.token_lo
         calls_bootstrapped = hello.state == STATE_BOOTSTRAPPED
         starts_told(c, index, <const uint8_t *>&hello.own, 1)
         starts_told(c, index, <const uint8_t *>&hello.known, 1)
@@ -237,8 +237,8 @@ cdef void nodes_introduced(SafetyChecker *c, uint32_t index, const Frame *f, con
     elif f.type == FRAME_WELCOME or f.type == FRAME_MEMBERS:
         calls_bootstrapped = True
         members_told(c, index, body + sizeof(BootstrapHead), f.length - sizeof(Frame) - sizeof(BootstrapHead))
-    if sig_lo != l.sig_lo:
-        checker_found(c, "a node with a bootstrap record called itself empty (rule 9)" if sig_lo == 0
+    if token_lo != l.token_lo:
+        checker_found(c, "a node with a bootstrap record called itself empty (rule 9)" if token_lo == 0
                     else "a cluster was named before its bootstrap record was durable (rule 9)", index, 0)
     if calls_bootstrapped and not nodes_bootstrapped(c):
         checker_found(c, "a cluster was called bootstrapped before all members held its bootstrap record (rule 9)", index, 0)

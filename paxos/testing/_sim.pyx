@@ -307,15 +307,15 @@ cdef class World:
         return n.host.store.writer.durable, [
             (n.disk.files[i].name.decode(), (<const char *>n.disk.files[i].data)[:n.disk.files[i].size])
             for i in range(n.disk.file_count) if n.disk.files[i].linked], (
-                l.own_hi, l.own_lo, l.sig_hi, l.sig_lo)
+                l.own_hi, l.own_lo, l.token_hi, l.token_lo)
 
     def restore(self, index, snapshot):
         cdef Ledger *l = &self.w.checker.ledgers[index]
         self.wipe(index)
-        if not self.node(index).copy and (l.own_hi, l.own_lo, l.sig_hi, l.sig_lo) != snapshot[2]:
+        if not self.node(index).copy and (l.own_hi, l.own_lo, l.token_hi, l.token_lo) != snapshot[2]:
             # The snapshot is from an earlier incarnation of this node, or from before the node joined the cluster. Other nodes
             # may have seen higher restart counts and log positions than this disk holds, so the checker must ignore both.
-            l.own_hi, l.own_lo, l.sig_hi, l.sig_lo = snapshot[2]
+            l.own_hi, l.own_lo, l.token_hi, l.token_lo = snapshot[2]
             l.restart_count, l.durable = UINT32_MAX, UINT64_MAX
         for name, data in snapshot[1]:
             simdisk_put(&self.node(index).disk, name.encode(), data, len(data))

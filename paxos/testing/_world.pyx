@@ -835,7 +835,7 @@ cdef int world_stand(SimNode *n, uint32_t group) noexcept nogil:
         frame.type = FRAME_PREVOTE_REPLY
         frame.sender = r.members.members[i].node
         frame.group = group
-        frame.signature = r.signature
+        frame.cluster_token = r.cluster_token
         frame.inc_hi = r.members.members[i].inc_hi
         frame.inc_lo = r.members.members[i].inc_lo
         reply = <PrevoteReply *>(e.data + sizeof(Frame))

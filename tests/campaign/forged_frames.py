@@ -88,7 +88,7 @@ FORGED: Final[list[Forged]] = [
     (LEARN, bytes(24), False, {"length": 96}),
     (99, bytes(24), False, {}),
     # Frames of another cluster, of an unknown group, or of a node that does not exist.
-    (LEARN, bytes(24), False, {"signature": 1}),
+    (LEARN, bytes(24), False, {"cluster_token": 1}),
     (LEARN, bytes(24), False, {"sender": 999}),
     (LEARN, bytes(24), False, {"inc": 1}),
     (LEARN, bytes(24), False, {"group": 5}),

@@ -2,7 +2,7 @@
 A run with an archive may also make a new cluster from a random moment of it.
 
 The restore is the real one, in a temporary directory. Its files then go to the disks of a second simulated cluster. The
-signature and the epochs of that cluster do not follow from the seed. The safety checker is off there, because it does
+token and the epochs of that cluster do not follow from the seed. The safety checker is off there, because it does
 not know the history. All checkers of the service work.
 """
 

@@ -297,7 +297,7 @@ def _from_node_2(frame: bytes, kind: int = 0) -> bytes:
 def _hello() -> bytes:
     high, low = struct.unpack("<QQ", b"".join(SECRETS[:2]))
     return _from_node_2(
-        f.frame(f.HELLO, 2, sig_hi=high, sig_lo=low, to=1, restart_count=1, state=2, oldest=11, newest=11)
+        f.frame(f.HELLO, 2, token_hi=high, token_lo=low, to=1, restart_count=1, state=2, oldest=11, newest=11)
     )
 
 

@@ -23,7 +23,7 @@ from ports import free_port
 
 #: Separates the words of a command. ``CUT`` separates commands and frames.
 SPACE = b"\xfe "
-#: In a frame, these stand for the halves of the cluster's signature and of the incarnation of node 2.
+#: In a frame, these stand for the halves of the cluster token and of the incarnation of node 2.
 SECRETS = b"SIG-HIGH", b"SIG--LOW", b"INC-HIGH", b"INC--LOW"
 DEADLINE_SECONDS = 120.0
 #: After so many inputs or bytes, a new node begins. Otherwise a short input could ask for a large state.
@@ -198,7 +198,7 @@ class Peers(Port):
             await other.execute(Box.put(1), timeout=DEADLINE_SECONDS)
             status = other._runtime.first.engine.status()
         await self.node.admin.checkpoint()
-        self._secrets = struct.unpack(">4Q", bytes.fromhex(status.signature + status.incarnation))
+        self._secrets = struct.unpack(">4Q", bytes.fromhex(status.cluster_token + status.incarnation))
 
     async def attack(self, data: bytes) -> bytes:
         is_member = SECRETS[1] in data

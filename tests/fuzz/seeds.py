@@ -17,11 +17,11 @@ BALLOT = f.ballot(1, 2)
 def frames() -> list[bytes]:
     made = [f.frame(kind, 2) for kind in f.LAYOUTS]
     made += [
-        f.frame(kind, 2, sig_lo=1, alpha=64, count=3, data=FIRST)
+        f.frame(kind, 2, token_lo=1, alpha=64, count=3, data=FIRST)
         for kind in (f.BOOTSTRAP, f.BOOTSTRAP_OK, f.BOOTSTRAPPED)
     ]
-    made += [f.frame(kind, 2, sig_lo=1, alpha=64, data=f.membership(ROWS, 1)) for kind in (f.WELCOME, f.MEMBERS)]
-    made.append(f.frame(f.MEMBERS, 2, sig_lo=1, data=f.membership([f.row(node) for node in range(1, 32)], 1)))
+    made += [f.frame(kind, 2, token_lo=1, alpha=64, data=f.membership(ROWS, 1)) for kind in (f.WELCOME, f.MEMBERS)]
+    made.append(f.frame(f.MEMBERS, 2, token_lo=1, data=f.membership([f.row(node) for node in range(1, 32)], 1)))
     made.append(f.frame(f.FORWARD, 2, ballot=f.ballot(1, 1), restart_count=1, count=1, data=CHUNK))
     for left_ns in -(2**63), 10**9, 2**63 - 1:
         request = f.chunk(2, 1, [struct.pack("<Iq", 0, left_ns), b"call"], machine=f.REQUEST_ID)

@@ -511,7 +511,7 @@ def test_a_checkpoint_of_another_cluster_raises_an_alarm(tmp_path: Path, quiet: 
         newest = manager.retention.newest
         assert newest is not None
         c.nodes[1]._calls.group.fetcher._install(
-            msgspec.structs.replace(newest, signature=bytes(len(newest.signature)))
+            msgspec.structs.replace(newest, cluster_token=bytes(len(newest.cluster_token)))
         )
         await until(lambda: bool(heard), "the callback has been called")
         assert [(alarm.kind, alarm.instance) for alarm in heard] == [("other-cluster", newest.instance)]

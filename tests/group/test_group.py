@@ -606,7 +606,7 @@ def test_an_unknown_chain_checksum_stays_unknown_until_the_next_instance() -> No
 
     class Bootstrapped(Script):
         def recovered(self) -> Recovered:
-            return Recovered(bootstrapped=True, signature="", first_instance=0, chosen=3)
+            return Recovered(bootstrapped=True, cluster_token="", first_instance=0, chosen=3)
 
     def started(known: int) -> tuple[GroupRuntime, Bootstrapped]:
         script = Bootstrapped()

@@ -22,12 +22,17 @@ MEMBERS = membership_bytes(1, {1: (1, 1)}, settled=0)
 
 def bodies(
     data: bytes = b"the state", *, machine: int = 0, path: str = "", instance: int = 5, members: bytes = MEMBERS,
-    signature: bytes = bytes(16),
+    cluster_token: bytes = bytes(16),
 ) -> list[bytes]:  # fmt: skip
     """The records of a backup with one group: head, group, manifest, piece, end."""
     entry = ManifestEntry(machine, path, len(data), len(data), UNCOMPRESSED, checksum(data), (checksum(data),))
-    heads = BackupHead(signature.hex(), 1, 0.0, 0), GroupHead(0, "", "saved")
-    return [*map(msgspec.json.encode, heads), Manifest(instance, 7, signature, members, (entry,)).encode(), data, END]
+    heads = BackupHead(cluster_token.hex(), 1, 0.0, 0), GroupHead(0, "", "saved")
+    return [
+        *map(msgspec.json.encode, heads),
+        Manifest(instance, 7, cluster_token, members, (entry,)).encode(),
+        data,
+        END,
+    ]
 
 
 def framed(records: list[bytes]) -> bytes:

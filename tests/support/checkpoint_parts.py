@@ -12,7 +12,7 @@ from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.native.log._python_files import Files
 
-SIGNATURE = bytes(range(16))
+CLUSTER_TOKEN = bytes(range(16))
 MEMBERSHIP = b"members"
 MIB = 1 << 20
 
@@ -36,7 +36,7 @@ LARGE: Content = {(1, ""): noise(3, MIB + 5000), (7, "table"): words(200), (7, "
 
 def write(store: CheckpointStore, instance: int, content: Content) -> Manifest:
     """Makes a checkpoint."""
-    with store.begin(instance, 77, SIGNATURE, MEMBERSHIP) as writer:
+    with store.begin(instance, 77, CLUSTER_TOKEN, MEMBERSHIP) as writer:
         for (machine, path), data in content.items():
             with writer.stream(machine, path) as stream:
                 stream.write(data)
@@ -55,7 +55,7 @@ def read(store: CheckpointStore, manifest: Manifest) -> Content:
 def check(store: CheckpointStore, manifest: Manifest, content: Content) -> None:
     """Checks that the checkpoint is undamaged and holds these contents."""
     store.verify(manifest)
-    assert (manifest.chain, manifest.signature, manifest.membership) == (77, SIGNATURE, MEMBERSHIP)
+    assert (manifest.chain, manifest.cluster_token, manifest.membership) == (77, CLUSTER_TOKEN, MEMBERSHIP)
     assert read(store, manifest) == content
 
 

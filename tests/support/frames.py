@@ -50,13 +50,13 @@ START = [("inc_hi", "Q"), ("inc_lo", "Q"), ("number", "Q"), ("began", "Q"), ("po
 # them are kept as they are.
 LAYOUTS: dict[int, list[tuple[str, str]]] = {
     HELLO: [
-        ("sig_hi", "Q"), ("sig_lo", "Q"), ("to", "I"), ("restart_count", "I"), ("state", "I"), ("config", "I"),
+        ("token_hi", "Q"), ("token_lo", "Q"), ("to", "I"), ("restart_count", "I"), ("state", "I"), ("config", "I"),
         ("oldest", "I"), ("newest", "I"), *((f"own_{name}", code) for name, code in START),
         *((f"known_{name}", code) for name, code in START), ("address", "A"),
     ],
     STARTS: START,
     REFUSE: [("reason", "I"), ("size", "I")],
-    BOOTSTRAP: [("sig_hi", "Q"), ("sig_lo", "Q"), ("alpha", "I"), ("count", "I")],
+    BOOTSTRAP: [("token_hi", "Q"), ("token_lo", "Q"), ("alpha", "I"), ("count", "I")],
     PROBE: [("sent_at", "q"), ("since", "q"), ("oldest_data", "q"), ("oldest_bulk", "q"), ("bytes_before", "Q"),
             ("in_flight", "I"), ("busy", "I"), ("arrived_at", "q"), ("log_write", "q")],
     PIECE: [("transfer", "I"), ("lane", "I"), ("total", "I"), ("offset", "I")],
@@ -271,14 +271,16 @@ def frame(
     chain: int = 0,
     data: bytes = b"",
     group: int = 0,
-    signature: int = 1,
+    cluster_token: int = 1,
     inc: tuple[int, int] | None = None,
     **fields: object,
 ) -> bytes:
     """A valid frame. Fields that are not given are zero. ``data`` determines the value head: one value, or a no-op."""
     body = pack(LAYOUTS[kind], dict(fields), data)
     inc_hi, inc_lo = incarnation(sender) if inc is None else inc
-    rest = struct.pack("<BBHIIQQQQII", 11, kind, 0, group, sender, signature, inc_hi, inc_lo, chosen, chain, 0) + body
+    rest = (
+        struct.pack("<BBHIIQQQQII", 11, kind, 0, group, sender, cluster_token, inc_hi, inc_lo, chosen, chain, 0) + body
+    )
     return struct.pack("<III", 0x31465850, 12 + len(rest), crc(rest)) + rest
 
 

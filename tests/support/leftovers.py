@@ -25,7 +25,7 @@ from paxos.native.protocol._codec import checksum
 from paxos.offline import Recovery, RecoveryReport
 
 SEGMENT_BYTES = 1 << 16
-SIGNATURE = (0x1122334455667788, 0x99AABBCCDDEEFF00)
+CLUSTER_TOKEN = (0x1122334455667788, 0x99AABBCCDDEEFF00)
 ALPHA = 64
 BOOTSTRAP, BOOTSTRAPPED, PROMISE, ACCEPT, LEARN, WATERMARK, BASE = 3, 4, 5, 6, 7, 8, 9
 NOOP = (0, 0, b"")
@@ -85,22 +85,22 @@ class OldLog:
         self.watermark = 0
         self.chain = 0
         self.incarnations: dict[int, tuple[int, int]] = {}
-        self.signature = SIGNATURE
+        self.cluster_token = CLUSTER_TOKEN
 
-    def bootstrap(self, logs: list[OldLog], signature: tuple[int, int] = SIGNATURE) -> None:
-        self.signature = signature
+    def bootstrap(self, logs: list[OldLog], cluster_token: tuple[int, int] = CLUSTER_TOKEN) -> None:
+        self.cluster_token = cluster_token
         self.incarnations = {log.node: log.incarnation for log in logs}
-        body = struct.pack("<QQII", *signature, ALPHA, len(logs))
+        body = struct.pack("<QQII", *cluster_token, ALPHA, len(logs))
         for node, incarnation in sorted(self.incarnations.items()):
             body += struct.pack("<IIQQ", node, 0, *incarnation)
         self.store.append(BOOTSTRAP, 0, 0, body)
         self.store.append(BOOTSTRAPPED, 0, 0, b"")
 
-    def welcome(self, logs: list[OldLog], told: bytes, signature: tuple[int, int] = SIGNATURE) -> None:
+    def welcome(self, logs: list[OldLog], told: bytes, cluster_token: tuple[int, int] = CLUSTER_TOKEN) -> None:
         """The node joined later than ``logs``, and received this membership."""
-        self.signature = signature
+        self.cluster_token = cluster_token
         self.incarnations = {log.node: log.incarnation for log in logs}
-        self.store.append(BOOTSTRAP, 0, 0, struct.pack("<QQII", *signature, ALPHA, 0) + told)
+        self.store.append(BOOTSTRAP, 0, 0, struct.pack("<QQII", *cluster_token, ALPHA, 0) + told)
         self.store.append(BOOTSTRAPPED, 0, 0, b"")
 
     def _ballot(self, ballot: Ballot) -> bytes:
@@ -150,9 +150,9 @@ class OldLog:
 
     def checkpoint(self, instance: int, state: bytes = b"state", told: bytes | None = None) -> Manifest:
         store = CheckpointStore(self.store.files())
-        signature = b"".join(part.to_bytes(8, "big") for part in self.signature)
+        cluster_token = b"".join(part.to_bytes(8, "big") for part in self.cluster_token)
         chain = chain_behind(self.values, instance)
-        with store.begin(instance, chain, signature, self._membership() if told is None else told) as writer:
+        with store.begin(instance, chain, cluster_token, self._membership() if told is None else told) as writer:
             with writer.stream(0) as stream:
                 stream.write(state)
             add_system_state(writer)

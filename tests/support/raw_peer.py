@@ -21,10 +21,10 @@ def frame(
     version: int = 11,
     length: int | None = None,
     group: int = 0,
-    signature: int = 0,
+    cluster_token: int = 0,
     incarnation: tuple[int, int] = (0, 0),
 ) -> bytes:
-    rest = struct.pack("<BBHIIQQQQII", version, kind, 0, group, sender, signature, *incarnation, 0, 0, 0) + body
+    rest = struct.pack("<BBHIIQQQQII", version, kind, 0, group, sender, cluster_token, *incarnation, 0, 0, 0) + body
     return struct.pack("<III", 0x31465850, 12 + len(rest) if length is None else length, checksum(rest)) + rest
 
 
@@ -33,8 +33,8 @@ def incarnation(c: Engines, node: int) -> tuple[int, int]:
     return int(text[:16], 16), int(text[16:], 16)
 
 
-def signature(c: Engines) -> int:
-    return int(c.running[1].group(0).status().signature, 16)
+def cluster_token(c: Engines) -> int:
+    return int(c.running[1].group(0).status().cluster_token, 16)
 
 
 def hello(
@@ -42,7 +42,7 @@ def hello(
     *,
     sender: int = 2,
     to: int = 1,
-    sig: int | None = None,
+    token: int | None = None,
     state: int = 2,
     inc: tuple[int, int] | None = None,
     config: int = 0,
@@ -58,7 +58,7 @@ def hello(
     - ``address``: where the peer says that it can be reached.
     - ``more``: the bytes of fields that a later release has added.
     """
-    whole = signature(c) if sig is None else sig
+    whole = cluster_token(c) if token is None else token
     body = struct.pack("<QQIIIIII", whole >> 64, whole & (2**64 - 1), to, 1, state, config, *versions)
     body += bytes(96) + address.ljust(256, b"\0") + more
     return frame(
@@ -66,7 +66,7 @@ def hello(
         body,
         sender=sender,
         version=named,
-        signature=whole & (2**64 - 1),
+        cluster_token=whole & (2**64 - 1),
         incarnation=inc or incarnation(c, sender),
     )
 
@@ -74,14 +74,14 @@ def hello(
 def answering(
     *,
     to: int = 1,
-    sig: int = 0,
+    token: int = 0,
     state: int = 0,
     versions: tuple[int, int] = (11, 11),
     more: bytes = b"",
     version: int = 11,
 ) -> bytes:
     """Returns the HELLO with which node 2 answers node ``to``. Without options, node 2 is empty."""
-    body = struct.pack("<QQIIIIII", sig >> 64, sig & (2**64 - 1), to, 1, state, 0, *versions) + bytes(352) + more
+    body = struct.pack("<QQIIIIII", token >> 64, token & (2**64 - 1), to, 1, state, 0, *versions) + bytes(352) + more
     return frame(HELLO, body, version=version)
 
 

@@ -69,7 +69,7 @@ class Script(StubEngine):
         return []
 
     def recovered(self) -> Recovered:
-        return Recovered(bootstrapped=False, signature="", first_instance=0, chosen=0)
+        return Recovered(bootstrapped=False, cluster_token="", first_instance=0, chosen=0)
 
     def knows_cluster(self) -> bool:
         return False

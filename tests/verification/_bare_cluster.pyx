@@ -45,7 +45,7 @@ from verification._rare_states cimport rare_effect, rare_frame, rare_recent, rar
 
 cdef enum:
     MOST_NODES = 9                  # a move names each node by one digit
-    SIGNATURE = 1
+    CLUSTER_TOKEN = 1
     MS = 1000000
     DRIFT_DIVISOR = 150             # a clock is fast or slow by this part, which is just within the bound of rule 21
     MOST_FRAMES = 400               # a talk ends after this many frames, even if the nodes are not quiet
@@ -352,7 +352,7 @@ cdef class BareCluster:
     cdef _identify(self, Node n, bint bootstraps):
         """Shows the checker the records with which an engine begins a log: the incarnation, and the bootstrap."""
         cdef RecordIdentity identity = RecordIdentity(n.incarnation(), n.incarnation(), n.id, 0)
-        cdef BootstrapHead fixed = BootstrapHead(0, SIGNATURE, self.first.alpha, self.first.count if bootstraps else 0)
+        cdef BootstrapHead fixed = BootstrapHead(0, CLUSTER_TOKEN, self.first.alpha, self.first.count if bootstraps else 0)
         cdef bytes bootstrap = (<char *>&fixed)[:sizeof(BootstrapHead)] + (<char *>self.first.members)[:fixed.count * sizeof(Member)]
         cdef Record head
         memset(&head, 0, sizeof(Record))
@@ -369,7 +369,7 @@ cdef class BareCluster:
         n.starts += 1
         n.slow, n.lease_until, n.unsynced, n.held, n.floors, n.receipts = False, 0, [], [], [], []
         self.options.node = n.id
-        n.core = replica_new(&self.options, &self.first, SIGNATURE, n.incarnation(), n.incarnation(), n.starts, n.id)
+        n.core = replica_new(&self.options, &self.first, CLUSTER_TOKEN, n.incarnation(), n.incarnation(), n.starts, n.id)
         n.core.links = self.links
         if base is not None:
             result = replica_restore_base(n.core, base.head.instance, <const uint8_t *><const char *>base.body, base.head.size)

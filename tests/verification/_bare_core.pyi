@@ -33,7 +33,7 @@ class Core:
         members: Iterable[tuple[int, int, int]] | Iterable[tuple[int, int, int, int]] | bytes,
         *,
         group: int = 0,
-        signature: int = 1,
+        cluster_token: int = 1,
         restart_count: int = 1,
         seed: int = 1,
         window: int = 8,

@@ -144,7 +144,7 @@ cdef class Core:
     cdef Replica *replica
     cdef LinkState links[32]
 
-    def __cinit__(self, uint32_t node, members, *, uint32_t group=0, uint64_t signature=1, uint32_t restart_count=1,
+    def __cinit__(self, uint32_t node, members, *, uint32_t group=0, uint64_t cluster_token=1, uint32_t restart_count=1,
                   uint64_t seed=1, uint32_t window=8, uint32_t batch_bytes=1 << 20, uint32_t batch_values=4096,
                   int64_t heartbeat=50_000_000, int64_t election_min=300_000_000, int64_t election_max=600_000_000,
                   int64_t resend=100_000_000, uint64_t queue_bytes=1 << 27, uint32_t priority=1, incarnation=None,
@@ -176,7 +176,7 @@ cdef class Core:
             options.follow[options.follow_count] = node_id
             options.follow_count += 1
         hi, lo = (m.members[found].inc_hi, m.members[found].inc_lo) if incarnation is None else incarnation
-        self.replica = replica_new(&options, &m, signature, hi, lo, restart_count, seed)
+        self.replica = replica_new(&options, &m, cluster_token, hi, lo, restart_count, seed)
         self.replica.links = self.links
         self.replica.notice_wait = notice_wait
         self.replica.pending_first = self.replica.pending_end = self.replica.pending_scan = seq
@@ -482,13 +482,13 @@ cdef class BootstrapCore:
         return self._take()
 
     def state(self):
-        """Returns ``(state, signature, members, met)``. ``state`` is 0 (empty), 1 (bootstrapping) or 2 (bootstrapped). Each
+        """Returns ``(state, cluster_token, members, met)``. ``state`` is 0 (empty), 1 (bootstrapping) or 2 (bootstrapped). Each
         member is ``(node, incarnation)``. ``met`` has a bit for each member that has told this empty node about its
         cluster."""
         members = tuple(
             (self.f.members.members[i].node, (self.f.members.members[i].inc_hi, self.f.members.members[i].inc_lo))
             for i in range(self.f.members.count))
-        return self.f.state, (self.f.sig_hi, self.f.sig_lo), members, self.f.met_bootstrapped
+        return self.f.state, (self.f.token_hi, self.f.token_lo), members, self.f.met_bootstrapped
 
 
 cdef class KnownStarts:

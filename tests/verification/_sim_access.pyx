@@ -64,7 +64,7 @@ def forge(World world not None, index, source, uint8_t type, bytes body, bint ow
     frame.flags = header.get("flags", 0)
     frame.group = header.get("group", 0)
     frame.sender = header.get("sender", r.members.members[row].node)
-    frame.signature = header.get("signature", r.signature)
+    frame.cluster_token = header.get("cluster_token", r.cluster_token)
     frame.inc_hi = header.get("inc", r.members.members[row].inc_hi)
     frame.inc_lo = r.members.members[row].inc_lo
     if own:

@@ -61,7 +61,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "line-to-another-cluster",
         "39: the direct connection leads to another cluster than the link",
         "remote/client/direct.py:connect",
-        "node.signature != self.wire.cluster or ",
+        "node.cluster_token != self.wire.cluster or ",
         "",
         hunt="test remote/client/test_direct.py::test_a_line_leads_only_to_the_node_of_the_link",
     ),

@@ -69,7 +69,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "cursor-ignores-the-cluster",
         "49: a cursor works in another cluster",
         "group/events/publisher.py:origin",
-        'node.signature() if history[0] else ""',
+        'node.cluster_token() if history[0] else ""',
         '""',
         hunt="test group/events/test_subscriptions.py::test_a_cursor_of_another_cluster_is_refused",
     ),

@@ -721,8 +721,8 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "joiner-changes-its-cluster",
         "63: a node with data joins another cluster",
         "node/joining.py:has_joined",
-        "signature_of(folder) or joined.signature",
-        "joined.signature",
+        "cluster_token_of(folder) or joined.cluster_token",
+        "joined.cluster_token",
         hunt="test node/test_joining.py::test_data_of_one_cluster_never_joins_another_one",
     ),
 )

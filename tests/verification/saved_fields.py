@@ -64,7 +64,7 @@ STRUCTS: Final = (
 LEFT_OUT: Final[dict[str, str]] = {
     "Replica.options": "it is the same in all states of a node",
     "Replica.alpha": "it is the same in all states of a node",
-    "Replica.signature": "it is the same for all nodes and scopes",
+    "Replica.cluster_token": "it is the same for all nodes and scopes",
     "Replica.restart_count": "_name in _local.pyx sets it",
     "Replica.inc_hi": "_name in _local.pyx sets it",
     "Replica.inc_lo": "_name in _local.pyx sets it",

@@ -275,8 +275,8 @@ class Fetcher:
 
     def _install(self, manifest: Manifest) -> None:
         """Restores the state machines from a fetched checkpoint, and lets the log continue after it."""
-        signature = self._engine.node.signature()
-        if manifest.signature.hex() != signature:
+        cluster_token = self._engine.node.cluster_token()
+        if manifest.cluster_token.hex() != cluster_token:
             self._alarms.sound(
                 "other-cluster", "refused a fetched checkpoint of another cluster (instance %d)",
                 manifest.instance, instance=manifest.instance,

@@ -170,15 +170,15 @@ class GroupRecovery:
 
         Call this method after the cluster was bootstrapped, or after this node has joined.
         """
-        signature = self._engine.node.signature()
+        cluster_token = self._engine.node.cluster_token()
         manifest, self._foreign = self._foreign, None
         if manifest is None:
             return
-        if manifest.signature.hex() != signature:
+        if manifest.cluster_token.hex() != cluster_token:
             self._applier.fail(
                 WrongDirectory(
                     f"the checkpoint of instance {manifest.instance} in this data directory belongs to another cluster "
-                    f"(signature {manifest.signature.hex()}) than this node (signature {signature}). Start the node "
+                    f"(token {manifest.cluster_token.hex()}) than this node (token {cluster_token}). Start the node "
                     "with its own data directory. Keep this one, because it may hold the last data of the other cluster: "
                     "`paxos recover` shows what can be read"
                 )

@@ -40,7 +40,8 @@ class _Version(msgspec.Struct):
 class BackupHead(msgspec.Struct, frozen=True):
     """The first record. ``groups`` does not count the first group."""
 
-    signature: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{32}\Z")]
+    # Existing backups have the key "signature".
+    cluster_token: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{32}\Z")] = msgspec.field(name="signature")
     node: int
     time: Annotated[float, msgspec.Meta(ge=0, le=1e11)]
     groups: Annotated[int, msgspec.Meta(ge=0, le=MAX_GROUPS)]
@@ -165,7 +166,7 @@ class BackupReader:
         for section in self.sections():
             check(section)
         head = self.head
-        return BackupInfo(head.signature, head.node, head.time, self._at, self._instances, self._missing)
+        return BackupInfo(head.cluster_token, head.node, head.time, self._at, self._instances, self._missing)
 
     def damaged(self, why: str) -> DamagedBackup:
         """Returns the error for the record that was read last."""
@@ -179,7 +180,7 @@ class BackupReader:
             manifest = Manifest.decode(body, "the manifest")
         except DamagedCheckpoint as error:
             raise self.damaged(str(error)) from error
-        if manifest.signature.hex() != self.head.signature:
+        if manifest.cluster_token.hex() != self.head.cluster_token:
             raise self.damaged("the checkpoint belongs to another cluster")
         if (wrong := manifest.inflated()) is not None:
             raise self.damaged(wrong)

@@ -224,7 +224,7 @@ class CheckpointManager:
                 return set()  # the log will continue after this checkpoint
             return {id_ for id_ in large if not restore or last[id_] >= manifest.instance - 1}
 
-        self.retention.open(log.signature if log.bootstrapped else None, unneeded if large else None)
+        self.retention.open(log.cluster_token if log.bootstrapped else None, unneeded if large else None)
         if self.retention.unverified:
             self._tasks.start(self.retention.verify_rest(self._found_damaged))
         if stored and self.newest < (lost := max([first_instance, *self.retention.damaged])):
@@ -240,7 +240,7 @@ class CheckpointManager:
 
     def restore(self, manifest: Manifest, machines: list[int]) -> None:
         """Reads a checkpoint into these state machines. Call this on their thread."""
-        with self._state.machines.restoring(machines, manifest.instance - 1, manifest.chain, manifest.signature):
+        with self._state.machines.restoring(machines, manifest.instance - 1, manifest.chain, manifest.cluster_token):
             restore_machines(self.store, manifest, self._state.by_id, machines)
         if self._state.applied >= 0:
             unfreeze()
@@ -393,7 +393,7 @@ class CheckpointManager:
             self._begun = applied + 1, self.stored_bytes()
             self._state.machines.skips.store()
             self._tell_engine(brief=not mirror)
-            cut = Cut(applied + 1, chain, bytes.fromhex(self._engine.node.signature()), membership)
+            cut = Cut(applied + 1, chain, bytes.fromhex(self._engine.node.cluster_token()), membership)
             self._maker.make(cut, made, self.retention.newest, here=not mirror)
         except BaseException as error:  # snapshot() of the state machine may raise any exception
             made(None, error)

@@ -176,13 +176,13 @@ class CheckpointStore:
     # -- writing
 
     def begin(
-        self, instance: int, chain: int, signature: bytes, membership: bytes, copy: CopyMonitor | None = None
+        self, instance: int, chain: int, cluster_token: bytes, membership: bytes, copy: CopyMonitor | None = None
     ) -> CheckpointWriter:
         """Begins a new checkpoint, which ``copy`` tracks. An unfinished checkpoint of the same instance is removed first.
 
         Raises StorageError if the checkpoint of this instance already exists.
         """
-        head = Manifest(instance, chain, signature, membership, ())
+        head = Manifest(instance, chain, cluster_token, membership, ())
         head.encode()  # checks the arguments early
         self._claim(instance)
         try:

@@ -74,13 +74,15 @@ class ChosenLog(Struct, frozen=True):
 
 
 def usable_checkpoints(
-    store: CheckpointStore, skips: SkipList, signature: str | None, start: int = 0
+    store: CheckpointStore, skips: SkipList, cluster_token: str | None, start: int = 0
 ) -> list[Manifest]:
     """Returns the checkpoints of this cluster from which a replay can begin, newest first (rules 34 and 73)."""
     return [
         each
         for each in store.list()
-        if each.signature.hex() == signature and each.instance >= start and not skips.contains_skipped(each.instance)
+        if each.cluster_token.hex() == cluster_token
+        and each.instance >= start
+        and not skips.contains_skipped(each.instance)
     ]
 
 

@@ -41,7 +41,7 @@ INFLATION_SLACK_BYTES: Final = 64 << 20
 # The head is the same in every version: magic, checksum of all bytes after the checksum, length of the whole manifest,
 # version, zeros.
 _HEAD: Final = struct.Struct("<4sIIB3s")
-# After the head: instance, chain checksum, size of the membership, number of entries, zero, signature of the cluster.
+# After the head: instance, chain checksum, size of the membership, number of entries, zero, cluster token.
 _BODY: Final = struct.Struct("<QIIII16s")
 # The fixed part of an entry: id of the state machine, size of the path, codec, zero, size of the data file, number of
 # bytes that the state machine wrote, checksum of the data file, number of pieces.
@@ -81,7 +81,7 @@ class Manifest(Struct, frozen=True):
 
     instance: int
     chain: int  # chain checksum after instance `instance` - 1
-    signature: bytes  # signature of the cluster, 16 bytes
+    cluster_token: bytes  # 16 bytes
     membership: bytes  # membership as the core encodes it; this module does not decode it
     entries: tuple[ManifestEntry, ...]
 
@@ -114,7 +114,7 @@ class Manifest(Struct, frozen=True):
         if (wrong := self._wrong()) is not None:
             raise StorageError(f"the manifest of checkpoint {self.instance}: {wrong}")
         count, extra = len(self.entries), len(self.membership)
-        parts = [_BODY.pack(self.instance, self.chain, extra, count, 0, self.signature), self.membership]
+        parts = [_BODY.pack(self.instance, self.chain, extra, count, 0, self.cluster_token), self.membership]
         for e in self.entries:
             path = e.path.encode()
             parts.append(_ENTRY.pack(e.machine, len(path), e.codec, 0, e.stored, e.raw_size, e.crc, len(e.pieces)))
@@ -139,12 +139,12 @@ class Manifest(Struct, frozen=True):
         """
         _verify(data, name)
         reader = _Reader(data, name)
-        instance, chain, extra, count, zero, signature = reader.take(_BODY)
+        instance, chain, extra, count, zero, cluster_token = reader.take(_BODY)
         if zero or count > (len(data) - _HEAD.size - _BODY.size) // _ENTRY.size:
             raise DamagedCheckpoint(f"{name}, offset {_HEAD.size}: the counts are not possible")
         membership = reader.raw(extra)
         entries = tuple(reader.entry() for _ in range(count))
-        manifest = cls(instance, chain, signature, membership, entries)
+        manifest = cls(instance, chain, cluster_token, membership, entries)
         if reader.at != len(data):
             raise DamagedCheckpoint(f"{name}, offset {reader.at}: there are bytes after the last entry")
         if (wrong := manifest._wrong()) is not None:
@@ -153,8 +153,8 @@ class Manifest(Struct, frozen=True):
 
     def _wrong(self) -> str | None:
         """Returns what is wrong with the manifest, or None if it is valid."""
-        if not (0 <= self.instance < 1 << 64 and 0 <= self.chain < 1 << 32 and len(self.signature) == 16):
-            return "the instance, chain checksum or signature does not fit"
+        if not (0 <= self.instance < 1 << 64 and 0 <= self.chain < 1 << 32 and len(self.cluster_token) == 16):
+            return "the instance, chain checksum or cluster token does not fit"
         if len(self.membership) > MAX_MEMBERSHIP_BYTES:
             return f"the membership has {len(self.membership)} bytes; the limit is {MAX_MEMBERSHIP_BYTES}"
         seen: set[tuple[int, str]] = set()

@@ -374,7 +374,7 @@ def _restore_newest(job: MirrorJob, store: CheckpointStore, skips: SkipList) -> 
     The state machines are restored from the newest undamaged checkpoint. If there is no such checkpoint, they are new.
     """
     for manifest in store.list():
-        if manifest.instance > job.cut.instance or manifest.signature != job.cut.signature:
+        if manifest.instance > job.cut.instance or manifest.cluster_token != job.cut.cluster_token:
             continue
         state = _new_machines(job, skips)
         try:

@@ -86,8 +86,8 @@ class Retention:
         """Whether this process has verified the newest checkpoint, if there is one."""
         return not any([manifest is self.newest for manifest in self.unverified])
 
-    def open(self, signature: str | None, unneeded: Callable[[Manifest], Container[int]] | None = None) -> None:
-        """Verifies the checkpoints on the disk. ``signature`` identifies the cluster, or is None if the log has none.
+    def open(self, cluster_token: str | None, unneeded: Callable[[Manifest], Container[int]] | None = None) -> None:
+        """Verifies the checkpoints on the disk. ``cluster_token`` identifies the cluster, or is None if the log has none.
 
         Pass ``unneeded`` if checkpoints may be very large. It returns the state machines whose data startup does not need. Call
         ``verify_rest`` later to verify that data.
@@ -95,10 +95,10 @@ class Retention:
         self.store.clean(None if unneeded is None else partial(self._remove_later, "an unfinished checkpoint"))
         damaged: list[tuple[int, str]] = []
         for manifest in self.store.list():
-            if signature is not None and manifest.signature.hex() != signature:
+            if cluster_token is not None and manifest.cluster_token.hex() != cluster_token:
                 raise WrongDirectory(
-                    f"the checkpoint of instance {manifest.instance} belongs to another cluster (signature "
-                    f"{manifest.signature.hex()}) than the log (signature {signature}): give this node its own data "
+                    f"the checkpoint of instance {manifest.instance} belongs to another cluster (token "
+                    f"{manifest.cluster_token.hex()}) than the log (token {cluster_token}): give this node its own data "
                     "directory"
                 )
             later = unneeded(manifest) if unneeded is not None and manifest.stored > READ_AT_ONCE_BYTES else ()

@@ -35,8 +35,8 @@ class Cut(Struct, frozen=True):
     """The checkpoint holds the state after the instances 0 to ``instance - 1``."""
     chain: int
     """The chain checksum over the instances 0 to ``instance - 1``."""
-    signature: bytes
-    """The signature of the cluster, 16 bytes."""
+    cluster_token: bytes
+    """The cluster token, 16 bytes."""
     membership: bytes
     """The membership, as the core encodes it."""
 
@@ -97,7 +97,7 @@ class Writing:
         self._copy = copy or CopyMonitor()
         # The functions that state machines have returned, each with the stream that it writes to.
         self._functions: deque[tuple[Callable[[], object], StreamWriter]] = deque()
-        self._writer = store.begin(cut.instance, cut.chain, cut.signature, cut.membership, self._copy)
+        self._writer = store.begin(cut.instance, cut.chain, cut.cluster_token, cut.membership, self._copy)
 
     @property
     def pinned(self) -> bool:

@@ -114,7 +114,7 @@ class Publisher:
         history = node.bootstrapped(), system.agreed.epoch, len(system.skipped)
         if history != self._history:
             self._history = history
-            self._origin = origin_of(self._state.name, (node.signature() if history[0] else "", *history[1:]))
+            self._origin = origin_of(self._state.name, (node.cluster_token() if history[0] else "", *history[1:]))
         return self._origin
 
     def cursor(self) -> str:

@@ -425,6 +425,8 @@ def admit_nodes(
                 "and with auto_init it would bootstrap a second cluster. Give it join= with the address of another member", node,
             )  # fmt: skip
         addresses = {m.node_id: at for m in members.members if (at := m.address or configured.get(m.node_id))}
-        peers.send(ASKING_ID, JoinAnswer(node, address, b"", True, engine.node.signature(), members.version, addresses))
+        peers.send(
+            ASKING_ID, JoinAnswer(node, address, b"", True, engine.node.cluster_token(), members.version, addresses)
+        )
 
     peers.on(AskToJoin, lambda node, question: tasks.start(answer(node, question.address)))

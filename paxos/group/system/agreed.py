@@ -132,7 +132,7 @@ class Agreed:
         self._resets_time = False
         self.keys = KeyTable()
         self.versions = VersionTable(lambda: self.in_force)
-        # The signature of a cluster, and those of its ancestors. Other threads must see both change together.
+        # The token of a cluster, and those of its ancestors. Other threads must see both change together.
         self._descent: tuple[str, tuple[str, ...]] = "", ()
         self._refusal: SchemaDiffers | None = None  # why the state machines of the first group must apply nothing more
         self._is_first = first
@@ -175,15 +175,15 @@ class Agreed:
         self.versions.note_restore()
         self._descent = record.cluster, (*self._descent[1], record.parent) if record.parent else ()
 
-    def is_copy(self, signature: str) -> bool:
+    def is_copy(self, cluster_token: str) -> bool:
         """Returns whether this cluster was restored as a copy."""
-        return self._descent == (signature, ())
+        return self._descent == (cluster_token, ())
 
-    def ancestors(self, signature: str) -> tuple[str, ...]:
-        """In the first group: returns the clusters that the cluster with this signature replaces (rule 47)."""
+    def ancestors(self, cluster_token: str) -> tuple[str, ...]:
+        """In the first group: returns the clusters that the cluster with this token replaces (rule 47)."""
         cluster, ancestors = self._descent
         # Until it applies its NewEpoch record, a new cluster has the old cluster's state, and cannot know whether it is a copy.
-        return ancestors if cluster == signature else ()
+        return ancestors if cluster == cluster_token else ()
 
     def return_to(self, times: bytes) -> None:
         """Ends a failure. A failed first group has taken later timestamps, and its node has ignored all news."""

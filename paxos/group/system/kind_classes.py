@@ -34,7 +34,7 @@ VARIANT_MARK: Final = "-"
 FILE: Final = "classes"
 #: This file has only the drops that an operator has ordered while the node was stopped (rule 90).
 DROPS_FILE: Final = "drops"
-_HEAD: Final = struct.Struct("<I16s")  # the checksum of the rest, and the signature of the cluster
+_HEAD: Final = struct.Struct("<I16s")  # the checksum of the rest, and the cluster token
 
 
 def are_variants(checksum: str, other: str) -> bool:
@@ -190,7 +190,7 @@ def drop_count_text(values: int) -> str:
     return f"The drop would delete {values:,} stored {'value' if values == 1 else 'values'}"
 
 
-def read_classes(files: Files, signature: str, name: str = FILE) -> dict[str, KindClasses]:
+def read_classes(files: Files, cluster_token: str, name: str = FILE) -> dict[str, KindClasses]:
     """Returns the classes in the file, by kind. The log and the checkpoints have them, too, so a damaged file does no harm."""
     if name not in files.names():
         return {}
@@ -200,7 +200,7 @@ def read_classes(files: Files, signature: str, name: str = FILE) -> dict[str, Ki
         crc, cluster = _HEAD.unpack_from(data)
         if crc != crc_of(data[4:]):
             raise ValueError("its checksum is wrong")
-        if cluster.hex() != signature:
+        if cluster.hex() != cluster_token:
             return {}
         return msgspec.json.decode(data[_HEAD.size :], type=dict[str, KindClasses])
     except (OSError, ValueError, struct.error) as error:
@@ -208,7 +208,7 @@ def read_classes(files: Files, signature: str, name: str = FILE) -> dict[str, Ki
         return {}
 
 
-def write_classes(files: Files, signature: str, classes: Mapping[str, KindClasses], name: str = FILE) -> None:
+def write_classes(files: Files, cluster_token: str, classes: Mapping[str, KindClasses], name: str = FILE) -> None:
     """Replaces the file durably. Raises OSError."""
-    data = bytes.fromhex(signature) + msgspec.json.encode(classes)
+    data = bytes.fromhex(cluster_token) + msgspec.json.encode(classes)
     quarantine_mark.replace(files, name, struct.pack("<I", crc_of(data)) + data)

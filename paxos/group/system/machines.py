@@ -76,7 +76,7 @@ class Storage:
         return False
 
     def restoring(
-        self, ids: Container[int], instance: int, chain: int, signature: bytes
+        self, ids: Container[int], instance: int, chain: int, cluster_token: bytes
     ) -> AbstractContextManager[None]:
         """Returns a context manager for restoring some state machines from a checkpoint that ends with ``instance``."""
         return nullcontext()

@@ -66,7 +66,7 @@ class Mark(msgspec.Struct, array_like=True, omit_defaults=True):
     """The content of a mark. Four bytes with its CRC-32C come before it."""
 
     format: int
-    signature: bytes
+    cluster_token: bytes
     """Empty if the engine had not reported it yet."""
     incarnation: bytes
     group: int
@@ -196,7 +196,7 @@ class MarkedMachines(Machines):
         self._files = {
             id_: _Files(each, folders.of(engine.id, id_), shared) for id_, each in machines.items() if has_marks(each)
         }
-        self._signature, self._incarnation = b"", bytes.fromhex(engine.node.incarnation)
+        self._cluster_token, self._incarnation = b"", bytes.fromhex(engine.node.incarnation)
         # The stored marks that the replay has not reached yet.
         self._stored: dict[int, dict[int, Mark]] = {id_: {} for id_ in self._files}
         self._present: dict[int, Mark] = {}  # the marks of the present instance, stored or new
@@ -222,7 +222,7 @@ class MarkedMachines(Machines):
     def open_all(self, wrong: str | None) -> None:
         """Opens the files, and sets ``last``. Sets a state aside if its marks do not fit, or if ``wrong`` gives a reason."""
         log = self._engine.recovered()
-        self._signature = bytes.fromhex(log.signature) if log.bootstrapped else b""
+        self._cluster_token = bytes.fromhex(log.cluster_token) if log.bootstrapped else b""
         for id_, files in self._files.items():
             self._folders.prepare(files.folder)
             if files.lease is None:  # this node may be elected again before its old lease is over
@@ -316,8 +316,8 @@ class MarkedMachines(Machines):
     def _violation(self, mark: Mark, id_: int, instance: int) -> str | None:
         if mark.format != FORMAT:
             return f"has the format {mark.format}, but this release knows {FORMAT}"
-        if mark.signature and self._signature and mark.signature != self._signature:
-            return f"belongs to another cluster (signature {mark.signature.hex()})"
+        if mark.cluster_token and self._cluster_token and mark.cluster_token != self._cluster_token:
+            return f"belongs to another cluster (token {mark.cluster_token.hex()})"
         if mark.incarnation != self._incarnation:
             # The other log may have had wrong values, and the system state in a mark is loaded before its chain is compared.
             return "belongs to another log than this node has now"
@@ -429,8 +429,8 @@ class MarkedMachines(Machines):
             raise found
         if self._lacks_checkpoint:
             raise DamagedState("the checkpoint for its repair cannot be used")
-        if not self._signature and self._engine.node.bootstrapped():
-            self._signature = bytes.fromhex(self._engine.node.signature())
+        if not self._cluster_token and self._engine.node.bootstrapped():
+            self._cluster_token = bytes.fromhex(self._engine.node.cluster_token())
 
     def _commit_all(self, instance: int, size: int, whole: bytes) -> None:
         if whole:
@@ -447,7 +447,7 @@ class MarkedMachines(Machines):
         return self.damage is None and super()._comparable(end)
 
     def _new_mark(self, id_: int, instance: int, chain: int, results: list[_Stored] | None) -> Mark:
-        return Mark(FORMAT, self._signature, self._incarnation, self._engine.id, id_, instance, chain, results)
+        return Mark(FORMAT, self._cluster_token, self._incarnation, self._engine.id, id_, instance, chain, results)
 
     def _commit(self, mark: Mark) -> int:
         data = _encode(mark)
@@ -541,7 +541,7 @@ class MarkedMachines(Machines):
             self._oldest = max(self._oldest, instance - 1)
 
     @contextmanager
-    def restoring(self, ids: Container[int], instance: int, chain: int, signature: bytes) -> Iterator[None]:
+    def restoring(self, ids: Container[int], instance: int, chain: int, cluster_token: bytes) -> Iterator[None]:
         replaced = {id_: files for id_, files in self._files.items() if id_ in ids}
         with self.held():
             for id_, files in replaced.items():
@@ -559,7 +559,9 @@ class MarkedMachines(Machines):
             if replaced:
                 self._oldest, self._until_whole = instance, 0
             for id_, files in replaced.items():
-                self._commit(msgspec.structs.replace(self._new_mark(id_, instance, chain, None), signature=signature))
+                self._commit(
+                    msgspec.structs.replace(self._new_mark(id_, instance, chain, None), cluster_token=cluster_token)
+                )
                 # A process loses its locks on a file when it closes any descriptor of it. So only closed files are synced.
                 files.close()
                 self._folders.end_restore(files.folder)

@@ -410,11 +410,11 @@ class NewEpoch(_Tagged, frozen=True, omit_defaults=True):
 
     least: _Epoch
     parent: Annotated[str, msgspec.Meta(max_length=32)] = ""
-    """In the first group: the signature of the old cluster (rule 47). Empty in a copy, which has no ancestors."""
+    """In the first group: the token of the old cluster (rule 47). Empty in a copy, which has no ancestors."""
     paused: bool = False
     """Whether the group is paused from now on. A group that is paused already stays so."""
     cluster: Annotated[str, msgspec.Meta(max_length=32)] = ""
-    """In the first group: the signature of the new cluster."""
+    """In the first group: the token of the new cluster."""
 
 
 class Resume(_Tagged, frozen=True):

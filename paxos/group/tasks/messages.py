@@ -207,7 +207,7 @@ class JoinAnswer(Message, frozen=True):
     address: Text
     reason: Data  # why the node was refused; empty: it is a member. UTF-8; show it only through ``text_of_peer``
     final: bool  # whether a retry would get the same answer
-    signature: Annotated[str, Meta(pattern=r"\A([0-9a-f]{32})?\Z")] = ""
+    cluster_token: Annotated[str, Meta(pattern=r"\A([0-9a-f]{32})?\Z")] = ""
     version: U32 = 0  # of the members
     addresses: Annotated[dict[U32, Text], Meta(max_length=31)] = {}
 

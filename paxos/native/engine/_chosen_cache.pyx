@@ -43,7 +43,7 @@ cdef void frame_head(Host *h, Frame *f, uint8_t type, size_t length) noexcept no
     f.version = WIRE_VERSION
     f.type = type
     f.sender = h.options.node
-    f.signature = h.bootstrap.sig_lo
+    f.cluster_token = h.bootstrap.token_lo
     f.inc_hi = h.bootstrap.inc_hi
     f.inc_lo = h.bootstrap.inc_lo
 
@@ -265,7 +265,7 @@ cdef bint cache_serve(Host *h, HostedGroup *g, uint32_t index) noexcept nogil:
         payload = value_from(h.scratch, used)
         frame_head(h, &f, FRAME_LEARNED, sizeof(out) + used)
         f.group = g.id
-        f.signature = g.replica.signature
+        f.cluster_token = g.replica.cluster_token
         f.chosen = g.replica.chosen
         f.chain = g.replica.chain
         memcpy(out, &f, sizeof(Frame))

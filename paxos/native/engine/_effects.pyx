@@ -307,7 +307,7 @@ cdef uint64_t next_seed(uint64_t seed) noexcept nogil:
 cdef void make_replica(Host *h, HostedGroup *g, const Membership *members) noexcept nogil:
     h.options.group = g.id
     h.seed = next_seed(h.seed)
-    g.replica = replica_new(&h.options, members, h.bootstrap.sig_lo, h.bootstrap.inc_hi, h.bootstrap.inc_lo,
+    g.replica = replica_new(&h.options, members, h.bootstrap.token_lo, h.bootstrap.inc_hi, h.bootstrap.inc_lo,
                             h.restart_count, h.seed if h.seed else 1)
     g.replica.disk_full = h.disk_full
     g.replica.links = h.links

@@ -20,10 +20,10 @@ cdef size_t init_asked(Host *h, const char *question, char *out) noexcept nogil:
         bootstrap_try(f)
         f.fresh_hi = f.fresh_lo = 0     # the permission to bootstrap a cluster applies only to this attempt
         execute_effects(h, &f.out, NULL)
-    # The answer reveals only half of the incarnation and of the signature, so it cannot be used to forge frames (rule 32).
+    # The answer reveals only half of the incarnation and of the cluster token, so it cannot be used to forge frames (rule 32).
     size = snprintf(out, INIT_ANSWER_BYTES, '[%u,%d,%llu,"%016llx",[', f.node,
                     <int>STATE_LOST if f.state == STATE_EMPTY and not f.empty & bit(f.self) else f.state,
-                    <unsigned long long>f.inc_hi, <unsigned long long>f.sig_hi)
+                    <unsigned long long>f.inc_hi, <unsigned long long>f.token_hi)
     for i in range(f.members.count):
         size += snprintf(out + size, INIT_ANSWER_BYTES - size, "%u,", f.members.members[i].node)
     return size - 1 + snprintf(out + size - 1, INIT_ANSWER_BYTES - size, "]]")

@@ -149,8 +149,8 @@ class NodeEngine:
         """Returns whether a node that belongs to no cluster yet knows that its cluster exists."""
     def bootstrapped(self) -> bool:
         """Returns whether the cluster is bootstrapped."""
-    def signature(self) -> str:
-        """Returns the signature of the cluster, as 32 hexadecimal digits."""
+    def cluster_token(self) -> str:
+        """Returns the cluster token, as 32 hexadecimal digits."""
     def peers(self) -> dict[int, bool]:
         """Returns for each other member of the cluster whether the connection to that member is up."""
     def links(self) -> dict[int, EngineLink]:

@@ -517,10 +517,10 @@ cdef class NodeEngine:
         self.read_status(&s)
         return bool(s.bootstrapped)
 
-    def signature(self):
+    def cluster_token(self):
         cdef Status s
         self.read_status(&s)
-        return hex_id(s.sig_hi, s.sig_lo)
+        return hex_id(s.token_hi, s.token_lo)
 
     def peers(self):
         cdef Status s
@@ -711,10 +711,10 @@ cdef class GroupEngine:
         cdef Status s
         cdef const Host *h = self.host
         if self.id == 0 and h.groups[0].replica != NULL:        # the engine's thread is not running yet
-            return Recovered(h.bootstrap.state == STATE_BOOTSTRAPPED, hex_id(h.bootstrap.sig_hi, h.bootstrap.sig_lo),
+            return Recovered(h.bootstrap.state == STATE_BOOTSTRAPPED, hex_id(h.bootstrap.token_hi, h.bootstrap.token_lo),
                              h.groups[0].replica.first_instance, h.groups[0].replica.chosen)
         queues_status(&self.host.queues, self.id, &s)
-        return Recovered(bool(s.bootstrapped), hex_id(s.sig_hi, s.sig_lo), s.group.first_instance, s.group.chosen)
+        return Recovered(bool(s.bootstrapped), hex_id(s.token_hi, s.token_lo), s.group.first_instance, s.group.chosen)
 
     def files(self):
         files = self.node.log.files()
@@ -864,7 +864,7 @@ cdef class GroupEngine:
             rounds=g.rounds, proposed_values=g.proposed_values, elections=g.elections,
             pending_chunks=q.pending_chunks, pending_bytes=q.pending_bytes,
             node_id=h.options.node, restart_count=h.restart_count, incarnation=node.incarnation,
-            signature=hex_id(s.sig_hi, s.sig_lo), bootstrapped=bool(s.bootstrapped), peers=peers_in(&s, h.options.node),
+            cluster_token=hex_id(s.token_hi, s.token_lo), bootstrapped=bool(s.bootstrapped), peers=peers_in(&s, h.options.node),
             frames_sent=s.frames_sent, frames_received=s.frames_received, bytes_sent=s.bytes_sent,
             bytes_received=s.bytes_received, frames_dropped=s.frames_dropped,
             frames_refused={REASON_NAMES[i]: s.refused[i] for i in range(REASON_COUNT)},

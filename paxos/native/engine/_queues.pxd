@@ -151,8 +151,8 @@ cdef struct Status:                 # the state of the node; the engine updates 
     uint64_t segment                # number of the segment that is being written
     uint64_t segment_used           # the segment that is being written is durable up to this offset
     uint64_t oldest                 # number of the oldest segment; increased before that segment is deleted
-    uint64_t sig_hi
-    uint64_t sig_lo
+    uint64_t token_hi
+    uint64_t token_lo
     uint64_t writes
     uint64_t log_bytes
     uint64_t log_records

@@ -37,7 +37,7 @@ cdef class Replay:
         if group != 0:
             # The group's members are in its RECORD_BASE. Clear the cluster's members: on a late joiner they would look newer.
             memset(&f.first, 0, sizeof(Membership))
-        self.replica = replica_new(&options, &f.first, f.sig_lo, f.inc_hi, f.inc_lo, restart_count, 1)
+        self.replica = replica_new(&options, &f.first, f.token_lo, f.inc_hi, f.inc_lo, restart_count, 1)
 
     def __dealloc__(self):
         if self.replica != NULL:

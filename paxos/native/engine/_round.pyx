@@ -175,7 +175,7 @@ cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
         bootstrap_receive(&h.bootstrap, h.now, frame)
         execute_effects(h, &h.bootstrap.out, NULL)
         _check_earlier_log(h)
-        if frame.type == FRAME_JOIN and frame.signature != 0 and bootstrap_admits(&h.bootstrap, frame):
+        if frame.type == FRAME_JOIN and frame.cluster_token != 0 and bootstrap_admits(&h.bootstrap, frame):
             members_join(h, frame)
         return ROUND_TAKEN
     if h.bootstrap.state != STATE_BOOTSTRAPPED or h.bootstrap.durable < h.bootstrap.record:
@@ -351,8 +351,8 @@ cdef void fill_node(Host *h, Status *s) noexcept nogil:
     cdef uint32_t i
     memset(s, 0, sizeof(Status))
     s.bootstrapped = h.bootstrap.state == STATE_BOOTSTRAPPED
-    s.sig_hi = h.bootstrap.sig_hi
-    s.sig_lo = h.bootstrap.sig_lo
+    s.token_hi = h.bootstrap.token_hi
+    s.token_lo = h.bootstrap.token_lo
     s.writes = h.store.writes
     s.log_bytes = h.store.bytes
     s.log_records = h.store.records
@@ -397,8 +397,8 @@ cdef void tell_links(Host *h) noexcept nogil:
 cdef void publish_restored(Host *h) noexcept nogil:
     """Call this at the end of recovery. Python may ask for the state of a group before the first round ends."""
     h.queues.status.bootstrapped = h.bootstrap.state == STATE_BOOTSTRAPPED
-    h.queues.status.sig_hi = h.bootstrap.sig_hi
-    h.queues.status.sig_lo = h.bootstrap.sig_lo
+    h.queues.status.token_hi = h.bootstrap.token_hi
+    h.queues.status.token_lo = h.bootstrap.token_lo
     tell_groups(h)
 
 

@@ -9,7 +9,7 @@ class Recovered(Struct, frozen=True):
     """The state of a group in the log, at the moment when the node was opened."""
 
     bootstrapped: bool
-    signature: str
+    cluster_token: str
     #: The first instance in the log.
     first_instance: int
     #: The chosen watermark.
@@ -75,7 +75,7 @@ class EngineStatus(Struct, frozen=True, kw_only=True):
     node_id: int
     restart_count: int
     incarnation: str
-    signature: str
+    cluster_token: str
     bootstrapped: bool
     peers: dict[int, bool]
     frames_sent: int

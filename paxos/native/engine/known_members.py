@@ -155,8 +155,8 @@ def owner_of(folder: DataDir) -> int | None:
     return next((found.node for found in logs if found is not None and found.node), None)
 
 
-def signature_of(folder: DataDir) -> str:
-    """Returns the signature of the cluster whose data is in a directory, or "" if none can be read."""
+def cluster_token_of(folder: DataDir) -> str:
+    """Returns the token of the cluster whose data is in a directory, or "" if none can be read."""
     for log in (folder, *reversed(folder.aside())):
         if (found := _recovered(log)) is None:
             continue
@@ -164,11 +164,11 @@ def signature_of(folder: DataDir) -> str:
             _, type_, _, _, body = found.record(index)
             if type_ == BOOTSTRAP:
                 return "{:016x}{:016x}".format(*struct.unpack_from("<QQ", body))
-    return next((signature.hex() for _, signature in _manifests(folder.files())), "")
+    return next((cluster_token.hex() for _, cluster_token in _manifests(folder.files())), "")
 
 
 def _manifests(files: Files) -> Iterator[tuple[bytes, bytes]]:
-    """Yields the table of members and the signature of each checkpoint."""
+    """Yields the table of members and the cluster token of each checkpoint."""
     for name in files.names():
         if not re.fullmatch("[0-9a-f]{16}[.]manifest", name):
             continue  # the manifests of other groups have other members

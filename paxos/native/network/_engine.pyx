@@ -28,7 +28,7 @@ from paxos.native.protocol._types cimport Membership, xzalloc
 from paxos.config import address_text, doubts, parse_address, reachable_from
 from paxos.errors import ConfigError, NodeClosed
 from paxos.syscalls import show_in_top
-from paxos.native.protocol.signatures import new_signature
+from paxos.native.protocol.cluster_tokens import new_cluster_token
 
 logger = logging.getLogger("paxos")
 
@@ -124,7 +124,7 @@ cdef class Engine(NodeEngine):
         named = "bind=" if bind is not None else "cluster= (on all nodes)"
         cdef Membership configured = self.host.configured
         try:
-            seed, fresh_hi, fresh_lo = struct.unpack(">3Q", os.urandom(8) + (new_signature() if auto_init else bytes(16)))
+            seed, fresh_hi, fresh_lo = struct.unpack(">3Q", os.urandom(8) + (new_cluster_token() if auto_init else bytes(16)))
             self.recover(directory, segment_size, bool(direct), bool(quarantine), seed, fresh_hi, fresh_lo)
             if refuse_new is not None and self.host.bootstrap.state == STATE_EMPTY and not self.host.bootstrap.lost:
                 raise ConfigError(refuse_new)

@@ -184,7 +184,7 @@ cdef void refuse(Native *n, Conn *conn, int reason, const Frame *frame) noexcept
     body.size = <uint32_t>strlen(text)
     size = sizeof(Frame) + sizeof(Refuse) + body.size
     frame_head(h, &f, FRAME_REFUSE, size)
-    f.signature = f.inc_hi = f.inc_lo = 0       # hide these numbers: a stranger could forge frames with them (rule 32)
+    f.cluster_token = f.inc_hi = f.inc_lo = 0   # hide these numbers: a stranger could forge frames with them (rule 32)
     memcpy(out, &f, sizeof(Frame))
     memcpy(out + sizeof(Frame), &body, sizeof(Refuse))
     memcpy(out + sizeof(Frame) + sizeof(Refuse), text, body.size)
@@ -265,7 +265,7 @@ cdef void asked_to_init(Native *n, Conn *conn, const Hello *hello) noexcept nogi
     memset(out, 0, size)
     size += init_asked(&n.host, hello.address, <char *>out + size)
     frame_head(&n.host, &f, FRAME_PEER_MESSAGE, size)
-    f.signature = f.inc_hi = f.inc_lo = 0
+    f.cluster_token = f.inc_hi = f.inc_lo = 0
     memcpy(out, &f, sizeof(Frame))
     f.crc = crc32c(0, out + 12, size - 12)
     memcpy(out, &f, sizeof(Frame))

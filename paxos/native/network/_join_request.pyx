@@ -18,7 +18,7 @@ from paxos.native.protocol._types cimport (
 from paxos.errors import ConfigError
 
 
-cdef bytes _hello(uint32_t node, bytes address, bytes signature, bint trial):
+cdef bytes _hello(uint32_t node, bytes address, bytes cluster_token, bint trial):
     cdef Frame frame
     cdef Hello hello
     memset(&frame, 0, sizeof(frame))
@@ -26,9 +26,9 @@ cdef bytes _hello(uint32_t node, bytes address, bytes signature, bint trial):
     hello.to = <uint32_t>NOBODY_ID if trial else 0
     hello.oldest = WIRE_OLDEST
     hello.newest = WIRE_VERSION
-    hello.state = STATE_BOOTSTRAPPED if signature else STATE_LOST
-    hello.sig_hi = int.from_bytes(signature[:8], "big")
-    hello.sig_lo = int.from_bytes(signature[8:], "big")
+    hello.state = STATE_BOOTSTRAPPED if cluster_token else STATE_LOST
+    hello.token_hi = int.from_bytes(cluster_token[:8], "big")
+    hello.token_lo = int.from_bytes(cluster_token[8:], "big")
     memcpy(hello.address, <const char *>address, min(<size_t>len(address), sizeof(hello.address) - 1))
     frame.magic = FRAME_MAGIC
     frame.length = sizeof(Frame) + sizeof(Hello)
@@ -60,9 +60,9 @@ cdef bytes _decrypt(Tls *t, object sock, bytes hello):
     return (<char *>out)[:n]
 
 
-def ask(sock, credentials, uint32_t node, str address not None, bytes signature not None, double seconds, take,
+def ask(sock, credentials, uint32_t node, str address not None, bytes cluster_token not None, double seconds, take,
         bint trial=False):
-    cdef bytes hello = _hello(node, address.encode("ascii"), signature, trial), data = b""
+    cdef bytes hello = _hello(node, address.encode("ascii"), cluster_token, trial), data = b""
     cdef TlsContext *context = NULL if credentials is None else context_new(credentials, node)
     cdef Tls *t = NULL if context == NULL else tls_new(context, sock.fileno(), 1)
     cdef Frame frame

@@ -36,9 +36,9 @@ cdef struct Bootstrap:
     char address[256]               # HOST:PORT of this node in its own cluster=; "" if other nodes cannot use it
     uint64_t inc_hi
     uint64_t inc_lo
-    uint64_t sig_hi
-    uint64_t sig_lo
-    uint64_t fresh_hi               # random number from the host; the new signature if this node bootstraps a cluster
+    uint64_t token_hi
+    uint64_t token_lo
+    uint64_t fresh_hi               # random number from the host; the new cluster token if this node bootstraps a cluster
     uint64_t fresh_lo
     int state
     Membership members              # the configured members; after the bootstrap, the members of the cluster

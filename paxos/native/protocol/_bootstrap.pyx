@@ -4,9 +4,9 @@
     EMPTY --all members have said that they are empty--> BOOTSTRAPPING --all hold the bootstrap record durably--> BOOTSTRAPPED
 
 **Bootstrapping a cluster.** The member with the lowest id is the coordinator. It logs the bootstrap record. This record contains the
-signature, alpha, and the members with their incarnations. The coordinator tells other nodes about the bootstrap only after the
+cluster token, alpha, and the members with their incarnations. The coordinator tells other nodes about the bootstrap only after the
 record is durable. So after a crash it continues with the same record. No node votes before the cluster is bootstrapped. The coordinator
-can begin only while its host provides a signature in `fresh_hi` and `fresh_lo`. With the option `auto_init` the host always
+can begin only while its host provides a cluster token in `fresh_hi` and `fresh_lo`. With the option `auto_init` the host always
 provides one; otherwise it does so only during `paxos init` (rule 66).
 
 **Lost logs.** A node reports LOST instead of EMPTY if its damaged log was quarantined, or if it has checkpoints but no log. Such
@@ -15,7 +15,7 @@ Only an operator may decide to start a new cluster. A node with the option `join
 `empty`.
 
 **Joining.** An empty node may find that the other nodes already have a cluster. The empty node has a new incarnation,
-so it is not a member yet, even if a member has the same node id. It sends JOIN, gets the signature and the members in a
+so it is not a member yet, even if a member has the same node id. It sends JOIN, gets the cluster token and the members in a
 WELCOME, and logs them. Then it begins to learn chosen values. It repeats its JOIN until the cluster has given it the
 place of the old incarnation (see _membership).
 """
@@ -73,8 +73,8 @@ cdef bint _is_coordinator(const Bootstrap *f) noexcept nogil:
 cdef size_t _write_body(const Bootstrap *f, const Membership *m, bint whole, uint8_t *at) noexcept nogil:
     """Writes a BootstrapHead and the members in `m`, and returns the size. `whole` forces the full membership encoding."""
     cdef BootstrapHead head
-    head.sig_hi = f.sig_hi
-    head.sig_lo = f.sig_lo
+    head.token_hi = f.token_hi
+    head.token_lo = f.token_lo
     head.alpha = ALPHA
     head.count = 0 if whole or m.version != 0 else m.count
     memcpy(at, &head, sizeof(BootstrapHead))
@@ -94,7 +94,7 @@ cdef size_t _finish_frame(const Bootstrap *f, uint8_t type, size_t body, uint8_t
     frame.version = WIRE_VERSION
     frame.type = type
     frame.sender = f.node
-    frame.signature = f.sig_lo
+    frame.cluster_token = f.token_lo
     frame.inc_hi = f.inc_hi
     frame.inc_lo = f.inc_lo
     frame.crc = crc32c(0, at + 12, frame.length - 12)
@@ -124,7 +124,7 @@ cdef bint bootstrap_newer(const Bootstrap *f, const Frame *frame, Membership *m)
     cdef uint32_t self
     memcpy(&head, body, sizeof(BootstrapHead))
     memset(m, 0, sizeof(Membership))
-    if (f.state != STATE_BOOTSTRAPPED or head.sig_hi != f.sig_hi or head.sig_lo != f.sig_lo
+    if (f.state != STATE_BOOTSTRAPPED or head.token_hi != f.token_hi or head.token_lo != f.token_lo
             or membership_read(m, body + sizeof(BootstrapHead), frame.length - sizeof(Frame) - sizeof(BootstrapHead)) != 0):
         return False
     self = membership_index(m, f.node)
@@ -204,8 +204,8 @@ cdef void bootstrap_hello(Bootstrap *f, uint32_t node, uint8_t *out) noexcept no
         hello.state = <uint32_t>f.state
         if f.state == STATE_BOOTSTRAPPED:
             hello.config = f.members.version
-        hello.sig_hi = f.sig_hi
-        hello.sig_lo = f.sig_lo
+        hello.token_hi = f.token_hi
+        hello.token_lo = f.token_lo
     if f.starts.own_count:
         hello.own = f.starts.own[f.starts.own_count - 1]
     for i in range(f.starts.count):
@@ -217,8 +217,8 @@ cdef void bootstrap_hello(Bootstrap *f, uint32_t node, uint8_t *out) noexcept no
 
 cdef bint bootstrap_kin(const Bootstrap *f, const Frame *frame) noexcept nogil:
     cdef const Hello *hello = <const Hello *>(frame + 1)
-    return (f.state == STATE_BOOTSTRAPPED and hello.state == STATE_BOOTSTRAPPED and hello.sig_hi == f.sig_hi
-            and hello.sig_lo == f.sig_lo)
+    return (f.state == STATE_BOOTSTRAPPED and hello.state == STATE_BOOTSTRAPPED and hello.token_hi == f.token_hi
+            and hello.token_lo == f.token_lo)
 
 
 cdef int bootstrap_answered(const Bootstrap *f, const Frame *frame) noexcept nogil:
@@ -229,7 +229,7 @@ cdef int bootstrap_answered(const Bootstrap *f, const Frame *frame) noexcept nog
         return REFUSE_NOT_FOR_ME
     # A node without a cluster may bootstrap one with this node, or join the cluster of this node.
     if (f.state != STATE_EMPTY and hello.state != STATE_EMPTY and hello.state != STATE_LOST
-            and (hello.sig_hi != f.sig_hi or hello.sig_lo != f.sig_lo)):
+            and (hello.token_hi != f.token_hi or hello.token_lo != f.token_lo)):
         return REFUSE_OTHER_CLUSTER
     return REFUSE_NONE
 
@@ -247,8 +247,8 @@ cdef void bootstrap_try(Bootstrap *f) noexcept nogil:
         # member may belong to a cluster.
         if i != f.self and not starts_proved(&f.starts, f.members.members[i].node):
             return
-    f.sig_hi = f.fresh_hi
-    f.sig_lo = f.fresh_lo
+    f.token_hi = f.fresh_hi
+    f.token_lo = f.fresh_lo
     f.bootstrap_ok = 0
     _log_bootstrap(f)
 
@@ -272,8 +272,8 @@ cdef int _receive_hello(Bootstrap *f, const Frame *frame, const Hello *hello) no
         return REFUSE_NOT_FOR_ME
     if f.state == STATE_BOOTSTRAPPED and hello.state == STATE_BOOTSTRAPPED and not bootstrap_kin(f, frame):
         return REFUSE_OTHER_CLUSTER
-    if (index == NO_ROW and f.state == STATE_BOOTSTRAPPED and hello.state == STATE_BOOTSTRAPPED and hello.sig_hi == f.sig_hi
-            and hello.sig_lo == f.sig_lo and hello.config > f.members.version):
+    if (index == NO_ROW and f.state == STATE_BOOTSTRAPPED and hello.state == STATE_BOOTSTRAPPED and hello.token_hi == f.token_hi
+            and hello.token_lo == f.token_lo and hello.config > f.members.version):
         return HELLO_NEWER
     if index == NO_ROW and f.state == STATE_EMPTY and hello.state == STATE_BOOTSTRAPPED and f.fresh_lo == 0:
         f.empty &= ~bit(f.self)         # this node's cluster exists and has outgrown cluster=, so refuse `paxos init`
@@ -294,7 +294,7 @@ cdef int _receive_hello(Bootstrap *f, const Frame *frame, const Hello *hello) no
         return REFUSE_NONE
     # An empty node with another incarnation may connect, because it will ask to join.
     if (hello.state != STATE_EMPTY and hello.state != STATE_LOST
-            and (hello.sig_hi != f.sig_hi or hello.sig_lo != f.sig_lo)):
+            and (hello.token_hi != f.token_hi or hello.token_lo != f.token_lo)):
         return REFUSE_OTHER_CLUSTER
     if f.state == STATE_BOOTSTRAPPING and (frame.inc_hi != member.inc_hi or frame.inc_lo != member.inc_lo):
         return REFUSE_OTHER_INCARNATION
@@ -306,19 +306,19 @@ cdef int _receive_hello(Bootstrap *f, const Frame *frame, const Hello *hello) no
 cdef bint _is_this_bootstrap(const Bootstrap *f, const uint8_t *body) noexcept nogil:
     cdef BootstrapHead head
     memcpy(&head, body, sizeof(BootstrapHead))
-    return (f.state != STATE_EMPTY and head.sig_hi == f.sig_hi and head.sig_lo == f.sig_lo
+    return (f.state != STATE_EMPTY and head.token_hi == f.token_hi and head.token_lo == f.token_lo
             and head.count == f.members.count)
 
 
 cdef bint _welcomed(Bootstrap *f, const uint8_t *body, size_t size) noexcept nogil:
-    """Copies the signature and the members from a WELCOME. The members must include this node's id, but with another
+    """Copies the cluster token and the members from a WELCOME. The members must include this node's id, but with another
     incarnation. Returns False if the frame does not meet these conditions."""
     cdef BootstrapHead head
     cdef Membership members
     cdef uint32_t self
     memcpy(&head, body, sizeof(BootstrapHead))
     memset(&members, 0, sizeof(Membership))
-    if (head.alpha != ALPHA or (head.sig_hi == 0 and head.sig_lo == 0)
+    if (head.alpha != ALPHA or (head.token_hi == 0 and head.token_lo == 0)
             or membership_read(&members, body + sizeof(BootstrapHead), size - sizeof(BootstrapHead)) != 0):
         return False
     self = membership_index(&members, f.node)
@@ -328,19 +328,19 @@ cdef bint _welcomed(Bootstrap *f, const uint8_t *body, size_t size) noexcept nog
         membership_first(&members)
     f.members = members
     f.self = self
-    f.sig_hi = head.sig_hi
-    f.sig_lo = head.sig_lo
+    f.token_hi = head.token_hi
+    f.token_lo = head.token_lo
     return True
 
 
 cdef bint _adopt(Bootstrap *f, const uint8_t *body) noexcept nogil:
-    """Copies the signature and the members from a BOOTSTRAP. The members must be the configured nodes, and must include this
+    """Copies the cluster token and the members from a BOOTSTRAP. The members must be the configured nodes, and must include this
     incarnation. Returns False if the frame does not meet these conditions."""
     cdef BootstrapHead head
     cdef Membership members
     cdef uint32_t i
     memcpy(&head, body, sizeof(BootstrapHead))
-    if head.count != f.members.count or head.alpha != ALPHA or (head.sig_hi == 0 and head.sig_lo == 0):
+    if head.count != f.members.count or head.alpha != ALPHA or (head.token_hi == 0 and head.token_lo == 0):
         return False
     members = f.members
     memcpy(members.members, body + sizeof(BootstrapHead), head.count * sizeof(Member))
@@ -353,8 +353,8 @@ cdef bint _adopt(Bootstrap *f, const uint8_t *body) noexcept nogil:
     if members.voters != members.present:
         return False
     f.members = members
-    f.sig_hi = head.sig_hi
-    f.sig_lo = head.sig_lo
+    f.token_hi = head.token_hi
+    f.token_lo = head.token_lo
     return True
 
 
@@ -381,7 +381,7 @@ cdef int bootstrap_receive(Bootstrap *f, int64_t now, const Frame *frame) noexce
             _try_to_finish(f)
     elif frame.type == FRAME_BOOTSTRAPPED and f.state == STATE_BOOTSTRAPPING and _is_this_bootstrap(f, body):
         _bootstrapped(f)
-    elif frame.type == FRAME_JOIN and frame.signature == 0 and f.state == STATE_BOOTSTRAPPED and f.durable >= f.record:
+    elif frame.type == FRAME_JOIN and frame.cluster_token == 0 and f.state == STATE_BOOTSTRAPPED and f.durable >= f.record:
         # If the sender has the incarnation of a member but is empty, it has lost its promises. It must not vote under
         # this incarnation again, so it gets no WELCOME.
         if frame.inc_hi != f.members.members[index].inc_hi or frame.inc_lo != f.members.members[index].inc_lo:
@@ -403,7 +403,7 @@ cdef void _try_to_finish(Bootstrap *f) noexcept nogil:
 
 cdef bint bootstrap_admits(const Bootstrap *f, const Frame *frame) noexcept nogil:
     cdef uint32_t index = membership_index(&f.members, frame.sender)
-    return f.state == STATE_BOOTSTRAPPED and index != NO_ROW and index != f.self and frame.signature == f.sig_lo
+    return f.state == STATE_BOOTSTRAPPED and index != NO_ROW and index != f.self and frame.cluster_token == f.token_lo
 
 
 cdef void bootstrap_rewrite(Bootstrap *f) noexcept nogil:
@@ -473,10 +473,10 @@ cdef int bootstrap_restore(Bootstrap *f, uint8_t type, const uint8_t *body, uint
     # If the state is already BOOTSTRAPPED, this record is a copy that bootstrap_rewrite has logged. The state stays BOOTSTRAPPED,
     # because a crash may have cut off the BOOTSTRAPPED record that follows the copy.
     if f.state == STATE_BOOTSTRAPPED:
-        return 0 if head.sig_hi == f.sig_hi and head.sig_lo == f.sig_lo else -1
+        return 0 if head.token_hi == f.token_hi and head.token_lo == f.token_lo else -1
     f.first = f.members
     f.self = self
-    f.sig_hi = head.sig_hi
-    f.sig_lo = head.sig_lo
+    f.token_hi = head.token_hi
+    f.token_lo = head.token_lo
     f.state = STATE_BOOTSTRAPPING
     return 0

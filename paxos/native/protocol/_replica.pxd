@@ -104,7 +104,7 @@ cdef struct Replica:
     const uint32_t *link_indexes    # per member: its index in `links`; NULL: its row
     uint32_t self                   # row of this node; NO_ROW: it has no row
     uint32_t restart_count
-    uint64_t signature
+    uint64_t cluster_token
     uint64_t inc_hi
     uint64_t inc_lo
     bint outsider                   # true while this incarnation is not a member

@@ -132,7 +132,7 @@ cdef void *frame_begin(Replica *r, uint8_t type, uint32_t peers, uint64_t after,
     frame.type = type
     frame.group = r.options.group
     frame.sender = r.options.node
-    frame.signature = r.signature
+    frame.cluster_token = r.cluster_token
     frame.inc_hi = r.inc_hi
     frame.inc_lo = r.inc_lo
     frame.chosen = r.chosen

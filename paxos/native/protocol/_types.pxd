@@ -48,7 +48,7 @@ cdef struct Frame:                  # 64 bytes
     uint16_t flags
     uint32_t group
     uint32_t sender
-    uint64_t signature              # low 64 bits of the cluster's signature; 0 before the cluster is bootstrapped
+    uint64_t cluster_token          # low 64 bits of the cluster token; 0 before the cluster is bootstrapped
     uint64_t inc_hi                 # the sender's incarnation
     uint64_t inc_lo
     uint64_t chosen                 # chosen watermark n: the sender knows that instances 0 to n - 1 are chosen
@@ -65,8 +65,8 @@ cdef struct Start:                  # one run of a node; also in records of type
     uint32_t restart_count
 
 cdef struct Hello:                  # all releases use this layout; later releases may only add fields at the end
-    uint64_t sig_hi
-    uint64_t sig_lo
+    uint64_t token_hi
+    uint64_t token_lo
     uint32_t to                     # id of the node that the sender wants to reach
     uint32_t restart_count          # restart count of the sender
     uint32_t state                  # BootstrapState of the sender
@@ -82,8 +82,8 @@ cdef struct Refuse:                 # followed by `size` bytes of text; later re
     uint32_t size
 
 cdef struct BootstrapHead:          # followed by `count` rows of type Member, or by a membership if `count` is 0
-    uint64_t sig_hi
-    uint64_t sig_lo
+    uint64_t token_hi
+    uint64_t token_lo
     uint32_t alpha
     uint32_t count
 
@@ -445,7 +445,7 @@ cdef enum FrameType:
     FRAME_BOOTSTRAPPED = 5          # all members have logged the bootstrap record durably
     FRAME_PIECE = 6                 # a piece of a larger frame: see native/network/_pieces
     FRAME_JOIN = 7                  # asks to become a member, because the sender's incarnation is new to the cluster
-    FRAME_WELCOME = 8               # answers a JOIN with the signature and the members of the cluster
+    FRAME_WELCOME = 8               # answers a JOIN with the cluster token and the members
     FRAME_MEMBERS = 9               # sent after a HELLO: the sender's membership, in case the receiver's is older
     FRAME_STARTS = 10               # tells other members which runs the sender knows: see _starts
     FRAME_ALIVE = 11                # shows that the sender is alive, for all its groups: see native/engine/_alive
@@ -476,7 +476,7 @@ cdef enum FrameType:
 cdef enum RecordType:
     RECORD_WRITE = 1                # first record of each write; names the position up to which the log is durable
     RECORD_IDENTITY = 2             # node id, incarnation and restart count; logged at each start
-    RECORD_BOOTSTRAP = 3            # signature, alpha and members of the cluster
+    RECORD_BOOTSTRAP = 3            # cluster token, alpha and members
     RECORD_BOOTSTRAPPED = 4         # all members have logged the bootstrap record durably
     RECORD_PROMISE = 5              # a promised ballot
     RECORD_ACCEPT = 6               # an accepted value

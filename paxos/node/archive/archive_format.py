@@ -104,7 +104,7 @@ def _bitmap(bits: int) -> bytes:
 class ArchiveIndex(msgspec.Struct, omit_defaults=True):
     """The head of a pack or a checkpoint. The keys are ids of groups."""
 
-    signature: str = ""
+    cluster_token: str = msgspec.field(default="", name="signature")  # existing archives have this key
     steady: int = 0
     spans: dict[int, list[Span]] = {}
     copy: bool = False
@@ -119,7 +119,7 @@ class ArchiveIndex(msgspec.Struct, omit_defaults=True):
 
     def add(self, later: ArchiveIndex) -> None:
         """Adds the index of a later pack."""
-        self.signature, self.steady = later.signature, later.steady
+        self.cluster_token, self.steady = later.cluster_token, later.steady
         self.copy |= later.copy
         self.rows |= later.rows
         self.skips |= later.skips
@@ -350,24 +350,27 @@ class ClusterArchive:
     # -- the kinds of objects
 
     def identities(self, damage: list[str] | None = None) -> dict[int, str]:
-        """Maps each number that identifies this archive to its signature. Raises on damage, unless ``damage`` is given."""
+        """Maps each number that identifies this archive to its cluster token. Raises on damage, unless ``damage`` is given."""
         noted = [] if damage is None else damage
-        found = {number: signature for signature, number in self._heads("identities", tuple[str, int], noted).values()}
+        found = {
+            number: cluster_token
+            for cluster_token, number in self._heads("identities", tuple[str, int], noted).values()
+        }
         if noted and damage is None:
             raise DamagedBackup(f"{noted[0]}. Unless the key is wrong, delete this object. A node replaces it")
         if len({*found.values()}) > 1:
             raise self.damaged("identities", "it names several clusters. Give each of them a new location")
         return found
 
-    def claim(self, signature: str, unique: int, now: Date) -> list[int]:
+    def claim(self, cluster_token: str, unique: int, now: Date) -> list[int]:
         """Returns the sorted numbers that identify the archive.
 
         A new archive gets the number ``unique``, and the numbers of other nodes that claim it at the same time.
         """
         if not (found := self.identities()):
-            self.put(f"identities/{unique:0{_CONTENT_DIGITS}x}{now.wall:012x}", (signature, unique))
+            self.put(f"identities/{unique:0{_CONTENT_DIGITS}x}{now.wall:012x}", (cluster_token, unique))
             found = self.identities()
-        if signature not in found.values():
+        if cluster_token not in found.values():
             raise self.damaged("identities", "it does not name this cluster. Give this cluster a new location")
         return sorted(found)
 

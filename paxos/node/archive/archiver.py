@@ -267,8 +267,8 @@ class Archiver:
     # -- the archive as a whole
 
     async def _claim(self) -> None:
-        signature, unique, date = self._engine.signature(), self._requests.unique(), self._uploaders.date()
-        numbers = await self._requests.make(lambda archive: archive.claim(signature, unique, date), 0)
+        cluster_token, unique, date = self._engine.cluster_token(), self._requests.unique(), self._uploaders.date()
+        numbers = await self._requests.make(lambda archive: archive.claim(cluster_token, unique, date), 0)
         # If the number has changed, check again soon: another node may be adding a lower number.
         if numbers[0] == self._uploaders.archive:
             self._claim_at = self._tasks.now() + CLAIM_EVERY_NS

@@ -42,9 +42,9 @@ CONFIRM_NS: Final = 120 * 10**9
 
 def index_of(groups: list[Tracked], steady: int, nodes: Iterable[int]) -> ArchiveIndex:
     """Returns the head of an object with data of these groups. ``nodes`` share the archive."""
-    signature = groups[0].group.engine.node.signature()
-    is_copy = any(each.group.agreed.is_copy(signature) for each in groups)
-    index = ArchiveIndex(signature, steady, copy=is_copy, nodes=sorted(nodes))
+    cluster_token = groups[0].group.engine.node.cluster_token()
+    is_copy = any(each.group.agreed.is_copy(cluster_token) for each in groups)
+    index = ArchiveIndex(cluster_token, steady, copy=is_copy, nodes=sorted(nodes))
     for each in groups:
         if each.row is not None:
             index.rows[each.row.id] = each.row
@@ -205,7 +205,7 @@ class CheckpointUploads:
     async def _upload(self, tracked: Tracked, manifest: Manifest) -> None:
         group, date = tracked.group, self._uploaders.date()
         store = group.checkpoints.store
-        first = msgspec.json.encode(BackupHead(manifest.signature.hex(), group.node_id, date.wall / 1000, 0))
+        first = msgspec.json.encode(BackupHead(manifest.cluster_token.hex(), group.node_id, date.wall / 1000, 0))
         records = saved_group(group.id, group.name, manifest, partial(store.piece, manifest))
         stream = framed(itertools.chain([first], records))
         try:

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 from paxos.errors import StorageError
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.runner import Future, Tasks
-from paxos.native.protocol.signatures import id_of
+from paxos.native.protocol.cluster_tokens import id_of
 from paxos.node.archive.archive_format import Archive, ClusterArchive, TypedKinds
 from paxos.node.archive.stores import FolderStore
 from paxos.node.archive.uploaders import Uploaders
@@ -58,7 +58,7 @@ class StoreRequests:
 
     async def once(self, request: Callable[[ClusterArchive], T], size: int | None = None) -> T:
         """Makes one attempt. ``size`` is the number of bytes; None: no timeout. Raises StorageError."""
-        archive = ClusterArchive(self._archive, id_of(self._engine.signature()), self.undeleted)
+        archive = ClusterArchive(self._archive, id_of(self._engine.cluster_token()), self.undeleted)
         archive.window = max(self._uploaders.windows.values())
         ended: Future[T] = Future()
         self._run(lambda: request(archive), ended.settle)

@@ -139,7 +139,7 @@ class _Taking:
         manifest = self._checkpoint(first)
         # Use the table in the checkpoint, as a restore will. The table of the node may be newer by now.
         table = self._read(first, manifest.instance, partial(table_in, first.checkpoints.store, manifest))
-        yield msgspec.json.encode(BackupHead(manifest.signature.hex(), first.node_id, began, len(table.rows)))
+        yield msgspec.json.encode(BackupHead(manifest.cluster_token.hex(), first.node_id, began, len(table.rows)))
         yield from self._saved(0, first, manifest)
         for _, row in sorted(table.rows.items()):
             if row.restoring:

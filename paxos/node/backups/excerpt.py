@@ -105,7 +105,7 @@ def _records(
     # List the directory with a separate store, because a listing would change the state of the node's store.
     store, skips = CheckpointStore(engine.files()), SkipList(engine.files())
     with group.checkpoints.store.pinned(range(1 << 64)):
-        checkpoints = usable_checkpoints(store, skips, node.signature(), row.start if row else 0)
+        checkpoints = usable_checkpoints(store, skips, node.cluster_token(), row.start if row else 0)
         status, directory = engine.status(), str(Path(groups.first.engine.files().path).parent)
         log = ChosenLog(
             directory, node.node_id, node.incarnation, group.id, store.files, status.chosen, status.chain, pace

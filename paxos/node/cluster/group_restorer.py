@@ -162,7 +162,7 @@ class GroupRestorer:
             raise StorageError(f"the checkpoint needs {manifest.stored} bytes, but the node has only {free}: make room")
         restore.offered = True
         members = self._table.rows[group.id].first_members(start)
-        initial = Manifest(start, FIRST_CHAIN_CHECKSUM, bytes.fromhex(node.signature()), members, manifest.entries)
+        initial = Manifest(start, FIRST_CHAIN_CHECKSUM, bytes.fromhex(node.cluster_token()), members, manifest.entries)
         restore.incoming = await self._tasks.submit(partial(group.checkpoints.store.incoming, initial))
 
     async def put(self, ticket: str, entry: int, piece: int, data: bytes, deadline: int) -> None:

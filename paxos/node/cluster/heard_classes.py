@@ -57,7 +57,7 @@ class HeardClasses:
         self._on_loopback = on_loopback
         log = first.engine.recovered()
         #: By kind. The file may be ahead of the first group, while that replays its log.
-        self.heard = read_classes(first.engine.files(), log.signature) if log.bootstrapped else {}
+        self.heard = read_classes(first.engine.files(), log.cluster_token) if log.bootstrapped else {}
         self._written = self.heard
         self._write_fails = False
         #: Why the cluster does not take the state machines of this node, by kind.
@@ -67,7 +67,7 @@ class HeardClasses:
         self._open_error: SchemaDiffers | None = None
         self._counting: Task | None = None
         self._recording: Task | None = None
-        self._ordered = read_classes(first.engine.files(), log.signature, DROPS_FILE) if log.bootstrapped else {}
+        self._ordered = read_classes(first.engine.files(), log.cluster_token, DROPS_FILE) if log.bootstrapped else {}
         first.peers.on(AskUnused, self._count_for)
 
     @property
@@ -287,7 +287,9 @@ class HeardClasses:
         engine = self._first.engine
         log = engine.recovered()
         try:
-            write_classes(engine.files(), log.signature if log.bootstrapped else engine.node.signature(), self.heard)
+            write_classes(
+                engine.files(), log.cluster_token if log.bootstrapped else engine.node.cluster_token(), self.heard
+            )
         except OSError as error:  # a class that does not fit is still refused, when its node has caught up
             if not self._write_fails:
                 logger.warning("the copy of the classes in %s was not written: %s", engine.files().path, error)

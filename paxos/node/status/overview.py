@@ -25,7 +25,7 @@ from paxos.group.system.group_table import GroupRow
 from paxos.group.system.timers import how_to_resume
 from paxos.group.tasks.messages import MOST_FACTS, Facts, LinkFact
 from paxos.native.network.obstacles import explain
-from paxos.native.protocol.signatures import age_of, id_of
+from paxos.native.protocol.cluster_tokens import age_of, id_of
 from paxos.node.cluster.groups import Groups
 from paxos.node.node_runtime import NodeRuntime
 from paxos.node.status.survey import (
@@ -194,8 +194,8 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool, fresh_ns: int) -
         "down" if outages else "degraded" if degraded else "healthy", own, leader, members.version, members.pending,
         views, problems, alarms, [*map(printable, waiting)],
         len(runtime.groups.table.rows), attention, groups if every_group else groups[:MOST_FACTS], _slow(facts),
-        cluster_id=id_of(status.signature) if status.bootstrapped else None,
-        cluster_age=age_of(status.signature) if status.bootstrapped else None,
+        cluster_id=id_of(status.cluster_token) if status.bootstrapped else None,
+        cluster_age=age_of(status.cluster_token) if status.bootstrapped else None,
         replicas=runtime.groups.table.replicas or None,
         unused=[*map(printable, classes.drops.unused_names())] if classes.has_typed() else [],
     )  # fmt: skip

@@ -15,7 +15,7 @@ from paxos.group.system.kind_classes import KindClasses
 from paxos.group.system.skip_list import SkipList
 from paxos.machine.context import epoch_at
 from paxos.native.log._log_tail import values_of_run
-from paxos.native.protocol.signatures import made_at
+from paxos.native.protocol.cluster_tokens import made_at
 from paxos.node.archive.archive_format import (
     GONE,
     Archive,
@@ -164,14 +164,14 @@ class Catalog:
         #: Both are ordered by instance.
         self.spans: dict[int, list[Located]] = defaultdict(list)
         self.checkpoints: dict[int, list[Saved]] = defaultdict(list)
-        self.signature = next(iter(archive.identities(self.damage).values()), "")
+        self.cluster_token = next(iter(archive.identities(self.damage).values()), "")
         self._floors = next(reversed(archive.notices(self.damage).values()), Notice()).floors
         progress("reading the index of the archive", 0, 1)
         known = len(self.damage)
         self._read_heads()
         #: Whether some object heads are unreadable. Those objects may hold the newest values of any group.
         self.lacks_heads = len(self.damage) > known
-        if not self.signature and self.damage:  # probably the key is wrong
+        if not self.cluster_token and self.damage:  # probably the key is wrong
             raise DamagedBackup(self.damage[0])
         known = len(self.damage)
         typed = archive.typed_kinds(self.damage)  # read last, because a node uploads a kind before its values
@@ -202,7 +202,7 @@ class Catalog:
 
     def _note(self, index: ArchiveIndex) -> None:
         self.copy |= index.copy
-        self.signature = self.signature or index.signature
+        self.cluster_token = self.cluster_token or index.cluster_token
         self._nodes.update(index.nodes)
         for id_, row in index.rows.items():  # the volumes of several nodes overlap in time
             if self._floors.get(id_) != GONE and row.placement >= self.rows.get(id_, row).placement:

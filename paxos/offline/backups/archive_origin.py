@@ -83,7 +83,7 @@ class ArchivedCluster:
         groups = {id_: _recovered(each) for id_, each in self._sources.items()}
         members = _numbers(self._sources[0])["version"] + 1
         return Origin(
-            self._catalog.signature, groups.pop(0), groups, self._table, members, self._table_in_log,
+            self._catalog.cluster_token, groups.pop(0), groups, self._table, members, self._table_in_log,
             lost_groups=tuple(row.name for row in self.lost), time=max(each.time for each in sources),
             cut_short={each.name: each.time for each in sources if each.has_gap},
         )  # fmt: skip

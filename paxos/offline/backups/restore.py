@@ -32,7 +32,7 @@ from paxos.group.system.group_table import MAX_GROUPS, GroupTable
 from paxos.group.system.records import SYSTEM_ID
 from paxos.native.log._data_dir import DataDir
 from paxos.native.log._python_files import Files
-from paxos.native.protocol.signatures import id_of
+from paxos.native.protocol.cluster_tokens import id_of
 from paxos.node.mounts import has_log
 from paxos.offline.backups.archive_catalog import ArchivePlace, Catalog, is_archive
 from paxos.offline.backups.archive_origin import ArchivedCluster
@@ -142,11 +142,11 @@ def opened_backup(backup: Backup, progress: Progress) -> Iterator[BackupReader]:
 
 def _unpack(readers: Sequence[BackupReader], files: Files, accept_loss: bool) -> Origin:
     """Writes the newest checkpoint of each group in these backups to ``files``."""
-    signature = readers[0].head.signature
-    if other := next((reader for reader in readers if reader.head.signature != signature), None):
+    cluster_token = readers[0].head.cluster_token
+    if other := next((reader for reader in readers if reader.head.cluster_token != cluster_token), None):
         raise RecoveryRefused(
-            f"{readers[0].name} belongs to the cluster {id_of(signature)}, but "
-            f"{other.name} to the cluster {id_of(other.head.signature)}: name backups of one cluster only"
+            f"{readers[0].name} belongs to the cluster {id_of(cluster_token)}, but "
+            f"{other.name} to the cluster {id_of(other.head.cluster_token)}: name backups of one cluster only"
         )
     newest: dict[int, SalvagedGroup] = {}
     dropped: set[int] = set()
@@ -191,7 +191,7 @@ def _unpack(readers: Sequence[BackupReader], files: Files, accept_loss: bool) ->
                 "exist, accept the loss (--accept-loss)"
             )
     return Origin(
-        signature, newest[0], groups, table, membership, lost_groups=tuple(row.name for row in lost),
+        cluster_token, newest[0], groups, table, membership, lost_groups=tuple(row.name for row in lost),
         cut_short={row.name: int(max(each.head.time for each in savers[row.id]) * 1e9) for row in moved},
     )  # fmt: skip
 

@@ -52,7 +52,7 @@ from paxos.native.log._data_dir import sync_directory
 from paxos.native.log._python_files import Files
 from paxos.native.log._segments import LogStore
 from paxos.native.protocol._codec import checksum
-from paxos.native.protocol.signatures import new_signature
+from paxos.native.protocol.cluster_tokens import new_cluster_token
 from paxos.offline.log_records import (
     Value,
     ballot_bytes,
@@ -92,7 +92,7 @@ NewNodes = Sequence[int] | Mapping[int, str]
 class NewCluster:
     """Describes the new cluster after it was made."""
 
-    signature: str
+    cluster_token: str
     directories: dict[int, str]
     """The data directories, by node id."""
     chosen: int
@@ -142,8 +142,8 @@ def _unchecked(value: Value) -> Value:
 class Origin:
     """The data from which a new cluster is made."""
 
-    signature: str
-    """The signature of the old cluster."""
+    cluster_token: str
+    """The token of the old cluster."""
     first: SalvagedGroup
     groups: dict[int, SalvagedGroup]
     """The other groups, by their ids in ``table``."""
@@ -233,7 +233,7 @@ def make_cluster(
     report = recovery.report
     groups = {id_: SalvagedGroup.of(analysis) for id_, analysis in recovery.groups.items()}
     origin = Origin(
-        report.signature, SalvagedGroup.of(recovery.first), groups, recovery.table, report.membership, recovery.table_in_log,
+        report.cluster_token, SalvagedGroup.of(recovery.first), groups, recovery.table, report.membership, recovery.table_in_log,
         lost_groups=tuple(group.name for group in report.lost_groups),
     )  # fmt: skip
     with building(target, f"Each node needs about {report.bytes} bytes and one more segment of the log") as folder:
@@ -315,7 +315,7 @@ def _lock(handle: int, folder: Path) -> None:
 def _write_report(recovery: Recovery, made: NewCluster, folder: Path, target: Path) -> None:
     """Writes the report next to the data directories. It documents which instances were kept and which were lost."""
     content = {
-        "new_signature": made.signature,
+        "new_cluster_token": made.cluster_token,
         "nodes": sorted(made.directories),
         "made": str(target),
         **asdict(recovery.report),
@@ -415,7 +415,7 @@ class ClusterMaker:
         self.nodes = sorted(nodes)
         self.addresses = nodes if isinstance(nodes, Mapping) else {}
         self.progress = progress
-        self.signature = new_signature()
+        self.cluster_token = new_cluster_token()
         self.incarnations: Incarnations = {}
         self.written: dict[int, _Written] = {}
 
@@ -436,8 +436,8 @@ class ClusterMaker:
             before = self.origin.table.newest
             epoch = epoch_at(time.time_ns())
             records, table, groups = renewed_groups(self.origin, self.incarnations, epoch, self.addresses)
-            parent = "" if self.origin.copy else self.origin.signature
-            raised = [NewEpoch(epoch, parent, self.origin.copy, self.signature.hex()).encode()]
+            parent = "" if self.origin.copy else self.origin.cluster_token
+            raised = [NewEpoch(epoch, parent, self.origin.copy, self.cluster_token.hex()).encode()]
             recovered = self.origin.first
             if records and not self.origin.table_in_log:
                 # Replace the checkpoint's table, or a node would hand out the old groups until it applies the records.
@@ -462,7 +462,7 @@ class ClusterMaker:
             self._verify_node(node)
         first, origin = self.written[0], self.origin
         return NewCluster(
-            self.signature.hex(), {node: str(target / str(node)) for node in self.nodes}, first.end, first.chain,
+            self.cluster_token.hex(), {node: str(target / str(node)) for node in self.nodes}, first.end, first.chain,
             origin.lost_groups, origin.cut_short, origin.time,
             placed=sum(len(row.hosts) < len(self.nodes) for row, _ in groups),
         )  # fmt: skip
@@ -557,7 +557,7 @@ class ClusterMaker:
     def _copy_checkpoint(
         self, recovered: SalvagedGroup, targets: list[Files], membership: bytes, table: GroupTable | None
     ) -> int:
-        """Copies the checkpoint to each new node. The copy gets the new signature, the new members, and ``table`` if there is
+        """Copies the checkpoint to each new node. The copy gets the new cluster token, the new members, and ``table`` if there is
         one. Returns the chain checksum after the checkpoint."""
         if (source := recovered.source) is None:
             return 0
@@ -566,7 +566,7 @@ class ClusterMaker:
         entries = tuple(
             new if new and (each.machine, each.path) == (SYSTEM_ID, TABLE_FILE) else each for each in old.entries
         )
-        manifest = Manifest(old.instance, old.chain, self.signature, membership, entries)
+        manifest = Manifest(old.instance, old.chain, self.cluster_token, membership, entries)
         read = CheckpointStore(source.files)
         done, total = 0, manifest.stored * len(targets)
         for files in targets:
@@ -582,7 +582,7 @@ class ClusterMaker:
 
     def _write_bootstrap(self, logs: dict[int, LogStore]) -> None:
         """Writes the bootstrap records. Nodes cannot start with logs that lack them."""
-        body = bootstrap_bytes(self.signature, ALPHA, self.incarnations)
+        body = bootstrap_bytes(self.cluster_token, ALPHA, self.incarnations)
         for log in logs.values():
             log.append(BOOTSTRAP, 0, 0, body)
             log.append(BOOTSTRAPPED, 0, 0, b"")
@@ -616,14 +616,14 @@ class ClusterMaker:
                 system = stopped.system(group=group)
                 members = [(member["node"], member["incarnation"]) for member in system.members]
                 found["groups"][group] = (
-                    system.contradiction, system.bootstrapped, system.signature, system.first_instance, system.chosen,
+                    system.contradiction, system.bootstrapped, system.cluster_token, system.first_instance, system.chosen,
                     system.chain, members,
                 )  # fmt: skip
         for group, written in self.written.items():
             if node in written.nodes:
                 members = [(id_, incarnation_text(*self.incarnations[id_])) for id_ in written.nodes]
                 wanted["groups"][group] = (
-                    None, True, self.signature.hex(), written.first, written.end, written.chain, members
+                    None, True, self.cluster_token.hex(), written.first, written.end, written.chain, members
                 )  # fmt: skip
         if first := self.written[0].first:
             wanted["checkpoints"] = [first]

@@ -116,21 +116,21 @@ class Recovery:
 
     # -- checking that the directories belong together
 
-    def _signature(self) -> str:
-        """Returns the signature of the cluster. Raises RecoveryRefused if the directories belong to several
+    def _cluster_token(self) -> str:
+        """Returns the token of the cluster. Raises RecoveryRefused if the directories belong to several
         clusters."""
         of: dict[str, str] = {}
         for survivor in self.survivors:
-            if survivor.system.signature is not None:
-                of.setdefault(survivor.system.signature, survivor.path)
+            if survivor.system.cluster_token is not None:
+                of.setdefault(survivor.system.cluster_token, survivor.path)
             for checkpoint in survivor.checkpoints:
                 manifest = checkpoint.manifest
-                of.setdefault(manifest.signature.hex(), f"{checkpoint.path}, checkpoint {manifest.instance}")
+                of.setdefault(manifest.cluster_token.hex(), f"{checkpoint.path}, checkpoint {manifest.instance}")
         if len(of) > 1:
             (one, first), (other, second), *_ = of.items()
             raise RecoveryRefused(
-                f"{first} belongs to the cluster with signature {one}, but {second} belongs to the cluster with "
-                f"signature {other}: name directories of one cluster only"
+                f"{first} belongs to the cluster with token {one}, but {second} belongs to the cluster with "
+                f"token {other}: name directories of one cluster only"
             )
         if not of:
             raise RecoveryRefused(
@@ -148,7 +148,7 @@ class Recovery:
         for survivor in self.survivors:
             if survivor.id == 0:
                 continue
-            stranger = survivor.system.signature is None and (survivor.id, survivor.incarnation) not in known
+            stranger = survivor.system.cluster_token is None and (survivor.id, survivor.incarnation) not in known
             if stranger and survivor.has_values:
                 raise RecoveryRefused(
                     f"{survivor.path}: the readable part of this log does not say which cluster it belongs to "
@@ -163,7 +163,7 @@ class Recovery:
     # -- analysis
 
     def _analyze(self) -> RecoveryReport:
-        self.first = GroupAnalysis(self.survivors, self._signature(), self._copies, self._progress)
+        self.first = GroupAnalysis(self.survivors, self._cluster_token(), self._copies, self._progress)
         self._check_logs_belong(self.first.known.rows)
         self.first.check_agreement()
         if not self._copies and self.first.reached:
@@ -245,8 +245,8 @@ class Recovery:
 
     def _other_groups(self) -> Iterator[tuple[GroupRow, GroupAnalysis]]:
         """Yields all groups except the first one and dropped ones."""
-        signature = self._signature()
+        cluster_token = self._cluster_token()
         for row in sorted(self.table.rows.values(), key=lambda row: row.id):
             if not self._dropped(row.id):
                 parts = [survivor.of(row.id) for survivor in self.survivors]
-                yield row, GroupAnalysis(parts, signature, self._copies, self._progress, row.first_members())
+                yield row, GroupAnalysis(parts, cluster_token, self._copies, self._progress, row.first_members())

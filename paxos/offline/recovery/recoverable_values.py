@@ -179,7 +179,7 @@ class RecoveryReport:
     A range (a, b) of instances includes a, but not b.
     """
 
-    signature: str
+    cluster_token: str
     members: list[OldMember]
     electorates: list[Electorate]
     """The possible sets of voters. The first set contains the voters of the newest membership."""
@@ -299,13 +299,13 @@ class GroupAnalysis:
     def __init__(
         self,
         survivors: Sequence[Survivor],
-        signature: str,
+        cluster_token: str,
         copies: bool,
         progress: Progress,
         first: bytes | None = None,
     ) -> None:
         self.survivors = survivors
-        self._signature = signature
+        self._cluster_token = cluster_token
         self._copies = copies
         self._progress = progress
         self._first = first
@@ -414,7 +414,7 @@ class GroupAnalysis:
         counting = {who for one in sets for who in one.may if who in whole}
         members = [self._member(row, sets, whole) for row in known.rows]
         report = RecoveryReport(
-            self._signature, members, electorates, electorates[0].quorum,
+            self._cluster_token, members, electorates, electorates[0].quorum,
             [self._source(survivor, (survivor.id, survivor.incarnation) in counting) for survivor in self.survivors],
             [text for survivor in self.survivors for text in survivor.bad_checkpoints], 0, 0, None, 0, 0,
         )  # fmt: skip
@@ -570,7 +570,7 @@ class GroupAnalysis:
     def _highest_round(self) -> int:
         """Returns the highest round of all ballots found.
 
-        Rounds that no cluster ever reaches are ignored (rule 32). The new cluster has a new signature, so its rounds
+        Rounds that no cluster ever reaches are ignored (rule 32). The new cluster has a new token, so its rounds
         may be lower.
         """
         rounds = [slot.ballot[0] for survivor in self.survivors for slot in survivor.slots.values()]

@@ -81,7 +81,7 @@ class _DirectConnection:
             self._greet("AUTH", *args)
         node = Identity.of(self._greet("HELLO", VERSION))
         # One address may lead to several nodes. A stale read at another one could miss what the link has seen.
-        if node.signature != self.wire.cluster or node.node_id != self.wire.node_id or node.crowded:
+        if node.cluster_token != self.wire.cluster or node.node_id != self.wire.node_id or node.crowded:
             raise PaxosError(f"this is another node, or it has many connections: {node}")
 
     def _greet(self, name: str, *args: Arg) -> object:

@@ -512,22 +512,22 @@ class ClientLink:
 
     def named(self, wire: Wire, node: Identity) -> None:
         """Called when a node reports its cluster. Ends the connection if the client must not use that node."""
-        if wire.cluster and not node.signature:
+        if wire.cluster and not node.cluster_token:
             return  # a stale HELLO result: a newer reply has already named the cluster
         if refusal := self.cluster_identity.refusal(node):
-            if self.failures.foreign.get(wire.address) != node.signature:
-                self.failures.foreign[wire.address] = node.signature
+            if self.failures.foreign.get(wire.address) != node.cluster_token:
+                self.failures.foreign[wire.address] = node.cluster_token
                 logger.warning("a client does not use the node at %s: %s", wire.address, refusal)
             wire.end(refusal)
             return
         self.failures.foreign.pop(wire.address, None)
-        wire.cluster, wire.node_id = node.signature, node.node_id
+        wire.cluster, wire.node_id = node.cluster_token, node.node_id
         self.cluster_identity.enter(node, wire.address)
         for other in list(self._wires):
-            if other.cluster not in (None, node.signature):
+            if other.cluster not in (None, node.cluster_token):
                 if other is self.wire:
                     self.wire = None
-                other.end(f"the client has gone on in the cluster {node.signature}")
+                other.end(f"the client has gone on in the cluster {node.cluster_token}")
 
     def answered(self, wire: Wire, call: Call, result: object) -> None:
         """Receives the result of a call, which may be an error."""
@@ -643,7 +643,7 @@ class ClientLink:
             if context is not None:
                 async with asyncio.timeout(self._step() + 2 * wire.round_trip):  # TLS 1.2 needs two round trips
                     await wire.start_tls(context, endpoint[0])
-            if node and await self._greet(wire, "PING", "TAG") != node_tag(self.cluster_identity.signature, node):
+            if node and await self._greet(wire, "PING", "TAG") != node_tag(self.cluster_identity.cluster_token, node):
                 raise PaxosError("another node answers there")  # it must not get the password (rule 82)
             if not isinstance(endpoint, str) and (args := self.login.args()):
                 # PING comes first, so that a forgotten tls_ca= does not send the password unencrypted.
@@ -755,7 +755,7 @@ class Wire(asyncio.BufferedProtocol):
         self.received_at = -math.inf  # the time of the last byte
         self.round_trip = 0.0
         self.open = False
-        self.cluster: str | None = None  # the signature that the node has named; empty if it has no cluster yet
+        self.cluster: str | None = None  # the cluster token that the node has named; empty if it has no cluster yet
         self.node_id = 0
         self.why = ""  # why this side has ended the connection
 

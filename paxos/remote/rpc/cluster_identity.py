@@ -12,19 +12,19 @@ from paxos.errors import PaxosError
 from paxos.logger import logger
 
 
-def node_tag(signature: str, node_id: int) -> bytes:
+def node_tag(cluster_token: str, node_id: int) -> bytes:
     """Returns the bytes by which a client recognizes a node before the login. They tell a stranger nothing (rule 82)."""
-    return hashlib.sha256(f"node {node_id} of {signature}".encode()).digest()
+    return hashlib.sha256(f"node {node_id} of {cluster_token}".encode()).digest()
 
 
 class Identity(msgspec.Struct, frozen=True):
     """The identity of a cluster, which a node sends to a client."""
 
-    signature: str
+    cluster_token: str = msgspec.field(name="signature")  # older nodes and clients expect this key
     """Empty while the node belongs to no cluster."""
     epoch: int = 0
     ancestors: tuple[str, ...] = ()
-    """The signatures of the clusters from which this one was restored or recovered, directly or not. A copy has none.
+    """The tokens of the clusters from which this one was restored or recovered, directly or not. A copy has none.
 
     A node that has not caught up may report a lower epoch and fewer ancestors than its cluster has, but never more.
     """
@@ -46,32 +46,32 @@ class Identity(msgspec.Struct, frozen=True):
 class ClusterIdentity:
     """The cluster of a client. The client adopts the first cluster that a node reports."""
 
-    signature: str = ""
+    cluster_token: str = ""
     epoch: int = 0
     moves: int = 0
     """How often the client has moved to another cluster."""
 
     def refusal(self, node: Identity) -> str:
         """Returns why the client must not use this node. Returns "" if the client may use it."""
-        if not self.signature or node.signature == self.signature:
+        if not self.cluster_token or node.cluster_token == self.cluster_token:
             return ""
-        if not node.signature:
+        if not node.cluster_token:
             return "the node belongs to no cluster yet"
-        if self.signature in node.ancestors and node.epoch > self.epoch:
+        if self.cluster_token in node.ancestors and node.epoch > self.epoch:
             return ""
         return (
-            f"the node belongs to the cluster {node.signature} (epoch {node.epoch}), which is not known to be restored or "
-            f"recovered from the cluster {self.signature} (epoch {self.epoch}) of this client, or is only a copy. "
+            f"the node belongs to the cluster {node.cluster_token} (epoch {node.epoch}), which is not known to be restored or "
+            f"recovered from the cluster {self.cluster_token} (epoch {self.epoch}) of this client, or is only a copy. "
             "Correct the address, or make a new client if you want to use that cluster"
         )
 
     def enter(self, node: Identity, address: str) -> None:
         """Notes the cluster of a node that ``refusal`` allows."""
-        if self.signature and node.signature != self.signature:
+        if self.cluster_token and node.cluster_token != self.cluster_token:
             logger.warning(
                 "a client moves from the cluster %s (epoch %d) to the cluster %s (epoch %d) at %s, which was restored or "
                 "recovered from it. Acknowledged values may be missing there",
-                self.signature, self.epoch, node.signature, node.epoch, address,
+                self.cluster_token, self.epoch, node.cluster_token, node.epoch, address,
             )  # fmt: skip
             self.moves += 1
-        self.signature, self.epoch = node.signature, max(self.epoch, node.epoch)
+        self.cluster_token, self.epoch = node.cluster_token, max(self.epoch, node.epoch)

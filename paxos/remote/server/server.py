@@ -381,7 +381,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         """Returns the result of HELLO."""
         self.signs.greeted()
         identity = _identity(self.server)
-        self.owes_cluster = not identity.signature
+        self.owes_cluster = not identity.cluster_token
         return msgspec.json.encode(identity)
 
     def name_cluster(self) -> None:
@@ -390,7 +390,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             identity = _identity(self.server)
         except NodeClosed:  # a simulated engine has no status after it has stopped
             return
-        if identity.signature:
+        if identity.cluster_token:
             self.outbox.answer(b"*2\r\n:0\r\n%b" % encode(msgspec.json.encode(identity)), 0)
             self.owes_cluster = False  # last, so that no reply of another thread comes first
 
@@ -641,8 +641,8 @@ def _identity(server: Server) -> Identity:
     if not (node := first.engine.node).bootstrapped():
         return Identity("")
     crowded = connections.used > connections.total // 8
-    signature = node.signature()
-    return Identity(signature, first.agreed.epoch, first.agreed.ancestors(signature), first.node_id, crowded)
+    cluster_token = node.cluster_token()
+    return Identity(cluster_token, first.agreed.epoch, first.agreed.ancestors(cluster_token), first.node_id, crowded)
 
 
 # ---- the calls ----
@@ -810,7 +810,7 @@ def _hello(client: _Connection, group: GroupRuntime, reply: Completion, timeout:
 
 
 def _ping(client: _Connection, group: GroupRuntime, reply: Completion, timeout: float, tag: bytes = b"") -> None:
-    reply.set_result(node_tag(_identity(client.server).signature, group.node_id) if tag else None)
+    reply.set_result(node_tag(_identity(client.server).cluster_token, group.node_id) if tag else None)
 
 
 def _auth(

@@ -38,7 +38,7 @@ Name = tuple[int, str]
 
 
 class DropTicket(msgspec.Struct, frozen=True, array_like=True):
-    signature: str
+    cluster_token: str
     kind: str
     revision: int
     last_group: int
@@ -74,12 +74,12 @@ def count_group(states: Mapping[int, StoredState], used: Collection[Name], found
 
 
 def summed(
-    signature: str, kind: str, known: KindClasses, used: set[Name], groups: Mapping[int, Mapping[Name, int]]
+    cluster_token: str, kind: str, known: KindClasses, used: set[Name], groups: Mapping[int, Mapping[Name, int]]
 ) -> Iterator[UnusedData]:
     """Adds up the counts of all ``groups`` of a kind. Only the kind's table may have a name, or only a restored group."""
     for name in sorted(names_in(known.union).union(*groups.values()) - used):
         counts = [each[name] for each in groups.values() if each.get(name)]
-        ticket = msgspec.msgpack.encode(DropTicket(signature, kind, known.revision, max(groups, default=0), name))
+        ticket = msgspec.msgpack.encode(DropTicket(cluster_token, kind, known.revision, max(groups, default=0), name))
         yield UnusedData(title_of(kind, known.machines, *name), sum(counts), len(counts), ticket)
 
 
@@ -129,7 +129,7 @@ class DataDrops:
         for kind, known in sorted(self._heard().items()):
             answers = await self._survey(kind, known, timeout, counts=True)
             groups = {each.question.group: dict(each.counts) for each in answers.values()}
-            found += summed(self._first.engine.node.signature(), kind, known, used_names(known), groups)
+            found += summed(self._first.engine.node.cluster_token(), kind, known, used_names(known), groups)
         return found
 
     async def count_names(self, kind: str, names: Sequence[Name], timeout: float) -> int:
@@ -148,7 +148,10 @@ class DataDrops:
         known = self._heard().get(kind, NO_CLASSES)
         tickets = [each for each in tickets if not known.has_drop(each.drop(known))]
         for each in tickets:
-            is_current = (each.signature, each.revision) == (self._first.engine.node.signature(), known.revision)
+            is_current = (each.cluster_token, each.revision) == (
+                self._first.engine.node.cluster_token(),
+                known.revision,
+            )
             if not known.revision or not is_current or each.name in used_names(known):
                 raise ChangeRefused(
                     f"{each.name[1]!r:.200} is not dropped, because the classes of {kind_title(kind)} have changed since its "

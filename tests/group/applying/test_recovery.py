@@ -92,14 +92,14 @@ def test_a_node_with_an_empty_disk_recovers_while_clients_write(tmp_path: Path, 
     async def story(c: Cluster) -> None:
         await c.deleted()
         lost = await c.wait_leader() if was == "leader" else await c.other_than_leader()
-        signature = c.nodes[lost]._engine.group(0).status().signature  # type: ignore[attr-defined]
+        cluster_token = c.nodes[lost]._engine.group(0).status().cluster_token  # type: ignore[attr-defined]
         await c.stop(lost)
         shutil.rmtree(tmp_path / str(lost))
         writing = asyncio.create_task(c.write(1500, at=other_than(lost)))
         await c.start(lost)
         await writing
         await c.level()
-        assert c.nodes[lost]._engine.group(0).status().signature == signature  # type: ignore[attr-defined]
+        assert c.nodes[lost]._engine.group(0).status().cluster_token == cluster_token  # type: ignore[attr-defined]
         # The new incarnation and one other node are a majority.
         gone = other_than(lost)
         await c.stop(gone)
@@ -399,7 +399,7 @@ def test_nodes_that_all_have_damaged_logs_bootstrap_no_new_cluster(tmp_path: Pat
     async def story(c: Cluster) -> None:
         await c.write(250)
         await c.level()
-        signature = c.nodes[1]._engine.group(0).status().signature  # type: ignore[attr-defined]
+        cluster_token = c.nodes[1]._engine.group(0).status().cluster_token  # type: ignore[attr-defined]
         await c.stop()
         kept = tmp_path / "kept"
         shutil.copytree(tmp_path / "1", kept)  # a backup of a stopped node, which later replaces the original
@@ -419,7 +419,7 @@ def test_nodes_that_all_have_damaged_logs_bootstrap_no_new_cluster(tmp_path: Pat
             lambda: all(n.status().result().bootstrapped for n in c.nodes.values()),
             "the node with its log takes the others in",
         )
-        assert {n._engine.group(0).status().signature for n in c.nodes.values()} == {signature}  # type: ignore[attr-defined]
+        assert {n._engine.group(0).status().cluster_token for n in c.nodes.values()} == {cluster_token}  # type: ignore[attr-defined]
 
     run(tmp_path, story)
 

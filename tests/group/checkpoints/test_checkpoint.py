@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 from verification._memory_disk import MemoryDisk
 
-from checkpoint_parts import LARGE, MEMBERSHIP, MIB, SIGNATURE, SMALL, check, kinds, noise, read, words, write
+from checkpoint_parts import CLUSTER_TOKEN, LARGE, MEMBERSHIP, MIB, SMALL, check, kinds, noise, read, words, write
 from paxos.errors import DamagedCheckpoint, StorageError
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.files import PieceFile, StreamReader
@@ -50,7 +50,7 @@ def entry_of(data: bytes, *, path: str = "", raw_size: int | None = None, codec:
 
 
 def manifest_of(*entries: ManifestEntry) -> Manifest:
-    return Manifest(9, 77, SIGNATURE, MEMBERSHIP, entries)
+    return Manifest(9, 77, CLUSTER_TOKEN, MEMBERSHIP, entries)
 
 
 # ---- writing and reading ----
@@ -73,14 +73,14 @@ def test_a_checkpoint_reads_back_as_it_was_written(
 def test_a_checkpoint_exists_only_after_its_commit(store: CheckpointStore) -> None:
     """Rule 26: the node deletes log only below a checkpoint that is listed."""
     old = write(store, 5, SMALL)
-    writer = store.begin(9, 77, SIGNATURE, MEMBERSHIP)
+    writer = store.begin(9, 77, CLUSTER_TOKEN, MEMBERSHIP)
     stream = writer.stream(1)
     stream.write(b"state")
     with pytest.raises(StorageError, match=r"stream of state machine 1 is not closed"):
         writer.commit()
     stream.close()
     stream.close()
-    for call in (lambda: store.remove(9), lambda: store.begin(9, 77, SIGNATURE, b""), lambda: store.discard(9)):
+    for call in (lambda: store.remove(9), lambda: store.begin(9, 77, CLUSTER_TOKEN, b""), lambda: store.discard(9)):
         with pytest.raises(StorageError, match="being written"):
             call()
     assert store.clean() == []
@@ -90,7 +90,7 @@ def test_a_checkpoint_exists_only_after_its_commit(store: CheckpointStore) -> No
     writer.abort()
     assert store.list() == [new, old]
     with pytest.raises(StorageError, match="exists already"):
-        store.begin(9, 77, SIGNATURE, b"")
+        store.begin(9, 77, CLUSTER_TOKEN, b"")
     with pytest.raises(StorageError, match="committed or aborted"):
         writer.stream(2)
     with pytest.raises(StorageError, match="is closed"):
@@ -98,18 +98,18 @@ def test_a_checkpoint_exists_only_after_its_commit(store: CheckpointStore) -> No
 
 
 def test_an_uncommitted_checkpoint_is_removed(store: CheckpointStore) -> None:
-    with store.begin(9, 77, SIGNATURE, MEMBERSHIP) as writer, writer.stream(1) as stream:
+    with store.begin(9, 77, CLUSTER_TOKEN, MEMBERSHIP) as writer, writer.stream(1) as stream:
         stream.write(b"state")
         assert kinds(store.files, 9) == ["-0.data"]
     assert store.files.names() == []
     with (
         pytest.raises(ZeroDivisionError),
-        store.begin(9, 77, SIGNATURE, MEMBERSHIP) as writer,
+        store.begin(9, 77, CLUSTER_TOKEN, MEMBERSHIP) as writer,
         writer.stream(1) as stream,
     ):
         stream.write(bytes(1 // 0))
     assert store.files.names() == []
-    with store.begin(9, 77, SIGNATURE, MEMBERSHIP) as writer:
+    with store.begin(9, 77, CLUSTER_TOKEN, MEMBERSHIP) as writer:
         with pytest.raises(KeyError), writer.stream(1) as stream:
             raise KeyError
         with pytest.raises(StorageError, match="has failed"):
@@ -132,7 +132,7 @@ def test_an_uncommitted_checkpoint_is_removed(store: CheckpointStore) -> None:
     ],
 )
 def test_data_is_compressed_only_if_that_saves_space(store: CheckpointStore, data: bytes, codec: int) -> None:
-    with store.begin(9, 77, SIGNATURE, MEMBERSHIP) as writer:
+    with store.begin(9, 77, CLUSTER_TOKEN, MEMBERSHIP) as writer:
         with writer.stream(1) as whole, writer.stream(2) as parts:
             assert whole.write(data) == len(data)
             for start in range(0, len(data), 77_777):
@@ -172,7 +172,7 @@ def test_a_stream_can_be_read_in_parts_of_any_size(store: CheckpointStore, form:
 
 def test_named_files_are_stored_beside_a_stream(store: CheckpointStore) -> None:
     contents = {"top": words(10), "large": noise(1, MIB + 1), "empty": b""}
-    with store.begin(9, 77, SIGNATURE, MEMBERSHIP) as writer:
+    with store.begin(9, 77, CLUSTER_TOKEN, MEMBERSHIP) as writer:
         for path, data in contents.items():
             with writer.stream(4, path) as stream:
                 stream.write(data)
@@ -194,7 +194,7 @@ def test_many_streams_need_no_more_memory_than_one(store: CheckpointStore) -> No
         ctypes.CDLL(None).malloc_trim(0)
         return int(Path("/proc/self/statm").read_text().split()[1]) * resource.getpagesize()
 
-    with store.begin(9, 77, SIGNATURE, MEMBERSHIP) as writer:
+    with store.begin(9, 77, CLUSTER_TOKEN, MEMBERSHIP) as writer:
         with writer.stream(100) as stream:
             stream.write(words(20))
         before = used()
@@ -211,7 +211,7 @@ def test_writing_keeps_its_rate_and_syncs_as_it_goes(monkeypatch: pytest.MonkeyP
         pauses: list[float] = []
         monkeypatch.setattr("time.sleep", pauses.append)
         store = CheckpointStore(disk.folder().files())
-        writer = store.begin(9, 77, SIGNATURE, MEMBERSHIP, CopyMonitor(2 * MIB))
+        writer = store.begin(9, 77, CLUSTER_TOKEN, MEMBERSHIP, CopyMonitor(2 * MIB))
         stream = writer.stream(1)
         store.files.sync_directory()
         stream.write(data)
@@ -455,10 +455,10 @@ def test_a_manifest_takes_exactly_the_numbers_that_fit(name: str, bits: int) -> 
 
 def test_a_manifest_above_its_limits_is_refused(store: CheckpointStore) -> None:
     with pytest.raises(StorageError, match="membership has 16385 bytes"):
-        store.begin(9, 77, SIGNATURE, bytes(16385))
-    with pytest.raises(StorageError, match="signature does not fit"):
-        store.begin(9, 77, SIGNATURE[1:], b"")
-    store.begin(9, 77, SIGNATURE, bytes(16384)).abort()
+        store.begin(9, 77, CLUSTER_TOKEN, bytes(16385))
+    with pytest.raises(StorageError, match="cluster token does not fit"):
+        store.begin(9, 77, CLUSTER_TOKEN[1:], b"")
+    store.begin(9, 77, CLUSTER_TOKEN, bytes(16384)).abort()
     huge = ManifestEntry(1, "", 5 << 40, 5 << 40, UNCOMPRESSED, 0, (0,) * (5 << 20))
     with pytest.raises(StorageError, match="would have 2097"):
         manifest_of(huge).encode()
@@ -549,7 +549,7 @@ def test_compressed_data_must_match_the_manifest(folder: DataDir) -> None:
 
 def test_a_state_of_zeros_is_compressed_only_so_far_that_others_accept_it(store: CheckpointStore) -> None:
     size = 200 * MIB
-    with store.begin(9, 77, SIGNATURE, MEMBERSHIP) as writer:
+    with store.begin(9, 77, CLUSTER_TOKEN, MEMBERSHIP) as writer:
         with writer.stream(1) as stream:
             for _ in range(200):
                 stream.write(bytes(MIB))
@@ -600,7 +600,7 @@ def test_no_checkpoint_begins_while_the_same_instance_is_being_removed(store: Ch
         def remove(self, name: str) -> None:
             files.remove(name)
             with pytest.raises(StorageError, match="or removed"):
-                store.begin(9, 77, SIGNATURE, MEMBERSHIP)
+                store.begin(9, 77, CLUSTER_TOKEN, MEMBERSHIP)
             tried.append(name)
 
         remove_in_steps = remove

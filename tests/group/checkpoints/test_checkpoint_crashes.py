@@ -11,7 +11,19 @@ import pytest
 from msgspec.structs import replace
 from verification._memory_disk import MemoryDisk
 
-from checkpoint_parts import LARGE, MEMBERSHIP, MIB, SIGNATURE, SMALL, Content, FailingFiles, check, kinds, noise, write
+from checkpoint_parts import (
+    CLUSTER_TOKEN,
+    LARGE,
+    MEMBERSHIP,
+    MIB,
+    SMALL,
+    Content,
+    FailingFiles,
+    check,
+    kinds,
+    noise,
+    write,
+)
 from marks import long_cases
 from paxos.errors import DamagedCheckpoint, StorageError
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore
@@ -86,7 +98,7 @@ def nearly_finished(disk: MemoryDisk) -> None:
 
 def half_written(disk: MemoryDisk) -> None:
     """A checkpoint that was never committed."""
-    writer = opened(disk).begin(NEW, 77, SIGNATURE, MEMBERSHIP)
+    writer = opened(disk).begin(NEW, 77, CLUSTER_TOKEN, MEMBERSHIP)
     with writer.stream(1) as stream:
         stream.write(LARGE[1, ""])
     writer.stream(2).write(b"more")
@@ -102,7 +114,7 @@ def write_new(store: CheckpointStore) -> None:
 
 
 def write_and_abort(store: CheckpointStore) -> None:
-    with store.begin(NEW, 77, SIGNATURE, MEMBERSHIP) as writer, writer.stream(1) as stream:
+    with store.begin(NEW, 77, CLUSTER_TOKEN, MEMBERSHIP) as writer, writer.stream(1) as stream:
         stream.write(noise(1, MIB))
 
 
@@ -312,7 +324,7 @@ def test_a_failed_sync_ends_the_writing(directory: bool) -> None:
     disk = MemoryDisk(1)
     store = opened(disk)
     old = write(store, OLD, SMALL)
-    with store.begin(NEW, 77, SIGNATURE, MEMBERSHIP) as writer:
+    with store.begin(NEW, 77, CLUSTER_TOKEN, MEMBERSHIP) as writer:
         stream = writer.stream(1)
         stream.write(b"state")
         if not directory:
@@ -342,7 +354,7 @@ def test_a_checkpoint_whose_name_is_not_durable_is_not_listed() -> None:
     disk = MemoryDisk(1)
     folder = disk.folder()
     store = CheckpointStore(folder.files())
-    writer = store.begin(NEW, 77, SIGNATURE, MEMBERSHIP)
+    writer = store.begin(NEW, 77, CLUSTER_TOKEN, MEMBERSHIP)
     disk.die(5)  # create, write, sync, sync_directory, rename
     with pytest.raises(OSError, match="error"):
         writer.commit()
@@ -374,7 +386,7 @@ def test_a_full_disk_harms_no_existing_checkpoint() -> None:
         write(store, NEW, LARGE)
     assert caught.value.errno == errno.ENOSPC
     disk.fill(False)
-    with store.begin(NEW, 77, SIGNATURE, MEMBERSHIP) as writer:
+    with store.begin(NEW, 77, CLUSTER_TOKEN, MEMBERSHIP) as writer:
         stream = writer.stream(1)
         stream.write(noise(1, MIB))
         disk.fill(True)

@@ -49,7 +49,7 @@ def job_of(node: paxos.Node, path: Path, factory: Any, **options: Any) -> Mirror
     """A job for everything that the node has applied so far."""
     status = node._engine.group(0).status()  # type: ignore[attr-defined]
     applied, chain = node._calls.group.applied + 1, node._calls.group.applier.chain
-    cut = Cut(applied, chain, bytes.fromhex(status.signature), b"members")
+    cut = Cut(applied, chain, bytes.fromhex(status.cluster_token), b"members")
     return MirrorJob(str(path), status.node_id, status.incarnation, cut, factory, **options)
 
 
@@ -158,8 +158,8 @@ def test_a_mirror_makes_a_checkpoint_of_the_nodes_state(tmp_path: Path, part: sl
                 writing = asyncio.create_task(written(nodes, 30))
                 manifest = await asyncio.to_thread(make_checkpoint, first)
                 await writing
-                assert (manifest.instance, manifest.chain, manifest.signature, manifest.membership) == (
-                    first.cut.instance, first.cut.chain, first.cut.signature, b"members"
+                assert (manifest.instance, manifest.chain, manifest.cluster_token, manifest.membership) == (
+                    first.cut.instance, first.cut.chain, first.cut.cluster_token, b"members"
                 )  # fmt: skip
                 with Checkpoints(path) as checkpoints:
                     assert checkpoints.store.list() == [manifest]
@@ -425,7 +425,7 @@ def test_a_mirror_starts_from_the_newest_checkpoint_that_verifies(tmp_path: Path
                 )  # fmt: skip
                 make_inline(
                     {0: machines.Journal(b"above")}, checkpoints.store,
-                    Cut(last.cut.instance + 1, 0, last.cut.signature, b""),
+                    Cut(last.cut.instance + 1, 0, last.cut.cluster_token, b""),
                 )  # fmt: skip
             manifest = await asyncio.to_thread(make_checkpoint, last)
             with Checkpoints(path) as checkpoints:
@@ -479,7 +479,7 @@ def test_a_wrong_chain_checksum_prevents_the_checkpoint(tmp_path: Path) -> None:
             await written(nodes, 5)
             right = job_of(nodes[1], tmp_path / "1", machines.Journal)
             await written(nodes, 5)
-            cut = Cut(right.cut.instance, right.cut.chain ^ 1, right.cut.signature, b"")
+            cut = Cut(right.cut.instance, right.cut.chain ^ 1, right.cut.cluster_token, b"")
             wrong = MirrorJob(right.directory, right.node_id, right.incarnation, cut, machines.Journal)
             with pytest.raises(CheckpointFailed, match="chain checksum at instance"):
                 await asyncio.to_thread(make_checkpoint, wrong)
@@ -755,10 +755,10 @@ def test_a_node_can_make_a_checkpoint_in_its_own_process(checkpoints: Checkpoint
     made[3].values = [b"x" * 100, b"y"]
     manifest = make_inline(made, checkpoints.store, CUT)
     assert checkpoints.store.list() == [manifest]
-    assert (manifest.instance, manifest.chain, manifest.signature, manifest.membership) == (
+    assert (manifest.instance, manifest.chain, manifest.cluster_token, manifest.membership) == (
         5,
         77,
-        CUT.signature,
+        CUT.cluster_token,
         b"members",
     )
     copies = checkpoints.restored(manifest, {0: machines.Journal, 3: machines.Journal})

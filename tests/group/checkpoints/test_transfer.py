@@ -35,7 +35,7 @@ from paxos.group.tasks.runner import Task
 from paxos.native.log._data_dir import DataDir
 from virtual_time import SECOND, VirtualTime
 
-SIGNATURE = bytes(range(16))
+CLUSTER_TOKEN = bytes(range(16))
 
 
 class Net:
@@ -108,7 +108,7 @@ def content(instance: int) -> bytes:
 
 
 def make(store: CheckpointStore, instance: int) -> Manifest:
-    with store.begin(instance, instance * 3, SIGNATURE, b"members") as writer:
+    with store.begin(instance, instance * 3, CLUSTER_TOKEN, b"members") as writer:
         with writer.stream(0) as stream:
             stream.write(content(instance))
         return writer.commit()

@@ -38,7 +38,7 @@ class Group:
         self.state = SimpleNamespace(name="g", serves=True, refusal=lambda *_: None, explain=lambda error: error)
         self.system = SimpleNamespace(events=self.log, agreed=SimpleNamespace(epoch=0), skipped=[])
         self.machines, self.leadership = SimpleNamespace(system=self.system), SimpleNamespace(now=1)
-        self.node = SimpleNamespace(bootstrapped=lambda: True, signature=lambda: "cluster")
+        self.node = SimpleNamespace(bootstrapped=lambda: True, cluster_token=lambda: "cluster")
         self.by_id = {id_: SimpleNamespace(commands_of=owner) for id_, owner in {1: Board, 2: Board, 3: None}.items()}
         self.reads: list[tuple[Any, ...]] = []
         self.marked, self.paused = None, False
@@ -271,7 +271,7 @@ def test_no_feed_gets_the_events_of_another_history(group: Group, change: str) -
         "epoch": partial(setattr, group.system.agreed, "epoch", 1),
         "skip": partial(group.system.skipped.append, 1),
         "bootstrapped": partial(
-            vars(group.node).update, bootstrapped=lambda: False, signature=Mock(side_effect=AssertionError)
+            vars(group.node).update, bootstrapped=lambda: False, cluster_token=Mock(side_effect=AssertionError)
         ),
         "failure": group.stop,
     }[change]()

@@ -254,7 +254,7 @@ def test_marks_may_be_buffers_in_any_order(tmp_path: Path, monkeypatch: pytest.M
         ({"chain": 1}, "are not those in the log"),
         ({"incarnation": bytes(16)}, "another log"),
         *long_cases(
-            ({"signature": b"x" * 16}, "another cluster"), ({"group": 7}, "group with id 7"), ({}, "wrong checksum")
+            ({"cluster_token": b"x" * 16}, "another cluster"), ({"group": 7}, "group with id 7"), ({}, "wrong checksum")
         ),
     ],
 )

@@ -12,7 +12,7 @@ import pytest
 from engines import Engines
 from paxos.native.engine.engine_events import LogMessage
 from process_cluster import MakeCluster, Node, wait_until
-from raw_peer import connect, frame, hello, incarnation, signature
+from raw_peer import cluster_token, connect, frame, hello, incarnation
 
 PREVOTE = 16
 
@@ -107,7 +107,7 @@ def test_lines_that_python_does_not_take_are_lost_and_counted(tmp_path: Path, ca
         question = frame(
             PREVOTE,
             struct.pack("<QQQIIII", 1, *sender, 2, 0, 0, 0),
-            signature=signature(c) & (2**64 - 1),
+            cluster_token=cluster_token(c) & (2**64 - 1),
             incarnation=sender,
         )
         c.stop(2)

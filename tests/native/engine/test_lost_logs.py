@@ -124,8 +124,8 @@ def test_a_node_that_began_alone_joins_the_others_again(tmp_path: Path, loss: st
             flip(min(c.log(1).glob("*.seg")), 9000)
         await c.open(1, [1])
         await c.votes(1)
-        signatures = {n._engine.group(0).status().signature for n in c.nodes.values()}  # type: ignore[attr-defined]
-        assert len(signatures) == 1, "it has not bootstrapped a cluster of its own"
+        cluster_tokens = {n._engine.group(0).status().cluster_token for n in c.nodes.values()}  # type: ignore[attr-defined]
+        assert len(cluster_tokens) == 1, "it has not bootstrapped a cluster of its own"
 
     run(tmp_path, story)
 

@@ -20,11 +20,11 @@ from paxos.native.engine.engine_events import Chosen
 def begin(path: Path, instance: int) -> None:
     """Writes the directories of three nodes. They have a checkpoint of all instances below this one, and no others."""
     old = Leftovers(path, 3, segment=1 << 18)
-    signature = b"".join(part.to_bytes(8, "big") for part in old[1].signature)
+    cluster_token = b"".join(part.to_bytes(8, "big") for part in old[1].cluster_token)
     rows = [row(node, inc=log.incarnation) for node, log in sorted(old.logs.items())]
     table = membership(rows, 1, leadership=instance, leader_as_of=instance, in_force=instance - 1, as_of=instance)
     for log in old.logs.values():
-        with CheckpointStore(log.store.files()).begin(instance, 77, signature, table) as writer:
+        with CheckpointStore(log.store.files()).begin(instance, 77, cluster_token, table) as writer:
             with writer.stream(0) as stream:
                 stream.write(b"")
             add_system_state(writer)

@@ -29,12 +29,12 @@ from raw_peer import (
     PIECE,
     REFUSE,
     answering,
+    cluster_token,
     connect,
     frame,
     hello,
     incarnation,
     refused,
-    signature,
     still_works,
     until_closed,
 )
@@ -106,7 +106,7 @@ def test_a_node_takes_only_a_membership_from_an_unknown_node(cluster: Engines, k
 
 REFUSALS = {
     "not_for_me": ({"to": 3}, "this is node 1"),
-    "other_cluster": ({"sig": 12345 << 64 | 678}, "another cluster"),
+    "other_cluster": ({"token": 12345 << 64 | 678}, "another cluster"),
     "not_member": ({"sender": 9, "inc": (1, 2)}, "node 9 is not a member"),
     "other_incarnation": ({"inc": (1, 2)}, "another incarnation"),
     "no_common_version": (
@@ -143,7 +143,7 @@ def test_a_refused_handshake_is_answered_with_the_reason(cluster: Engines, reaso
 def test_a_peer_of_a_later_release_learns_the_common_version(cluster: Engines) -> None:
     """The peer names its newest version in the header, and its HELLO has unknown fields. Both then use version 11."""
     before = cluster.running[1].group(0).status().frames_refused
-    beat = {"signature": signature(cluster) & (2**64 - 1), "incarnation": incarnation(cluster, 2)}
+    beat = {"cluster_token": cluster_token(cluster) & (2**64 - 1), "incarnation": incarnation(cluster, 2)}
     beats = [frame(HEARTBEAT, bytes(64), version=version, **beat) for version in (11, 12)]  # type: ignore[arg-type]
     greeting = hello(cluster, versions=(11, 12), named=12, more=b"a field of a later release")
     cluster.stop(2)  # otherwise it connects again, which ends the connection of this test
@@ -164,7 +164,7 @@ def test_a_peer_of_a_later_release_learns_the_common_version(cluster: Engines) -
 def test_frames_of_another_cluster_after_the_handshake_are_refused(cluster: Engines) -> None:
     before = refused(cluster, "not_admitted")
     with connect(cluster) as s:
-        s.sendall(hello(cluster) + frame(HEARTBEAT, bytes(64), signature=1, incarnation=incarnation(cluster, 2)))
+        s.sendall(hello(cluster) + frame(HEARTBEAT, bytes(64), cluster_token=1, incarnation=incarnation(cluster, 2)))
         assert until_closed(s) == b""
     cluster.until(lambda: refused(cluster, "not_admitted") == before + 1)
     still_works(cluster)
@@ -179,7 +179,7 @@ def test_frames_of_an_unknown_group_are_refused(cluster: Engines) -> None:
                 HEARTBEAT,
                 bytes(64),
                 group=7,
-                signature=signature(cluster) & (2**64 - 1),
+                cluster_token=cluster_token(cluster) & (2**64 - 1),
                 incarnation=incarnation(cluster, 2),
             )
         )

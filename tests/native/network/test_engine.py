@@ -33,7 +33,7 @@ def test_three_nodes_bootstrap_a_cluster_and_deliver_the_same_values(make_engine
     assert sorted(c.values(1)) == sorted(b"%d of %d" % (i, n) for i in range(20) for n in (1, 2, 3))
     assert all(ClusterBootstrapped() in c.events[n] for n in c.running)
     statuses = [e.group(0).status() for e in c.running.values()]
-    assert len({s.signature for s in statuses}) == 1
+    assert len({s.cluster_token for s in statuses}) == 1
     assert len({s.incarnation for s in statuses}) == 3
     for s in statuses:
         assert (s.bootstrapped, s.commits, s.pending_chunks, s.pending_bytes) == (True, 60, 0, 0)

@@ -23,7 +23,7 @@ from paxos.group.tasks.messages import AskResults, ResultChecksums
 from paxos.native.engine.engine_events import PeerMessage, ReadAnswer
 from paxos.native.network._engine import Engine
 from paxos.native.protocol._codec import checksum
-from raw_peer import connect, hello, incarnation, signature
+from raw_peer import cluster_token, connect, hello, incarnation
 
 
 def started(make: MakeEngines, count: int, **options: int) -> tuple[Engines, int]:
@@ -64,7 +64,7 @@ def test_values_below_a_read_index_wake_python_at_once(make_engines: MakeEngines
     """The test plays node 2, so that the read index arrives before its values."""
     c, _ = started(make_engines, 2, wake_every_ns=HOUR_NS)
     engine, greeting = c.running[1], hello(c)
-    frame = partial(frames.frame, sender=2, signature=signature(c) % 2**64, inc=incarnation(c, 2))
+    frame = partial(frames.frame, sender=2, cluster_token=cluster_token(c) % 2**64, inc=incarnation(c, 2))
     engine.group(0).allow_leading(False)
     c.until(lambda: c.leader() == 2)
     c.stop(2)

@@ -20,7 +20,7 @@ from frames import ACCEPT, FORWARD, HEARTBEAT, HEARTBEAT_REPLY, HELLO, PIECE, PR
 from nodes import Journal, book, cluster, leader_of, until
 from paxos.errors import ValueTooLarge
 from paxos.testing import cluster as simulated
-from raw_peer import connect, hello, incarnation, refused, signature, still_works, until_closed
+from raw_peer import cluster_token, connect, hello, incarnation, refused, still_works, until_closed
 from verification._bare_core import check_frame
 from verification._large_frames import Assembly, SendQueue, deaf
 
@@ -38,7 +38,7 @@ class Slow:
 
     def __init__(self, c: Engines) -> None:
         self.c = c
-        self.told = dict(sig=signature(c), inc=incarnation(c, 2))
+        self.told = dict(token=cluster_token(c), inc=incarnation(c, 2))
         c.stop(2)
         self.listening = socket.socket()
         self.listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -58,8 +58,8 @@ class Slow:
         self.frames: list[tuple[int, int, bytes]] = []  # where it ends in the stream, type, frame
 
     def send(self, kind: int, **fields: Any) -> None:
-        sig = signature(self.c) & (2**64 - 1)
-        self.out.sendall(frames.frame(kind, 2, signature=sig, inc=self.told["inc"], **fields))
+        token = cluster_token(self.c) & (2**64 - 1)
+        self.out.sendall(frames.frame(kind, 2, cluster_token=token, inc=self.told["inc"], **fields))
 
     def read(self) -> None:
         """Reads once from the connection."""
@@ -179,7 +179,7 @@ def test_a_value_still_in_transfer_is_not_requested_again(tmp_path: Path) -> Non
             where = instance(accept)
             later = frames.frame(
                 ACCEPT, 2, data=accept[128:], value=(1, 1), ballot=mine, instance=where, own_from=where, chosen=where,
-                signature=signature(c) & (2**64 - 1), inc=peer.told["inc"],
+                cluster_token=cluster_token(c) & (2**64 - 1), inc=peer.told["inc"],
             )  # fmt: skip
             later = resealed(later, chain=c.running[1].group(0).status().chain)
             parts = [later[at : at + 65_536] for at in range(0, len(later), 65_536)]
@@ -246,14 +246,14 @@ def engines(tmp_path_factory: pytest.TempPathFactory) -> Any:
 
 def whole(c: Engines, *, sender: int = 2) -> bytes:
     data = frames.chunk(2, 1, [bytes(200_000)])
-    sig = signature(c) & (2**64 - 1)
-    return frames.frame(FORWARD, sender, data=data, count=1, signature=sig, inc=incarnation(c, sender))
+    token = cluster_token(c) & (2**64 - 1)
+    return frames.frame(FORWARD, sender, data=data, count=1, cluster_token=token, inc=incarnation(c, sender))
 
 
 def part(c: Engines, frame: bytes, at: int, size: int = 65_536, transfer: int = 1, total: int = 0) -> bytes:
-    sig = signature(c) & (2**64 - 1)
+    token = cluster_token(c) & (2**64 - 1)
     return frames.frame(
-        PIECE, 2, data=frame[at : at + size], transfer=transfer, total=total or len(frame), offset=at, signature=sig,
+        PIECE, 2, data=frame[at : at + size], transfer=transfer, total=total or len(frame), offset=at, cluster_token=token,
         inc=incarnation(c, 2),
     )  # fmt: skip
 

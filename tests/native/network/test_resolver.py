@@ -306,7 +306,7 @@ def test_only_a_hello_is_sent_before_the_right_answer(c: Engines, stranger: str)
     """Rule 29. Another process has taken over the address of node 2."""
     c.start()
     c.wait_leader()
-    signature = int(c.running[1].group(0).status().signature, 16)
+    cluster_token = int(c.running[1].group(0).status().cluster_token, 16)
     c.stop(2)
     c.wait_leader([1, 3])
     c.until(lambda: not c.running[1].group(0).status().peers[2])  # the connection below may be that of node 3
@@ -318,9 +318,9 @@ def test_only_a_hello_is_sent_before_the_right_answer(c: Engines, stranger: str)
             got = s.recv(ANSWER_BYTES, socket.MSG_WAITALL)
             to = int.from_bytes(got[20:24], "little")
             if stranger == "of another cluster":
-                s.sendall(answering(to=to, sig=signature + 1, state=2))
+                s.sendall(answering(to=to, token=cluster_token + 1, state=2))
             elif stranger == "for another node":
-                s.sendall(answering(to=to + 1, sig=signature, state=2))
+                s.sendall(answering(to=to + 1, token=cluster_token, state=2))
             assert (got[13], s.recv(1)) == (HELLO, b""), "the node ends the connection and sends nothing more"
     assert not c.running[1].group(0).status().peers[2]
 
@@ -413,11 +413,11 @@ def test_only_a_newer_table_of_members_proves_a_removal(c: Engines, newer: int) 
     """Rule 30. Node 3 is alone. A member that may be an old copy says that node 3 is not a member."""
     c.start()
     change(c, address_of(1, f"127.0.0.1:{c.addresses[1][1]}"))
-    signature = int(c.running[3].group(0).status().signature, 16)
+    cluster_token = int(c.running[3].group(0).status().cluster_token, 16)
     c.stop(1, 2)
     table = membership([row(1), row(2), bytes(40)], 1 + newer)
-    bootstrap = struct.pack("<QQII", signature >> 64, signature & (2**64 - 1), 64, 0)
-    answer = answering(to=3, sig=signature, state=2) + frame(MEMBERS, bootstrap + table) + frame(REFUSE, bytes(8))
+    bootstrap = struct.pack("<QQII", cluster_token >> 64, cluster_token & (2**64 - 1), 64, 0)
+    answer = answering(to=3, token=cluster_token, state=2) + frame(MEMBERS, bootstrap + table) + frame(REFUSE, bytes(8))
     with socket.create_server(c.addresses[2]) as listening:
         listening.settimeout(PATIENCE_SECONDS)
         for _ in range(4):  # node 3 believes the table after it has heard from no majority for an election timeout

@@ -21,7 +21,18 @@ from paxos import Options
 from paxos.group.members.member_table import HEAD, ROW, VOTER
 from paxos.native.network.credentials import Credentials, Sources
 from paxos.offline.authority import Authority
-from raw_peer import HELLO, REFUSE, connect, frame, hello, incarnation, refused, signature, still_works, until_closed
+from raw_peer import (
+    HELLO,
+    REFUSE,
+    cluster_token,
+    connect,
+    frame,
+    hello,
+    incarnation,
+    refused,
+    still_works,
+    until_closed,
+)
 from stranger import client_context, client_hello
 
 OLD, NEW = b"o" * 32, b"n" * 32
@@ -69,7 +80,7 @@ def answer(c: Engines, context: ssl.SSLContext, said: bytes) -> bytes:
 
 def test_only_the_certificate_of_a_member_gets_an_answer(c: Engines, authority: Authority, tmp_path: Path) -> None:
     bootstrap(c, authority)
-    perfect = hello(c)  # the stranger even knows the signature of the cluster, and the incarnation of node 2
+    perfect = hello(c)  # the stranger even knows the cluster token, and the incarnation of node 2
     c.stop(2)
     elsewhere = Authority(tmp_path / "certs")
     elsewhere.cluster = "cluster2"
@@ -97,10 +108,10 @@ def test_only_the_certificate_of_a_member_gets_an_answer(c: Engines, authority: 
 
 def test_a_certificate_does_not_make_a_member(c: Engines, authority: Authority) -> None:
     bootstrap(c, authority)
-    said = answer(c, client_context(authority.issue(9, 1)), hello(c, sender=9, sig=0, state=0, inc=(9, 9)))
+    said = answer(c, client_context(authority.issue(9, 1)), hello(c, sender=9, token=0, state=0, inc=(9, 9)))
     assert said[13] == REFUSE
-    assert said[24:48] == bytes(24)  # signature and incarnation
-    assert signature(c).to_bytes(16, "little")[:8] not in said
+    assert said[24:48] == bytes(24)  # cluster token and incarnation
+    assert cluster_token(c).to_bytes(16, "little")[:8] not in said
 
 
 @pytest.mark.parametrize("secret", [False, True])
@@ -296,18 +307,18 @@ def test_costly_certificates_are_not_decoded(c: Engines, authority: Authority, t
 def test_a_lonely_node_believes_only_certificates_that_its_configuration_names(
     c: Engines, authority: Authority
 ) -> None:
-    """Node 9 stands for a node that was removed, and knows the signature. After ten seconds, node 1 believes node 8."""
+    """Node 9 stands for a node that was removed, and knows the cluster token. After ten seconds, node 1 believes node 8."""
     bootstrap(c, authority)
     c.stop()
     c.addresses[8] = ("127.0.0.8", c.addresses[2][1])
     c.start(1, credentials=certified(authority.issue(1, 1)))
-    high, low = divmod(signature(c), 1 << 64)
+    high, low = divmod(cluster_token(c), 1 << 64)
 
     def believed() -> bool:
         for node in (9, 8):
             rows = ROW.pack(1, VOTER, *incarnation(c, 1), 0, 0, 0) + ROW.pack(node, VOTER, 9, 9, 0, 0, 0)
             table = struct.pack("<QQII", high, low, 64, 0) + HEAD.pack(50, 2, 0, 0, 0, 0, 0, 0, 0, 3) + rows
-            members = frame(9, table, sender=node, signature=low, incarnation=(9, 9))
+            members = frame(9, table, sender=node, cluster_token=low, incarnation=(9, 9))
             answer(c, client_context(authority.issue(node, 1)), hello(c, sender=node, inc=(9, 9), config=50) + members)
         c.pump(1)
         return bool({8, 9} & set(c.running[1].group(0).status().peers))

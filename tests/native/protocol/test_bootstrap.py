@@ -104,12 +104,12 @@ class World:
     def check(self) -> None:
         bootstrapped = {m.core.state()[1:3] for m in self.members.values() if m.core.state()[0] == BOOTSTRAPPED}
         assert len(bootstrapped) <= 1, "two clusters"
-        for signature, members in bootstrapped:
+        for cluster_token, members in bootstrapped:
             assert members == tuple((m.node, (m.incarnation, 1)) for m in self.members.values())
             for m in self.members.values():
                 on_disk = [body for kind, body in m.disk if kind == 3]
                 assert len(on_disk) == 1, "after the bootstrap every member holds exactly one durable bootstrap record"
-                assert int.from_bytes(on_disk[0][:8], "little") == signature[0]
+                assert int.from_bytes(on_disk[0][:8], "little") == cluster_token[0]
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 5])
@@ -301,7 +301,7 @@ def test_group_frames_are_admitted_from_nodes_of_the_cluster_only() -> None:
     member = world.members[2].core.hello(0)
     core = world.members[1].core
     assert core.admits(member)
-    for offset in (20, 24):  # sender, signature; the replica checks the incarnation
+    for offset in (20, 24):  # sender, cluster token; the replica checks the incarnation
         other = bytearray(member)
         other[offset] ^= 0x40
         assert not core.admits(bytes(other)), f"byte {offset} must be checked"

@@ -87,7 +87,7 @@ def valid(kind: int) -> bytes:
 
 def told(data: bytes, kind: int = WELCOME, **fields: int) -> bytes:
     """A WELCOME with this membership."""
-    return frames.frame(kind, 1, data=data, **{"sig_hi": 5, "sig_lo": 6, "alpha": 64, **fields})
+    return frames.frame(kind, 1, data=data, **{"token_hi": 5, "token_lo": 6, "alpha": 64, **fields})
 
 
 KINDS = sorted(LAYOUTS)
@@ -518,7 +518,7 @@ def test_a_joining_node_survives_any_membership_it_receives(data: bytes, kind: i
     core = BootstrapCore(2, [1, 2], (7, 7), (3, 4))
     core.start(0)
     hello = frames.frame(
-        HELLO, 1, signature=6, sig_hi=5, sig_lo=6, to=2, restart_count=1, state=2, config=1, oldest=1, newest=1
+        HELLO, 1, cluster_token=6, token_hi=5, token_lo=6, to=2, restart_count=1, state=2, config=1, oldest=1, newest=1
     )
     core.receive(1, hello)
     frame = told(data, kind)

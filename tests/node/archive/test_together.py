@@ -200,8 +200,8 @@ async def test_lost_kinds_are_replaced(sim: Archiving) -> None:
 @scene()
 async def test_nodes_that_have_raced_for_the_identity_agree_without_an_alarm(sim: Archiving) -> None:
     await sim.add(1, pause=31)
-    (signature,) = objects_of(sim).identities().values()
-    objects_of(sim).put(f"identities/{1:024x}{0:012x}", (signature, 1))  # a slow upload arrives
+    (cluster_token,) = objects_of(sim).identities().values()
+    objects_of(sim).put(f"identities/{1:024x}{0:012x}", (cluster_token, 1))  # a slow upload arrives
     await sim.add(*range(2, 10), pause=2)
     assert [each.runtime.archiver.archive_id() for each in sim.cluster.replicas] == [1, 1, 1]
     await sim.uploader()
@@ -211,7 +211,7 @@ async def test_nodes_that_have_raced_for_the_identity_agree_without_an_alarm(sim
 @scene(nodes=1)
 async def test_a_conflict_of_identities_raises_an_alarm_and_no_restore_guesses(sim: Archiving) -> None:
     await sim.add(1, pause=35)
-    objects_of(sim).put(f"identities/{1:024x}{0:012x}", ("another signature", 1))
+    objects_of(sim).put(f"identities/{1:024x}{0:012x}", ("another cluster token", 1))
     await sim.add(2, pause=5)
     assert "several clusters" in str(sim.alarms)
     with pytest.raises(paxos.StorageError, match="several clusters"):

@@ -369,7 +369,7 @@ def test_runs_without_a_time_leave_the_times_of_their_span() -> None:
 
 
 def test_a_restore_does_not_choose_between_two_histories() -> None:
-    """Copied data directories have the signature of the original."""
+    """Copied data directories have the cluster token of the original."""
     forks = []
     for items in ([1], [2, 3, 4]):
         with Archiving(nodes=1) as sim:

@@ -489,7 +489,7 @@ def test_the_file_is_written_again_after_an_error() -> None:
             await roll(world, Second)
         await world.sleep(2)
         engine = world.node(1)._runtime.first.engine
-        assert read_classes(engine.files(), engine.node.signature())[""].last_number == 2
+        assert read_classes(engine.files(), engine.node.cluster_token())[""].last_number == 2
 
     play(story, nodes=1)
 

@@ -95,7 +95,9 @@ def test_a_backup_under_writes_is_restored_with_equal_state(tmp_path: Path) -> N
             writer.result()
         old, leader = state(nodes[0]), nodes[0].leader()
     assert info == verify_backup(tmp_path / "backup")
-    assert restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1, 2], copy=False).signature != info.signature
+    assert (
+        restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1, 2], copy=False).cluster_token != info.cluster_token
+    )
     with running(tmp_path / "new", 2) as nodes:
         new = state(nodes[1])
         assert new == state(nodes[0]) == {name: values[: len(new[name])] for name, values in old.items()}

@@ -111,7 +111,7 @@ def test_a_restore_touches_no_data_and_mixes_no_clusters(tmp_path: Path) -> None
     with pytest.raises(RecoveryRefused, match="one cluster only"):
         restore(
             io.BytesIO(GOOD),
-            io.BytesIO(framed(bodies(signature=b"x" * 16))),
+            io.BytesIO(framed(bodies(cluster_token=b"x" * 16))),
             to=tmp_path / "new",
             nodes=[1],
             copy=False,

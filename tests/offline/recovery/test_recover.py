@@ -360,12 +360,12 @@ def test_a_member_that_may_be_replaced_does_not_count_for_a_majority(tmp_path: P
 
 def test_directories_of_two_clusters_are_refused(tmp_path: Path) -> None:
     one, other = Leftovers(tmp_path / "a", 3), Leftovers(tmp_path / "b", 1)
-    other[1].signature = (5, 6)
+    other[1].cluster_token = (5, 6)
     one.close()
     other[1].checkpoint(0)
     other.close()
     refused(
-        "belongs to the cluster with signature .* belongs to the cluster with signature 0{15}50{15}6",
+        "belongs to the cluster with token .* belongs to the cluster with token 0{15}50{15}6",
         one.dirs(2)[0],
         other.dirs(1)[0],
     )
@@ -482,11 +482,11 @@ def test_new_logs_belong_to_a_new_cluster_and_hold_all_values(
         report = recovery.report
     assert sorted(path.name for path in (tmp_path / "new").iterdir()) == sorted(["recovered.json", *map(str, nodes)])
     last = {10: (3, 0, takeover(0, above=1 << 32)), 11: (3, 0, lasting(0, 0))}
-    epoch = batch_value(SYSTEM_ID, [NewEpoch(77, report.signature, cluster=made.signature).encode()])
+    epoch = batch_value(SYSTEM_ID, [NewEpoch(77, report.cluster_token, cluster=made.cluster_token).encode()])
     assert made.chain == epoch.chained(chain_behind({**old.chosen, **last}, 12), 12)
     assert made.directories == {node: str(tmp_path / "new" / str(node)) for node in nodes}
     told = json.loads((tmp_path / "new" / "recovered.json").read_text())
-    assert (told["new_signature"], told["certain"]) == (made.signature, 10)
+    assert (told["new_cluster_token"], told["certain"]) == (made.cluster_token, 10)
     incarnations = set()
     for node in nodes:
         assert verify(made.directories[node]).good
@@ -495,7 +495,7 @@ def test_new_logs_belong_to_a_new_cluster_and_hold_all_values(
             types = [record.type for record in stopped.records()]
             body = next(record.body for record in stopped.records() if record.type == "base")
             (manifest,) = CheckpointStore(stopped.folder.files()).list()
-        assert manifest.signature.hex() == made.signature
+        assert manifest.cluster_token.hex() == made.cluster_token
         assert body.endswith(manifest.membership), "the new members are in it, otherwise no other node could install it"
         assert len(manifest.membership) > 30 * len(nodes)
         assert types == [
@@ -508,13 +508,13 @@ def test_new_logs_belong_to_a_new_cluster_and_hold_all_values(
             "bootstrapped",
             "watermark",
         ]
-        assert (system.signature, system.bootstrapped, system.chosen, system.first_instance) == (
-            made.signature,
+        assert (system.cluster_token, system.bootstrapped, system.chosen, system.first_instance) == (
+            made.cluster_token,
             True,
             13,
             7,
         )
-        assert made.signature != report.signature
+        assert made.cluster_token != report.cluster_token
         assert [member["node"] for member in system.members] == nodes
         assert (system.incarnation, node) in [(member["incarnation"], member["node"]) for member in system.members]
         incarnations.add(system.incarnation)

@@ -403,9 +403,9 @@ def test_a_client_with_a_wrong_time_asks_again(keys: bool, error: int, tmp_path:
 @story
 async def test_the_limits_of_a_cluster_are_not_used_in_a_restored_one(tmp_path: Path) -> None:
     async with faked(tmp_path, lambda args: told(b"a")) as (client, node):
-        for epoch, signature, ancestor, first in ((1, "b", "a", client.execute), (2, "c", "b", client.read)):
+        for epoch, cluster_token, ancestor, first in ((1, "b", "a", client.execute), (2, "c", "b", client.read)):
             await client.execute(b"a")
-            node.cluster = msgspec.json.encode(Identity(signature, epoch, (ancestor,)))
+            node.cluster = msgspec.json.encode(Identity(cluster_token, epoch, (ancestor,)))
             for transport in node.transports:
                 transport.abort()
             await until(lambda: not client._link.connected, "the end of the connection")

@@ -38,7 +38,7 @@ def opened(path: Path, address: str) -> paxos.SyncNode:
 
 def refused(client: paxos.SyncClient, node: paxos.SyncNode, caplog: pytest.LogCaptureFixture) -> None:
     """Checks that the only node that runs is not used."""
-    line = f"the node belongs to the cluster {node._engine.signature()}"
+    line = f"the node belongs to the cluster {node._engine.cluster_token()}"
     waiting = submit(client, ADD, timeout=DEADLINE)
     asyncio.run(until(lambda: line in caplog.text, "the refusal"))
     assert waiting.cancel()
@@ -116,10 +116,10 @@ def test_a_client_learns_a_cluster_that_is_bootstrapped_after_the_first_connecti
             paxos.Node.open(tmp_path / "1", node_id=1, cluster=cluster, **settings(address)) as first,
             paxos.connect(address, timeout=DEADLINE) as client,
         ):
-            assert not client._link.cluster_identity.signature
+            assert not client._link.cluster_identity.cluster_token
             async with paxos.Node.open(tmp_path / "2", node_id=2, cluster=cluster, **settings(f"{address}2")):
                 assert await client.propose(ADD, timeout=DEADLINE) == 1
-                assert client._link.cluster_identity.signature == first._engine.signature()
+                assert client._link.cluster_identity.cluster_token == first._engine.cluster_token()
 
     asyncio.run(main())
 

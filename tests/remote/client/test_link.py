@@ -117,7 +117,7 @@ def test_a_late_greeting_does_not_undo_the_name_of_the_cluster(net: Net) -> None
     hello = net.request()
     hello.socket.reply([0, msgspec.json.encode(FIRST)])
     hello.answer(msgspec.json.encode(Identity("")))
-    assert (net.request().name, net.link.cluster_identity.signature) == ("X", "first")
+    assert (net.request().name, net.link.cluster_identity.cluster_token) == ("X", "first")
 
 
 @pytest.mark.parametrize(("step_timeout", "step", "after_silence"), [(0, 1, 2), (3, 3, 3)])

@@ -136,7 +136,7 @@ def test_a_deployment_after_the_count_refuses_the_drop() -> None:
         admin = sim.node(1).admin
         found = await admin.unused_data()
         ticket = msgspec.msgpack.decode(found[0].ticket, type=DropTicket)
-        for change in {"name": (0, "orders")}, {"signature": "other"}, {"kind": "other", "revision": 0}:
+        for change in {"name": (0, "orders")}, {"cluster_token": "other"}, {"kind": "other", "revision": 0}:
             forged = msgspec.msgpack.encode(msgspec.structs.replace(ticket, **change))
             with pytest.raises(paxos.ChangeRefused):
                 await admin.drop_data([dataclasses.replace(found[0], ticket=forged)])

@@ -1,0 +1,26 @@
+"""The cluster token: 5 bytes of creation time in seconds, and 11 random bytes."""
+
+from __future__ import annotations
+
+import os
+import time
+
+
+def new_cluster_token() -> bytes:
+    """Returns the token for a cluster that is made now."""
+    return int(time.time()).to_bytes(5) + os.urandom(11)
+
+
+def id_of(cluster_token: str) -> str:
+    """Returns the public half of a cluster token. Frames carry the other half (rule 32)."""
+    return cluster_token[:16]
+
+
+def made_at(cluster_token: str) -> int:
+    """Returns the creation time of a cluster, in seconds since 1970. Also accepts the result of :func:`id_of`."""
+    return int(cluster_token[:10], 16)
+
+
+def age_of(cluster_token: str) -> float:
+    """Returns the seconds since a cluster was made, assuming that the wall clocks are right."""
+    return max(time.time() - made_at(cluster_token), 0)
