@@ -599,8 +599,8 @@ def doubts(node_id: int, book: Mapping[int, tuple[str, int]], listening: str, bo
         return said
     if len(book) == 1:
         said.append(
-            "cluster= names only this node, so init would bootstrap a cluster of its own. If its disk fails, all data is lost. For "
-            "a larger cluster, name the same nodes on each of them, and start with empty data directories"
+            "cluster= names only this node, so init would bootstrap a cluster of its own. If its disk fails, all data is lost. "
+            "For a larger cluster, name the same nodes on each of them, and start with empty data directories"
         )
     elif len(book) in (2, 4):  # a larger cluster has its nodes for capacity, often in three equal zones
         said.append(

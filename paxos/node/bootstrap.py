@@ -94,9 +94,8 @@ def bootstrap_cluster(
             return answers[0].cluster_id
         if not silent and not begun:
             incarnations = reduce(operator.xor, [each.incarnation for each in answers])
-            consent = (
-                consent or f"init/{cluster_token.hex()}/{incarnations:016x}"
-            )  # valid only for these data directories
+            # The consent is valid only for these data directories.
+            consent = consent or f"init/{cluster_token.hex()}/{incarnations:016x}"
             with suppress(OSError):  # the next round shows the effect
                 send(nodes[0], consent)
         if not pause():

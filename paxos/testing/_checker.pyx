@@ -42,20 +42,21 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcmp, memcpy, memset
 
+from paxos.native.protocol._bootstrap cimport STATE_BOOTSTRAPPED
 from paxos.native.protocol._codec cimport crc32c
 from paxos.native.log._log_format cimport LOG_END_FLAG, RECORD_HEAD_BYTES, log_aligned
 from paxos.native.protocol._membership cimport membership_read
 from paxos.native.engine._state cimport HostedGroup, group_of
-from paxos.native.protocol._bootstrap cimport STATE_BOOTSTRAPPED
 from paxos.native.protocol._replica cimport ROLE_LEADER, Replica, Slot, slot_of
 from paxos.native.protocol._types cimport (
-    ALPHA, Accept, Accepted, BLOCK_BYTES, Ballot, Change, Dropped, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_BOOTSTRAPPED,
-    FRAME_HEARTBEAT, FRAME_HELLO, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PROMISE,
-    FRAME_PROMISE_VALUE, FRAME_REJECT, FRAME_SLEEP, FRAME_STARTS, FRAME_TRANSFER, FRAME_WELCOME, BootstrapHead, Frame, Heartbeat,
-    Hello, MEMBER_VOTER, Leadership, Member, Membership, MembershipRow, Prepare, Promise, RECORD_ACCEPT, RECORD_BASE,
-    RECORD_DROPPED, RECORD_BOOTSTRAP, RECORD_BOOTSTRAPPED, RECORD_IDENTITY, RECORD_LEARN, RECORD_PROMISE, RECORD_STARTS,
-    RECORD_WATERMARK, RECORD_WRITE, Record, RecordAccept, RecordBase, RecordIdentity, RecordLearn, RecordPromise,
-    RecordWrite, Reject, Sleep, Start, VALUE_CHANGE, VALUE_LEADER, Value, ballot_compare, bit, popcount, value_ref, value_unref, xalloc,
+    ALPHA, Accept, Accepted, BLOCK_BYTES, Ballot, BootstrapHead, Change, Dropped, FRAME_ACCEPT, FRAME_ACCEPTED,
+    FRAME_BOOTSTRAPPED, FRAME_HEARTBEAT, FRAME_HELLO, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PREPARE, FRAME_PREVOTE,
+    FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_REJECT, FRAME_SLEEP, FRAME_STARTS, FRAME_TRANSFER, FRAME_WELCOME, Frame,
+    Heartbeat, Hello, Leadership, MEMBER_VOTER, Member, Membership, MembershipRow, Prepare, Promise, RECORD_ACCEPT,
+    RECORD_BASE, RECORD_BOOTSTRAP, RECORD_BOOTSTRAPPED, RECORD_DROPPED, RECORD_IDENTITY, RECORD_LEARN, RECORD_PROMISE,
+    RECORD_STARTS, RECORD_WATERMARK, RECORD_WRITE, Record, RecordAccept, RecordBase, RecordIdentity, RecordLearn,
+    RecordPromise, RecordWrite, Reject, Sleep, Start, VALUE_CHANGE, VALUE_LEADER, Value, ballot_compare, bit, popcount,
+    value_ref, value_unref, xalloc,
 )
 from paxos.testing._array cimport array_reach
 
@@ -156,7 +157,8 @@ cdef void nodes_identified(SafetyChecker *c, uint32_t index, const RecordIdentit
         c.recorded &= ~bit(index)   # the others wait for this node, and may bootstrap another cluster with it
 
 
-cdef void nodes_bootstrap(SafetyChecker *c, uint32_t index, const BootstrapHead *bootstrap, const uint8_t *members) noexcept nogil:
+cdef void nodes_bootstrap(SafetyChecker *c, uint32_t index, const BootstrapHead *bootstrap,
+                          const uint8_t *members) noexcept nogil:
     """Call this when a node's bootstrap record, which lists the cluster's first members, becomes durable."""
     cdef Ledger *l = &c.ledgers[index]
     cdef Member member
@@ -241,7 +243,7 @@ cdef void nodes_introduced(SafetyChecker *c, uint32_t index, const Frame *f, con
         checker_found(c, "a node with a bootstrap record called itself empty (rule 9)" if token_lo == 0
                     else "a cluster was named before its bootstrap record was durable (rule 9)", index, 0)
     if calls_bootstrapped and not nodes_bootstrapped(c):
-        checker_found(c, "a cluster was called bootstrapped before all members held its bootstrap record (rule 9)", index, 0)
+        checker_found(c, "a cluster was called bootstrapped before all members held its record (rule 9)", index, 0)
 
 
 # ---- records that become durable ----
@@ -334,7 +336,7 @@ cdef void checker_record(SafetyChecker *c, uint32_t index, bint again, const Rec
         memcpy(&bootstrap, body, sizeof(bootstrap))
         nodes_bootstrap(c, index, &bootstrap, body + sizeof(bootstrap))
     elif r.type == RECORD_BOOTSTRAPPED and not nodes_bootstrapped(c):
-        checker_found(c, "a cluster was called bootstrapped before all members held its bootstrap record (rule 9)", index, 0)
+        checker_found(c, "a cluster was called bootstrapped before all members held its record (rule 9)", index, 0)
     elif r.type == RECORD_PROMISE:
         memcpy(&promise, body, sizeof(promise))
         if ballot_compare(&promise.ballot, &l.promised) > 0:

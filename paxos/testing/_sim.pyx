@@ -7,7 +7,9 @@ from libc.string cimport memset
 
 from paxos.native.engine._queues cimport queues_free, queues_init, queues_stop
 from paxos.native.engine._old_copies cimport copies_answer, copies_hello
-from paxos.native.protocol._bootstrap cimport Bootstrap, HELLO_FRAME_BYTES, REFUSE_NONE, STATE_BOOTSTRAPPED, bootstrap_answered
+from paxos.native.protocol._bootstrap cimport (
+    Bootstrap, HELLO_FRAME_BYTES, REFUSE_NONE, STATE_BOOTSTRAPPED, bootstrap_answered,
+)
 from paxos.native.engine._node_engine cimport NodeEngine
 from paxos.native.protocol._membership cimport membership_alone, membership_index, votes
 from paxos.native.log._log_writer cimport store_length
@@ -29,9 +31,9 @@ from paxos.testing._world cimport (
 from paxos.errors import NodeClosed
 
 FRAME_NAMES = {
-    1: "HELLO", 2: "REFUSE", 3: "BOOTSTRAP", 4: "BOOTSTRAP_OK", 5: "BOOTSTRAPPED", 16: "PREVOTE", 17: "PREVOTE_REPLY", 18: "PREPARE",
-    19: "PROMISE_VALUE", 20: "PROMISE", 21: "REJECT", 22: "ACCEPT", 23: "ACCEPTED", 24: "HEARTBEAT",
-    25: "HEARTBEAT_REPLY",
+    1: "HELLO", 2: "REFUSE", 3: "BOOTSTRAP", 4: "BOOTSTRAP_OK", 5: "BOOTSTRAPPED", 16: "PREVOTE", 17: "PREVOTE_REPLY",
+    18: "PREPARE", 19: "PROMISE_VALUE", 20: "PROMISE", 21: "REJECT", 22: "ACCEPT", 23: "ACCEPTED",
+    24: "HEARTBEAT", 25: "HEARTBEAT_REPLY",
     26: "LEARN", 27: "LEARNED", 28: "FORWARD", 29: "FORWARD_REFUSED", 30: "LOG_TRUNCATED", 31: "PEER_MESSAGE", 7: "JOIN",
     8: "WELCOME", 9: "MEMBERS", 10: "STARTS", 11: "ALIVE", 12: "PROBE", 13: "RECEIPT", 36: "SLEEP",
 }

@@ -16,12 +16,12 @@ from libc.stdio cimport snprintf
 from libc.stdlib cimport free, strtoull
 from libc.string cimport memcpy, memset, strstr
 
+from paxos.native.protocol._bootstrap cimport (
+    HELLO_FRAME_BYTES, HELLO_NEWER, MEMBERS_FRAME_BYTES, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_OLD_COPY,
+    bootstrap_answered, bootstrap_hello, bootstrap_members,
+)
 from paxos.native.protocol._codec cimport FRAME_OK, crc32c, frame_check
 from paxos.native.engine._queues cimport GroupQueue, Status, queues_group, queues_sleep, queues_wanted
-from paxos.native.protocol._bootstrap cimport (
-    HELLO_FRAME_BYTES, HELLO_NEWER, MEMBERS_FRAME_BYTES, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_OLD_COPY, bootstrap_answered,
-    bootstrap_hello, bootstrap_members,
-)
 from paxos.native.engine._busy cimport busy_wake
 from paxos.native.engine._member_gossip cimport members_told
 from paxos.native.engine._old_copies cimport copies_answer

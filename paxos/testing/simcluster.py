@@ -60,8 +60,9 @@ T = TypeVar("T")
 #: or returns False if the invariant does not hold.
 Invariant = Callable[["SimCluster", int], object]
 
-#: Limits in simulated seconds. BOOTSTRAP_WITHIN_SECONDS: until the cluster is bootstrapped and has a leader. LEVEL_WITHIN_SECONDS: from
-#: the last fault until all nodes have caught up. RUN_LIMIT_SECONDS: from the last fault until the test must end.
+#: Limits in simulated seconds. BOOTSTRAP_WITHIN_SECONDS: until the cluster is bootstrapped and has a leader.
+#: LEVEL_WITHIN_SECONDS: from the last fault until all nodes have caught up.
+#: RUN_LIMIT_SECONDS: from the last fault until the test must end.
 BOOTSTRAP_WITHIN_SECONDS: Final = 60.0
 LEVEL_WITHIN_SECONDS: Final = 60.0
 RUN_LIMIT_SECONDS: Final = 600.0

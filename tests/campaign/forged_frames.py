@@ -53,9 +53,7 @@ def _head(size: int, count: int, kind: int) -> bytes:
 
 _WORD = struct.pack("<I", 1) + b"x"
 _HEARTBEAT = _ballot() + bytes(32)
-_HELLO = struct.pack("<QQIIIIII", 1, 1, 0, 1, 2, 0, 1, 1) + bytes(
-    352
-)  # of a bootstrapped cluster; no receiver is named
+_HELLO = struct.pack("<QQIIIIII", 1, 1, 0, 1, 2, 0, 1, 1) + bytes(352)  # of a member; no receiver is named
 
 FORGED: Final[list[Forged]] = [
     # Malformed frames: the receiver closes the connection.

@@ -7,12 +7,12 @@ from fuzz._harness cimport Input, require, take
 from fuzz._wire cimport (
     NODES, Parcel, Wire, effect_bytes, first_members, wire_clear, wire_disturb, wire_next, wire_put, wire_send,
 )
-from paxos.native.protocol._codec cimport out_clear, out_free
 from paxos.native.protocol._bootstrap cimport (
-    Bootstrap, MEMBERS_FRAME_BYTES, REFUSE_NONE, bootstrap_admits, bootstrap_answered, bootstrap_durable, bootstrap_hello,
-    bootstrap_init, bootstrap_members, bootstrap_newer, bootstrap_receive, bootstrap_start, bootstrap_tick,
-    bootstrap_try,
+    Bootstrap, MEMBERS_FRAME_BYTES, REFUSE_NONE, bootstrap_admits, bootstrap_answered, bootstrap_durable,
+    bootstrap_hello, bootstrap_init, bootstrap_members, bootstrap_newer, bootstrap_receive, bootstrap_start,
+    bootstrap_tick, bootstrap_try,
 )
+from paxos.native.protocol._codec cimport out_clear, out_free
 from paxos.native.protocol._starts cimport (
     starts_copied, starts_greeted, starts_heard, starts_learn, starts_met, starts_newest, starts_own, starts_write,
 )

@@ -11,8 +11,8 @@ from paxos.native.network._pieces cimport (
 from paxos.native.protocol._codec cimport FRAME_OK, FRAME_SHORT, frame_check, frame_round, value_at
 from paxos.native.protocol._membership cimport MEMBERSHIP_MAX_BYTES, membership_read, membership_size, membership_write
 from paxos.native.protocol._types cimport (
-    FRAME_MAGIC, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_WELCOME, WHOLE_FRAME_BYTES, BootstrapHead, Frame, Membership,
-    Piece, ROUND_MAX, ValueHead, WIRE_VERSION, xalloc,
+    BootstrapHead, FRAME_MAGIC, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_WELCOME, Frame, Membership, Piece,
+    ROUND_MAX, ValueHead, WHOLE_FRAME_BYTES, WIRE_VERSION, xalloc,
 )
 
 cdef Membership members

@@ -18,16 +18,16 @@ from paxos._core cimport (
     replica_read, replica_receive, replica_replace, replica_restore, replica_restore_base, replica_seal, replica_show,
     replica_start, replica_submit, replica_tick, replica_transfer,
 )
-from paxos.native.protocol._codec cimport chain_next, out_clear, value_head
 from paxos.native.protocol._bootstrap cimport Bootstrap, bootstrap_init, bootstrap_restore
+from paxos.native.protocol._codec cimport chain_next, out_clear, value_head
 from paxos.native.protocol._leadership cimport leadership_lease
 from paxos.native.protocol._membership cimport membership_alone, membership_derive, membership_read
 from paxos.native.protocol._replica cimport Options, Replica, Slot, slot_of
 from paxos.native.protocol._types cimport (
-    Ballot, ChunkHead, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_READ, EFFECT_SEND, Effect, FRAME_LEARNED, FRAME_MAGIC,
-    FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PREVOTE, BootstrapHead, Frame, Learned, Membership, RECORD_ACCEPT,
-    RECORD_BASE, RECORD_BOOTSTRAP, RECORD_BOOTSTRAPPED, RECORD_LEARN, RECORD_WATERMARK, RecordWatermark, VALUE_BATCH, Value,
-    ValueHead, WIRE_VERSION, bit, incarnation_tag_of, value_new, value_ref, value_unref, xzalloc,
+    Ballot, BootstrapHead, ChunkHead, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_READ, EFFECT_SEND, Effect, FRAME_LEARNED,
+    FRAME_MAGIC, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PREVOTE, Frame, Learned, Membership, RECORD_ACCEPT,
+    RECORD_BASE, RECORD_BOOTSTRAP, RECORD_BOOTSTRAPPED, RECORD_LEARN, RECORD_WATERMARK, RecordWatermark, VALUE_BATCH,
+    Value, ValueHead, WIRE_VERSION, bit, incarnation_tag_of, value_new, value_ref, value_unref, xzalloc,
 )
 
 cdef enum Event:

@@ -32,7 +32,8 @@ MEMBERSHIP_HEAD = struct.Struct("<IIQQQQQII")
 ROW = struct.Struct("<IIQQQII")
 
 NAMES = {
-    HELLO: "hello", REFUSE: "refuse", BOOTSTRAP: "bootstrap", BOOTSTRAP_OK: "bootstrap_ok", BOOTSTRAPPED: "bootstrapped", PIECE: "piece",
+    HELLO: "hello", REFUSE: "refuse", BOOTSTRAP: "bootstrap", BOOTSTRAP_OK: "bootstrap_ok",
+    BOOTSTRAPPED: "bootstrapped", PIECE: "piece",
     PREVOTE: "prevote", JOIN: "join", WELCOME: "welcome", MEMBERS: "members", STARTS: "starts",
     PREVOTE_REPLY: "prevote_reply", PREPARE: "prepare", PROMISE_VALUE: "promise_value", PROMISE: "promise",
     REJECT: "reject", ACCEPT: "accept", ACCEPTED: "accepted", HEARTBEAT: "heartbeat",

@@ -27,14 +27,15 @@ from paxos.native.protocol._replica cimport (
 )
 from paxos.native.protocol._sleep cimport sleep_end
 from paxos.native.protocol._types cimport (
-    ALPHA, Ballot, ChunkHead, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_LEADERSHIP, EFFECT_LOG,
-    EFFECT_READ, EFFECT_READ_INDEX, EFFECT_REQUEST, EFFECT_SEND, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_ACCEPTED,
-    FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_LEARN, FRAME_LEARNED,
-    FRAME_PREPARE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY,
-    FRAME_REJECT, FRAME_TRANSFER, BootstrapHead, Frame, Learned, MEMBER_LEARNER, MEMBER_OBSERVER, MEMBER_VOTER, Member,
-    Membership, NO_ROW, PrevoteReply, RECEIPT_KIND, RECORD_ACCEPT, RECORD_BASE, RECORD_BOOTSTRAP, RECORD_IDENTITY,
-    RECORD_LEARN, REQUEST_ID, Receipt, Record, RecordIdentity, SETTLE_UNKNOWN, VALUE_BATCH, VALUE_CHANGE, Value,
-    ValueHead, WRITE_SETS_ID, ballot_compare, bit, incarnation_tag_of, is_quorum, value_new, voters_at,
+    ALPHA, Ballot, BootstrapHead, ChunkHead, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_LEADERSHIP,
+    EFFECT_LOG, EFFECT_READ, EFFECT_READ_INDEX, EFFECT_REQUEST, EFFECT_SEND, EFFECT_SETTLED, Effect, FRAME_ACCEPT,
+    FRAME_ACCEPTED, FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_LEARN,
+    FRAME_LEARNED, FRAME_PREPARE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX,
+    FRAME_READ_INDEX_REPLY, FRAME_REJECT, FRAME_TRANSFER, Frame, Learned, MEMBER_LEARNER, MEMBER_OBSERVER, MEMBER_VOTER,
+    Member, Membership, NO_ROW, PrevoteReply, RECEIPT_KIND, RECORD_ACCEPT, RECORD_BASE, RECORD_BOOTSTRAP,
+    RECORD_IDENTITY, RECORD_LEARN, REQUEST_ID, Receipt, Record, RecordIdentity, SETTLE_UNKNOWN, VALUE_BATCH,
+    VALUE_CHANGE, Value, ValueHead, WRITE_SETS_ID, ballot_compare, bit, incarnation_tag_of, is_quorum, value_new,
+    voters_at,
 )
 from paxos.testing cimport _world
 from paxos.testing._checker cimport (
@@ -352,8 +353,10 @@ cdef class BareCluster:
     cdef _identify(self, Node n, bint bootstraps):
         """Shows the checker the records with which an engine begins a log: the incarnation, and the bootstrap."""
         cdef RecordIdentity identity = RecordIdentity(n.incarnation(), n.incarnation(), n.id, 0)
-        cdef BootstrapHead fixed = BootstrapHead(0, CLUSTER_TOKEN, self.first.alpha, self.first.count if bootstraps else 0)
-        cdef bytes bootstrap = (<char *>&fixed)[:sizeof(BootstrapHead)] + (<char *>self.first.members)[:fixed.count * sizeof(Member)]
+        cdef BootstrapHead fixed = BootstrapHead(0, CLUSTER_TOKEN, self.first.alpha,
+                                                 self.first.count if bootstraps else 0)
+        cdef bytes bootstrap = ((<char *>&fixed)[:sizeof(BootstrapHead)]
+                                + (<char *>self.first.members)[:fixed.count * sizeof(Member)])
         cdef Record head
         memset(&head, 0, sizeof(Record))
         head.type = RECORD_IDENTITY

@@ -6,11 +6,11 @@ The engine calls the same functions from C.
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 
-from paxos.native.protocol._codec cimport FRAME_OK, common_version, frame_check, out_clear, out_free
 from paxos.native.protocol._bootstrap cimport (
-    Bootstrap, HELLO_FRAME_BYTES, bootstrap_admits, bootstrap_durable, bootstrap_hello, bootstrap_init, bootstrap_receive,
-    bootstrap_restore, bootstrap_start, bootstrap_tick, bootstrap_try,
+    Bootstrap, HELLO_FRAME_BYTES, bootstrap_admits, bootstrap_durable, bootstrap_hello, bootstrap_init,
+    bootstrap_receive, bootstrap_restore, bootstrap_start, bootstrap_tick, bootstrap_try,
 )
+from paxos.native.protocol._codec cimport FRAME_OK, common_version, frame_check, out_clear, out_free
 from paxos._core cimport (
     replica_allow_leading, replica_base, replica_change, replica_deadline, replica_durable,
     replica_free, replica_install, replica_lease, replica_members, replica_new, replica_peer, replica_pump,
@@ -25,10 +25,10 @@ from paxos.native.protocol._membership cimport (
 from paxos.native.protocol._replica cimport Chunk, Options, Replica, Slot, slot_of
 from paxos.native.protocol._starts cimport Starts, starts_greeted, starts_heard, starts_learn, starts_met, starts_own
 from paxos.native.protocol._types cimport (
-    ALPHA, Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_BOOTSTRAPPED, EFFECT_INSTALLED,
-    EFFECT_LOG, EFFECT_LEADER, EFFECT_LEADERSHIP, EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_READ_INDEX, EFFECT_SEND,
-    EFFECT_SETTLED, Effect, FRAME_HELLO, Frame, Hello, MAX_MEMBERS, Membership, Outbox, RING_INSTANCES, Start,
-    EFFECT_LEADER_BUSY, EFFECT_REQUEST, VALUE_BATCH, Value, WIRE_VERSION, incarnation_tag_of, value_new,
+    ALPHA, Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_BOOTSTRAPPED, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED,
+    EFFECT_LEADER, EFFECT_LEADERSHIP, EFFECT_LEADER_BUSY, EFFECT_LOG, EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_READ_INDEX,
+    EFFECT_REQUEST, EFFECT_SEND, EFFECT_SETTLED, Effect, FRAME_HELLO, Frame, Hello, MAX_MEMBERS, Membership, Outbox,
+    RING_INSTANCES, Start, VALUE_BATCH, Value, WIRE_VERSION, incarnation_tag_of, value_new,
 )
 
 

@@ -4,8 +4,8 @@ from libc.stdint cimport uint8_t, uint32_t
 from libc.string cimport memcpy
 
 from paxos.native.engine._init_request cimport INIT_ANSWER_BYTES, init_asked
-from paxos.native.protocol._codec cimport crc32c
 from paxos.native.protocol._bootstrap cimport STATE_BOOTSTRAPPED
+from paxos.native.protocol._codec cimport crc32c
 from paxos.native.protocol._membership cimport membership_index
 from paxos.native.protocol._replica cimport Origin, Replica
 from paxos.native.protocol._types cimport FRAME_MAGIC, Forward, Frame, Hello, WIRE_VERSION, bit, xzalloc

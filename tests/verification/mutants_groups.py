@@ -152,7 +152,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "remote/server/server.py:greet",
         "not identity.cluster_token",
         "False",
-        hunt="test remote/client/test_cluster_identity.py::test_a_client_learns_a_cluster_that_is_bootstrapped_after_the_first_connection",
+        hunt="test remote/client/test_cluster_identity.py::test_a_client_that_connects_before_the_bootstrap_learns_its_cluster",
     ),
     Mutant(
         "first-group-not-asked",

@@ -126,7 +126,7 @@ class Reads(WaitingReads):
             self._ask()
 
     def again(self) -> None:
-        """Resends the newest read-index request. Call this once the cluster is bootstrapped, because no node could answer earlier."""
+        """Resends the newest read-index request. Call this after the bootstrap, because no node could answer earlier."""
         with self._lock:
             if self._asked:
                 self._engine.ask_read(self._token)

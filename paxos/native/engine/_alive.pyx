@@ -35,9 +35,9 @@ from paxos.native.engine._effects cimport execute_effects, group_member_index, n
 from paxos.native.engine._queues cimport clock_now
 from paxos.native.engine._state cimport Host, HostedGroup
 from paxos.native.engine._peer_clocks cimport peer_clocks_check_own, peer_clocks_note
+from paxos.native.protocol._bootstrap cimport bootstrap_admits
 from paxos.native.protocol._codec cimport crc32c, out_free
 from paxos.native.protocol._election cimport election_deaf
-from paxos.native.protocol._bootstrap cimport bootstrap_admits
 from paxos.native.protocol._links cimport DELAY_MAX_NS, link_crowded, link_slack
 from paxos.native.protocol._membership cimport membership_index
 from paxos.native.protocol._proposer cimport idle_heartbeat

@@ -16,9 +16,9 @@ from paxos._core cimport (
 )
 from paxos.native.engine._busy cimport busy_wake
 from paxos.native.engine._queues cimport (
-    EVENT_BEHIND, EVENT_DIVERGED, EVENT_BOOTSTRAPPED, EVENT_LEADER, EVENT_LEADERSHIP, EVENT_MEMBERSHIP, EVENT_READ_INDEX,
-    EVENT_LEADER_BUSY, EVENT_REQUEST, EVENT_SETTLED, Event, Submission, clock_now, queues_event, queues_lease, queues_log,
-    queues_members,
+    EVENT_BEHIND, EVENT_BOOTSTRAPPED, EVENT_DIVERGED, EVENT_LEADER, EVENT_LEADERSHIP, EVENT_LEADER_BUSY,
+    EVENT_MEMBERSHIP, EVENT_READ_INDEX, EVENT_REQUEST, EVENT_SETTLED, Event, Submission, clock_now, queues_event,
+    queues_lease, queues_log, queues_members,
 )
 from paxos.native.engine._chosen_cache cimport cache_chosen, cache_jump
 from paxos.native.protocol._leadership cimport leadership_lease
@@ -28,10 +28,10 @@ from paxos.native.protocol._replica cimport Replica
 from paxos.native.protocol._requests cimport requests_note_given
 from paxos.native.log._log_writer cimport highs_note, index_set, index_set_chain
 from paxos.native.protocol._types cimport (
-    BLOCK_BYTES, ChunkHead, EFFECT_BEHIND, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_BOOTSTRAPPED, EFFECT_LEADER, EFFECT_LEADERSHIP,
-    EFFECT_LEADER_BUSY, EFFECT_LOG, EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_READ_INDEX, EFFECT_REQUEST, EFFECT_SEND,
-    EFFECT_SETTLED, Effect, Frame, NO_ROW, Outbox, RECORD_ACCEPT, RECORD_BASE, RECORD_LEARN, SETTLE_NOT_AVAILABLE,
-    VALUE_BATCH, Value, bit, value_ref, value_unref, xalloc, xrealloc,
+    BLOCK_BYTES, ChunkHead, EFFECT_BEHIND, EFFECT_BOOTSTRAPPED, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_LEADER,
+    EFFECT_LEADERSHIP, EFFECT_LEADER_BUSY, EFFECT_LOG, EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_READ_INDEX,
+    EFFECT_REQUEST, EFFECT_SEND, EFFECT_SETTLED, Effect, Frame, NO_ROW, Outbox, RECORD_ACCEPT, RECORD_BASE,
+    RECORD_LEARN, SETTLE_NOT_AVAILABLE, VALUE_BATCH, Value, bit, value_ref, value_unref, xalloc, xrealloc,
 )
 from paxos.native.engine._log_backlog cimport log_record
 from paxos.native.engine._step_log cimport step_log

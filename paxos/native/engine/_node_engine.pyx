@@ -20,7 +20,7 @@ from paxos.native.engine._queues cimport (
     queues_forget, queues_gather, queues_group, queues_leased, queues_members, queues_membership, queues_order, queues_poke,
     queues_note_turn, queues_remove, queues_share_lease, queues_status,
 )
-from paxos.native.protocol._bootstrap cimport STATE_EMPTY, STATE_BOOTSTRAPPED, bootstrap_init
+from paxos.native.protocol._bootstrap cimport STATE_BOOTSTRAPPED, STATE_EMPTY, bootstrap_init
 from paxos.native.log._log_format cimport SEGMENT_FOR_ANY_BYTES, SEGMENT_MAX_BYTES, SEGMENT_MIN_BYTES, RecordRef
 from paxos.native.protocol._membership cimport MEMBERSHIP_MAX_BYTES, membership_index, membership_read, membership_rows
 from paxos.native.engine._round cimport host_free, host_restore, host_restore_first, host_restored
@@ -711,7 +711,8 @@ cdef class GroupEngine:
         cdef Status s
         cdef const Host *h = self.host
         if self.id == 0 and h.groups[0].replica != NULL:        # the engine's thread is not running yet
-            return Recovered(h.bootstrap.state == STATE_BOOTSTRAPPED, hex_id(h.bootstrap.token_hi, h.bootstrap.token_lo),
+            return Recovered(h.bootstrap.state == STATE_BOOTSTRAPPED,
+                             hex_id(h.bootstrap.token_hi, h.bootstrap.token_lo),
                              h.groups[0].replica.first_instance, h.groups[0].replica.chosen)
         queues_status(&self.host.queues, self.id, &s)
         return Recovered(bool(s.bootstrapped), hex_id(s.token_hi, s.token_lo), s.group.first_instance, s.group.chosen)
@@ -864,7 +865,8 @@ cdef class GroupEngine:
             rounds=g.rounds, proposed_values=g.proposed_values, elections=g.elections,
             pending_chunks=q.pending_chunks, pending_bytes=q.pending_bytes,
             node_id=h.options.node, restart_count=h.restart_count, incarnation=node.incarnation,
-            cluster_token=hex_id(s.token_hi, s.token_lo), bootstrapped=bool(s.bootstrapped), peers=peers_in(&s, h.options.node),
+            cluster_token=hex_id(s.token_hi, s.token_lo), bootstrapped=bool(s.bootstrapped),
+            peers=peers_in(&s, h.options.node),
             frames_sent=s.frames_sent, frames_received=s.frames_received, bytes_sent=s.bytes_sent,
             bytes_received=s.bytes_received, frames_dropped=s.frames_dropped,
             frames_refused={REASON_NAMES[i]: s.refused[i] for i in range(REASON_COUNT)},

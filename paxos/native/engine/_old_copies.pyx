@@ -17,8 +17,8 @@ from libc.string cimport memcpy
 from paxos.native.engine._chosen_cache cimport frame_head
 from paxos.native.engine._effects cimport execute_effects
 from paxos.native.log._log_writer cimport store_append
-from paxos.native.protocol._codec cimport crc32c
 from paxos.native.protocol._bootstrap cimport REFUSE_NONE, REFUSE_OLD_COPY, STATE_BOOTSTRAPPED, bootstrap_try
+from paxos.native.protocol._codec cimport crc32c
 from paxos.native.protocol._membership cimport membership_index
 from paxos.native.protocol._replica cimport Replica
 from paxos.native.protocol._starts cimport (

@@ -20,8 +20,8 @@ from paxos.native.engine._stalls cimport stalls_host_is_free
 from paxos.native.engine._state cimport PEER_BACKLOG_BYTES, HostedGroup, group_of
 from paxos.native.engine._step_log cimport step_log_switch
 from paxos.native.log._log_writer cimport index_chain
-from paxos.native.protocol._codec cimport chain_next, crc32c
 from paxos.native.protocol._bootstrap cimport STATE_BOOTSTRAPPED
+from paxos.native.protocol._codec cimport chain_next, crc32c
 from paxos.native.protocol._leadership cimport leadership_best
 from paxos.native.protocol._links cimport LANE_BULK
 from paxos.native.protocol._membership cimport membership_index, membership_read

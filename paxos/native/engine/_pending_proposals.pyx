@@ -16,10 +16,10 @@ from paxos.native.engine._admission cimport (
     admission_begin, admission_done, admission_refuses, admission_settled, admission_take,
 )
 from paxos.native.engine._queues cimport (
-    EVENT_AHEAD, EVENT_BEHIND, EVENT_CHAIN, EVENT_CHOSEN, EVENT_BOOTSTRAPPED, EVENT_LOG, EVENT_LEADER, EVENT_LEADERSHIP,
-    EVENT_MEMBERSHIP, EVENT_PEER_MESSAGE, EVENT_READ_INDEX, EVENT_SETTLED, EVENT_STEP, Event, GroupQueue,
-    EVENT_LEADER_BUSY, EVENT_REQUEST, PendingProposal, Queues, Status, Step, clock_now, queues_group, queues_pop, queues_put,
-    EVENT_OWN_REQUEST, queues_put_given, queues_status,
+    EVENT_AHEAD, EVENT_BEHIND, EVENT_BOOTSTRAPPED, EVENT_CHAIN, EVENT_CHOSEN, EVENT_LEADER, EVENT_LEADERSHIP,
+    EVENT_LEADER_BUSY, EVENT_LOG, EVENT_MEMBERSHIP, EVENT_OWN_REQUEST, EVENT_PEER_MESSAGE, EVENT_READ_INDEX,
+    EVENT_REQUEST, EVENT_SETTLED, EVENT_STEP, Event, GroupQueue, PendingProposal, Queues, Status, Step, clock_now,
+    queues_group, queues_pop, queues_put, queues_put_given, queues_status,
 )
 from paxos.native.engine._step_log cimport step_text
 from paxos.native.protocol._types cimport (

@@ -21,8 +21,8 @@ from paxos.native.engine._meter cimport Meter
 from paxos.native.engine._pending_proposals cimport own_chunk, proposal, settle, to_python
 from paxos.native.engine._prefetch cimport prefetch
 from paxos.native.engine._queues cimport (
-    EVENT_CHOSEN, EVENT_BOOTSTRAPPED, EVENT_LOG, EVENT_READ_INDEX, Event, GroupQueue, PendingProposal, Queues, clock_now,
-    queues_group, queues_pop,
+    EVENT_BOOTSTRAPPED, EVENT_CHOSEN, EVENT_LOG, EVENT_READ_INDEX, Event, GroupQueue, PendingProposal, Queues,
+    clock_now, queues_group, queues_pop,
 )
 from paxos.native.engine._timeline cimport Timeline
 from paxos.native.engine._wakeups cimport Wakeups, complete, complete_in_row

@@ -4,8 +4,8 @@ from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memset
 
 from paxos._core cimport replica_free, replica_new, replica_restore, replica_restore_base
-from paxos.native.protocol._codec cimport out_clear
 from paxos.native.protocol._bootstrap cimport Bootstrap, bootstrap_init, bootstrap_restore
+from paxos.native.protocol._codec cimport out_clear
 from paxos.native.protocol._membership cimport MEMBERSHIP_MAX_BYTES, membership_read, membership_size, membership_write
 from paxos.native.protocol._replica cimport Options, Replica, slot_of
 from paxos.native.protocol._types cimport Membership, RECORD_BOOTSTRAP, RING_INSTANCES, bit

@@ -24,6 +24,10 @@ from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset, strerror
+from paxos.native.protocol._bootstrap cimport (
+    HELLO_NEWER, REFUSE_NONE, REFUSE_OTHER_INCARNATION, STATE_BOOTSTRAPPED, STATE_EMPTY, bootstrap_admits,
+    bootstrap_durable, bootstrap_outside, bootstrap_receive, bootstrap_restore, bootstrap_start, bootstrap_tick,
+)
 from paxos.native.protocol._codec cimport out_free
 from paxos._core cimport (
     replica_deadline, replica_durable, replica_peer, replica_pump, replica_receive,
@@ -46,10 +50,6 @@ from paxos.native.engine._groups cimport (
 )
 from paxos.native.engine._histogram cimport histogram_add, shared_get, shared_set
 from paxos.native.engine._orders cimport handle_orders
-from paxos.native.protocol._bootstrap cimport (
-    HELLO_NEWER, REFUSE_NONE, REFUSE_OTHER_INCARNATION, STATE_EMPTY, STATE_BOOTSTRAPPED, bootstrap_admits, bootstrap_durable,
-    bootstrap_outside, bootstrap_receive, bootstrap_restore, bootstrap_start, bootstrap_tick,
-)
 from paxos.native.engine._chosen_cache cimport cache_behind, cache_free, cache_refill, cache_serve
 from paxos.native.protocol._leadership cimport leadership_best
 from paxos.native.engine._member_gossip cimport members_heard, members_join, members_met, members_told
@@ -68,10 +68,10 @@ from paxos.native.log._log_writer cimport (
     STORE_NO_ROOM_CODE, store_flush, store_full, store_pending, store_recycle, store_rotate,
 )
 from paxos.native.protocol._types cimport (
-    FRAME_ALIVE, FRAME_PEER_MESSAGE, FRAME_JOIN, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED, FRAME_MEMBERS,
-    FRAME_PREVOTE, FRAME_READ_INDEX_REPLY, FRAME_STARTS, GROUP_ID_MAX, RECORD_BASE, RECORD_DROPPED, RECORD_BOOTSTRAP,
-    RECORD_BOOTSTRAPPED, RECORD_IDENTITY, RECORD_STARTS, PeerMessage, Frame, Membership, NO_ROW, Value, bit, value_new,
-    value_unref,
+    FRAME_ALIVE, FRAME_JOIN, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED, FRAME_MEMBERS, FRAME_PEER_MESSAGE,
+    FRAME_PREVOTE, FRAME_READ_INDEX_REPLY, FRAME_STARTS, Frame, GROUP_ID_MAX, Membership, NO_ROW, PeerMessage,
+    RECORD_BASE, RECORD_BOOTSTRAP, RECORD_BOOTSTRAPPED, RECORD_DROPPED, RECORD_IDENTITY, RECORD_STARTS, Value, bit,
+    value_new, value_unref,
 )
 from paxos.native.engine._log_backlog cimport (
     backlog_free, fits_log, log_backlog, log_takes, log_takes_queue, log_too_small,
@@ -179,7 +179,7 @@ cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
             members_join(h, frame)
         return ROUND_TAKEN
     if h.bootstrap.state != STATE_BOOTSTRAPPED or h.bootstrap.durable < h.bootstrap.record:
-        return ROUND_TAKEN          # ignore the frame: no reply may name the cluster until its bootstrap record is durable (rule 9)
+        return ROUND_TAKEN          # no reply may name the cluster until its bootstrap record is durable (rule 9)
     if not bootstrap_admits(&h.bootstrap, frame):
         return ROUND_NOT_ADMITTED
     g = group_of(h, frame.group)

@@ -1,7 +1,7 @@
 """Decides whether other nodes can replace the lost log of a node (rule 9).
 
-The decision is based on the newest table of members that can still be read. The option ``cluster=`` is not used: a bootstrapped cluster
-ignores the option, so it may be years out of date.
+The decision is based on the newest table of members that can still be read. The option ``cluster=`` is not used: a node
+that belongs to a cluster ignores the option, so it may be years out of date.
 
 While a node runs, it keeps a copy of the table outside its log, in the file ``members`` beside its checkpoints. It writes
 the copy shortly after each change, so after a crash the copy may be old. So this module also searches the checkpoints,

@@ -22,7 +22,7 @@ from paxos.native.network._stream cimport stream_renew
 from paxos.native.network._tls cimport TlsContext, context_free, context_new
 from paxos.native.engine._running cimport CallSlots
 from paxos.native.engine._state cimport Host
-from paxos.native.protocol._bootstrap cimport STATE_EMPTY, STATE_BOOTSTRAPPED
+from paxos.native.protocol._bootstrap cimport STATE_BOOTSTRAPPED, STATE_EMPTY
 from paxos.native.protocol._types cimport Membership, xzalloc
 
 from paxos.config import address_text, doubts, parse_address, reachable_from
@@ -124,7 +124,8 @@ cdef class Engine(NodeEngine):
         named = "bind=" if bind is not None else "cluster= (on all nodes)"
         cdef Membership configured = self.host.configured
         try:
-            seed, fresh_hi, fresh_lo = struct.unpack(">3Q", os.urandom(8) + (new_cluster_token() if auto_init else bytes(16)))
+            seed, fresh_hi, fresh_lo = struct.unpack(
+                ">3Q", os.urandom(8) + (new_cluster_token() if auto_init else bytes(16)))
             self.recover(directory, segment_size, bool(direct), bool(quarantine), seed, fresh_hi, fresh_lo)
             if refuse_new is not None and self.host.bootstrap.state == STATE_EMPTY and not self.host.bootstrap.lost:
                 raise ConfigError(refuse_new)

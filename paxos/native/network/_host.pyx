@@ -8,6 +8,12 @@ from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport fflush, fprintf, snprintf, stderr
 from libc.string cimport memcpy, memset, strdup, strerror, strlen, strncmp
 from paxos.native._syscalls cimport TcpState, tcp_waits
+from paxos.native.protocol._bootstrap cimport (
+    Bootstrap, HELLO_FRAME_BYTES, HELLO_NEWER, MEMBERS_FRAME_BYTES, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_NOT_MEMBER,
+    REFUSE_NO_VERSION, REFUSE_OLD_COPY, REFUSE_OTHER_CLUSTER, REFUSE_OTHER_CONFIG, REFUSE_OTHER_INCARNATION,
+    STATE_BOOTSTRAPPED, STATE_BOOTSTRAPPING, bootstrap_answered, bootstrap_hello, bootstrap_kin, bootstrap_members,
+    bootstrap_version,
+)
 from paxos.native.protocol._codec cimport crc32c
 from paxos.native.network._conn cimport (
     BACKOFF_LOW_MS, CONN_HANDSHAKE, CONN_OPEN, NO_PEER_INDEX, REASON_NOT_MEMBER, REASON_DIRECTION, REASON_GROUP, REASON_LENGTH,
@@ -21,11 +27,6 @@ from paxos.native.engine._busy cimport busy_wake
 from paxos.native.protocol._election cimport election_start
 from paxos.native.protocol._replica cimport ROLE_PRE_CANDIDATE, Replica
 from paxos.native.engine._queues cimport Status, clock_now, queues_alive, queues_log, queues_peer_message, queues_room, queues_sleep
-from paxos.native.protocol._bootstrap cimport (
-    Bootstrap, HELLO_FRAME_BYTES, HELLO_NEWER, MEMBERS_FRAME_BYTES, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_NOT_MEMBER,
-    REFUSE_NO_VERSION, REFUSE_OLD_COPY, REFUSE_OTHER_CLUSTER, REFUSE_OTHER_CONFIG, REFUSE_OTHER_INCARNATION, STATE_BOOTSTRAPPED,
-    STATE_BOOTSTRAPPING, bootstrap_answered, bootstrap_hello, bootstrap_kin, bootstrap_members, bootstrap_version,
-)
 from paxos.native.engine._chosen_cache cimport frame_head
 from paxos.native.network._net cimport (
     net_connected, net_deadline, net_flush, net_frame, net_hello, net_members, net_more, net_opened, net_poll,
@@ -539,7 +540,8 @@ cdef void tell_missing(Native *n) noexcept nogil:
     """Logs what a node without a cluster waits for, after two seconds and then every minute."""
     cdef const Bootstrap *f = &n.host.bootstrap
     cdef Net *net = &n.net
-    cdef uint32_t missing = f.members.present & ~(f.bootstrap_ok if f.state == STATE_BOOTSTRAPPING else f.empty) & ~bit(f.self)
+    cdef uint32_t missing = (f.members.present & ~bit(f.self)
+                             & ~(f.bootstrap_ok if f.state == STATE_BOOTSTRAPPING else f.empty))
     cdef char text[1024]
     cdef size_t size
     cdef uint32_t i

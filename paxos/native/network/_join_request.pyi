@@ -22,8 +22,8 @@ def ask(
 ) -> _T:
     """Sends a HELLO, addressed to any member, on a connected socket. Returns the first result of ``take`` that is not None.
 
-    ``cluster_token`` names the cluster whose data the node has, or is empty. ``take`` gets the reason and the text of a refusal, or
-    0 and a message. Raises ConfigError if TLS fails, EOFError if the connection ends, and OSError for other failures or a timeout
-    after ``seconds``. The EOFError has a text if only one side uses TLS. A ``trial`` asks for nothing: the other node refuses it,
-    and names itself.
+    ``cluster_token`` names the cluster whose data the node has, or is empty. ``take`` gets the reason and the text of a refusal,
+    or 0 and a message. Raises ConfigError if TLS fails, EOFError if the connection ends, and OSError for other failures or a
+    timeout after ``seconds``. The EOFError has a text if only one side uses TLS. A ``trial`` asks for nothing: the other node
+    refuses it, and names itself.
     """

@@ -8,8 +8,8 @@ from libc.string cimport memcpy, memset
 from paxos.native.network._obstacle cimport OBSTACLE_LACKS_TLS, TLS_ALERT_CODE, NOBODY_ID
 from paxos.native.network._sockets cimport iovec
 from paxos.native.network._tls cimport Tls, TlsContext, context_free, context_new, tls_flush, tls_free, tls_new, tls_read, tls_write
-from paxos.native.protocol._codec cimport FRAME_OK, FRAME_SHORT, crc32c, frame_check
 from paxos.native.protocol._bootstrap cimport STATE_BOOTSTRAPPED, STATE_LOST
+from paxos.native.protocol._codec cimport FRAME_OK, FRAME_SHORT, crc32c, frame_check
 from paxos.native.protocol._types cimport (
     FRAME_HELLO, FRAME_MAGIC, FRAME_PEER_MESSAGE, FRAME_REFUSE, WHOLE_FRAME_BYTES, Frame, Hello, PeerMessage, Refuse, WIRE_OLDEST,
     WIRE_VERSION,

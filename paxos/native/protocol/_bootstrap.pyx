@@ -3,16 +3,16 @@
 
     EMPTY --all members have said that they are empty--> BOOTSTRAPPING --all hold the bootstrap record durably--> BOOTSTRAPPED
 
-**Bootstrapping a cluster.** The member with the lowest id is the coordinator. It logs the bootstrap record. This record contains the
-cluster token, alpha, and the members with their incarnations. The coordinator tells other nodes about the bootstrap only after the
-record is durable. So after a crash it continues with the same record. No node votes before the cluster is bootstrapped. The coordinator
-can begin only while its host provides a cluster token in `fresh_hi` and `fresh_lo`. With the option `auto_init` the host always
-provides one; otherwise it does so only during `paxos init` (rule 66).
+**Bootstrapping a cluster.** The member with the lowest id is the coordinator. It logs the bootstrap record. This record
+contains the cluster token, alpha, and the members with their incarnations. The coordinator tells other nodes about the
+bootstrap only after the record is durable. So after a crash it continues with the same record. No node votes before the
+cluster is bootstrapped. The coordinator can begin only while its host provides a cluster token in `fresh_hi` and `fresh_lo`.
+With the option `auto_init` the host always provides one; otherwise it does so only during `paxos init` (rule 66).
 
-**Lost logs.** A node reports LOST instead of EMPTY if its damaged log was quarantined, or if it has checkpoints but no log. Such
-a node bootstraps no new cluster. Otherwise, nodes that have all lost their logs would replace the old cluster by a new, empty one.
-Only an operator may decide to start a new cluster. A node with the option `join` reports LOST, too: its host clears its bit in
-`empty`.
+**Lost logs.** A node reports LOST instead of EMPTY if its damaged log was quarantined, or if it has checkpoints but no log.
+Such a node bootstraps no new cluster. Otherwise, nodes that have all lost their logs would replace the old cluster by a new,
+empty one. Only an operator may decide to start a new cluster. A node with the option `join` reports LOST, too: its host
+clears its bit in `empty`.
 
 **Joining.** An empty node may find that the other nodes already have a cluster. The empty node has a new incarnation,
 so it is not a member yet, even if a member has the same node id. It sends JOIN, gets the cluster token and the members in a
@@ -27,9 +27,9 @@ from paxos.native.protocol._membership cimport (
 )
 from paxos.native.protocol._codec cimport common_version, crc32c, out_effect, out_head
 from paxos.native.protocol._types cimport (
-    ALPHA, EFFECT_BOOTSTRAPPED, EFFECT_LOG, EFFECT_SEND, Effect, FRAME_BOOTSTRAP, FRAME_BOOTSTRAP_OK, FRAME_BOOTSTRAPPED, FRAME_HELLO,
-    FRAME_JOIN, FRAME_MAGIC, FRAME_MEMBERS, FRAME_WELCOME, BootstrapHead, Frame, Hello, Join, MAX_MEMBERS, Member, Membership,
-    NO_ROW, RECORD_BOOTSTRAP, RECORD_BOOTSTRAPPED, WIRE_OLDEST, WIRE_VERSION, bit,
+    ALPHA, BootstrapHead, EFFECT_BOOTSTRAPPED, EFFECT_LOG, EFFECT_SEND, Effect, FRAME_BOOTSTRAP, FRAME_BOOTSTRAPPED,
+    FRAME_BOOTSTRAP_OK, FRAME_HELLO, FRAME_JOIN, FRAME_MAGIC, FRAME_MEMBERS, FRAME_WELCOME, Frame, Hello, Join,
+    MAX_MEMBERS, Member, Membership, NO_ROW, RECORD_BOOTSTRAP, RECORD_BOOTSTRAPPED, WIRE_OLDEST, WIRE_VERSION, bit,
 )
 from paxos.native.protocol._starts cimport starts_proved
 
@@ -125,7 +125,8 @@ cdef bint bootstrap_newer(const Bootstrap *f, const Frame *frame, Membership *m)
     memcpy(&head, body, sizeof(BootstrapHead))
     memset(m, 0, sizeof(Membership))
     if (f.state != STATE_BOOTSTRAPPED or head.token_hi != f.token_hi or head.token_lo != f.token_lo
-            or membership_read(m, body + sizeof(BootstrapHead), frame.length - sizeof(Frame) - sizeof(BootstrapHead)) != 0):
+            or membership_read(m, body + sizeof(BootstrapHead),
+                               frame.length - sizeof(Frame) - sizeof(BootstrapHead)) != 0):
         return False
     self = membership_index(m, f.node)
     if f.was_member and (self == NO_ROW or m.members[self].inc_hi != f.inc_hi or m.members[self].inc_lo != f.inc_lo):
@@ -272,8 +273,8 @@ cdef int _receive_hello(Bootstrap *f, const Frame *frame, const Hello *hello) no
         return REFUSE_NOT_FOR_ME
     if f.state == STATE_BOOTSTRAPPED and hello.state == STATE_BOOTSTRAPPED and not bootstrap_kin(f, frame):
         return REFUSE_OTHER_CLUSTER
-    if (index == NO_ROW and f.state == STATE_BOOTSTRAPPED and hello.state == STATE_BOOTSTRAPPED and hello.token_hi == f.token_hi
-            and hello.token_lo == f.token_lo and hello.config > f.members.version):
+    if (index == NO_ROW and f.state == STATE_BOOTSTRAPPED and hello.state == STATE_BOOTSTRAPPED
+            and hello.token_hi == f.token_hi and hello.token_lo == f.token_lo and hello.config > f.members.version):
         return HELLO_NEWER
     if index == NO_ROW and f.state == STATE_EMPTY and hello.state == STATE_BOOTSTRAPPED and f.fresh_lo == 0:
         f.empty &= ~bit(f.self)         # this node's cluster exists and has outgrown cluster=, so refuse `paxos init`
@@ -381,7 +382,8 @@ cdef int bootstrap_receive(Bootstrap *f, int64_t now, const Frame *frame) noexce
             _try_to_finish(f)
     elif frame.type == FRAME_BOOTSTRAPPED and f.state == STATE_BOOTSTRAPPING and _is_this_bootstrap(f, body):
         _bootstrapped(f)
-    elif frame.type == FRAME_JOIN and frame.cluster_token == 0 and f.state == STATE_BOOTSTRAPPED and f.durable >= f.record:
+    elif (frame.type == FRAME_JOIN and frame.cluster_token == 0 and f.state == STATE_BOOTSTRAPPED
+          and f.durable >= f.record):
         # If the sender has the incarnation of a member but is empty, it has lost its promises. It must not vote under
         # this incarnation again, so it gets no WELCOME.
         if frame.inc_hi != f.members.members[index].inc_hi or frame.inc_lo != f.members.members[index].inc_lo:

@@ -13,13 +13,13 @@ from libc.string cimport memcpy, memset
 
 from paxos.native.protocol._links cimport LANE_COUNT
 from paxos.native.protocol._types cimport (
-    ADDRESS_MAX_BYTES, ALPHA, Accept, Accepted, Alive, AskTransfer, Ballot, Change, ChunkHead, Dropped, Effect,
-    FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_ALIVE, FRAME_ASK_TRANSFER, FRAME_BOOTSTRAP, FRAME_BOOTSTRAPPED, FRAME_BOOTSTRAP_OK,
-    FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_HELLO, FRAME_JOIN, FRAME_LEARN,
-    FRAME_LEARNED, FRAME_LOG_TRUNCATED, FRAME_MAGIC, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_PREPARE,
-    FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROBE, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX,
-    FRAME_READ_INDEX_REPLY, FRAME_RECEIPT, FRAME_REFUSE, FRAME_REJECT, FRAME_SLEEP, FRAME_STARTS, FRAME_TRANSFER,
-    FRAME_WELCOME, BootstrapHead, Forward, ForwardRefused, Frame, Heartbeat, HeartbeatReply, Hello, INSTANCE_MAX, Join,
+    ADDRESS_MAX_BYTES, ALPHA, Accept, Accepted, Alive, AskTransfer, Ballot, BootstrapHead, Change, ChunkHead, Dropped,
+    Effect, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_ALIVE, FRAME_ASK_TRANSFER, FRAME_BOOTSTRAP, FRAME_BOOTSTRAPPED,
+    FRAME_BOOTSTRAP_OK, FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_HELLO,
+    FRAME_JOIN, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED, FRAME_MAGIC, FRAME_MEMBERS, FRAME_PEER_MESSAGE,
+    FRAME_PIECE, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, FRAME_PROBE, FRAME_PROMISE, FRAME_PROMISE_VALUE,
+    FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY, FRAME_RECEIPT, FRAME_REFUSE, FRAME_REJECT, FRAME_SLEEP, FRAME_STARTS,
+    FRAME_TRANSFER, FRAME_WELCOME, Forward, ForwardRefused, Frame, Heartbeat, HeartbeatReply, Hello, INSTANCE_MAX, Join,
     LEASE_MAX_NS, Leadership, Learn, Learned, LogTruncated, MAX_MEMBERS, MEMBER_LEAVING, MEMBER_VOTER, Member,
     MembershipHead, MembershipRow, Outbox, PIECE_MIN_BYTES, PeerMessage, Piece, Prepare, Prevote, PrevoteReply, Probe,
     Promise, PromiseValue, ROUND_MAX, ReadIndex, ReadIndexReply, Receipt, Record, RecordAccept, RecordBase,
@@ -183,10 +183,10 @@ def checksum(const uint8_t[::1] data not None, uint32_t crc=0):
 
 cdef size_t _fixed[256]             # by frame type: size of the fixed part of the body; 0: the type does not exist
 for _type, _size in {
-    FRAME_HELLO: sizeof(Hello), FRAME_REFUSE: sizeof(Refuse), FRAME_BOOTSTRAP: sizeof(BootstrapHead), FRAME_BOOTSTRAP_OK: sizeof(BootstrapHead),
-    FRAME_BOOTSTRAPPED: sizeof(BootstrapHead), FRAME_PIECE: sizeof(Piece), FRAME_JOIN: sizeof(Join), FRAME_WELCOME: sizeof(BootstrapHead),
-    FRAME_MEMBERS: sizeof(BootstrapHead), FRAME_STARTS: sizeof(Start), FRAME_PREVOTE: sizeof(Prevote),
-    FRAME_PREVOTE_REPLY: sizeof(PrevoteReply),
+    FRAME_HELLO: sizeof(Hello), FRAME_REFUSE: sizeof(Refuse), FRAME_BOOTSTRAP: sizeof(BootstrapHead),
+    FRAME_BOOTSTRAP_OK: sizeof(BootstrapHead), FRAME_BOOTSTRAPPED: sizeof(BootstrapHead), FRAME_PIECE: sizeof(Piece),
+    FRAME_JOIN: sizeof(Join), FRAME_WELCOME: sizeof(BootstrapHead), FRAME_MEMBERS: sizeof(BootstrapHead),
+    FRAME_STARTS: sizeof(Start), FRAME_PREVOTE: sizeof(Prevote), FRAME_PREVOTE_REPLY: sizeof(PrevoteReply),
     FRAME_PREPARE: sizeof(Prepare), FRAME_PROMISE_VALUE: sizeof(PromiseValue), FRAME_PROMISE: sizeof(Promise),
     FRAME_REJECT: sizeof(Reject), FRAME_ACCEPT: sizeof(Accept), FRAME_ACCEPTED: sizeof(Accepted),
     FRAME_HEARTBEAT: sizeof(Heartbeat), FRAME_HEARTBEAT_REPLY: sizeof(HeartbeatReply), FRAME_LEARN: sizeof(Learn),

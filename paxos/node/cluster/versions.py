@@ -78,9 +78,8 @@ class Versions:
         self._ask_at = 0
         self._reports: dict[int, Report] = {}  # the newest answer of each node
         self._incarnation: str = self._engine.node.incarnation
-        self._is_new_cluster = (
-            not self.bootstrapped
-        )  # whether this process bootstraps the cluster, and no value was chosen since
+        # Whether this process bootstraps the cluster, and no value was chosen since.
+        self._is_new_cluster = not self.bootstrapped
         self._goal: int | None = None  # after this many instances, the node has caught up
         self.classes = HeardClasses(first, running, tasks, kinds, on_loopback=on_loopback)
         self._seen: object = None

@@ -109,7 +109,7 @@ def test_a_client_follows_only_the_descendants_of_its_cluster(
             assert client.group("a").read(TOTAL, timeout=DEADLINE) == 2
 
 
-def test_a_client_learns_a_cluster_that_is_bootstrapped_after_the_first_connection(tmp_path: Path) -> None:
+def test_a_client_that_connects_before_the_bootstrap_learns_its_cluster(tmp_path: Path) -> None:
     async def main() -> None:
         address, cluster = f"unix:{tmp_path}/node.sock", book(2)
         async with (
