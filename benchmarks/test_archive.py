@@ -102,7 +102,7 @@ def test_outage(report: Report, folder: Path, tiny: bool, log_budget: int | None
         nodes.call_at(nodes.members, archives.caught_up)
     assert restored_writes(folder, [name])[name] >= len(answered)
     (info,) = list_archive(folder / "archive", verify=True)
-    assert not info.damage
+    assert not info.corruption
     figures |= {"writes": len(answered), "gaps": len(info.groups[-1].periods) - 1}
     report.times("archive: outage", [took], figures)
 

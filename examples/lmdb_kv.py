@@ -33,7 +33,7 @@ def errors_for_the_node(directory: Path) -> Iterator[None]:
     try:
         yield
     except (lmdb.CorruptedError, lmdb.InvalidError, lmdb.PageNotFoundError) as error:
-        raise paxos.DamagedState(str(error)) from error  # the node builds the state again
+        raise paxos.CorruptState(str(error)) from error  # the node builds the state again
     except lmdb.Error as error:  # a write that fills the disk is a plain I/O error in LMDB
         if isinstance(error, lmdb.DiskError) or shutil.disk_usage(directory).free < 8 << 20:
             raise OSError(errno.ENOSPC, str(error)) from error  # the node waits for room

@@ -43,7 +43,7 @@ class Stock(paxos.StateMachine):
             return self.db.execute(statement, values).fetchall()
         except sqlite3.DatabaseError as error:
             if getattr(error, "sqlite_errorcode", 0) & 255 in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
-                raise paxos.DamagedState(f"{self.path}: {error}") from error  # the node rebuilds the state
+                raise paxos.CorruptState(f"{self.path}: {error}") from error  # the node rebuilds the state
             raise
 
     def open_files(self, directory: Path) -> None:

@@ -82,7 +82,7 @@ __all__ = [
     "ConfigError",
     "Consistency",
     "Context",
-    "DamagedState",
+    "CorruptState",
     "DiskFull",
     "Diverged",
     "DuplicateKey",

@@ -23,7 +23,7 @@ cdef void replica_free(Replica *r) noexcept nogil
 
 # If the log has a RECORD_BASE, first pass the newest one to replica_restore_base.
 # Then pass all records to replica_restore, in the order of the log.
-# Both functions return 0, or -1 if a record contradicts earlier records. In that case the log is damaged.
+# Both functions return 0, or -1 if a record contradicts earlier records. In that case the log is corrupt.
 cdef int replica_restore_base(Replica *r, uint64_t first, const uint8_t *body, uint32_t size) noexcept nogil
 cdef int replica_restore(Replica *r, uint8_t type, uint64_t instance, const uint8_t *body, uint32_t size) noexcept nogil
 
@@ -84,7 +84,7 @@ cdef void replica_install(Replica *r, int64_t now, uint64_t instance, uint32_t c
 # Makes the log begin at instance `first`, which is at most the watermark. `chain` is the chain checksum at `first`.
 # This function logs a RECORD_BASE. After that record is durable, the log below `first` may be deleted (rule 15).
 cdef void replica_base(Replica *r, int64_t now, uint64_t first, uint32_t chain) noexcept nogil
-# Logs the newest RECORD_BASE again, for example because the first copy lies on a damaged part of the disk. A new group,
+# Logs the newest RECORD_BASE again, for example because the first copy lies on a corrupt part of the disk. A new group,
 # which has no such record yet, gets its first one.
 # Returns False if the log does not begin at the watermark. Then nothing is logged.
 cdef bint replica_base_again(Replica *r, int64_t now) noexcept nogil

@@ -29,6 +29,8 @@ __all__ = [
     "ends_process",
     "is_from_signal",
     "kind_of",
+    "received_name",
+    "sent_name",
     "text_of_peer",
 ]
 
@@ -42,7 +44,7 @@ Kind = Literal[
     "checkpoint-failed",
     "clock-wrong",
     "command-failed",
-    "data-damaged",
+    "data-corrupt",
     "disk-full",
     "diverged",
     "duplicate-node",
@@ -81,7 +83,7 @@ LIMITS: Final = {
 #: Causes with the same remedy share a kind. The node tracks each cause separately, so that one never ends or hides another.
 _KIND_OF: Final[dict[str, Kind]] = {
     "group-failed": "apply-failed",
-    "state-damaged": "apply-failed",
+    "state-corrupt": "apply-failed",
     "archive-behind": "archive-failed",
     "archive-gap": "archive-failed",
     "archive-unpruned": "archive-failed",
@@ -90,11 +92,11 @@ _KIND_OF: Final[dict[str, Kind]] = {
     "value-too-large": "bug",  # every log that a node creates can hold a value of the maximum size
     "log-too-long": "checkpoint-failed",
     "time-ahead": "clock-wrong",
-    "checkpoint-damaged": "data-damaged",
-    "heal-failed": "data-damaged",
-    "log-damaged": "data-damaged",
-    "log-set-aside": "data-damaged",
-    "state-set-aside": "data-damaged",
+    "checkpoint-corrupt": "data-corrupt",
+    "heal-failed": "data-corrupt",
+    "log-corrupt": "data-corrupt",
+    "log-set-aside": "data-corrupt",
+    "state-set-aside": "data-corrupt",
     "newer-members": "duplicate-node",
     "replaced": "duplicate-node",
     **dict.fromkeys(LIMITS, "state-warning"),
@@ -106,6 +108,14 @@ _KIND_OF: Final[dict[str, Kind]] = {
     "schema-differs": "wrong-code",
     "unknown-version": "wrong-code",
 }
+#: Messages and replies keep the first names of these kinds and causes, so that processes of all releases understand each other.
+_SENT_NAMES: Final = {
+    "checkpoint-corrupt": "checkpoint-damaged",
+    "data-corrupt": "data-damaged",
+    "log-corrupt": "log-damaged",
+    "state-corrupt": "state-damaged",
+}
+_RECEIVED_NAMES: Final = {sent: name for name, sent in _SENT_NAMES.items()}
 
 
 class Help(NamedTuple):
@@ -145,8 +155,8 @@ HELP: Final[dict[str, Help]] = {
         "A command or a timer has failed at the leader, and not with a declared exception. The nodes go on",
         "The call has changed nothing. Deploy a correction; see `paxos help repair`",
     ),
-    "data-damaged": Help(
-        "The log, a checkpoint or a state on disk is damaged, is an old copy, or differs from the majority's",
+    "data-corrupt": Help(
+        "The log, a checkpoint or a state on disk is corrupt, is an old copy, or differs from the majority's",
         "Check the disk, unless the node was started on an old data directory. Delete nothing; see `paxos help repair`",
     ),
     "disk-full": Help(
@@ -219,6 +229,16 @@ _HIGH_PERCENT, _LOW_PERCENT = 80, 70
 def kind_of(cause: str) -> Kind:
     """Returns the kind of the alarms with this cause. Most causes have the name of their kind."""
     return _KIND_OF.get(cause, cast("Kind", cause))
+
+
+def sent_name(name: str) -> str:
+    """Returns the spelling of a kind or a cause in a message or a reply."""
+    return _SENT_NAMES.get(name, name)
+
+
+def received_name(sent: str) -> str:
+    """Reverses :func:`sent_name`."""
+    return _RECEIVED_NAMES.get(sent, sent)
 
 
 def ends_process(error: BaseException) -> bool:

@@ -153,10 +153,10 @@ class Tuning:
     """Number of instances after which a checkpoint is made, even if the log is small. 0: only the size of the log
     decides."""
     checkpoints_kept: int = _number(2, Bounds(1, 1000))
-    """Number of checkpoints that stay on disk. The older checkpoints are used if the newest one is damaged."""
+    """Number of checkpoints that stay on disk. The older checkpoints are used if the newest one is corrupt."""
     scrub_rate: int = _number(4 << 20, Bounds(0, 1 << 50, "bytes per second"))
-    """The node regularly reads its log, checkpoints and databases again, to find damage early. This option is the reading speed
-    in bytes per second. 0: no scrubbing."""
+    """The node regularly reads its log, checkpoints and databases again, to find corruption early. This option is the reading
+    speed in bytes per second. 0: no scrubbing."""
 
     def __new__(cls, **given: Any) -> Self:
         """Records which arguments were passed explicitly, because a simulation uses different defaults for the others."""
@@ -299,9 +299,9 @@ class Options:
     If a checkpoint is slow or fails, the log exceeds this size as long as the disk has room. On a small volume, the planned size
     is at most half of the remaining space. Large states on disk raise the planned size by the size of their checkpoints."""
     self_repair: bool = True
-    """Repair a node whose log is damaged, or whose values differ from those of the majority. At its next start, the node moves
+    """Repair a node whose log is corrupt, or whose values differ from those of the majority. At its next start, the node moves
     its log to ``quarantine/``, joins the cluster again as a new incarnation, and fetches its data from the other nodes. It does
-    so only if the other voters are a majority. If this option is False, a node with a damaged log refuses to start, and a node
+    so only if the other voters are a majority. If this option is False, a node with a corrupt log refuses to start, and a node
     whose values differ restarts with its existing log."""
     checkpoint_seconds: float = _number(0.0, Bounds(0, 10**9, "seconds"))
     """Time after which a checkpoint is made if anything was applied, even if the log is small. 0: only the size of the

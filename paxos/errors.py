@@ -21,7 +21,7 @@ __all__ = [
     "ChangeRefused",
     "CommandFailed",
     "ConfigError",
-    "DamagedState",
+    "CorruptState",
     "DiskFull",
     "Diverged",
     "DuplicateKey",
@@ -47,6 +47,13 @@ __all__ = [
 ]
 
 WHY_LITTLE_ROOM = "most of a volume is reserved for the log and for full copies: checkpoints and large changes"
+#: Replies and outcomes keep the first names of these classes, so that processes of all releases understand each other.
+SENT_ERROR_NAMES = {
+    "CorruptBackup": "DamagedBackup",
+    "CorruptCheckpoint": "DamagedCheckpoint",
+    "CorruptLog": "DamagedLog",
+    "CorruptState": "DamagedState",
+}
 
 
 def error_parts(error: BaseException) -> tuple[object, ...]:
@@ -260,12 +267,12 @@ class Diverged(PaxosError):
 
 
 class StorageError(PaxosError):
-    """A data directory or a backup cannot be used: for example, it is damaged, in use, or belongs to another node. The message
+    """A data directory or a backup cannot be used: for example, it is corrupt, in use, or belongs to another node. The message
     names the file, and says what to do."""
 
 
-class DamagedState(StorageError):
-    """A state machine with ``open_files`` raises this error if it finds its own stored state damaged.
+class CorruptState(StorageError):
+    """A state machine with ``open_files`` raises this error if it finds its own stored state corrupt.
 
     The error never becomes a result. The node raises an alarm, sets the folder aside, and builds the state again from a
     checkpoint and the log. Do not raise it for a full disk or a failed read, because a new state would not help then.
@@ -274,24 +281,24 @@ class DamagedState(StorageError):
     """
 
     def __new__(cls, *args: object, **named: object) -> Self:
-        _made.damage[:] = [args]  # store only the args: the error's traceback would keep cursors and files open
+        _made.corruption[:] = [args]  # store only the args: the error's traceback would keep cursors and files open
         return super().__new__(cls, *args, **named)
 
 
 class _Made(threading.local):
     def __init__(self) -> None:
-        self.damage: list[tuple[object, ...]] = []
+        self.corruption: list[tuple[object, ...]] = []
 
 
 _made = _Made()
 
 
-def caught_damage() -> DamagedState | None:
-    """Returns a copy of the last DamagedState that this thread has made since the last call, or None."""
-    if not _made.damage:
+def caught_corruption() -> CorruptState | None:
+    """Returns a copy of the last CorruptState that this thread has made since the last call, or None."""
+    if not _made.corruption:
         return None
-    error = DamagedState(*_made.damage[0])
-    _made.damage.clear()
+    error = CorruptState(*_made.corruption[0])
+    _made.corruption.clear()
     return error
 
 
@@ -309,17 +316,17 @@ class ValueTooLarge(InvalidValue):
     """The value is larger than the option ``max_value`` allows."""
 
 
-class DamagedLog(StorageError):
-    """The log is damaged: data that was durable has a wrong checksum or is missing. Nothing was changed on the disk."""
+class CorruptLog(StorageError):
+    """The log is corrupt: data that was durable has a wrong checksum or is missing. Nothing was changed on the disk."""
 
 
-class DamagedCheckpoint(StorageError):
-    """A checkpoint is damaged, or another node has sent a damaged part of a checkpoint. The message names the file and
+class CorruptCheckpoint(StorageError):
+    """A checkpoint is corrupt, or another node has sent a corrupt part of a checkpoint. The message names the file and
     the offset."""
 
 
-class DamagedBackup(StorageError):
-    """A backup is damaged or incomplete. The message names the offset, and the data that is stored there."""
+class CorruptBackup(StorageError):
+    """A backup is corrupt or incomplete. The message names the offset, and the data that is stored there."""
 
 
 class DirectoryInUse(StorageError):

@@ -139,9 +139,9 @@ class NodeStatus:
     """Provisional. Number of instances, from 0 on, that this node has compared with the other nodes. All nodes that answered have
     the same values."""
     scrubbed_bytes: int
-    """Provisional. Number of bytes that the scrub has read from the log and the checkpoints, and found undamaged."""
-    scrub_damage: int
-    """Provisional. Number of times that the scrub has found damage in the log or the checkpoints. The log messages say where."""
+    """Provisional. Number of bytes that the scrub has read from the log and the checkpoints, and found intact."""
+    scrub_corruptions: int
+    """Provisional. Number of times that the scrub has found corruption in the log or a checkpoint. The log messages say where."""
     votes: bool
     """Whether this node has a vote in this group. A node that has lost its log has no vote until it has joined again and caught
     up. ``Node.status()`` reports on the first group; for another group, call that group's ``status()``."""

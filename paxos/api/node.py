@@ -150,7 +150,7 @@ class Node(FirstGroup, AnyNode):
         :raises ConfigError: an option, an address or a port is not usable, or gevent has replaced the threads.
         :raises SchemaDiffers: the node needs code that it lacks, or the new code would lose a part of the state.
         :raises ChangeRefused: the cluster at ``join`` refuses to add this node. The message says why.
-        :raises StorageError: the directory is in use, belongs to another node, or is damaged.
+        :raises StorageError: the directory is in use, belongs to another node, or is corrupt.
         """
         refuse_greenlets()
         checked = Options.make(**options)

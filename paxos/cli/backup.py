@@ -146,7 +146,7 @@ def restore_(
     \b
     Exit status:
       0  the new cluster was made
-      1  a backup is damaged, groups or values are missing, or the disk is full
+      1  a backup is corrupt, groups or values are missing, or the disk is full
       2  FILE cannot be opened, or DIR cannot be used
     """
     if one_group["new_name"] is not None and not (cluster or to or replace or copy or accept_loss):

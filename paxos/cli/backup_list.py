@@ -60,20 +60,20 @@ def print_archive(clusters: Sequence[ArchiveInfo], as_json: bool) -> None:
                 periods.append("newer writes, which cannot be restored yet")
             dropped = ", dropped" if group.dropped else ""
             click.echo(f"  {group_title(group.name)}{dropped}: " + "\n    after a GAP: ".join(periods))
-        for text in cluster.damage:
-            click.echo(f"  DAMAGED: {text}")
+        for text in cluster.corruption:
+            click.echo(f"  CORRUPT: {text}")
 
 
 def verify_archive(archive: str, cluster_id: str | None, trial: bool, as_json: bool) -> None:
-    """Verifies an archive. Raises PaxosError if an object is damaged, or if a group's newest state cannot be restored."""
+    """Verifies an archive. Raises PaxosError if an object is corrupt, or if a group's newest state cannot be restored."""
     with refusing(), showing_progress() as progress:
         running, doubt = _compare_with_node(archive, cluster_id)
         if trial:  # a trial needs a single cluster, so check that before hours of reading
             cluster_id = choose_cluster(archive, cluster_id or running)
         found = list_archive(archive, cluster_id=cluster_id, verify=True, progress=progress)
     print_archive(found, as_json)
-    if any(each.damage for each in found):
-        raise PaxosError("the archive is damaged. Make a single backup now: paxos backup create")
+    if any(each.corruption for each in found):
+        raise PaxosError("the archive is corrupt. Make a single backup now: paxos backup create")
     if old := [group_title(group.name) for each in found for group in each.groups if not group.current]:
         raise PaxosError(f"the archive cannot restore the newest state of {listed(old)}. `paxos status` says why")
     click.echo("all objects verify", err=True)

@@ -19,7 +19,7 @@ from paxos.errors import DirectoryInUse
 @contextlib.contextmanager
 def refusing() -> Iterator[None]:
     """Turns errors about an unreadable directory into usage errors. So the exit status is 2 for an unreadable
-    directory, and 1 for a damaged one."""
+    directory, and 1 for a corrupt one."""
     try:
         yield
     except (ConfigError, DirectoryInUse) as error:

@@ -363,8 +363,8 @@ def _print(report: Report) -> None:
     for finding in report.findings:
         _tell(finding)
     counts = f"{report.bytes:,} bytes, {report.records:,} records, {report.all_checkpoints} checkpoints that verify"
-    damaged = sum(finding.level == "damage" for finding in report.findings)
-    click.echo(f"\n{'good' if report.good else f'DAMAGED in {damaged} places'}: {counts}")
+    corrupt = sum(finding.level == "corruption" for finding in report.findings)
+    click.echo(f"\n{'good' if report.good else f'CORRUPT in {corrupt} places'}: {counts}")
 
 
 def _tell(finding: Finding) -> None:
@@ -401,8 +401,8 @@ def verify_(locations: tuple[str, ...], trial: bool, cluster_id: str | None, as_
 
     \b
     Exit status:
-      0  nothing is damaged; an incomplete last write is no damage
-      1  something is damaged, or after 10 s an archive still lacks writes of the node in the settings
+      0  nothing is corrupt; an incomplete last write is not corruption
+      1  something is corrupt, or after 10 s an archive still lacks writes of the node in the settings
       2  DIR cannot be checked, for example because a node runs on it
     """
     if len(locations) > 1:

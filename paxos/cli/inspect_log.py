@@ -14,7 +14,7 @@ import click
 
 from paxos.cli.config_option import config_options, data_directory
 from paxos.cli.files import refusing, showing_progress
-from paxos.errors import DamagedLog
+from paxos.errors import CorruptLog
 from paxos.offline.log_records import TYPES, WITH_INSTANCE, Record, Value, purpose_of, value_checksum
 from paxos.offline.stopped_node import Segment, StoppedNode, System
 from paxos.offline.verify import newest_checkpoint
@@ -40,14 +40,14 @@ class LogOptions:
 
 
 def run(options: LogOptions) -> bool:
-    """Prints the part of the log that the options select. Returns False if the log is damaged or does not have the
+    """Prints the part of the log that the options select. Returns False if the log is corrupt or does not have the
     instance."""
     with refusing(), StoppedNode(options.directory) as node:
         with showing_progress() as progress:
             try:
                 node.read(progress)
-            except DamagedLog as error:
-                _out(options, {"kind": "damage", "why": str(error)}, f"DAMAGE {error}")
+            except CorruptLog as error:
+                _out(options, {"kind": "corruption", "why": str(error)}, f"CORRUPTION {error}")
                 return False
             if options.group and options.group not in node.groups():
                 raise click.UsageError(_unknown(node, options.group))
@@ -59,7 +59,7 @@ def run(options: LogOptions) -> bool:
             _overview(node, options, system)
         else:
             _records(node, options)
-        return _damage(node, options, system)
+        return _print_corruption(node, options, system)
 
 
 def _unknown(node: StoppedNode, group: int) -> str:
@@ -163,7 +163,7 @@ def _segment(segment: Segment) -> str:
     if segment.header is None:
         return f"segment {segment.number}  {segment.name}  {segment.size} bytes: the header does not verify"
     header = segment.header
-    durable = divmod(header["durable"], header["size"] or 1)  # the size is 0 if the first segment is damaged
+    durable = divmod(header["durable"], header["size"] or 1)  # the size is 0 if the first segment is corrupt
     return (
         f"segment {segment.number}  {segment.name}  {segment.used} of {segment.size} bytes in use, "
         f"{segment.writes} writes, {segment.records} records; header: durable {durable[0]}:{durable[1]}, "
@@ -171,7 +171,7 @@ def _segment(segment: Segment) -> str:
     )
 
 
-def _damage(node: StoppedNode, options: LogOptions, system: System) -> bool:
+def _print_corruption(node: StoppedNode, options: LogOptions, system: System) -> bool:
     found = node.read()
     where, why = found.where, found.why
     if where is None and (record := system.contradiction) is not None:
@@ -180,8 +180,8 @@ def _damage(node: StoppedNode, options: LogOptions, system: System) -> bool:
     if where is None:
         return True
     name = node.name_of(where[0])
-    fields = {"kind": "damage", "segment": where[0], "name": name, "offset": where[1], "why": why}
-    _out(options, fields, f"\nDAMAGE log/{name}, offset {where[1]}: {why}. Only the part before it is shown")
+    fields = {"kind": "corruption", "segment": where[0], "name": name, "offset": where[1], "why": why}
+    _out(options, fields, f"\nCORRUPTION log/{name}, offset {where[1]}: {why}. Only the part before it is shown")
     return False
 
 
@@ -353,8 +353,8 @@ def command(directory: Path | None, **given: Any) -> None:
 
     \b
     Exit status:
-      0  the log is undamaged
-      1  the log is damaged, or does not have the instance
+      0  the log is intact
+      1  the log is corrupt, or does not have the instance
       2  DIR cannot be read, for example because a node runs on it
     """
     options = LogOptions(data_directory(directory), **given)

@@ -16,7 +16,7 @@ from paxos.cli.config_option import data_directory, has_config, settings
 from paxos.cli.files import exit_on_sigterm
 from paxos.cli.target import NotRunning, Operator, at_option, own_node
 from paxos.config import BEYOND_ALL_INSTANCES
-from paxos.errors import DamagedCheckpoint, DirectoryInUse, StorageError, UnknownGroup, group_title
+from paxos.errors import CorruptCheckpoint, DirectoryInUse, StorageError, UnknownGroup, group_title
 from paxos.offline import id_of
 from paxos.offline.backups.archive_catalog import is_archive
 from paxos.offline.backups.archive_reader import group_in_archive
@@ -78,8 +78,8 @@ def group_at(locations: dict[str, Any], args: list[str], progress: Progress) -> 
                 yield stack.enter_context(group_in_backup(locations["backup"], group, progress))
     except DirectoryInUse as error:
         raise ConfigError(f"a node is running on {path}: ask that node, with --at ADDRESS") from error
-    except DamagedCheckpoint as error:
-        raise ConfigError(f"a checkpoint is damaged, so use another node or a backup: {error}") from error
+    except CorruptCheckpoint as error:
+        raise ConfigError(f"a checkpoint is corrupt, so use another node or a backup: {error}") from error
 
 
 @contextmanager

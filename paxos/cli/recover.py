@@ -41,7 +41,7 @@ def _lines(report: RecoveryReport) -> Iterator[str]:
     )
     for member in report.members:
         role = "" if member.role == "voter" else f"{member.role}; "
-        yield f"  node {member.node:<7} {role}{'LOST: ' + member.why if member.lost else 'here, and undamaged'}"
+        yield f"  node {member.node:<7} {role}{'LOST: ' + member.why if member.lost else 'here, and intact'}"
     for electorate in report.electorates[1:]:
         nodes = ", ".join(map(str, electorate.nodes))
         yield f"  {electorate.when}: nodes {nodes} vote, a majority is {electorate.quorum}"
@@ -52,8 +52,8 @@ def _lines(report: RecoveryReport) -> Iterator[str]:
         what = f"{source.chosen} instances known to be chosen, {source.accepted} accepted above them"
         extra = f"; checkpoints {', '.join(map(str, source.checkpoints))}" if source.checkpoints else ""
         yield f"  {source.path}: {whose}, {source.state}; {what}{extra}" + (f"\n    {source.why}" if source.why else "")
-    for text in report.damaged_checkpoints:
-        yield f"  DAMAGED, not used: {text}"
+    for text in report.corrupt_checkpoints:
+        yield f"  CORRUPT, not used: {text}"
     yield ""
     begin = "the logs, which begin at instance 0"
     if report.checkpoint_from is not None:
@@ -177,7 +177,7 @@ def command(
     command does not change them.
 
     The report says which instances are kept, and which may be lost. With --new-cluster the command also makes the data
-    directories of a new cluster, which old nodes cannot join. It refuses if a majority of undamaged nodes is left:
+    directories of a new cluster, which old nodes cannot join. It refuses if a majority of intact nodes is left:
     start those nodes instead. With --copies it makes a new cluster from copies of any nodes, for example to test it.
 
     \b

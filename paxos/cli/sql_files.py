@@ -52,7 +52,7 @@ def _has_content(db: sqlite3.Connection) -> bool:
 
 
 def _check(source: sqlite3.Connection, file: Path) -> None:
-    """Raises ``sqlite3.Error`` if the file is damaged."""
+    """Raises ``sqlite3.Error`` if the file is corrupt."""
     for check in ("integrity_check", "quick_check"):
         try:
             (found,) = source.execute(f"pragma {check}(1)").fetchone()
@@ -63,7 +63,7 @@ def _check(source: sqlite3.Connection, file: Path) -> None:
             click.echo(f"{file}: the {check} is not possible here: {error}", err=True)
         else:
             if found != "ok":
-                raise sqlite3.DatabaseError(f"file is damaged: {found.rpartition('***')[2].strip()}")
+                raise sqlite3.DatabaseError(f"file is corrupt: {found.rpartition('***')[2].strip()}")
             return
 
 

@@ -3,7 +3,7 @@
 The engine chooses the values; see `_core.pyx`. `GroupRuntime` hands the events of the engine to these parts:
 
     calls         holds proposals and reads until they have their answers
-    applying      applies the chosen instances, and recovers the state after a restart or after damage
+    applying      applies the chosen instances, and recovers the state after a restart or after corruption
     system        holds the library's own replicated state, and routes each value to its state machine
     life_cycle    tracks whether the group runs, recovers, has failed, has diverged or was dropped
     members       tracks the members and the leader; `leader_calls.py` has the calls that only the leader answers

@@ -159,7 +159,7 @@ class _Source:
             self._at = end
             self.offset += size
             return found
-        # Read in pieces, because a damaged length could otherwise allocate far more memory than the snapshot has bytes.
+        # Read in pieces, because a corrupt length could otherwise allocate far more memory than the snapshot has bytes.
         parts = [self._piece[self._at :]]
         missing = size - len(parts[0])
         while missing:

@@ -351,7 +351,7 @@ class StateMachine:
         After ``close_files``, the node may call this method again, and the folder may then be empty. So set all attributes here
         that depend on the state. A restore begins in an empty folder. The calls come from several threads, one after the other.
 
-        Raise :exc:`DamagedState` here, or in any other method, if the stored state is damaged. The node then rebuilds the state.
+        Raise :exc:`CorruptState` here, or in any other method, if the stored state is corrupt. The node then rebuilds the state.
         """
 
     def close_files(self) -> None:

@@ -162,7 +162,7 @@ class NodeRuntime:
                 "log-set-aside",
                 "%s. The log was moved to %s; nothing was deleted. If a majority of the voters runs without this node, it "
                 "fetches its data from them, and then votes again. %s",
-                status.damage, status.quarantined, IF_MAJORITY_LOST, path=status.quarantined,
+                status.corruption, status.quarantined, IF_MAJORITY_LOST, path=status.quarantined,
             )  # fmt: skip
         self.cluster.start()
 
@@ -360,7 +360,7 @@ class NodeRuntime:
             disk_full=s.disk_full, groups=len(self.groups.table.rows),
             checkpoint=checkpoints.newest, checkpoint_error=checkpoints.failures.last,
             installed=checkpoints.installed, votes=s.votes, compared=group.divergence.compared,
-            scrubbed_bytes=self._scrub.scrubbed_bytes, scrub_damage=self._scrub.damage,
+            scrubbed_bytes=self._scrub.scrubbed_bytes, scrub_corruptions=self._scrub.corruptions,
             elections=s.elections, rounds=s.rounds, proposed_values=s.proposed_values,
             frames_sent=s.frames_sent, frames_received=s.frames_received, bytes_sent=s.bytes_sent,
             bytes_received=s.bytes_received, frames_refused=s.frames_refused, pending=s.pending_chunks,

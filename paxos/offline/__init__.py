@@ -1,4 +1,4 @@
-"""Tools for the data directories of stopped nodes. They show logs, find damage in logs and checkpoints, and recover a
+"""Tools for the data directories of stopped nodes. They show logs, find corruption in logs and checkpoints, and recover a
 cluster that has lost its majority. They never change these directories. They also check and restore backups,
 and show the state and the history of a group."""
 

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 
-from paxos.errors import DamagedState, PaxosError, SchemaDiffers, StateMachineFailed, StorageError, UnknownVersion
+from paxos.errors import CorruptState, PaxosError, SchemaDiffers, StateMachineFailed, StorageError, UnknownVersion
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.checkpoints.snapshot import has_checkpoints
 from paxos.group.system.answers import Runs
@@ -225,7 +225,7 @@ def rehearse(source: GroupSource, factory: StateMachineFactory, revision: int = 
     except OtherResults as error:
         report.problem = f"{error.what} differ from those that the old code has computed"
     except PaxosError as error:
-        if isinstance(error, StorageError) and not isinstance(error, DamagedState):
+        if isinstance(error, StorageError) and not isinstance(error, CorruptState):
             raise
         report.problem = str(error)
     return report

@@ -14,8 +14,8 @@ from typing import Any
 
 from paxos.errors import (
     ConfigError,
-    DamagedCheckpoint,
-    DamagedLog,
+    CorruptCheckpoint,
+    CorruptLog,
     PaxosError,
     StateMachineFailed,
     StorageError,
@@ -205,7 +205,7 @@ def cluster_state(store: CheckpointStore, manifest: Manifest | None) -> SystemMa
                 system.restore(stream)
             except (ValueError, OverflowError, RecursionError, LookupError) as error:
                 why = f"checkpoint {manifest.instance} has a system state that this release cannot read: {error}"
-                raise DamagedCheckpoint(f"{why}. Use another copy, or the release that wrote it") from error
+                raise CorruptCheckpoint(f"{why}. Use another copy, or the release that wrote it") from error
     return system
 
 
@@ -316,7 +316,7 @@ class StoredGroup(GroupSource):
 
     A node that is ``alone`` has chosen all that it has accepted, but after a kill its log does not say so for the last values.
 
-    :raises StorageError: the log is damaged.
+    :raises StorageError: the log is corrupt.
     :raises UnknownGroup: the cluster has no such group, or this node does not hold it.
     """
 
@@ -338,10 +338,10 @@ class StoredGroup(GroupSource):
                 nodes = list(self.row.voters if self.row.everywhere else self.row.hosts)
                 raise UnknownGroup(f"{node.path} does not hold {group_title(name)}. Use one of the nodes {nodes}")
         self.id = 0 if self.row is None else self.row.id
-        damage = node.read(progress).where
+        corruption = node.read(progress).where
         system = node.system(progress, self.id)
-        if damage is not None or system.contradiction is not None:
-            raise DamagedLog(f"the log in {node.path} is damaged. `paxos inspect verify` says where, and what to do")
+        if corruption is not None or system.contradiction is not None:
+            raise CorruptLog(f"the log in {node.path} is corrupt. `paxos inspect verify` says where, and what to do")
         start = 0 if self.row is None else self.row.start
         files = node.checkpoint_files(self.id)
         if not system.bootstrapped or system.chosen < start or files is None or node.has_freed(self.id):

@@ -54,15 +54,15 @@ class StoredWrite:
 
 @dataclass(frozen=True, slots=True)
 class Segment:
-    """A segment of the log. ``used``, ``writes`` and ``records`` cover only the undamaged part."""
+    """A segment of the log. ``used``, ``writes`` and ``records`` cover only the intact part."""
 
     number: int
     name: str
     size: int
     header: dict[str, Any] | None
-    """The fields of the segment's header, or None if the header is damaged."""
+    """The fields of the segment's header, or None if the header is corrupt."""
     used: int
-    """Offset at which the last undamaged write ends."""
+    """Offset at which the last intact write ends."""
     writes: int
     records: int
 
@@ -232,7 +232,7 @@ class StoppedNode:
 
     @property
     def end(self) -> tuple[int, int] | None:
-        """(segment, offset) at which the undamaged part of the log ends; None if the log has no segment."""
+        """(segment, offset) at which the intact part of the log ends; None if the log has no segment."""
         found = self.read()
         return found.where if found.cut is None else found.cut
 
@@ -252,7 +252,7 @@ class StoppedNode:
         }  # fmt: skip
 
     def writes(self, number: int) -> Iterator[StoredWrite]:
-        """The undamaged writes of a segment, in order."""
+        """The intact writes of a segment, in order."""
         end = self.end
         if end is None or number > end[0]:
             return
@@ -295,7 +295,7 @@ class StoppedNode:
         return divmod(position, self.read().segment_size)
 
     def records(self) -> Iterator[Record]:
-        """The records in log order, up to the end of the log or the first damage."""
+        """The records in log order, up to the end of the log or the first corruption."""
         found = self.read()
         for index in range(found.legible):
             yield Record(*found.record(index))
@@ -352,8 +352,8 @@ class StoppedNode:
     # -- computing the node's state from the records
 
     def system(self, progress: Progress = silent, group: int = 0) -> System:
-        """Returns the state that the next start would find for a group. If the log is damaged, uses only the records
-        before the damaged part."""
+        """Returns the state that the next start would find for a group. If the log is corrupt, uses only the records
+        before the corrupt part."""
         if group not in self._systems:
             self._systems[group] = self._replay(group, progress)
         return self._systems[group]

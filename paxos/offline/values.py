@@ -42,7 +42,7 @@ def chosen_values(
     :param source: a node, a client with the right ``+backup``, the data directory of a stopped node, or an archive.
     :param stop: None means all instances that the source knows to be chosen.
     :param group: the name of a group. The default is the first group.
-    :raises StorageError: some of the values are gone, because a checkpoint has replaced them. Or the log is damaged.
+    :raises StorageError: some of the values are gone, because a checkpoint has replaced them. Or the log is corrupt.
     :raises NotAvailable: the source does not know all of the instances yet, or its node does not hold the group.
     :raises ConfigError: the group has typed classes.
     :raises UnknownGroup: there is no such group.

@@ -1,4 +1,4 @@
-"""Reads every byte in a stopped node's directory. Reports all damage, its effect at the next start, and what to do."""
+"""Reads every byte in a stopped node's directory. Reports all corruption, its effect at the next start, and what to do."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from paxos.errors import DamagedCheckpoint, DamagedLog
+from paxos.errors import CorruptCheckpoint, CorruptLog
 from paxos.group.checkpoints.checkpoint_store import SUSPECT, CheckpointStore
 from paxos.group.checkpoints.files import DATA, MANIFEST, PieceFile, file_name, found, parse_name
 from paxos.group.checkpoints.manifest import Manifest
@@ -24,8 +24,8 @@ from paxos.native.log._recovery import recover
 from paxos.offline.log_records import Record
 from paxos.offline.stopped_node import Progress, StoppedNode, silent
 
-#: Rows of the table in native/log/_recovery.pyx. When recovery runs on a single segment, they do not indicate damage. They only
-#: show that the rest of the log is missing.
+#: Rows of the table in native/log/_recovery.pyx. When recovery runs on a single segment, they do not indicate corruption. They
+#: only show that the rest of the log is missing.
 ENDED_CODE, OLDEST_MISSING_CODE = 7, 5
 _OFFSET: Final = re.compile(r"^(?P<name>\S+?)(?:, offset (?P<offset>\d+))?: (?P<why>.*)", re.DOTALL)
 
@@ -40,7 +40,7 @@ class Finding:
     level: str
     """One of these:
 
-    - ``damage``
+    - ``corruption``
     - ``torn``: the last write was not complete when the process ended
     - ``left over``: the file is not used
     - ``set aside``: the file is not used, but may have the last copy of some data
@@ -77,16 +77,16 @@ class Report:
     groups: int = 0
     """Number of groups in the log, besides the first one. ``chosen`` and ``first_instance`` are about the first one."""
     checkpoints: list[int] = field(default_factory=list)
-    """The undamaged checkpoints of the first group, newest first."""
+    """The intact checkpoints of the first group, newest first."""
     all_checkpoints: int = 0
-    """Number of undamaged checkpoints of all groups."""
+    """Number of intact checkpoints of all groups."""
     files: list[Checked] = field(default_factory=list)
     findings: list[Finding] = field(default_factory=list)
 
     @property
     def good(self) -> bool:
-        """Whether no damage was found."""
-        return not any(finding.level == "damage" for finding in self.findings)
+        """Whether no corruption was found."""
+        return not any(finding.level == "corruption" for finding in self.findings)
 
     @property
     def bytes(self) -> int:
@@ -123,7 +123,7 @@ def _groups(node: StoppedNode, report: Report) -> list[int]:
 
 
 def newest_checkpoint(node: StoppedNode, group: int = 0) -> int | None:
-    """Returns the instance of the newest checkpoint of a group with an undamaged manifest, or None. Does not read the data
+    """Returns the instance of the newest checkpoint of a group with an intact manifest, or None. Does not read the data
     of the checkpoint."""
     if (files := node.checkpoint_files(group)) is None:
         return None
@@ -145,7 +145,7 @@ class _LogCheck:
         node, report = self.node, self.report
         try:
             log = node.read(self.progress)
-        except DamagedLog as error:
+        except CorruptLog as error:
             self._report_unreadable(error)
             return
         report.records = log.legible
@@ -158,16 +158,16 @@ class _LogCheck:
         report.groups = len(node.groups())
         if log.outcome == "unsupported":
             number, offset = log.where or (0, 0)
-            self.find(node.name_of(number), offset, "damage", log.why, "The node refuses to start and changes nothing.",
+            self.find(node.name_of(number), offset, "corruption", log.why, "The node refuses to start and changes nothing.",
                       "Use the release that wrote it.")  # fmt: skip
-        elif log.outcome == "damaged":
+        elif log.outcome == "corrupt":
             number, offset = log.where or (0, 0)
-            self._report_damaged_log(node.name_of(number), offset, log.why)
+            self._report_corrupt_log(node.name_of(number), offset, log.why)
             self._check_other_segments(number)
         elif (record := self._contradiction()) is not None:
             number, offset = node.locate(record.position)
             what = f"the record here ({record.type}, instance {record.instance}) contradicts the records before it"
-            self._report_damaged_log(node.name_of(number), offset, what)
+            self._report_corrupt_log(node.name_of(number), offset, what)
         elif node.outcome == "torn":
             self._report_torn(log.cut or (0, 0), log.drop)
         self._list_segments()
@@ -177,14 +177,14 @@ class _LogCheck:
         systems = (self.node.system(group=group) for group in (0, *self.node.groups()))
         return next((system.contradiction for system in systems if system.contradiction is not None), None)
 
-    def _report_unreadable(self, error: DamagedLog) -> None:
+    def _report_unreadable(self, error: CorruptLog) -> None:
         path, _, rest = str(error).partition(", offset ")
         offset, _, why = rest.partition(": ")
-        self._report_damaged_log(os.path.basename(path), int(offset), why.partition(". ")[0])
+        self._report_corrupt_log(os.path.basename(path), int(offset), why.partition(". ")[0])
         for number in self.node.numbers():
             name = self.node.name_of(number)
             if name == os.path.basename(path):
-                self.report.check(f"log/{name}", 0, "damage", "the disk cannot read it")
+                self.report.check(f"log/{name}", 0, "corruption", "the disk cannot read it")
             else:
                 self.report.check(f"log/{name}", 0, "not checked", "the log is checked as a whole")
 
@@ -197,15 +197,15 @@ class _LogCheck:
                 "caught up."
             )
             what = "there are other files of this node, but no segment: the log has been lost"
-            self.find("", None, "damage", what, meaning, way_out)
+            self.find("", None, "corruption", what, meaning, way_out)
 
-    def _report_damaged_log(self, name: str, offset: int, what: str) -> None:
+    def _report_corrupt_log(self, name: str, offset: int, what: str) -> None:
         meaning, way_out = self._without_log(
             "The node moves the whole log to quarantine/ and fetches the data from the other nodes. "
             "It is then a new incarnation, and has no vote until it has caught up (with self_repair=False it refuses "
             "to start)."
         )
-        self.find(name, offset, "damage", what, meaning, way_out)
+        self.find(name, offset, "corruption", what, meaning, way_out)
 
     def _without_log(self, rejoins: str) -> tuple[str, str]:
         """Returns what the next start does without this log, and what to do. ``rejoins`` describes the start of a node
@@ -213,20 +213,18 @@ class _LogCheck:
         others = others_of(self.node.folder, self.report.node)
         if others is Others.MAJORITY:
             return rejoins, "Check the disk, then start the node while a majority of the others runs."
-        meaning = (
-            "The node refuses to start and changes nothing. paxos inspect log shows the undamaged part of the log."
-        )
+        meaning = "The node refuses to start and changes nothing. paxos inspect log shows the intact part of the log."
         return meaning, f"Keep this directory. The reason: {others.value}."
 
     def _check_other_segments(self, known: int) -> None:
-        """Checks each of the remaining segments by itself, because recovery stops at the first damage."""
+        """Checks each of the remaining segments by itself, because recovery stops at the first corruption."""
         node = self.node
         for number in node.numbers():
             if number == known:
                 continue
             alone = recover([(number, node.bytes_of(number))])
-            if alone.outcome in ("damaged", "unsupported") and alone.row not in (ENDED_CODE, OLDEST_MISSING_CODE):
-                self.find(node.name_of(number), (alone.where or (0, 0))[1], "damage", alone.why,
+            if alone.outcome in ("corrupt", "unsupported") and alone.row not in (ENDED_CODE, OLDEST_MISSING_CODE):
+                self.find(node.name_of(number), (alone.where or (0, 0))[1], "corruption", alone.why,
                           "The same as above: the node uses or replaces the whole log.")  # fmt: skip
 
     def _report_torn(self, cut: tuple[int, int], drop: list[int]) -> None:
@@ -234,7 +232,7 @@ class _LogCheck:
         self.find(self.node.name_of(number), offset, "torn",
                   "the write here is not complete: it was under way when the process ended",
                   "The next start cuts it off and overwrites its bytes with zeros. If another node knows that this write "
-                  "was durable, it is damaged: then the node sets its log aside, and gets all from the others.")  # fmt: skip
+                  "was durable, it is corrupt: then the node sets its log aside, and gets all from the others.")  # fmt: skip
         for other in drop:
             self.find(self.node.name_of(other), 0, "torn", "this segment was started, but nothing was written to it",
                       "It becomes a spare at the next start.")  # fmt: skip
@@ -243,7 +241,7 @@ class _LogCheck:
         for segment in self.node.segments():
             path = f"log/{segment.name}"
             levels = {finding.level for finding in self.report.findings if finding.path == path}
-            state = "damage" if "damage" in levels else "torn" if levels else "good"
+            state = "corruption" if "corruption" in levels else "torn" if levels else "good"
             what = f"{segment.writes} writes, {segment.records} records, {segment.used} bytes in use"
             self.report.check(path, segment.size, state, what)
 
@@ -285,10 +283,10 @@ class _CheckpointsCheck:
         there = store.list()
         self._check_cluster_tokens(there)
         total, done = sum(manifest.stored for manifest in there), 0
-        for instance, text in store.damaged:
-            self._note_damage(instance, text)
+        for instance, text in store.corrupt:
+            self._note_corruption(instance, text)
             name = file_name(instance, MANIFEST)
-            self.report.check(f"{self.prefix}{name}", self._size(files, name), "damage", "a checkpoint")
+            self.report.check(f"{self.prefix}{name}", self._size(files, name), "corruption", "a checkpoint")
         for manifest in there:
             good = True
             name = file_name(manifest.instance, MANIFEST)
@@ -300,13 +298,13 @@ class _CheckpointsCheck:
                 good = good and whole
                 done += entry.stored
                 what = f"{entry.path or 'the stream'} of state machine {entry.machine}"
-                state = "good" if whole else "damage"
+                state = "good" if whole else "corruption"
                 self.report.check(f"{self.prefix}{name}", self._size(files, name), state, what)
             if good:
                 self.good.append(manifest.instance)
                 self.report.all_checkpoints += 1
         self.progress("reading checkpoints", done, total)
-        self._report_damage()
+        self._report_corruption()
         self._report_missing()
         self._report_suspects(files)
         self._report_left_over(files, store, {manifest.instance for manifest in there})
@@ -314,12 +312,12 @@ class _CheckpointsCheck:
     def _check_unapplied(self, files: Files) -> None:
         """Finds the values that a failed state machine has not applied. The log does not have them any more."""
         if self.report.node is not None and any(name.startswith(FILE) for name in files.names()):
-            ends, damaged = unapplied_in(files, self.node.system().incarnation)
+            ends, corrupt = unapplied_in(files, self.node.system().incarnation)
             self.first_instance = reach(ends, self.first_instance)
             for name in sorted(files.names()):
                 if name.startswith(FILE):
                     what = "values that no checkpoint has"
-                    state = "damage" if name in damaged else "good"
+                    state = "corruption" if name in corrupt else "good"
                     self.report.check(f"{self.prefix}{name}", self._size(files, name), state, what)
 
     @staticmethod
@@ -330,13 +328,13 @@ class _CheckpointsCheck:
         except FileNotFoundError:
             return 0
 
-    def _note_damage(self, instance: int, text: str) -> None:
+    def _note_corruption(self, instance: int, text: str) -> None:
         match = _OFFSET.match(text)
         name, offset, why = match.groups() if match else (file_name(instance, MANIFEST), None, text)
         self.bad.setdefault(instance, []).append((name, None if offset is None else int(offset), why))
 
     def _check_data_file(self, files: Files, manifest: Manifest, index: int, done: int, total: int) -> bool:
-        """Reads a whole data file. Returns whether it is undamaged."""
+        """Reads a whole data file. Returns whether it is intact."""
         entry = manifest.entries[index]
         name = file_name(manifest.instance, DATA, index)
         try:
@@ -344,8 +342,8 @@ class _CheckpointsCheck:
                 for piece in file.pieces():
                     done += len(piece)
                     self.progress("reading checkpoints", done, total)
-        except DamagedCheckpoint as error:
-            self._note_damage(manifest.instance, str(error))
+        except CorruptCheckpoint as error:
+            self._note_corruption(manifest.instance, str(error))
             return False
         return True
 
@@ -355,13 +353,13 @@ class _CheckpointsCheck:
         for manifest in there:
             if cluster_token is not None and manifest.cluster_token.hex() != cluster_token:
                 self.report.find(
-                    f"{self.prefix}{file_name(manifest.instance, MANIFEST)}", 40, "damage",
+                    f"{self.prefix}{file_name(manifest.instance, MANIFEST)}", 40, "corruption",
                     f"the checkpoint is of cluster {manifest.cluster_token.hex()}, but the log is of cluster {cluster_token}",
                     f"{self.refuses}.", "Move this checkpoint to the directory that it belongs to.",
                 )  # fmt: skip
 
-    def _report_damage(self) -> None:
-        """Reports the damaged checkpoints. The effect of the damage depends on the undamaged checkpoints."""
+    def _report_corruption(self) -> None:
+        """Reports the corrupt checkpoints. The effect of the corruption depends on the intact checkpoints."""
         report = self.report
         reach = [instance for instance in self.good if instance >= self.first_instance]
         for instance, problems in sorted(self.bad.items(), reverse=True):
@@ -380,7 +378,7 @@ class _CheckpointsCheck:
                 meaning = "The node fetches a checkpoint from the other nodes."
                 way_out = "Check the disk, then start the node while a majority of the others runs."
             for name, offset, why in problems:
-                report.find(f"{self.prefix}{name}", offset, "damage", why, meaning, way_out)
+                report.find(f"{self.prefix}{name}", offset, "corruption", why, meaning, way_out)
 
     def _report_missing(self) -> None:
         """Reports a missing checkpoint. A log that begins above instance 0 needs a checkpoint of the earlier
@@ -394,11 +392,11 @@ class _CheckpointsCheck:
         what = f"the log{whose} begins at instance {self.first_instance}, and there is no checkpoint of the instances before it"
         own = "unless its state machines keep their own state"
         if self.members == 1:
-            report.find("checkpoints", None, "damage", what,
+            report.find("checkpoints", None, "corruption", what,
                         f"{self.refuses}, {own}: no other node has the data.",
                         "Keep this directory, and restore a backup into a new one.")  # fmt: skip
         else:
-            report.find("checkpoints", None, "damage", what,
+            report.find("checkpoints", None, "corruption", what,
                         f"The node fetches a checkpoint from the others, {own}.",
                         "Start the node while a majority of the others runs.")  # fmt: skip
 
@@ -406,7 +404,7 @@ class _CheckpointsCheck:
         for name in sorted(files.names()):
             if name.startswith(SUSPECT):
                 self.report.find(
-                    f"{self.prefix}{name}", None, "set aside", f"{self._size(files, name)} bytes of a damaged checkpoint",
+                    f"{self.prefix}{name}", None, "set aside", f"{self._size(files, name)} bytes of a corrupt checkpoint",
                     "The node removes it when a verified checkpoint replaces it.", "Keep it: it may be the last copy.",
                 )  # fmt: skip
 
@@ -444,7 +442,7 @@ def _check_other_files(node: StoppedNode, report: Report) -> None:
         (
             "quarantine",
             "log",
-            "this node votes again and no other node is damaged or missing: paxos recover can read it",
+            "this node votes again and no other node is corrupt or missing: paxos recover can read it",
         ),
         (SET_ASIDE, "stored state", "its group works, and has all its data"),
     ):

@@ -6,7 +6,7 @@ cdef enum:
     BASE_BYTES = 24
     FAN_ENTRIES = 256       # entries in an inner block
     # The error codes; 0 means success.
-    DAMAGED = 1
+    STORE_CORRUPT = 1
     FAILED = 2              # errno has the reason
 
 cdef struct TreeLink:
@@ -38,7 +38,7 @@ cdef class Trees:
     cdef bint direct
     cdef uint64_t name
     cdef Cached *cache
-    cdef int64_t wrong      # the first page in the subtree last found damaged, or -1 if the head was damaged
+    cdef int64_t wrong      # the first page in the subtree last found corrupt, or -1 if the head was corrupt
     cdef int64_t searched   # the microseconds that the last call of `pins` has taken
 
     cdef int check(self, int code) except -1

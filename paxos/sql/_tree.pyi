@@ -12,7 +12,7 @@ _Root: TypeAlias = tuple[int, int, int]
 class Trees:
     """Reads the trees of a file, and verifies each page against its root. One thread at a time may use it.
 
-    Its methods raise ``DamagedState``, or the ``OSError`` of the file.
+    Its methods raise ``CorruptState``, or the ``OSError`` of the file.
     """
 
     def __init__(self, file: StoreFile) -> None: ...

@@ -174,8 +174,9 @@ cdef class Trees:
 
     cdef int check(self, int code) except -1:
         cdef int number = errno
-        if code == DAMAGED:
-            raise self.file.damaged(f"page {self.wrong} does not fit its hash" if self.wrong >= 0 else "its head is wrong")
+        if code == STORE_CORRUPT:
+            raise self.file.corruption_error(
+                f"page {self.wrong} does not fit its hash" if self.wrong >= 0 else "its head is wrong")
         if code == FAILED:
             error, self.error = self.error, None
             raise error or OSError(number, os.strerror(number), str(self.file.path))
@@ -188,7 +189,7 @@ cdef class Trees:
                 return 0
             found = self.file.read(<int64_t>slot * PAGE_BYTES, size)
             if len(found) != size:
-                return DAMAGED
+                return STORE_CORRUPT
             memcpy(data, <const char *>found, size)
             return 0
         except BaseException as error:
@@ -205,7 +206,7 @@ cdef class Trees:
             else:
                 more = pread(self.descriptor, <char *>data + done, size - done, <int64_t>slot * PAGE_BYTES + done)
             if more == 0 or (more < 0 and errno != EINTR):
-                return FAILED if more else DAMAGED
+                return FAILED if more else STORE_CORRUPT
             done += max(more, 0)
         return 0
 
@@ -216,7 +217,7 @@ cdef class Trees:
         if code:
             return code
         cdef TreeLink found = link_to(into, level, first, <uint32_t>link.location)
-        return DAMAGED if found.hash != link.hash or found.location != link.location else 0
+        return STORE_CORRUPT if found.hash != link.hash or found.location != link.location else 0
 
     cdef int block(self, TreeLink link, int level, int64_t first, Block **found) noexcept nogil:
         """Points `found` to an inner block in the cache. The next call may overwrite that block."""
@@ -281,7 +282,7 @@ cdef class Trees:
             code = self.transfer(False, 0, head, sizeof(Head))
             if code or head.hash == xxh64(head, sizeof(Head) - 8, self.name):
                 return code
-        return DAMAGED
+        return STORE_CORRUPT
 
     cdef int pin_head(self, Head *head) noexcept nogil:
         cdef int64_t generation
@@ -380,7 +381,7 @@ cdef class Slots(Trees):
         cdef int64_t slot
         cdef int code = self.read_head(&head)
         self.generation = generation
-        if code != DAMAGED:     # a loss of power may have torn the head, but then no reader has survived
+        if code != STORE_CORRUPT:     # a loss of power may have torn the head, but then no reader has survived
             self.check(code)
             self.generation = max(self.generation, head.generation)
         self.check(self.extend(max(end, HEAD_SLOTS)))
@@ -403,7 +404,7 @@ cdef class Slots(Trees):
             return 0
         if slot >= self.end:
             self.wrong = first
-            return DAMAGED
+            return STORE_CORRUPT
         self.lifetimes[slot].holders = <uint32_t>(<int64_t>self.lifetimes[slot].holders + step)
         if self.lifetimes[slot].holders != (step > 0):
             return 0

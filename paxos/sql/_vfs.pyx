@@ -37,7 +37,7 @@ from paxos.sql._sqlite cimport (
     OPEN_MAIN_JOURNAL, OPEN_READWRITE, OPEN_SUPER_JOURNAL, OPEN_TEMP_JOURNAL, OPEN_WAL, DBCONFIG_ENABLE_FKEY,
     Api, Methods, Vfs,
 )
-from paxos.sql._tree cimport BASE_BYTES, DAMAGED, PAGE_BYTES, Head, Root, Trees
+from paxos.sql._tree cimport BASE_BYTES, PAGE_BYTES, STORE_CORRUPT, Head, Root, Trees
 
 cdef extern from *:
     """
@@ -327,7 +327,7 @@ cdef uint32_t number_at(const char *at) noexcept nogil:
 
 
 cdef int code_of(int result) noexcept nogil:
-    return OK if not result else CORRUPT if result == DAMAGED else IOERR
+    return OK if not result else CORRUPT if result == STORE_CORRUPT else IOERR
 
 
 cdef class Pages:

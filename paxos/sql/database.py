@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 import paxos
-from paxos.errors import DamagedState, InvalidValue, NotAvailable, StorageError
+from paxos.errors import CorruptState, InvalidValue, NotAvailable, StorageError
 from paxos.sql.open_stores import Seat
 from paxos.sql.page_store import PAGES_AT_ONCE, Opener, PageStore, create
 from paxos.sql.presence import BOOT, GRACE_SECONDS, LINGER_SECONDS, WatchedOwner, Watcher, local_owners
@@ -425,8 +425,8 @@ class Database(paxos.StateMachine):
         return SEEN if seen else UNSEEN
 
     def verify(self, number: int) -> None:
-        """Makes the node repair itself if a page is damaged. -1 stands for the head of the store."""
-        # Use a new reader. The store's descriptor would hide a deleted or replaced file, and its cache a damaged inner block.
+        """Makes the node repair itself if a page is corrupt. -1 stands for the head of the store."""
+        # Use a new reader. The store's descriptor would hide a deleted or replaced file, and its cache a corrupt inner block.
         with contextlib.closing(self._opened().reader()) as reader:
             self._store.verify_heads(reader.source)
             if 0 <= number < self._state.size:
@@ -440,7 +440,7 @@ class Database(paxos.StateMachine):
         return max(self._state.end(), 1) * PAGE_BYTES
 
     def local_status(self) -> tuple[dict[str, float], str | None]:
-        with contextlib.suppress(OSError, DamagedState):  # the next instance raises the same error
+        with contextlib.suppress(OSError, CorruptState):  # the next instance raises the same error
             self._store.tend(self._opened)
         self._seat.rest()
         self._seat.age()
@@ -458,14 +458,14 @@ class Database(paxos.StateMachine):
         if not any(directory.iterdir()):
             create(directory, self._opener)
         if len(paths := list(directory.absolute().glob("*.db"))) != 1:
-            raise DamagedState(f"the folder {directory} must have one store, but has {len(paths)}")
+            raise CorruptState(f"the folder {directory} must have one store, but has {len(paths)}")
         self._forget()
         self._seat = Seat(lambda: self._store.release())
         self._seat.use()
         self._store = store = PageStore(paths[0], self._opener)
         # Check for lost commits here: after a restore, the node reopens the files without reading the marks.
         if store.path == self._closed_at[0] and store.durable[0] < self._closed_at[1]:
-            raise store.damaged("it has lost commits while it was closed")
+            raise store.corruption_error("it has lost commits while it was closed")
         if store.state:
             self._state = _decoded(store.state, f"the store {store.path}")
         self._seat.rest()

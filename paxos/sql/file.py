@@ -316,7 +316,7 @@ class DatabaseFile(Pages):
 
     def _report(self, number: int) -> bool:
         self.trusted_until = 0
-        return self._session.report_damage(number)
+        return self._session.report_corruption(number)
 
     def _unreadable(self, number: int, code: int) -> str:
         if code != sqlite3.SQLITE_CORRUPT:
@@ -327,7 +327,7 @@ class DatabaseFile(Pages):
                 "All readers together can keep about one copy of a database. Run the transaction again"
             )
         return (
-            f"page {number} of the database {self._group!r} is damaged in {self._path}. The node repairs it; try again"
+            f"page {number} of the database {self._group!r} is corrupt in {self._path}. The node repairs it; try again"
         )
 
     def read_failed(self, number: int, code: int) -> None:

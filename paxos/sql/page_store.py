@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 from weakref import WeakSet
 
-from paxos.errors import DamagedState, StorageError
+from paxos.errors import CorruptState, StorageError
 from paxos.sql._tree import Slots, Trees, hash64
 from paxos.sql.protocol import PAGE_BYTES
 from paxos.sql.store_file import StoreFile
@@ -113,7 +113,7 @@ class PageStore:
         found = {slot: file.read(slot * PAGE_BYTES, PAGE_BYTES) for slot in (1, 2)}
         sound = [(_DURABLE.unpack_from(it), slot) for slot, it in found.items() if it == _sealed(self.path, it[:-8])]
         if not sound:
-            raise self.damaged("it has no sound durable head")
+            raise self.corruption_error("it has no sound durable head")
         return max(sound)
 
     def _load(self) -> None:
@@ -133,8 +133,8 @@ class PageStore:
         self.state = self._slots.read(self._notes, first, self._notes[2])[start : start + length]
         self._publish([])
 
-    def damaged(self, what: str) -> DamagedState:
-        return self._file.damaged(what)
+    def corruption_error(self, what: str) -> CorruptState:
+        return self._file.corruption_error(what)
 
     def size(self) -> int:
         """Returns the bytes of the file."""
@@ -211,7 +211,7 @@ class PageStore:
         try:
             reader = PageReader(self.path, self._opener)
         except FileNotFoundError:
-            raise self.damaged("it is gone") from None
+            raise self.corruption_error("it is gone") from None
         with self._lock:
             pages, upload = self._committed if committed else (self.pages, self.upload)
             reader.hold(self._slots, pages, upload, self._notes)
@@ -231,11 +231,11 @@ class PageStore:
         return verify
 
     def verify_heads(self, file: StoreFile | None = None) -> None:
-        """Raises DamagedState unless the file has the heads that were written last."""
+        """Raises CorruptState unless the file has the heads that were written last."""
         file = file or self._file
         with self._lock:
             if file.read(0, len(self._head)) != self._head or self._durable_head(file)[0][1] not in self.durable:
-                raise self.damaged("its head is wrong, or it has lost commits")
+                raise self.corruption_error("its head is wrong, or it has lost commits")
 
     def marks(self) -> list[tuple[int, bytes]]:
         with self._lock:
@@ -391,7 +391,7 @@ class PageStore:
             try:
                 self._file = self._opener(self.path, os.O_RDWR)
             except FileNotFoundError:
-                raise self.damaged("it is gone") from None
+                raise self.corruption_error("it is gone") from None
             try:
                 self.verify_heads()
             except BaseException:
@@ -412,7 +412,7 @@ class PageStore:
             self._shown = False, *self._shown[1:]
             self._publish([])
             self.sync()
-        except (OSError, DamagedState) as error:
+        except (OSError, CorruptState) as error:
             logger.warning("the store %s is not closed in order. The log has its last commits: %s", self.path, error)
         finally:
             self._work = None

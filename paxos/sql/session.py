@@ -547,8 +547,8 @@ class SqlSession:
             return False
         return now.path == read.path and now.position > read.position
 
-    def report_damage(self, number: int) -> bool:
-        """Makes the node verify a page (-1: the head or the file) and repair any damage. Returns whether the page is intact."""
+    def report_corruption(self, number: int) -> bool:
+        """Makes the node verify a page (-1: the head or the file) and repair corruption. Returns whether the page is intact."""
         try:
             self._live().group.read(Verify(number).encode(), consistency="stale")
         except PaxosError as error:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from paxos.errors import DamagedState
+from paxos.errors import CorruptState
 from paxos.syscalls import show_in_top, sync_data, sync_path
 
 _PAUSE_SECONDS: Final = 0.001  # seconds between two steps, in which the applying thread can lock the store
@@ -66,5 +66,5 @@ class StoreFile:
             return lambda: None
         return thread.join
 
-    def damaged(self, what: str) -> DamagedState:
-        return DamagedState(f"the store {self.path} is damaged: {what}")
+    def corruption_error(self, what: str) -> CorruptState:
+        return CorruptState(f"the store {self.path} is corrupt: {what}")

@@ -107,7 +107,7 @@ class World:
     def flip(self, index: int, within: int = 0) -> tuple[int, int] | None:
         """Flips one random bit in the durable part of a running node's log.
 
-        The newest write stays undamaged, because a restarted node removes a damaged newest write without noticing a
+        The newest write stays intact, because a restarted node removes a corrupt newest write without noticing a
         loss. ``within`` is the number of the segment; 0 selects a random segment. Returns (segment, offset), or None if
         no bit can be flipped yet.
         """
@@ -122,7 +122,7 @@ class World:
         corrupt: float | None = None,
         late: tuple[float, int] | None = None,
     ) -> None:
-        """Sets the (shortest, longest) delay of frames, and the shares of lost, duplicated and damaged frames.
+        """Sets the (shortest, longest) delay of frames, and the shares of lost, duplicated and corrupted frames.
 
         ``late`` is (share, time). This share of frames takes up to ``time`` longer, so later frames can overtake them.
         """  # fmt: skip

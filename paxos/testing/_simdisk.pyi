@@ -10,10 +10,10 @@ __test__: dict[str, str]
 class SimDataDir(DataDir):
     """The data directory of a simulated node. Only the simulator creates it."""
 
-    def replace(self, name: str, data: bytes | None, *, damaged: bool = False) -> None:
+    def replace(self, name: str, data: bytes | None, *, corrupt: bool = False) -> None:
         """Replaces the durable bytes of a file that is not open. If ``data`` is None, removes the file.
 
         Afterwards, the checker ignores all writes to this log, because the checker knows only the old bytes. With
-        ``damaged=True``, the checker continues to check the log. Use ``damaged=True`` if the node must recognize the new
-        bytes as damaged.
+        ``corrupt=True``, the checker continues to check the log. Use ``corrupt=True`` if the node must recognize the new
+        bytes as corrupt.
         """

@@ -561,11 +561,11 @@ cdef class SimDataDir(DataDir):
         if error:
             raise OSError(error, "the process ended", name)
 
-    def replace(self, name, data, *, bint damaged=False):
+    def replace(self, name, data, *, bint corrupt=False):
         """Replaces the durable bytes of a file, or removes the file. See _simdisk.pyi."""
         cdef SimFile *f = self.file(name)
         cdef size_t i
-        if not damaged:
+        if not corrupt:
             self.sim.rewritten = True       # the checker would compare later writes with the old bytes
         if data is None:
             f.linked = False

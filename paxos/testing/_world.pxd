@@ -142,7 +142,7 @@ cdef struct World:
     int64_t delay_high              # longest delay of a frame, in ns
     double loss                     # share of frames that are lost
     double duplicate                # share of frames that arrive twice
-    double corrupt                  # share of frames that are damaged
+    double corrupt                  # share of frames that are corrupted
     double picky[32]                # for each type of frame: share of frames that are lost
     double late                     # share of frames that take up to late_ns longer
     int64_t late_ns
@@ -153,7 +153,7 @@ cdef struct World:
     uint64_t events                 # number of events so far
     uint64_t lost                   # number of lost frames
     uint64_t duplicated             # number of duplicated frames
-    uint64_t corrupted              # number of damaged frames
+    uint64_t corrupted              # number of corrupted frames
     uint64_t refused                # number of frames that the receiver refused
     uint64_t astray                 # number of connections to a process that was not the wanted node
     uint64_t late_count             # number of frames that were delayed by `late`

@@ -200,7 +200,7 @@ cdef void tell_down(SimNode *n, uint32_t index, int64_t wait, bint refused) noex
 
 
 cdef void travel(World *w, uint32_t source, uint32_t target, uint8_t *data, size_t size) noexcept nogil:
-    """Schedules the arrival of a frame, which may be damaged or late. The event owns `data`."""
+    """Schedules the arrival of a frame, which may be corrupted or late. The event owns `data`."""
     cdef Wire *wires = w.nodes[source].wires
     cdef int64_t delay
     if random_chance(&w.random, w.corrupt):

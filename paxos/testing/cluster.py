@@ -19,7 +19,7 @@ from typing import Any, Final, TypeAlias, cast
 
 from paxos.alarm import Alarm, Alarms
 from paxos.config import MAX_MEMBERS, ArchiveUrl, Options, Tuning
-from paxos.errors import DamagedLog, PaxosError, StorageError, error_parts
+from paxos.errors import CorruptLog, PaxosError, StorageError, error_parts
 from paxos.group.checkpoints.checkpoint_manager import CheckpointManager
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.files import freed_at
@@ -378,9 +378,9 @@ class SimReplica:
         return {id_: group for id_, group in self.groups.running.items() if id_} if self.up else {}
 
     @property
-    def damaged(self) -> DamagedLog | None:
-        """The error with which the node refused to start, if its log is damaged."""
-        return self.error if isinstance(self.error, DamagedLog) else None
+    def log_corruption(self) -> CorruptLog | None:
+        """The error with which the node refused to start, if its log is corrupt."""
+        return self.error if isinstance(self.error, CorruptLog) else None
 
     @property
     def up(self) -> bool:

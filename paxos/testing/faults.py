@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from paxos.errors import ConfigError, DamagedCheckpoint, PaxosError
+from paxos.errors import ConfigError, CorruptCheckpoint, PaxosError
 from paxos.group.leader_calls import hand_over
 from paxos.group.system.folders import is_full_disk
 from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica, Violation
@@ -207,7 +207,7 @@ class Faults:
         self.during_bootstrap = (
             0  # the number of faults that have hit a node before it knew that the cluster is bootstrapped
         )
-        #: for each node whose log a fault has damaged or removed: the incarnation of the node at that time
+        #: for each node whose log a fault has corrupted or removed: the incarnation of the node at that time
         self.rotten: dict[int, tuple[int, int]] = {}
         self.contradicted: set[int] = set()  # nodes that must quarantine their log when they start again
         #: for each node whose disk will be rolled back: the old disk snapshot, whether it has been restored yet, and the members
@@ -269,10 +269,10 @@ class Faults:
     def revive(self, replica: SimReplica) -> None:
         """Starts a node that is down.
 
-        If the start fails, tries again a little later. A node that cannot start because its log is damaged stays down. So
+        If the start fails, tries again a little later. A node that cannot start because its log is corrupt stays down. So
         does a node in ``held``.
         """
-        if replica.up or replica.damaged is not None or replica.id in self.held:
+        if replica.up or replica.log_corruption is not None or replica.id in self.held:
             return
         if not self.over and self.down_until.get(replica.id, 0) > self.world.now:
             return
@@ -282,13 +282,13 @@ class Faults:
         if replica.start():
             if replica.id in self.older and self.older[replica.id][1]:
                 del self.older[replica.id]
-            damage = replica.status().damage
+            corruption = replica.status().corruption
             # If the incarnation has changed, an earlier start has quarantined the log and then failed for another
             # reason.
             if replica.id in self.contradicted and self.world.incarnation(replica.index) == self.rotten[replica.id]:
                 raise Violation(f"node {replica.id} starts with a log that contradicts itself")
-            if damage is not None and replica.id not in self.rotten:
-                raise Violation(f"node {replica.id} reports a damaged log, but no fault has damaged it: {damage}")
+            if corruption is not None and replica.id not in self.rotten:
+                raise Violation(f"node {replica.id} reports a corrupt log, but no fault has corrupted it: {corruption}")
             if (
                 replica.group is not None
                 and replica.group.state.needs_checkpoint
@@ -297,13 +297,15 @@ class Faults:
                 raise Violation(f"node {replica.id} has deleted log segments, but has no checkpoint to replace them")
             self.contradicted.discard(replica.id)
             self.restart(replica)
-        elif replica.damaged is None:
+        elif replica.log_corruption is None:
             # A test may fill the disk of a state machine, too. The first group then cannot be restored.
             if not (is_full_disk(replica.error) and isinstance(replica.error, self.cluster.may_raise)):
                 self._check_end(replica, "the start failed", replica.error)
             self.world.call_at(self.world.now + 50 * MS, lambda: self.revive(replica))
         elif replica.id not in self.rotten:
-            raise Violation(f"node {replica.id} reports a damaged log, but no fault has damaged it: {replica.damaged}")
+            raise Violation(
+                f"node {replica.id} reports a corrupt log, but no fault has corrupted it: {replica.log_corruption}"
+            )
 
     def _rolled_back(self, replica: SimReplica) -> bool:
         """Carries out a pending rollback of a node's disk, if there is one. Returns whether the node may start now.
@@ -524,7 +526,7 @@ class Faults:
             world.disk(index, fails=fault.number % 3 > 0, directory_fails=fault.number % 3 == 0)
         elif kind == "read-fails":
             world.disk(index, read_fails=True)
-            self.cluster.tolerate(DamagedCheckpoint)  # the read may belong to a restore, which the node repeats
+            self.cluster.tolerate(CorruptCheckpoint)  # the read may belong to a restore, which the node repeats
         elif kind == "spare":
             world.spare(index)
         elif kind == "jump":

@@ -670,15 +670,15 @@ class SimCluster:
     async def start(self, node: int, *, timeout: float = 30.0) -> Node:
         """Starts a node that is down, and returns it. If the node already runs, only returns it.
 
-        Raises StorageError if the log of the node is damaged, or if the node cannot start within ``timeout`` seconds
+        Raises StorageError if the log of the node is corrupt, or if the node cannot start within ``timeout`` seconds
         because of errors of its disk.
         """
         replica = self._replica(node)
         self.faults.held.discard(node)
         until = self.loop.time() + timeout
         while node not in self._nodes:
-            if replica.damaged is not None:
-                raise replica.damaged
+            if replica.log_corruption is not None:
+                raise replica.log_corruption
             if self.loop.time() >= until:
                 raise StorageError(f"node {node} did not start within {timeout:g} s") from replica.error
             if replica.start():
@@ -777,9 +777,9 @@ class SimCluster:
         return living
 
     def _living(self) -> list[SimReplica]:
-        """All nodes except those that cannot start because their log is damaged. This happens only in a cluster of one
+        """All nodes except those that cannot start because their log is corrupt. This happens only in a cluster of one
         node."""
-        return [r for r in self.cluster.replicas if r.damaged is None]
+        return [r for r in self.cluster.replicas if r.log_corruption is None]
 
     def _states(self) -> str:
         return "; ".join(

@@ -21,7 +21,7 @@ from paxos.alarm import ends_process, is_from_signal
 from paxos.typed.codec.call_codec import LACKED
 from paxos.typed.codec.class_codec import withholding
 from paxos.typed.codec.errors import Malformed, MissingResource, Unstorable
-from paxos.errors import DamagedState, InvalidValue, VersionRefused
+from paxos.errors import CorruptState, InvalidValue, VersionRefused
 from paxos.machine.calls import BUILT_IN_MARK, NOT_AS_BYTES, Permitted
 from paxos.typed import outcomes as _outcomes
 
@@ -438,7 +438,7 @@ cdef class Answerer:
                     limit.stop()
         except BaseException as error:
             _free_variables(error)
-            if ends_process(error) or isinstance(error, DamagedState):
+            if ends_process(error) or isinstance(error, CorruptState):
                 raise
             if (refusal := _refusal(self.transaction, error)) is not None:      # a client then asks another node
                 raise refusal

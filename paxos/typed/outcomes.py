@@ -14,7 +14,7 @@ from operator import methodcaller
 from types import MappingProxyType
 from typing import Any, Final
 
-from paxos.errors import Applied, CommandFailed, VersionRefused, error_text
+from paxos.errors import SENT_ERROR_NAMES, Applied, CommandFailed, VersionRefused, error_text
 from paxos.machine.calls import split_user
 from paxos.typed.codec._values import hashable
 from paxos.typed.codec.caching import cached
@@ -162,7 +162,12 @@ def _parts(error: BaseException, codec: ClassCodec, levels: int) -> tuple[object
 
 @cached
 def _class_names(cls: type) -> list[tuple[str, str]]:
-    return [(each.__module__, type_name(each)) for each in cls.__mro__ if issubclass(each, BaseException)]
+    return [(each.__module__, _sent_name(each)) for each in cls.__mro__ if issubclass(each, BaseException)]
+
+
+def _sent_name(cls: type) -> str:
+    name = type_name(cls)
+    return SENT_ERROR_NAMES.get(name, name) if cls.__module__ == "paxos.errors" else name
 
 
 def _shown(value: object) -> str:
@@ -326,7 +331,7 @@ def _exception(
         arguments.append([_exception(each, codecs, None if declared is None else [Exception]) for each in members])
     family = [*_family([BaseException] if declared is None else declared)]
     for index, (module, name) in enumerate(classes):
-        named = [cls for cls in family if type_name(cls) == name and (declared is not None or _may_be(cls, module))]
+        named = [cls for cls in family if _sent_name(cls) == name and (declared is not None or _may_be(cls, module))]
         for cls in sorted(
             named, key=lambda cls: (not _may_be(cls, module), _is_replaced(cls), cls.__module__ != module)
         ):

@@ -194,7 +194,7 @@ def test_an_exception_does_not_carry_the_state_away() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "zz", "00", "ff" * 9])
-def test_a_damaged_exception_is_an_error(text: str) -> None:
+def test_a_corrupt_exception_is_an_error(text: str) -> None:
     raised = decode_error(f"Raised {text}")
     assert isinstance(raised, Raised)
     assert isinstance(raised.unpacked(), TypeError | ValueError)

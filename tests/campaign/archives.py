@@ -185,7 +185,7 @@ class Archives:
     def _await_current(self, run: Callable[[float], object]) -> dict[int, int]:
         """Waits until no voter has a write from before the call that waits. Returns the instances of the living groups then."""
         cluster = self._cluster
-        if (newest := cluster.newest()) is None:  # a single node whose log is damaged
+        if (newest := cluster.newest()) is None:  # a single node whose log is corrupt
             return {}
         voters = [each for each in cluster.replicas if each.id in newest.groups.first.members.now.voters]
         living = {id_: length_of(cluster, id_) for id_ in [0, *cluster.rows()]}
@@ -203,8 +203,8 @@ class Archives:
     def _check_copy(self, copy: _Copy, code: Mapping[str, Any], living: Mapping[int, int]) -> None:
         groups: dict[int, ArchivedGroup] = {}
         for info in list_archive(copy.archive, verify=True) if copy.archive.clusters() else ():
-            if info.damage:
-                raise Violation(f"the archive is damaged: {info.damage}")
+            if info.corruption:
+                raise Violation(f"the archive is corrupt: {info.corruption}")
             groups = {each.id: each for each in info.groups}
             self._check_window(copy, info.cluster_id)
         for id_, end in living.items():

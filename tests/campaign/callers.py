@@ -158,8 +158,10 @@ class Callers:
         return self._dice.choice(nodes)
 
     def can_be_served(self, caller: Caller) -> bool:
-        """Whether a caller knows a node whose log is not damaged for good."""
-        return not caller.is_client or any(self.sim.cluster.replicas[node - 1].damaged is None for node in caller.nodes)
+        """Whether a caller knows a node whose log is not corrupt for good."""
+        return not caller.is_client or any(
+            self.sim.cluster.replicas[node - 1].log_corruption is None for node in caller.nodes
+        )
 
     async def make_group(self, name: str, kind: str) -> None:
         """Tries once to make a group on all nodes."""

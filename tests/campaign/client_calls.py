@@ -641,8 +641,9 @@ class ClientCalls:
 
         if self._is_typed(group):
             await self._callers.repeat(f"the timer of group {group!r}", check_timer)
-        damaged = any(replica.damaged for replica in self._sim.cluster.replicas)  # it may be the only node of a client
-        for caller in [self._callers.at_nodes] if damaged else clients:
+        # A corrupt node may be the only node of a client.
+        corrupt = any(replica.log_corruption for replica in self._sim.cluster.replicas)
+        for caller in [self._callers.at_nodes] if corrupt else clients:
             await self._callers.repeat(f"execute() of {caller.name} in group {group!r}", lambda: write(caller))  # noqa: B023
         entries = await self._callers.repeat(
             "the last read", lambda: self._entries(self._callers.at_nodes, group, 0, 5.0)

@@ -16,15 +16,15 @@ from msgspec import msgpack
 from campaign.as_bytes import TOO_EARLY, BytesMethods
 from campaign.ledgers import EMITS, TIMER_SECONDS, TOPIC, Code, Entry, Release
 from campaign.poisoned_values import POISON, Poisoned
-from paxos.errors import DamagedState
+from paxos.errors import CorruptState
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
 from paxos.testing.cluster import Violation
 
-__all__ = ["ON_DISK", "DiskLedger", "damage_ledger", "with_companion"]
+__all__ = ["ON_DISK", "DiskLedger", "corrupt_ledger", "with_companion"]
 
 FILE: Final = "ledger.db"
-#: This file stands for damage. It has the name of the method that finds it. Each query and each snapshot finds it, too.
-DAMAGE: Final = "damage"
+#: This file stands for corruption. It has the name of the method that finds it. Each query and each snapshot finds it, too.
+CORRUPTION: Final = "corruption"
 FINDERS: Final = "open_files", "marks", "note", "commit_instance", "entries"
 
 _TABLES: Final = """
@@ -52,8 +52,8 @@ class DiskLedger(BytesMethods):
         self.due: list[float] = [due for (due,) in self.db.execute("select due from timers order by rowid")]
 
     def _notice(self, *finders: str) -> None:
-        if (damage := self.folder / DAMAGE).exists() and damage.read_text() in finders:
-            raise DamagedState(f"a fault has damaged {FILE}")
+        if (corruption := self.folder / CORRUPTION).exists() and corruption.read_text() in finders:
+            raise CorruptState(f"a fault has corrupted {FILE}")
 
     def close_files(self) -> None:
         self.db.close()
@@ -153,9 +153,9 @@ ON_DISK: Final = {
 }
 
 
-def damage_ledger(folder: Path, dice: random.Random) -> None:
-    """Damages the ledger in a folder."""
-    (folder / DAMAGE).write_text(dice.choice(FINDERS))
+def corrupt_ledger(folder: Path, dice: random.Random) -> None:
+    """Corrupts the ledger in a folder."""
+    (folder / CORRUPTION).write_text(dice.choice(FINDERS))
 
 
 class Companion(StateMachine):

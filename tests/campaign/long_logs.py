@@ -214,7 +214,7 @@ class TroubledTenant:
 
 
 def _voters(sim: SimCluster, name: str = "") -> list[int]:
-    """Returns the voters of a group, or of the cluster, except those that cannot start because their log is damaged."""
+    """Returns the voters of a group, or of the cluster, except those that cannot start because their log is corrupt."""
     if (newest := sim.cluster.newest()) is None:
         return []
     node = sim.node(newest.id)
@@ -223,7 +223,7 @@ def _voters(sim: SimCluster, name: str = "") -> list[int]:
         if name
         else node.members().result().voters
     )
-    return [id_ for id_ in voters if sim.cluster.replicas[id_ - 1].damaged is None]
+    return [id_ for id_ in voters if sim.cluster.replicas[id_ - 1].log_corruption is None]
 
 
 async def check_logs(sim: SimCluster) -> None:

@@ -79,7 +79,7 @@ class Majorities:
         sets = [*self.asked, *(row.voters for row in self.cluster.rows().values())]
         if (newest := self.cluster.newest()) is not None:  # the voters after the next node has left
             sets.append(tuple(set(newest.groups.first.members.now.voters) - newest.groups.table.leaving.keys()))
-        # A change of the members may bring any node into any group, even a node that has not noticed its damage yet.
+        # A change of the members may bring any node into any group, even a node that has not noticed its corruption yet.
         if self.changing and any(2 * len(lost) >= len(voters) for voters in sets):
             return False
         return (
@@ -160,7 +160,7 @@ class ManyGroups:
         voters = None
         assert replica.group is not None
         members = sorted(set(replica.group.members.now.voters).difference(self.faults.rotten))
-        may_be_small = not (self.majorities.changing and self.faults.rotten)  # a damaged node may join a small group
+        may_be_small = not (self.majorities.changing and self.faults.rotten)  # a corrupt node may join a small group
         if self.dice.random() < self.spread and len(members) > 1 and may_be_small:
             voters = tuple(self.dice.sample(members, min(len(members), self.dice.choice([2, 3, 3]))))
         if not self.majorities.allows_new_group():

@@ -234,7 +234,7 @@ class Moves:
     def _comes(self, row: MemberRow) -> bool:
         """Whether the row contains the present incarnation of the node, or will soon contain it."""
         replica = self.cluster.replicas[row.node - 1]
-        if replica.damaged is not None:
+        if replica.log_corruption is not None:
             return False  # it cannot read who the members are, so it waits for its operator
         return self._here(row) or row.node in self.faults.rotten or self._fresh(replica)
 

@@ -98,7 +98,7 @@ CALM_SECONDS: Final = 4.5
 MADE_WITHIN_SECONDS: Final = 2 * MAKE_AGAIN_SECONDS
 #: An idle log must be sealed within this many simulated seconds.
 SEALED_WITHIN_SECONDS: Final = 10
-#: The scrub of a node must find and repair all damage within this many simulated seconds.
+#: The scrub of a node must find and repair all corruption within this many simulated seconds.
 SCRUBBED_WITHIN_SECONDS: Final = 60
 
 
@@ -657,7 +657,7 @@ def _reopen_if_asked(faults: Faults, alarm: Alarm) -> None:
 def _recovers(
     cluster: Cluster, faults: Faults, workload: Workload, moves: Moves | None, groups: ManyGroups | None
 ) -> list[SimReplica]:
-    """Ends the faults and checks that the cluster recovers. Returns the members whose logs are not damaged.
+    """Ends the faults and checks that the cluster recovers. Returns the members whose logs are not corrupt.
 
     Each of these members must get a result for a proposal. All of them must apply the same instances.
     """
@@ -666,13 +666,13 @@ def _recovers(
     if groups is not None and moves is not None:
         groups.follow()
     members = cluster.replicas if moves is None else moves.peace()
-    living = [replica for replica in members if replica.damaged is None]
+    living = [replica for replica in members if replica.log_corruption is None]
     # Nodes that have lost data get no proposal yet, because they vote only after they have caught up.
     probes = [Probe(workload, replica) for replica in living if replica.id not in faults.rotten]
     within = CHOSEN_WITHIN_SECONDS + round_trips(cluster, 30) + _backlog(cluster, living)
     if cluster.links and least_window(cluster, cluster.replicas) == 1:
         workload.stop()  # its load may be more than one instance in each round trip can carry
-    if not cluster.run_until(lambda: all(p.answered or p.replica.damaged for p in probes), within):
+    if not cluster.run_until(lambda: all(p.answered or p.replica.log_corruption for p in probes), within):
         silent = ", ".join(str(probe.replica.id) for probe in probes if not probe.answered)
         chosen = cluster.world.chosen - before
         raise Violation(
@@ -680,7 +680,9 @@ def _recovers(
             f"({chosen} chosen): {_states(living)}"
         )
     workload.stop()
-    living = [replica for replica in living if replica.damaged is None]  # a node may have found damage in the meantime
+    living = [
+        replica for replica in living if replica.log_corruption is None
+    ]  # a node may have found corruption in the meantime
     if not cluster.run_until(lambda: cluster.level(living), LEVEL_WITHIN_SECONDS):
         raise Violation(
             f"the nodes have not caught up {LEVEL_WITHIN_SECONDS} s after the last fault: {_states(living)}"
@@ -709,7 +711,7 @@ def _peace(
         raise Violation(
             f"nodes {voiceless()} have no vote {LEVEL_WITHIN_SECONDS} s after all had caught up: {_states(living)}"
         )
-    healthy = [replica for replica in living if replica.damaged is None]
+    healthy = [replica for replica in living if replica.log_corruption is None]
     _serves(cluster, workload, healthy)
     _makes_checkpoints(cluster, healthy)
     if groups is not None:
@@ -736,7 +738,7 @@ def _peace(
         raise Violation(
             f"the logs of nodes {unsealed()} are not sealed {SEALED_WITHIN_SECONDS} s after the last proposal"
         )
-    return [replica for replica in living if replica.damaged is None]
+    return [replica for replica in living if replica.log_corruption is None]
 
 
 def _backlog(cluster: Cluster, replicas: Sequence[SimReplica]) -> float:
@@ -761,8 +763,8 @@ def _reported(cluster: Cluster, replicas: Sequence[SimReplica]) -> None:
     if not cluster.run_until(lambda: not any(maker.hanging for _, maker, _ in hanging), HANG_SECONDS + 10):
         raise Violation(f"a checkpoint still hangs {HANG_SECONDS + 10:g} s after the last fault")
     for replica, _, group in hanging:
-        # A node whose log is damaged breaks off each other checkpoint, because it needs one for the repair.
-        expected = {"checkpoint-failed", "log-damaged"}
+        # A node whose log is corrupt breaks off each other checkpoint, because it needs one for the repair.
+        expected = {"checkpoint-failed", "log-corrupt"}
         if group is not None and group is replica.group and expected.isdisjoint(group.alarms.by_cause):
             raise Violation(f"a checkpoint of node {replica.id} has hung, but the node has raised no alarm")
 
@@ -881,13 +883,13 @@ def _takes_over(cluster: Cluster, workload: Workload, replica: SimReplica, repli
 
 
 def _scrubbed(cluster: Cluster, faults: Faults, replicas: Sequence[SimReplica]) -> None:
-    """Checks that the scrubs have found and repaired all damage to running nodes, and have raised no false alarms."""
+    """Checks that the scrubs have found and repaired all corruption on running nodes, and have raised no false alarms."""
     if not cluster.node_options.tuning.scrub_rate:
         return
     for replica in replicas:
-        damage = replica.runtime.status(replica.group).scrub_damage if replica.group is not None else 0
-        if damage and replica.id not in faults.rotten and not faults.hits["read-fails"]:
-            raise Violation(f"the scrub of node {replica.id} reports damage, but no fault has damaged this node")
+        corruption = replica.runtime.status(replica.group).scrub_corruptions if replica.group is not None else 0
+        if corruption and replica.id not in faults.rotten and not faults.hits["read-fails"]:
+            raise Violation(f"the scrub of node {replica.id} reports corruption, but no fault has corrupted this node")
 
     def rotten() -> list[int]:
         found = [replica for replica in replicas if replica.id in faults.rotten and replica.up]
@@ -898,7 +900,7 @@ def _scrubbed(cluster: Cluster, faults: Faults, replicas: Sequence[SimReplica]) 
             return
         cluster.run(1.0)
     raise Violation(
-        f"the logs of nodes {rotten()} are still damaged on disk {SCRUBBED_WITHIN_SECONDS} s after the last fault"
+        f"the logs of nodes {rotten()} are still corrupt on disk {SCRUBBED_WITHIN_SECONDS} s after the last fault"
     )
 
 

@@ -26,7 +26,7 @@ from zlib import crc32
 from campaign.all_faults import AllFaults
 from campaign.as_bytes import as_bytes
 from campaign.brought_back import bring_back
-from campaign.disk_ledgers import ON_DISK, damage_ledger, with_companion
+from campaign.disk_ledgers import ON_DISK, corrupt_ledger, with_companion
 from campaign.ledger_readers import LedgerReader
 from campaign.ledgers import (
     EMITS,
@@ -62,7 +62,7 @@ from paxos.api.node import Node
 from paxos.config import NodeOptions
 from paxos.errors import (
     CommandFailed,
-    DamagedCheckpoint,
+    CorruptCheckpoint,
     InvalidValue,
     KeyReused,
     NotAvailable,
@@ -266,7 +266,7 @@ class ServiceCluster(SimCluster):
         """Opens a node again if its alarm asks for it, as ``paxos run`` does."""
         # The alarm has no error if the node has agreed to a skip before its restart.
         has_stopped = alarm.cause == "apply-failed" and not isinstance(alarm.error, Poisoned | None)
-        if isinstance(alarm.error, DamagedCheckpoint) and DamagedCheckpoint in self.cluster.may_raise:
+        if isinstance(alarm.error, CorruptCheckpoint) and CorruptCheckpoint in self.cluster.may_raise:
             has_stopped = False  # a fault has failed a read during a restore, and the node must recover by itself
         has_bug = alarm.cause == "command-failed" and not isinstance(alarm.error, (Stumble, *HOST_ERRORS))
         if alarm.cause == "diverged" or alarm.kind == "bug" or has_stopped or has_bug:
@@ -315,7 +315,7 @@ class Service:
         self.subscribers: dict[str, LedgerReader] | None = (
             {} if sim.on_disk or sim.tables or sim.seed % 8 in (4, 5, 6) else None
         )
-        self.state_faults = StateFaults(sim, self.hits, damage_ledger)
+        self.state_faults = StateFaults(sim, self.hits, corrupt_ledger)
         self.deployments = Upgrades(sim, self) if sim.on_disk else Restarts(sim, self)
         self._connected: Client | None = None
         self._known = list(sim.code)  # the nodes whose addresses the client is given
@@ -908,7 +908,7 @@ class Service:
         self.state_faults.check()
 
     def hosts(self, group: str) -> list[int]:
-        """Returns the ids of the voters of a group, except those that cannot start because their log is damaged."""
+        """Returns the ids of the voters of a group, except those that cannot start because their log is corrupt."""
         newest = self._sim.cluster.newest()
         if newest is None:
             raise NotAvailable("all nodes are down")
@@ -920,12 +920,12 @@ class Service:
         )
         if not found or not found[0]:
             raise NotAvailable(f"node {newest.id} does not know the voters of the group")
-        return [id_ for id_ in found[0] if self._sim.cluster.replicas[id_ - 1].damaged is None]
+        return [id_ for id_ in found[0] if self._sim.cluster.replicas[id_ - 1].log_corruption is None]
 
     async def _check_voters(self, group: str) -> None:
         """Raises NotAvailable unless a tenant has the voters that it wants, as far as there are nodes."""
         members, voters = set(self.hosts(FIRST)), set(self.hosts(group))
-        if any(replica.damaged is not None for replica in self._sim.cluster.replicas):
+        if any(replica.log_corruption is not None for replica in self._sim.cluster.replicas):
             return  # a node that cannot start may hold up a change, until its operator acts
         counts = {min(count or len(members), len(members)) for count in self.wanted[group]}
         info = [each for each in await self._sim.node(self._any_node()).groups() if each.name == group]

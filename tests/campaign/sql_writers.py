@@ -26,7 +26,7 @@ from campaign.state_faults import StateFaults
 from campaign.store_disk import SimFile, StoreDisk
 from paxos import SnapshotWriter, Tuning
 from paxos.api.group import Group
-from paxos.errors import DamagedState, NotAvailable, OutcomeUnknown, Refused
+from paxos.errors import CorruptState, NotAvailable, OutcomeUnknown, Refused
 from paxos.sql.database import Database
 from paxos.sql.page_store import PageReader
 from paxos.sql.protocol import (
@@ -228,7 +228,7 @@ class SqlWriters:
     async def run(self) -> None:
         """Runs the workload until the faults end, and checks all databases. Raises Violation."""
         sim, callers = self._sim, self._callers
-        state_faults = StateFaults(sim, self.hits, sim.disk.damage, sim.disk.fill)
+        state_faults = StateFaults(sim, self.hits, sim.disk.corrupt, sim.disk.fill)
         await asyncio.gather(
             callers.end_faults(), self._make_groups(), self._operate(), state_faults.run(),
             *(callers.live(client, lambda caller: None, 3) for client in callers.clients),
@@ -292,13 +292,13 @@ class SqlWriters:
             with closing(PageReader(Path(os.fsdecode(path)))) as store:
                 serving, position, base, root = store.look()
                 if not serving or position < write_lock.position:
-                    raise DamagedState("the store does not serve, or has lost its head")
+                    raise CorruptState("the store does not serve, or has lost its head")
                 for number in range(root[2]):
                     pages.append(store.read(root, number, 1))
-        except DamagedState as error:
-            self.hits["damage reported"] += 1
+        except CorruptState as error:
+            self.hits["corruption reported"] += 1
             await handle.read(Verify(len(pages)).encode(), consistency="stale")
-            raise NotAvailable(f"a reader has found damage: {error}") from error
+            raise NotAvailable(f"a reader has found corruption: {error}") from error
         history.saw(position, base, pages)
         self.hits["read"] += 1
         return base, State(position, tuple(pages))
@@ -403,6 +403,6 @@ class SqlWriters:
 
         await callers.repeat(f"a transaction in group {group!r}", write)
         for replica in sim.cluster.replicas:
-            if replica.damaged is None and not callers.changing:
+            if replica.log_corruption is None and not callers.changing:
                 await callers.repeat(f"a read of group {group!r} at node {replica.id}", partial(read, replica.id))
         history.check()

@@ -19,34 +19,34 @@ __all__ = ["StateFaults"]
 
 
 class StateFaults:
-    """Cuts the power of nodes, damages their states, and puts other states into their folders.
+    """Cuts the power of nodes, corrupts their states, and puts other states into their folders.
 
-    The log and the checkpoints of a node can always replace its state. So these faults may hit all nodes. ``damage`` damages the
-    state in a folder, in a way that its state machine finds. Each of ``harmless`` hits a folder, but must not count as damage.
+    The log and the checkpoints of a node can always replace its state. So these faults may hit all nodes. ``corrupt`` changes the
+    state in a folder, in a way that its state machine finds. Each of ``harmless`` hits a folder, but is not corruption.
     """
 
     def __init__(
         self,
         sim: SimCluster,
         hits: Counter[str],
-        damage: Callable[[Path, random.Random], object],
+        corrupt: Callable[[Path, random.Random], object],
         *harmless: Callable[[Path, random.Random], object],
     ) -> None:
         self._harmless = harmless
         self._sim = sim
         self._hits = hits
-        self._spoil = damage
+        self._spoil = corrupt
         self._dice = random.Random(f"state faults {sim.seed}")
         #: Earlier states of any node, each with its place in the data directory.
         self.seen: list[tuple[Path, Image]] = []
         self._hit: set[Path] = set()  # the folders of the state machines of all groups whose state a fault has changed
-        self._damaged: Counter[tuple[Path, int]] = Counter()  # by the folder and the life of the process
+        self._corruptions: Counter[tuple[Path, int]] = Counter()  # by the folder and the life of the process
 
     async def run(self, foreign: Sequence[tuple[Path, Image]] = ()) -> None:
         """Works until the other faults end. ``foreign`` has states of another cluster."""
         sim, dice = self._sim, self._dice
         self.seen += foreign
-        all_faults = self._lose_power, self._lose_power_everywhere, self._damage, self._exchange
+        all_faults = self._lose_power, self._lose_power_everywhere, self._corrupt, self._exchange
         faults = [fault for fault in all_faults if dice.random() < 0.6]
         if self._harmless and dice.random() < 0.5:
             faults.append(self._hinder)
@@ -82,13 +82,13 @@ class StateFaults:
     def _hinder(self, replica: SimReplica, state: Path) -> None:
         self._dice.choice(self._harmless)(state, self._dice)
 
-    def _damage(self, replica: SimReplica, state: Path) -> None:
-        """Damages a state while its node runs."""
-        self._damaged[key := (state, self._sim.cluster.world.run_number(replica.index))] += 1
-        if self._damaged[key] < MOST_REPAIRS:  # the process may have begun with a damaged state
+    def _corrupt(self, replica: SimReplica, state: Path) -> None:
+        """Corrupts a state while its node runs."""
+        self._corruptions[key := (state, self._sim.cluster.world.run_number(replica.index))] += 1
+        if self._corruptions[key] < MOST_REPAIRS:  # the process may have begun with a corrupt state
             self._hit.add(state.parent)
             self._spoil(state, self._dice)
-            self._hits["states damaged"] += 1
+            self._hits["states corrupted"] += 1
 
     def _exchange(self, replica: SimReplica, state: Path) -> None:
         """Ends a node, and gives it no state, or that of another time, node, group or cluster."""

@@ -48,7 +48,7 @@ class StoreDisk:
         ]
         return folder, lives[0] if lives else -1
 
-    def damage(self, folder: Path, dice: random.Random) -> None:
+    def corrupt(self, folder: Path, dice: random.Random) -> None:
         """Spoils one of the next writes, or sets the store back under its running node."""
         if fate := dice.choice(["lost", "misplaced", "torn", ""]):
             self._due[self._process(folder)] = [fate] + [""] * dice.randrange(dice.choice([3, 20]))

@@ -47,7 +47,7 @@ class Passes:
         self.path = path
 
     def read(self) -> dict[str, tuple[str, str]]:
-        """The digest and the commit of each step. A step whose line is damaged has not passed."""
+        """The digest and the commit of each step. A step whose line is corrupt has not passed."""
         lines = self.path.read_text().splitlines() if self.path.exists() else []
         return {words[0]: (words[1], words[2]) for words in map(str.split, lines) if len(words) == 3}
 

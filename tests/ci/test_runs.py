@@ -68,7 +68,7 @@ def test_an_edit_during_a_step_moves_no_base(top: Path) -> None:
     assert not (top / BASE).exists()
 
 
-def test_a_new_command_or_a_damaged_base_counts_as_a_change(top: Path) -> None:
+def test_a_new_command_or_a_corrupt_base_counts_as_a_change(top: Path) -> None:
     ran(top, "changed")
     steps.LONG[0] = replace(steps.LONG[0], command=steps.LONG[0].command + "; true")
     assert ran(top, "changed") == ["cross"]

@@ -125,7 +125,7 @@ def test_the_copy_is_never_faster_than_its_rate(tmp_path: Path) -> None:
         assert time.monotonic() - began >= file.stat().st_size / 100_000
 
 
-def test_a_damaged_file_is_refused_with_the_place(tmp_path: Path) -> None:
+def test_a_corrupt_file_is_refused_with_the_place(tmp_path: Path) -> None:
     file, good = tmp_path / "backup", framed(bodies(b"content"))
     file.write_bytes(good.replace(b"content", b"contend"))
     for command in (

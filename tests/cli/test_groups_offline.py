@@ -67,11 +67,11 @@ def test_the_tools_know_all_groups(tmp_path: Path, capsys: pytest.CaptureFixture
     assert "group 2 was dropped" in complaint(2, "inspect", "log", str(directory), "--group", "2")
     assert "It has these groups: 1, 3" in complaint(2, "inspect", "log", str(directory), "--group", "9")
 
-    # The damage is reported with the file, and files of a dropped group are only left over.
+    # The corruption is reported with the file, and files of a dropped group are only left over.
     (data,) = directory.glob("checkpoints/g3-*-0.data")
     shutil.copy(data, data.with_name(data.name.replace("g3-", "g2-")))
     data.write_bytes(b"?" + data.read_bytes()[1:])
     (report,) = lines(1, "verify", directory)
     assert {(finding["path"], finding["level"]) for finding in report["findings"]} == {
-        (f"checkpoints/{data.name}", "damage"), (f"checkpoints/{data.name.replace('g3-', 'g2-')}", "left over"),
+        (f"checkpoints/{data.name}", "corruption"), (f"checkpoints/{data.name.replace('g3-', 'g2-')}", "left over"),
     }  # fmt: skip

@@ -331,7 +331,7 @@ def test_time_zones_are_compared_before_any_write(node: paxos.SyncNode) -> None:
     assert len(users_in(node)) == 1
 
 
-def test_damaged_and_hostile_files_change_nothing(node: paxos.SyncNode) -> None:
+def test_corrupt_and_hostile_files_change_nothing(node: paxos.SyncNode) -> None:
     export_users(node, "a.jsonl", "a.sqlite")
     lines, pages = Path("a.jsonl").read_bytes(), Path("a.sqlite").read_bytes()
     with closing(sqlite3.connect("a.sqlite")) as db:
@@ -512,7 +512,7 @@ class Club(paxos.Replicated):
         self.users[key] = Member("c", credit=5)
 
 
-def test_a_row_that_an_older_class_would_damage_is_found_before_any_write(tmp_path: Path) -> None:
+def test_a_row_that_an_older_class_would_corrupt_is_found_before_any_write(tmp_path: Path) -> None:
     Path("a.csv").write_text("id,email\n1,a\n2,b\n3,c\n")
     with opened(tmp_path / "node", Club) as node:
         node.execute(Club.pay(3), timeout=DEADLINE)

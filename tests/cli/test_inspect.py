@@ -217,12 +217,12 @@ def test_each_place_shows_the_same(tmp_path: Path, tool: Tool, name: str, caplog
         assert "the last instance" in await tool("state", *shop, "--path", data, "--before", 999, status=1)
         assert "are gone" in await tool("state", *shop, "--backup", tmp_path / "backup", "--before", 1, status=1)
 
-        segment = min(shutil.copytree(data, tmp_path / "damaged").glob("log/*.seg"))
+        segment = min(shutil.copytree(data, tmp_path / "corrupt").glob("log/*.seg"))
         with segment.open("r+b") as file:
             file.seek(3 * 4096 + 20)
-            file.write(b"damage")
-        assert "paxos inspect verify" in await tool("history", "--path", tmp_path / "damaged", status=1)
-        assert "paxos inspect verify" in await tool("state", *shop, "--path", tmp_path / "damaged", status=1)
+            file.write(b"broken")
+        assert "paxos inspect verify" in await tool("history", "--path", tmp_path / "corrupt", status=1)
+        assert "paxos inspect verify" in await tool("state", *shop, "--path", tmp_path / "corrupt", status=1)
         for piece in data.glob("checkpoints/*.data"):
             piece.write_bytes(bytes(piece.stat().st_size))
         assert "use another node" in await tool("state", *shop, "--path", data, status=1)

@@ -25,7 +25,7 @@ from leftovers import ALPHA, Leftovers, digest, flip, segment, value
 from mirror_machines import Bare
 from nodes import DEADLINE, book, cluster
 from paxos.cli import main
-from paxos.errors import DamagedLog
+from paxos.errors import CorruptLog
 from paxos.kv import KvStateMachine
 from paxos.kv import values as v
 from paxos.native.log._segments import LogStore
@@ -92,7 +92,7 @@ def test_verify_reports_a_good_directory_and_changes_nothing(directory: Path) ->
     assert digest(directory) == before
 
 
-def test_torn_writes_and_leftovers_are_not_damage() -> None:
+def test_torn_writes_and_leftovers_are_not_corruption() -> None:
     written()
     remove("checkpoints/*03[.-]*")
     flip(segment(Path("1")), -5)
@@ -119,17 +119,17 @@ def test_torn_writes_and_leftovers_are_not_damage() -> None:
 
 #: The number of voters, the first instance, and the harm: ``-`` removes files, ``+`` adds one, and ``@`` flips a bit.
 HARMS = {
-    "1 2 log/*@100": "DAMAGE ~1.seg, offset 0: the segment's header ... | The node refuses ... | Keep ... only voter...",
-    "1 2 log/*@8252": "DAMAGE ~1.seg, offset 8192: a record ... | The node refuses ... | Keep ... only voter...",
-    "3 2 log/*@8252": "DAMAGE ~1.seg, offset 8192: a record ... | The node moves the whole log ... | Check the disk, then ...",
-    "3 2 -log/*": "DAMAGE log/: ... has been lost | The node starts as a new incarnation... | Check the disk, then ...",
-    "1 2 */*2-0.data@3": "DAMAGE ~2-0.data, offset 0: the checksum ... the newer checkpoint of instance 3. | Check the disk.",
-    "1 2 */*3.manifest@30": "DAMAGE ~3.manifest, offset 4: ... of instance 2, and the log after it. | Check the disk.",
-    "1 0 -*/*02[.-]* */*3-1.data@3": "DAMAGE ~3-1.data, offset 0: ... | The log still has ... | Check the disk.",
-    "1 3 */*3-0.data@3": "DAMAGE ~3-0.data, ... | The node refuses to start: ... | Keep this directory...",
-    "3 3 */*3-0.data@3": "DAMAGE ~3-0.data, ... | The node fetches a checkpoint ... | Check the disk, then ...",
-    "1 2 -checkpoints": "DAMAGE checkpoints: the log begins at instance 2, ... | The node refuses ... | Keep this ...",
-    "3 3 -*/*03[.-]*": "DAMAGE checkpoints: the log begins at instance 3, ... | The node fetches ... | Start the node ...",
+    "1 2 log/*@100": "CORRUPTION ~1.seg, offset 0: the segment's header ... | The node refuses ... | Keep ... only voter...",
+    "1 2 log/*@8252": "CORRUPTION ~1.seg, offset 8192: a record ... | The node refuses ... | Keep ... only voter...",
+    "3 2 log/*@8252": "CORRUPTION ~1.seg, offset 8192: a record ... | The node moves the whole log ... | Check the disk, ...",
+    "3 2 -log/*": "CORRUPTION log/: ... has been lost | The node starts as a new incarnation... | Check the disk, then ...",
+    "1 2 */*2-0.data@3": "CORRUPTION ~2-0.data, offset 0: the checksum ... the newer checkpoint of instance 3. | Check the disk.",
+    "1 2 */*3.manifest@30": "CORRUPTION ~3.manifest, offset 4: ... of instance 2, and the log after it. | Check the disk.",
+    "1 0 -*/*02[.-]* */*3-1.data@3": "CORRUPTION ~3-1.data, offset 0: ... | The log still has ... | Check the disk.",
+    "1 3 */*3-0.data@3": "CORRUPTION ~3-0.data, ... | The node refuses to start: ... | Keep this directory...",
+    "3 3 */*3-0.data@3": "CORRUPTION ~3-0.data, ... | The node fetches a checkpoint ... | Check the disk, then ...",
+    "1 2 -checkpoints": "CORRUPTION checkpoints: the log begins at instance 2, ... | The node refuses ... | Keep this ...",
+    "3 3 -*/*03[.-]*": "CORRUPTION checkpoints: the log begins at instance 3, ... | The node fetches ... | Start the node ...",
     "1 2 +log/making-3.tmp": "LEFT OVER log/making-3.tmp: 4 bytes that are not used | Removed at the next start.",
     "1 2 +log/spare-notes": "LEFT OVER log/spare-notes: 4 bytes that are not part of the log | The node ignores it.",
     "1 2 +checkpoints/0000000000000063-0.data": "LEFT OVER checkpoints/0~: 4 bytes ... | Removed at the next start.",
@@ -152,14 +152,14 @@ def test_verify_names_the_place_the_effect_and_the_way_out(case: str) -> None:
             Path("1", harm[1:]).write_text("bad\n")
         else:
             flip(*Path("1").glob(harm.split("@")[0]), int(harm.split("@")[1]))
-    before, damaged = digest(Path()), HARMS[case].startswith("DAMAGE")
-    files, finding, verdict = printed(damaged, "inspect", "verify", 1).split("\n\n")
+    before, corrupt = digest(Path()), HARMS[case].startswith("CORRUPTION")
+    files, finding, verdict = printed(corrupt, "inspect", "verify", 1).split("\n\n")
     shows(re.sub("\n  (at the next start|what to do):", " |", finding), HARMS[case])
-    sound = len([*Path().glob("1/*/*.manifest")]) - (damaged and harms[-1].split("@")[0].endswith(("data", "manifest")))
+    sound = len([*Path().glob("1/*/*.manifest")]) - (corrupt and harms[-1].split("@")[0].endswith(("data", "manifest")))
     shows(
-        verdict, f"{'DAMAGED in 1 places' if damaged else 'good'}: ~ bytes, ~ records, {sound} checkpoints that verify"
+        verdict, f"{'CORRUPT in 1 places' if corrupt else 'good'}: ~ bytes, ~ records, {sound} checkpoints that verify"
     )
-    assert re.findall(r"(\S+) +damage ", files) == re.findall(r"^DAMAGE (\S+\.\w+)", finding)
+    assert re.findall(r"(\S+) +corruption ", files) == re.findall(r"^CORRUPTION (\S+\.\w+)", finding)
     assert digest(Path()) == before
 
 
@@ -178,32 +178,32 @@ def test_logs_of_which_little_can_be_read(monkeypatch: pytest.MonkeyPatch) -> No
         ~/new: the log has no segment; the next start makes a new log
         $ inspect log 1  # 1
         node          0, incarnation 00000000000000000000000000000000, started 0 times
-        log           damaged
+        log           corrupt
         bootstrap     unknown
 
         segment 1  0000000000000001.seg  0 bytes: the header does not verify
         segment 2  0000000000000002.seg  4096 of 65536 bytes in use, 0 writes, 0 records; header: durable 1:4096, oldest 1
 
-        DAMAGE log/0000000000000001.seg, offset 0: the segment's header does not verify. Only the part before it is shown
+        CORRUPTION log/0000000000000001.seg, offset 0: the segment's header does not verify. Only the part before it is shown
     """)
     assert [(each["path"][-5:], each["offset"]) for each in lines(1, "verify", 1)[0]["findings"]] == [
         ("1.seg", 0),
         ("2.seg", 0),
     ]
-    monkeypatch.setattr(StoppedNode, "read", Mock(side_effect=DamagedLog(f"{segment(Path())}, offset 7: EIO. Advice")))
+    monkeypatch.setattr(StoppedNode, "read", Mock(side_effect=CorruptLog(f"{segment(Path())}, offset 7: EIO. Advice")))
     session("""
         $ inspect log 1  # 1
-        DAMAGE log/0000000000000001.seg, offset 7: EIO. Advice
+        CORRUPTION log/0000000000000001.seg, offset 7: EIO. Advice
         $ inspect verify 1  # 1
         ~/1: an unknown node
-          log/0000000000000001.seg  damage                   0 bytes  the disk cannot read it
+          log/0000000000000001.seg  corruption               0 bytes  the disk cannot read it
           log/0000000000000002.seg  not checked              0 bytes  the log is checked as a whole
 
-        DAMAGE log/0000000000000001.seg, offset 7: EIO
-          at the next start: The node refuses to start and changes nothing. paxos inspect log shows the undamaged part of the log.
+        CORRUPTION log/0000000000000001.seg, offset 7: EIO
+          at the next start: The node refuses to start and changes nothing. paxos inspect log shows the intact part of the log.
           what to do: Keep this directory. The reason: the members of its cluster cannot be read any more. If other nodes run, ...
 
-        DAMAGED in 1 places: 0 bytes, 0 records, 0 checkpoints that verify
+        CORRUPT in 1 places: 0 bytes, 0 records, 0 checkpoints that verify
     """)
 
 
@@ -388,9 +388,9 @@ def test_log_reports_a_malformed_membership_change(tmp_path: Path, data: bytes) 
     old = Leftovers(tmp_path, 1)
     old[1].accept(0, (1, 1), (CHANGE, 0, data))
     old.close()
-    *_, damage = lines(1, "log", tmp_path / "1")
-    assert "contradicts the records before it" in damage["why"]
-    assert f"offset {damage['offset']}: the record here (accept, instance 0)" in printed(1, "inspect", "verify", 1)
+    *_, corruption = lines(1, "log", tmp_path / "1")
+    assert "contradicts the records before it" in corruption["why"]
+    assert f"offset {corruption['offset']}: the record here (accept, instance 0)" in printed(1, "inspect", "verify", 1)
     (told,) = lines(0, "log", tmp_path / "1", "--instance", 0)
     assert told["change"] == {"malformed": len(data)}
     assert f"  {{'malformed': {len(data)}}}\n" in printed(0, "inspect", "log", str(tmp_path / "1"), "--instance", "0")
@@ -432,7 +432,7 @@ def test_a_malformed_record_is_marked_as_such(wrong: bytes) -> None:
     assert Record(0, 9, 0, 3, told[:-20]).fields() == {"malformed": len(told) - 20}
 
 
-def test_advice_about_damage_depends_on_the_present_members(tmp_path: Path) -> None:
+def test_advice_about_corruption_depends_on_the_present_members(tmp_path: Path) -> None:
     old = Leftovers(tmp_path, 1)
     old.change(table([row(1, inc=old[1].incarnation), row(2, OBSERVER, (0, 0))]), 1)
     old[1].store.flush()
@@ -449,12 +449,12 @@ def test_advice_about_damage_depends_on_the_present_members(tmp_path: Path) -> N
     assert "only voter" in report["findings"][0]["way_out"]
 
 
-def test_log_prints_a_damaged_log_up_to_the_damage(directory: Path) -> None:
+def test_log_prints_a_corrupt_log_up_to_the_corruption(directory: Path) -> None:
     flip(segment(directory), 3 * 4096 + 60)
-    *records, damage = lines(1, "log", directory, "--records")
+    *records, corruption = lines(1, "log", directory, "--records")
     assert [record["type"] for record in records] == ["identity", "starts", "bootstrap", "starts"]
-    assert (damage["kind"], damage["segment"], damage["offset"]) == ("damage", 1, 3 * 4096)
-    *writes, damage = lines(1, "log", directory, "--records", "--type", "write")
+    assert (corruption["kind"], corruption["segment"], corruption["offset"]) == ("corruption", 1, 3 * 4096)
+    *writes, corruption = lines(1, "log", directory, "--records", "--type", "write")
     assert [write["offset"] for write in writes] == [4096, 2 * 4096]
 
 

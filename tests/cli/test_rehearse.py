@@ -322,14 +322,14 @@ def test_the_advised_history_has_the_command_that_differs(
 
 
 def test_bad_input_is_no_verdict_on_the_code(original: Path, tmp_path: Path) -> None:
-    damaged = shutil.copytree(original, tmp_path / "damaged")
-    for path in damaged.glob("checkpoints/0*"):
+    corrupt = shutil.copytree(original, tmp_path / "corrupt")
+    for path in corrupt.glob("checkpoints/0*"):
         if "manifest" not in path.name:
             path.write_bytes(bytes(path.stat().st_size))
     for directory, options, words in [
         (original, "--group tree", "Is 'three' meant?"), (original, "--kind shop", "'bank', 'notes'"),
         (original, "--kind bank --group one", "either"), (original, "--app nowhere:Till", "cannot be imported"),
-        (tmp_path, "", "not a data directory"), (damaged, "", "checkpoint"),
+        (tmp_path, "", "not a data directory"), (corrupt, "", "checkpoint"),
     ]:  # fmt: skip
         assert words in complaint(
             2, "inspect", "rehearse", "--path", directory, "--app", f"{__name__}:Till", *options.split()

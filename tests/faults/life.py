@@ -77,8 +77,8 @@ class Life:
         self.wait(lambda: models - {call.model for call in self.history.read() if call.writes}, "each model is written")
 
     def without_vote(self) -> list[str]:
-        """Also restarts a node as its operator must: if its database was damaged again and again."""
-        self.restart_damaged(found := {machine: machine.statuses() for machine in self.machines})
+        """Also restarts a node as its operator must: if its database was corrupted again and again."""
+        self.restart_corrupt(found := {machine: machine.statuses() for machine in self.machines})
         self.check_typed_groups(found)
         missing = [f"node {machine.id}" for machine, statuses in found.items() if not statuses]
         for machine, statuses in found.items():
@@ -90,12 +90,12 @@ class Life:
                     )
         return missing
 
-    def restart_damaged(self, found: Mapping[Machine, dict[str, paxos.NodeStatus]]) -> None:
+    def restart_corrupt(self, found: Mapping[Machine, dict[str, paxos.NodeStatus]]) -> None:
         for machine, statuses in found.items():
             if not machine.full.exists() and any(
                 f"built again {MOST_REPAIRS} times" in (one.state_machine_error or "") for one in statuses.values()
             ):
-                self.counts["other"]["restarts after much damage"] += 1
+                self.counts["other"]["restarts after much corruption"] += 1
                 kill([machine])
                 machine.start()
 
@@ -199,8 +199,8 @@ class Life:
                 raise AssertionError(
                     "\n".join([f"not within {DEADLINE:.0f} s: {what}. Missing: {lacking}", *self.describe()])
                 )
-            if time.monotonic() > looked + 10:  # a node may find the damage of an earlier round at any time
-                self.restart_damaged(found := {machine: machine.statuses() for machine in self.cluster.running()})
+            if time.monotonic() > looked + 10:  # a node may find the corruption of an earlier round at any time
+                self.restart_corrupt(found := {machine: machine.statuses() for machine in self.cluster.running()})
                 self.check_typed_groups(found)
                 looked = time.monotonic()
             if time.monotonic() > began + 3:

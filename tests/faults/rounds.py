@@ -125,7 +125,7 @@ def long_calls(life: Life, victims: Victims) -> Iterator[None]:
     flag.unlink()
 
 
-def damage(life: Life, victims: Victims) -> Iterator[None]:
+def corruption(life: Life, victims: Victims) -> Iterator[None]:
     """Flips bits in the store, under a running node or a killed one."""
     for machine in victims:
         choose = random.Random(life.choose.random())  # the number of draws depends on the files
@@ -296,7 +296,7 @@ FAULTS = {
     "lost_writes": lost_writes,
     "misplaced_writes": partial(lost_writes, misplaced=True),
     "old_store": partial(lost_writes, whole=True),
-    "damage": damage,
+    "corruption": corruption,
     "wrong_clock": wrong_clock,
     "full_disk": full_disk,
     **PARTITIONS,

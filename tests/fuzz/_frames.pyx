@@ -65,12 +65,12 @@ cdef void _header(Frame *frame, uint8_t type) noexcept nogil:
 
 
 cdef int _send_large(Input *i, Transfer *t) noexcept nogil:
-    """Sends a large frame. The input gives its size, the sizes of its pieces, and damage. Returns a TransferState."""
+    """Sends a large frame. The input gives its size, the sizes of its pieces, and corruption. Returns a TransferState."""
     cdef size_t total = WHOLE_FRAME_BYTES + 1 + take(i, 2)
     cdef size_t heads = sizeof(Frame) + sizeof(Piece), sent = 0, kept = t.capacity, size, at
     cdef uint32_t number = t.number + 1
     cdef int error, state = TRANSFER_MORE
-    cdef bint damaged = False
+    cdef bint corrupt = False
     cdef Frame *frame
     total += WHOLE_FRAME_BYTES * max(<int>take(i, 1) - 239, 0)  # most frames are short, because long ones take time
     _header(<Frame *>large, FRAME_PEER_MESSAGE)
@@ -85,15 +85,15 @@ cdef int _send_large(Input *i, Transfer *t) noexcept nogil:
         (<Piece *>(frame + 1))[0] = Piece(number, 0, <uint32_t>total, <uint32_t>sent)
         memcpy(<uint8_t *>frame + heads, large + sent, size)
         if at != 0:
-            damaged = True
+            corrupt = True
             take_into(i, <uint8_t *>frame + at % (heads + size - 3), 4)
         seal(frame, heads + size)
         state = transfer_take(t, frame, MAX_FRAME, &error) if frame.type == FRAME_PIECE and valid(frame) else TRANSFER_WRONG
         free(frame)
-        damaged = damaged or sent + size < sizeof(Frame)        # the first piece must hold the whole header
+        corrupt = corrupt or sent + size < sizeof(Frame)        # the first piece must hold the whole header
         sent += size
         require(t.capacity <= min(max(kept, 2 * sent, 2 * WHOLE_FRAME_BYTES), MAX_FRAME), b"only bytes that arrive take memory")
-    if not damaged and total <= MAX_FRAME:
+    if not corrupt and total <= MAX_FRAME:
         require(state == TRANSFER_WHOLE and memcmp(t.data, large, total) == 0, b"right pieces give the large frame")
     return state
 

@@ -69,7 +69,7 @@ cdef _recover(Input *i):
     for k in range(found.legible):
         found.record(k)
     require(found.outcome in ("good", "torn") or not (found.records or found.erase or found.drop),
-            b"a damaged log gives no records, and nothing in it is erased")
+            b"a corrupt log gives no records, and nothing in it is erased")
     for number, offset, length in found.erase + found.rewrite:
         require(BLOCK_BYTES <= offset < offset + length <= len(files[number]), b"a repair stays within its segment")
     for number, offset, length in found.erase:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import struct
 
-from paxos.errors import DamagedCheckpoint, StorageError
+from paxos.errors import CorruptCheckpoint, StorageError
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.native.protocol._codec import checksum
 
@@ -16,7 +16,7 @@ def manifests(data: bytes) -> None:
         data = data[:4] + struct.pack("<I", checksum(covered)) + covered
     try:
         manifest = Manifest.decode(data)
-    except (DamagedCheckpoint, StorageError):
+    except (CorruptCheckpoint, StorageError):
         return
     assert manifest.encode() == data, "a manifest is written as it was read"
     manifest.inflated()

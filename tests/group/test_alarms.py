@@ -25,7 +25,7 @@ from handles import leads, submit
 from nodes import DEADLINE, Cluster, Journal, book, cluster, flip, run, table, until
 from paxos.alarm import HELP, Alarms, Kind, kind_of
 from paxos.cli.run_process import opened
-from paxos.errors import WAS_REMOVED, DamagedCheckpoint
+from paxos.errors import WAS_REMOVED, CorruptCheckpoint
 from paxos.group.checkpoints.scrub import Scrub
 from paxos.group.checks.divergence import MARK_AGAIN_SECONDS
 from paxos.native.engine.engine_events import (
@@ -334,7 +334,7 @@ def test_a_diverged_group_raises_an_alarm(quiet: pytest.LogCaptureFixture) -> No
 
 
 class Unhealed(Recycled):
-    """A damaged segment that stays, because no checkpoint can be made."""
+    """A corrupt segment that stays, because no checkpoint can be made."""
 
     stopped = False
 
@@ -342,7 +342,7 @@ class Unhealed(Recycled):
         done(None, paxos.StorageError("no room"))
 
 
-def test_a_damaged_segment_that_cannot_be_deleted_raises_one_alarm(quiet: pytest.LogCaptureFixture) -> None:
+def test_a_corrupt_segment_that_cannot_be_deleted_raises_one_alarm(quiet: pytest.LogCaptureFixture) -> None:
     heard: list[paxos.Alarm] = []
     stub: Any = Unhealed(1)
     time = VirtualTime()
@@ -352,8 +352,8 @@ def test_a_damaged_segment_that_cannot_be_deleted_raises_one_alarm(quiet: pytest
     clock.return_value = 7
     time.advance(10)
     assert alarms.raised[0].at == 7, "the alarm stays active while the segment is there"
-    assert [alarm.cause for alarm in heard] == ["log-damaged", "heal-failed"]
-    assert heard[1].text == "the damaged segment 1 cannot be deleted yet: no room"
+    assert [alarm.cause for alarm in heard] == ["log-corrupt", "heal-failed"]
+    assert heard[1].text == "the corrupt segment 1 cannot be deleted yet: no room"
     assert lines(quiet) == [alarm.text for alarm in heard]
 
 
@@ -390,12 +390,12 @@ def test_a_full_disk_raises_an_alarm(simulated: SimulatedNodes, quiet: pytest.Lo
     assert full.runtime.status(full.group).alarms["disk-full"] == 2, "free room raises no alarm"
 
 
-def test_damage_in_the_log_raises_an_alarm(simulated: SimulatedNodes, quiet: pytest.LogCaptureFixture) -> None:
+def test_corruption_in_the_log_raises_an_alarm(simulated: SimulatedNodes, quiet: pytest.LogCaptureFixture) -> None:
     hurt = next(each for each in simulated.replicas if each is not leader_of(simulated))
     heard: list[paxos.Alarm] = simulated.heard  # type: ignore[attr-defined]
     assert simulated.world.flip(hurt.index) is not None
     assert simulated.run_until(lambda: bool(heard), 10)
-    assert [(alarm.cause, alarm.node_id) for alarm in heard] == [("log-damaged", hurt.id)]
+    assert [(alarm.cause, alarm.node_id) for alarm in heard] == [("log-corrupt", hurt.id)]
     assert "0000000000000001.seg, offset" in heard[0].text
     assert lines(quiet) == [heard[0].text]
 
@@ -426,7 +426,7 @@ def test_alarms_during_open_are_raised_before_it_returns(
                 raise ValueError("not today")
 
         await c.start(hurt, on_alarm=on_alarm)
-        assert [alarm.cause for alarm, _ in heard[:2]] == ["log-set-aside", "checkpoint-damaged"]
+        assert [alarm.cause for alarm, _ in heard[:2]] == ["log-set-aside", "checkpoint-corrupt"]
         first, second = (alarm for alarm, _ in heard[:2])
         assert first.path == str(directory / "quarantine" / "001")
         assert first.path in first.text
@@ -438,7 +438,7 @@ def test_alarms_during_open_are_raised_before_it_returns(
         assert {alarm.node_id for alarm, _ in heard} == {hurt}
         assert lines(quiet) == [alarm.text for alarm, _ in heard]
         counts = causes(c.nodes[hurt])
-        assert counts["log-set-aside"] == counts["checkpoint-damaged"] == 1
+        assert counts["log-set-aside"] == counts["checkpoint-corrupt"] == 1
         assert sum(counts.values()) == len(heard)
         assert sum("not today" in str(r.exc_info) for r in quiet.records) == (len(heard) if raises else 0)
         assert all(node.status().result().alarms == {} for id_, node in c.nodes.items() if id_ != hurt)
@@ -447,7 +447,7 @@ def test_alarms_during_open_are_raised_before_it_returns(
 
 
 def test_a_failed_open_still_raises_its_alarms(tmp_path: Path, quiet: pytest.LogCaptureFixture) -> None:
-    """All checkpoints of a single node are damaged, and its log does not reach back to the first instance."""
+    """All checkpoints of a single node are corrupt, and its log does not reach back to the first instance."""
 
     async def main() -> None:
         heard: list[str] = []
@@ -457,12 +457,12 @@ def test_a_failed_open_still_raises_its_alarms(tmp_path: Path, quiet: pytest.Log
             await c.deleted()
         for data in (tmp_path / "1" / "checkpoints").glob("*.data"):
             flip(data, data.stat().st_size // 2)
-        with pytest.raises(DamagedCheckpoint):
+        with pytest.raises(CorruptCheckpoint):
             await paxos.Node.open(
                 tmp_path / "1", node_id=1, cluster=addresses, state_machine=c.machine, **c.options,
                 on_alarm=lambda alarm: heard.append(alarm.cause),
             )  # fmt: skip
-        assert set(heard) == {"checkpoint-damaged"}
+        assert set(heard) == {"checkpoint-corrupt"}
 
     asyncio.run(main())
 

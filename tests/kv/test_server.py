@@ -351,7 +351,7 @@ async def test_redis_py_works_as_a_client(node: FakeNode, kv: KvServer, protocol
         kept = ("paxos_checkpoint", "paxos_first_instance", "paxos_log_segments", "paxos_votes")
         assert [only[name] for name in kept] == [50, 40, 3, 1]
         assert (only["paxos_reads"], only["paxos_read_rounds"]) == (60, 6)
-        assert only["paxos_alarms"] == {"disk-full": 2, "data-damaged": 1}
+        assert only["paxos_alarms"] == {"disk-full": 2, "data-corrupt": 1}
         assert "redis_mode" not in only
         assert (only["paxos_node_id"], only["paxos_leader_id"], only["paxos_checksum"]) == (1, 1, 12345)
         for name in ("chosen", "applied", "commits", "log_writes", "log_bytes"):

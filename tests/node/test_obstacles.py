@@ -295,16 +295,16 @@ def test_an_expired_certificate_is_called_so_on_both_sides(site: Site, caplog: p
 
 
 @pytest.mark.long
-def test_two_damaged_logs_need_a_recovery(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+def test_two_corrupt_logs_need_a_recovery(site: Site, caplog: pytest.LogCaptureFixture) -> None:
     site.cluster = book(3)
     site.heals(1, 2, 3)
-    for value in (b"damage this", b"two", b"three"):
+    for value in (b"corrupt this", b"two", b"three"):
         for node in site.nodes.values():
             node.execute(value, timeout=DEADLINE)
     site.stop(1, 2, 3)
     for id_ in (1, 2):
         segment = min(Path(f"{id_}/log").glob("*.seg"))
-        flip(segment, segment.read_bytes().index(b"damage this"))
+        flip(segment, segment.read_bytes().index(b"corrupt this"))
     site.start(1, 2)
 
     async def run() -> None:
@@ -315,7 +315,7 @@ def test_two_damaged_logs_need_a_recovery(site: Site, caplog: pytest.LogCaptureF
             await asyncio.to_thread(site.says, 1, "no majority can vote", "`paxos recover`")
 
     asyncio.run(run())
-    alarm = next(each for each in site.look(1).alarms if each.kind == "data-damaged")
+    alarm = next(each for each in site.look(1).alarms if each.kind == "data-corrupt")
     assert "`paxos recover`" in alarm.text
     assert "repairs itself" not in alarm.advice
     site.stop(1, 2)

@@ -169,7 +169,7 @@ def test_the_store_pins_its_snapshot_and_deletes_old_marks(example: Any, tmp_pat
 
 def test_the_store_reports_faults(example: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "data.mdb").write_bytes(b"x" * 16384)
-    with pytest.raises(paxos.DamagedState):
+    with pytest.raises(paxos.CorruptState):
         (store := example.Store()).open_files(tmp_path)
     store.close_files()
     full = f"Errno {errno.ENOSPC}"

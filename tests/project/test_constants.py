@@ -56,7 +56,7 @@ WITHOUT_UNIT = {
     "offline/recovery/new_cluster.py": "BOOTSTRAP|BOOTSTRAPPED|PROMISE|LEARN|WATERMARK|BASE|DROPPED",
     "remote/client/link.py": "KEEPALIVE",
     "sql/_sqlite.pxd": r"\w+",  # the names are SQLite's
-    "sql/_tree.pxd": "DAMAGED|FAILED",
+    "sql/_tree.pxd": "STORE_CORRUPT|FAILED",
     "sql/_tree.pyx": "INVALID",
     "sql/page_store.py": "EMPTY",
 }

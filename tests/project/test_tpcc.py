@@ -45,14 +45,14 @@ def test_a_wrong_result_is_found(alone: Any) -> None:
 
 
 def test_each_condition_can_fail_in_sql(alone: Any) -> None:
-    for damage, message in {
+    for change, message in {
         "update warehouses set ytd = ytd + 1 where w = 2": r"\[1\]",
         "update districts set next_order = 8 where d = 10": r"\[2\]",
         "delete from new_orders where o = 6": r"\[2\]",
         "insert into new_orders values (2, 10, 1)": r"\[3\]",
         "delete from lines where d = 10 and o = 1 and n = 1": r"\[4\]",
     }.items():
-        alone.sqlite.do(damage)
+        alone.sqlite.do(change)
         with pytest.raises(BenchFailed, match=f"sqlite3 breaks .*{message}"):
             alone.check()
         alone.sqlite.db.rollback()

@@ -20,7 +20,7 @@ from paxos.sql import MayBeCommitted, NotCommitted, Unavailable, file
 from paxos.sql.protocol import ZEROS, WriteOutcome
 from paxos.sql.session import SqlSession
 from sql_site import in_child
-from stored_pages import damage_page
+from stored_pages import corrupt_page
 
 INSERT = "insert into t values (1)"
 
@@ -261,13 +261,13 @@ def test_only_the_cluster_can_tell_a_reader_of_another_epoch(stage: Stage, reads
     assert stage.sent() == sent
 
 
-def test_after_a_damaged_page_a_stale_reader_asks_its_node(stage: Stage, caplog: pytest.LogCaptureFixture) -> None:
+def test_after_a_corrupt_page_a_stale_reader_asks_its_node(stage: Stage, caplog: pytest.LogCaptureFixture) -> None:
     table(stage)
     db = stage.connect(reads="stale")
-    damage_page(stage.bare.path, 1)
+    corrupt_page(stage.bare.path, 1)
     for _ in range(2):
         stage.faults["stale verify"] = [paxos.NotAvailable("it repairs itself")]
-        with pytest.raises(Unavailable, match=r"page 1 .* is damaged"):
+        with pytest.raises(Unavailable, match=r"page 1 .* is corrupt"):
             count(db)
         assert stage.sent() == "stale locate, stale verify"
     assert "has checked page 1: it repairs itself" in caplog.text

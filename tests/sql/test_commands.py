@@ -186,7 +186,7 @@ def test_a_bad_file_is_not_imported(site: Site, sql: Sql, tmp_path: Path) -> Non
         (b"some text" * 100, "not a database"),
         (b"", "no tables"),
         (good[:-8192], "malformed"),
-        (good.replace(value, value[:-1] + bytes([value[-1] ^ 1]), 1), "damaged"),
+        (good.replace(value, value[:-1] + bytes([value[-1] ^ 1]), 1), "corrupt"),
     ]:
         file.write_bytes(data)
         status, _, err = sql("import", "shop", file, "--replace")

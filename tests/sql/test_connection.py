@@ -1,4 +1,4 @@
-"""Connections to a replicated database: errors, stale reads, damage, restores, waits, forks and ``run``."""
+"""Connections to a replicated database: errors, stale reads, corruption, restores, waits, forks and ``run``."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from paxos.sql.protocol import Take
 from paxos.sql.session import SqlSession
 from process_cluster import wait_until
 from sql_site import LONG_TURN_SECONDS, Site, in_child
-from stored_pages import damage_page, read_slot, slots_of, write_slot
+from stored_pages import corrupt_page, read_slot, slots_of, write_slot
 
 
 def table(site: Site, *values: object, **options: Any) -> paxos.sql.Connection:
@@ -393,13 +393,13 @@ def test_a_connection_does_not_follow_a_restore(site: Site, tmp_path: Path) -> N
     assert values(other) == ["kept"]
 
 
-def test_a_damaged_page_is_an_error_until_it_is_repaired(site: Site) -> None:
+def test_a_corrupt_page_is_an_error_until_it_is_repaired(site: Site) -> None:
     db, path = table(site, "old"), store(site)
     old = read_slot(path, slots_of(path, 1)[-1])
     db.execute("update t set v = 'a'")
     reader = site.connect(reads="stale")
     write_slot(path, slots_of(path, 1)[-1], old)
-    with pytest.raises(Unavailable, match=r"page 1 .* is damaged"):
+    with pytest.raises(Unavailable, match=r"page 1 .* is corrupt"):
         reader.serialize()  # SQLite itself would give zeros
 
     def repaired() -> bool:
@@ -413,20 +413,20 @@ def test_a_damaged_page_is_an_error_until_it_is_repaired(site: Site) -> None:
     assert values(reader) == ["a", 2]
 
 
-def test_a_damaged_page_does_not_reach_the_log(site: Site) -> None:
+def test_a_corrupt_page_does_not_reach_the_log(site: Site) -> None:
     db = table(site, "a")
-    site.patch.setattr(SqlSession, "report_damage", lambda _, number: reported.append(number))
+    site.patch.setattr(SqlSession, "report_corruption", lambda _, number: reported.append(number))
     reported: list[int] = []
-    damage_page(store(site), 1)
-    with pytest.raises(NotCommitted, match=r"page 1 .* is damaged"):
+    corrupt_page(store(site), 1)
+    with pytest.raises(NotCommitted, match=r"page 1 .* is corrupt"):
         db.executescript(INSERT)  # the page comes from the cache of SQLite; `execute` would run it again
     assert (reported, site.position()) == ([1], 1)
 
 
-def test_a_damaged_head_is_reported(site: Site) -> None:
+def test_a_corrupt_head_is_reported(site: Site) -> None:
     db = table(site, "a")
     site.patch.setattr(SqlSession, "pause", lambda *_: False)
-    site.patch.setattr(SqlSession, "report_damage", lambda _, number: reported.append(number))
+    site.patch.setattr(SqlSession, "report_corruption", lambda _, number: reported.append(number))
     reported: list[int] = []
     write_slot(store(site), 0)
     with pytest.raises(Unavailable, match="malformed"):

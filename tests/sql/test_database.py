@@ -1,4 +1,4 @@
-"""The state machine of a database, without a node: against a model, with hostile writers, and with a damaged store."""
+"""The state machine of a database, without a node: against a model, with hostile writers, and with a corrupt store."""
 
 from __future__ import annotations
 
@@ -392,36 +392,36 @@ def test_the_parts_of_a_dead_writer_go_away(bare: Bare, alone: bool) -> None:
 # -- the store
 
 
-@pytest.mark.parametrize("damage", ["stale", "misplaced", "torn", "cut off"])
-def test_a_damaged_page_never_becomes_a_result_or_a_checkpoint(bare: Bare, damage: str) -> None:
+@pytest.mark.parametrize("corruption", ["stale", "misplaced", "torn", "cut off"])
+def test_a_corrupt_page_never_becomes_a_result_or_a_checkpoint(bare: Bare, corruption: str) -> None:
     for seed in (7, 1):
         bare.write({1: page(seed)}, 2)
     slot = slots_of(bare.path, 1)[-1]
-    if damage == "cut off":
+    if corruption == "cut off":
         os.truncate(bare.path, slot * PAGE_BYTES + 512)
     else:
-        write_slot(bare.path, slot, {"stale": page(7), "misplaced": page(0), "torn": bytes(512)}[damage])
+        write_slot(bare.path, slot, {"stale": page(7), "misplaced": page(0), "torn": bytes(512)}[corruption])
     uses: list[Callable[[], object]] = [
         lambda: bare.machine.write(1, bare.write_lock.base, pack([(1, page(1), page(2))]), 2, False),
         lambda: bare.machine.verify(1),
         bare.snapshot,
     ]
     for use in uses:
-        with pytest.raises(paxos.DamagedState, match=str(bare.folder)):
+        with pytest.raises(paxos.CorruptState, match=str(bare.folder)):
             use()
 
 
-@pytest.mark.parametrize("damage", ["tree", "marks", "file", "name", "gone"])
-def test_a_damaged_store_is_found_at_the_start(bare: Bare, damage: str) -> None:
+@pytest.mark.parametrize("corruption", ["tree", "marks", "file", "name", "gone"])
+def test_a_corrupt_store_is_found_at_the_start(bare: Bare, corruption: str) -> None:
     store, path = bare.machine._store, bare.path
     bare.machine.close_files()
-    if damage == "file":
+    if corruption == "file":
         path.write_bytes(b"no database" * 1000)
-    elif damage in ("name", "gone"):
-        path.rename(path.with_name("other.db" if damage == "name" else "other"))
+    elif corruption in ("name", "gone"):
+        path.rename(path.with_name("other.db" if corruption == "name" else "other"))
     else:
-        write_slot(path, (store.pages if damage == "tree" else store._notes)[1] % 2**32)
-    with pytest.raises(paxos.DamagedState):
+        write_slot(path, (store.pages if corruption == "tree" else store._notes)[1] % 2**32)
+    with pytest.raises(paxos.CorruptState):
         bare.machine.open_files(bare.folder)
 
 

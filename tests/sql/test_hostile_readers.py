@@ -55,7 +55,7 @@ def test_pins_hold_a_bounded_room_and_the_oldest_lose_it(bare: Bare) -> None:
             pin_newest(hostile)
         assert bare.path.stat().st_size < (RESERVE + 10 * SIZE) * PAGE_BYTES
         assert all(reader.read(root, 0, SIZE) == pages for reader, root, pages in readers[-36:])
-        with pytest.raises(paxos.DamagedState):
+        with pytest.raises(paxos.CorruptState):
             readers[1][0].read(readers[1][1], 0, SIZE)
 
 

@@ -13,7 +13,7 @@ from paxos.sql.protocol import PAGE_BYTES, ZEROS, Locate, Write, WriteLock, pack
 from paxos.testing import SimCluster
 
 
-def test_the_scrub_finds_damage_and_repairs_keep_one_old_store() -> None:
+def test_the_scrub_finds_corruption_and_repairs_keep_one_old_store() -> None:
     async def locate() -> tuple[Path, WriteLock]:
         path, lock, _ = read_located(await sim.node(1).read(Locate().encode()))
         return Path(path.decode()), lock
@@ -33,7 +33,7 @@ def test_the_scrub_finds_damage_and_repairs_keep_one_old_store() -> None:
                 file.seek(slots[repairs - 1] * PAGE_BYTES)
                 file.write(ZEROS)
             await asyncio.sleep(5)
-            assert (await sim.node(1).status()).scrub_damage == repairs
+            assert (await sim.node(1).status()).scrub_corruptions == repairs
             old = sim.cluster.replicas[0].folder.path.glob("set-aside/*/state/*.db")
             assert sorted(int(each.parents[1].name) for each in old) == [1, 1 + repairs]
         with closing(PageReader((await locate())[0])) as reader:

@@ -64,13 +64,13 @@ def test_a_store_in_use_stays_open_and_none_is_refused(three: list[Bare]) -> Non
     assert writing.pages() == [page(7)]
 
 
-def test_a_store_that_loses_commits_during_its_rest_is_damaged(bare: Bare) -> None:
+def test_a_store_that_loses_commits_during_its_rest_is_corrupt(bare: Bare) -> None:
     idle(bare)
     old = bare.machine._store.path.read_bytes()
     bare.write({0: page(5)}, 2)
     idle(bare)
     bare.machine._store.path.write_bytes(old)
-    with pytest.raises(paxos.DamagedState, match="lost commits"):
+    with pytest.raises(paxos.CorruptState, match="lost commits"):
         bare.commit()
 
 

@@ -25,7 +25,7 @@ from paxos.sql._tree import hash64
 from paxos.sql.page_store import PageReader, PageStore
 from paxos.sql.protocol import PAGE_BYTES, ZEROS, WriteOutcome, following, pack, read_located, unpack
 from paxos.sql.store_file import StoreFile
-from stored_pages import damage_page, read_slot, seen_in, slots_of, write_slot
+from stored_pages import corrupt_page, read_slot, seen_in, slots_of, write_slot
 
 
 def upload(bare: Bare, numbers: range, size: int | None = None) -> None:
@@ -121,7 +121,7 @@ def test_the_hash_of_a_tree_depends_only_on_its_pages(bare: Bare, full: int) -> 
         assert not size or slots.read(root, size - 1, 9) == (size - 1).to_bytes(4) * 1024
 
 
-# -- damage and durability
+# -- corruption and durability
 
 
 class Watched(StoreFile):
@@ -187,36 +187,36 @@ def test_marks_of_any_size_outlast_syncs_and_restarts(bare: Bare) -> None:
         assert bare.machine.marks() == marks[oldest - 2 : instance - 1]
 
 
-def test_a_damaged_part_does_not_reach_a_checkpoint(bare: Bare, store: PageStore) -> None:
+def test_a_corrupt_part_does_not_reach_a_checkpoint(bare: Bare, store: PageStore) -> None:
     upload(bare, range(2))
     write_slot(bare.path, store._slots.path(store.upload, 1)[-1])
-    with pytest.raises(paxos.DamagedState):
+    with pytest.raises(paxos.CorruptState):
         bare.snapshot()
 
 
 def test_verify_looks_at_the_head_and_at_one_page_that_exists(bare: Bare) -> None:
-    damage_page(bare.path, 0)
+    corrupt_page(bare.path, 0)
     for number in (-1, 1, 2):
         bare.machine.verify(number)
-    with pytest.raises(paxos.DamagedState, match="page 0"):
+    with pytest.raises(paxos.CorruptState, match="page 0"):
         bare.machine.verify(0)
     inner = slots_of(bare.path, 1)[0]
     write_slot(bare.path, inner, read_slot(bare.path, inner)[:-1] + b"?")  # a place, which the hash does not cover
-    with pytest.raises(paxos.DamagedState, match="its hash"):
+    with pytest.raises(paxos.CorruptState, match="its hash"):
         bare.machine.verify(1)
     write_slot(bare.path, 0)
-    with pytest.raises(paxos.DamagedState, match="its head"):
+    with pytest.raises(paxos.CorruptState, match="its head"):
         bare.machine.verify(-1)
 
 
 def test_a_restore_whose_head_is_lost_is_no_empty_database(bare: Bare) -> None:
     bare.restore(bare.snapshot())
     write_slot(bare.path, 1, read_slot(bare.path, 2))
-    with pytest.raises(paxos.DamagedState, match="lost commits"):
+    with pytest.raises(paxos.CorruptState, match="lost commits"):
         bare.reopen()
 
 
-def test_a_full_disk_is_neither_a_result_nor_damage(
+def test_a_full_disk_is_neither_a_result_nor_corruption(
     bare: Bare, store: PageStore, caplog: pytest.LogCaptureFixture
 ) -> None:
     store._file.write = Mock(side_effect=OSError(errno.ENOSPC, "full"))

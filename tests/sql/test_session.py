@@ -24,7 +24,7 @@ from paxos.sql.session import SqlSession
 from process_cluster import wait_until
 from scraping import figure
 from sql_site import LONG_TURN_SECONDS, Site, in_child
-from stored_pages import damage_page, seen_in
+from stored_pages import corrupt_page, seen_in
 
 
 @pytest.fixture(autouse=True)
@@ -363,14 +363,14 @@ def test_only_new_sessions_reach_a_new_group_with_the_same_name(site: Site) -> N
 
 
 @pytest.mark.long
-def test_a_node_repairs_the_damage_that_a_reader_reports(site: Site) -> None:
+def test_a_node_repairs_the_corruption_that_a_reader_reports(site: Site) -> None:
     each = site.session()
     increase(each)
     path = each.locate(False).path
-    each.report_damage(0)
+    each.report_corruption(0)
     assert not site.alarms
-    damage_page(path, 0)
-    each.report_damage(0)
+    corrupt_page(path, 0)
+    each.report_corruption(0)
 
     def repaired() -> bool:
         with contextlib.suppress(paxos.NotAvailable):

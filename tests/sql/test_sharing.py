@@ -35,7 +35,7 @@ from paxos.sql.session import SqlSession
 from process_cluster import wait_until
 from sql_nodes import SqlNodes
 from sql_site import Site, in_child
-from stored_pages import damage_page
+from stored_pages import corrupt_page
 
 USER, GROUP = 61001, 61002
 #: Only root can give files to any group.
@@ -112,8 +112,8 @@ def test_the_links_follow_a_repair_a_drop_and_a_new_database(site: Site) -> None
     site.node.group("shop").admin.checkpoint()  # a restore replaces the store once more
     folder, old = folder_of(site), store_of(site)
     with connect(folder) as db:
-        damage_page(old, 1)
-        with pytest.raises(Unavailable, match="is damaged"):
+        corrupt_page(old, 1)
+        with pytest.raises(Unavailable, match="is corrupt"):
             db.execute("select n from t")
         assert db.execute("select n from t").fetchall() == [(0,)]
     assert links(site) == [folder / "0" / store_of(site).name, folder / "0.lease"]

@@ -69,7 +69,7 @@ class Archiving(SimCluster):
         for node, store in self.stores.items():
             store.fails = lambda method, node=node: node in nodes
 
-    def damage(self, name: str, at: int = -1) -> None:
+    def corrupt(self, name: str, at: int = -1) -> None:
         data = bytearray(self.objects[name])
         data[at] ^= 1
         self.objects[name] = bytes(data)

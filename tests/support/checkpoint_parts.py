@@ -53,7 +53,7 @@ def read(store: CheckpointStore, manifest: Manifest) -> Content:
 
 
 def check(store: CheckpointStore, manifest: Manifest, content: Content) -> None:
-    """Checks that the checkpoint is undamaged and holds these contents."""
+    """Checks that the checkpoint is intact and holds these contents."""
     store.verify(manifest)
     assert (manifest.chain, manifest.cluster_token, manifest.membership) == (77, CLUSTER_TOKEN, MEMBERSHIP)
     assert read(store, manifest) == content

@@ -18,27 +18,27 @@ TABLES = """
 
 
 class OnDisk(paxos.StateMachine):
-    """Has a table of rows. ``damage`` names the method that finds the state damaged, until the folder is replaced."""
+    """Has a table of rows. ``corruption`` names the method that finds the state corrupt, until the folder is replaced."""
 
     def __init__(self) -> None:
-        self.damage = ""
+        self.corruption = ""
         self.calls: list[str] = []
 
     def called(self, method: str) -> None:
         self.calls.append(method)
-        if self.damage == method:
-            raise paxos.DamagedState(f"{method} has found a bad page")
+        if self.corruption == method:
+            raise paxos.CorruptState(f"{method} has found a bad page")
 
     @override
     def open_files(self, directory: Path) -> None:
         self.directory = directory
-        self.damage = self.damage if any(directory.iterdir()) else ""
+        self.corruption = self.corruption if any(directory.iterdir()) else ""
         self.db = sqlite3.connect(directory / "db", check_same_thread=False)
         self.called("open_files")
         try:
             self.db.executescript(TABLES)
         except sqlite3.DatabaseError as error:
-            raise paxos.DamagedState(str(error)) from error
+            raise paxos.CorruptState(str(error)) from error
 
     @override
     def close_files(self) -> None:

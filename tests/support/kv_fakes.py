@@ -46,7 +46,7 @@ class FakeStatus:
     peers: Mapping[int, bool] = field(default_factory=lambda: {2: True, 3: False})
     state_machine_error: str | None = None
     checkpoint_error: str | None = None
-    alarms: Mapping[str, int] = field(default_factory=lambda: {"data-damaged": 1, "disk-full": 2})
+    alarms: Mapping[str, int] = field(default_factory=lambda: {"data-corrupt": 1, "disk-full": 2})
 
 
 def known(fact: T) -> asyncio.Future[T]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from unittest.mock import Mock
 
-from paxos.errors import DamagedLog
+from paxos.errors import CorruptLog
 from stub_engine import StubEngine
 
 SEGMENT_BYTES = 1 << 17
@@ -27,16 +27,16 @@ class Recycled(StubEngine):
 
     def step(self, end: int, size: int) -> int:
         self.oldest, self.ended = self.after, True
-        raise DamagedLog("the segment holds other data")
+        raise CorruptLog("the segment holds other data")
 
-    def report_damaged_segment(self, segment: int) -> None:
+    def report_corrupt_segment(self, segment: int) -> None:
         self.dropped.append(segment)
 
     def close(self) -> None:
         """No file is open."""
 
     # The members of a checkpoint manager without checkpoints, whose state machine has failed.
-    store = Mock(list=list, damaged=[])
+    store = Mock(list=list, corrupt=[])
     retention = Mock(doubted=[])
 
     def stopped(self) -> bool:

@@ -36,7 +36,7 @@ class Site:
     def __init__(self, path: Path, **options: Any) -> None:
         self.path, self.address = path, f"unix:{path}/s"
         self._options = {"cluster": book(1), "kinds": {"sql": Database, "other": Other}, **options}
-        self._options.setdefault("tuning", paxos.Tuning(scrub_rate=0))  # it would find damage before the test does
+        self._options.setdefault("tuning", paxos.Tuning(scrub_rate=0))  # it would find corruption before the test does
         self.alarms: list[paxos.Alarm] = []
         self.stack = contextlib.ExitStack()
         self.patch = self.stack.enter_context(pytest.MonkeyPatch.context())

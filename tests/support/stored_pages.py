@@ -1,4 +1,4 @@
-"""Looks into the store of a database, and damages it."""
+"""Looks into the store of a database, and corrupts it."""
 
 from __future__ import annotations
 
@@ -35,12 +35,12 @@ def read_slot(path: str | Path, slot: int) -> bytes:
     return Path(path).read_bytes()[slot * PAGE_BYTES :][:PAGE_BYTES]
 
 
-def write_slot(path: str | Path, slot: int, data: bytes = b"damage") -> None:
+def write_slot(path: str | Path, slot: int, data: bytes = b"broken") -> None:
     with open(path, "r+b") as file:
         file.seek(slot * PAGE_BYTES)
         file.write(data)
 
 
-def damage_page(path: str | Path, number: int) -> None:
+def corrupt_page(path: str | Path, number: int) -> None:
     for slot in slots_of(path, number)[-1:]:
         write_slot(path, slot)

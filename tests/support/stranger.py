@@ -37,10 +37,10 @@ async def pester(port: int, source: str, context: ssl.SSLContext, hello: bytes, 
     dice = random.Random(seed)
     while True:
         frames = [answering(to=dice.randint(1, 3)), *(frame(kind, dice.randbytes(64)) for kind in range(2, 40))]
-        damaged = bytearray(hello)
-        damaged[dice.randrange(len(hello))] = dice.randrange(256)
+        corrupt = bytearray(hello)
+        corrupt[dice.randrange(len(hello))] = dice.randrange(256)
         tls, pieces = dice.choice([
-            (None, []), (None, [hello]), (None, [bytes(damaged)]), (None, [bytes([byte]) for byte in hello]),
+            (None, []), (None, [hello]), (None, [bytes(corrupt)]), (None, [bytes([byte]) for byte in hello]),
             (None, itertools.chain([hello], itertools.repeat(b"\x14\x03\x03\x00\x01\x01" * 1000))),
             (None, itertools.repeat(dice.randbytes(65536))), (None, frames), (context, itertools.cycle(frames)),
         ])  # fmt: skip

@@ -86,7 +86,7 @@ def test_a_wrong_configuration_of_some_nodes_violates_no_guarantee(kind: str) ->
 @pytest.mark.parametrize(
     ("first", "seeds"), [(0, 20 if CHECKED else 50), pytest.param(50, 550, marks=pytest.mark.long)]
 )
-def test_simulated_logs_survive_crashes_and_damage(first: int, seeds: int) -> None:
+def test_simulated_logs_survive_crashes_and_corruption(first: int, seeds: int) -> None:
     happened: Counter[str] = Counter()
     for seed in range(first, first + seeds):
         outcome = logs.run(seed)
@@ -101,7 +101,7 @@ def test_simulated_logs_survive_crashes_and_damage(first: int, seeds: int) -> No
             "ended in start",
             "recycled",
             "flipped",
-            "damage found",
+            "corruption found",
             "read back",
         )
     )
@@ -283,10 +283,10 @@ def test_a_log_opens_after_a_crash_while_its_torn_end_was_erased() -> None:
     before. Recovery returns the next segment and erases the torn write, but the power fails after only the padding is
     zeroed.
 
-    Then the write looked complete, and the segment after it was missing. That counted as damage, and the node could not
+    Then the write looked complete, and the segment after it was missing. That counted as corruption, and the node could not
     start. Simulated logs found this.
     """
-    from paxos.errors import DamagedLog, StorageError
+    from paxos.errors import CorruptLog, StorageError
     from paxos.native.log._segments import LogStore
 
     torn_twice = 0
@@ -315,7 +315,7 @@ def test_a_log_opens_after_a_crash_while_its_torn_end_was_erased() -> None:
         disk.die(6 if seed % 2 else 5)
         try:
             LogStore(disk.folder(), 1, segment_size=65536).close()
-        except DamagedLog:
+        except CorruptLog:
             raise
         except StorageError:
             torn_twice += 1
@@ -329,7 +329,7 @@ def test_a_spare_segment_whose_sync_failed_is_not_used() -> None:
     file.
 
     The next start found the file complete in the page cache, synced it without effect, and used it as a segment. After
-    a power loss the segment was too short, which counted as damage. Simulated logs found this.
+    a power loss the segment was too short, which counted as corruption. Simulated logs found this.
     """
     from paxos.errors import StorageError
     from paxos.native.log._segments import LogStore
@@ -558,7 +558,7 @@ def test_no_checkpoint_is_made_while_one_state_machine_is_ahead(request: pytest.
 
 
 def test_the_first_write_after_a_start_is_sealed(make_registers) -> None:  # type: ignore[no-untyped-def]
-    """A start writes an IDENTITY record, which may be the last write of the log. Without a seal, damage there would
+    """A start writes an IDENTITY record, which may be the last write of the log. Without a seal, corruption there would
     look like a torn write, and the restart count would be used again. Seeds 3006795, 3014379, 3015963 and 3016470 found
     this."""
     cluster = make_registers(13)

@@ -9,7 +9,7 @@ from campaign.sql_writers import History, State
 from paxos.sql.protocol import WriteLock
 from paxos.testing.cluster import Violation
 
-OF_STATES = "states set back", "states damaged", "states of the same group put in", "states of another group put in"
+OF_STATES = "states set back", "states corrupted", "states of the same group put in", "states of another group put in"
 #: A campaign in which one of these never happens has not tested it.
 FEATURES = {
     "files": (

@@ -42,7 +42,7 @@ EFFECTS = {
     "disk-full 4": "disk(1, full=True, room=0) | disk(1, full=False)",
     "sync-fails 3": "disk(1, fails=False, directory_fails=True) |",
     "sync-fails 4": "disk(1, fails=True, directory_fails=False) |",
-    "read-fails 0": "disk(1, read_fails=True) tolerate(*DamagedCheckpoint*) |",
+    "read-fails 0": "disk(1, read_fails=True) tolerate(*CorruptCheckpoint*) |",
     "spare 0": "spare(1) |",
     "drift 411": "clock(1, ppm=-190) |",
     "jump 23": "clock(1, jump=1000000000) |",

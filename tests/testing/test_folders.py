@@ -203,7 +203,7 @@ def test_a_replay_has_the_events_of_its_last_instance_before_it_compares_its_res
         cluster.run(story())
 
 
-def test_damage_that_a_read_and_a_snapshot_find_is_repaired_once() -> None:
+def test_corruption_that_a_read_and_a_snapshot_find_is_repaired_once() -> None:
     class Rotten(Streamed):
         def open_files(self, directory: Path) -> None:
             super().open_files(directory)
@@ -211,7 +211,7 @@ def test_damage_that_a_read_and_a_snapshot_find_is_repaired_once() -> None:
 
         def read(self, query: object) -> object:
             if self.rotten:
-                raise paxos.DamagedState("a bad page")
+                raise paxos.CorruptState("a bad page")
             return self.total
 
         def snapshot(self, writer: paxos.SnapshotWriter) -> Callable[[], object]:

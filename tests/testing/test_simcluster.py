@@ -14,7 +14,7 @@ import pytest
 import paxos
 from handles import leads
 from paxos.config import Options
-from paxos.errors import ConfigError, DamagedLog, NodeClosed, NotAvailable, OutcomeUnknown, ValueTooLarge
+from paxos.errors import ConfigError, CorruptLog, NodeClosed, NotAvailable, OutcomeUnknown, ValueTooLarge
 from paxos.testing import NotEnded, NotSimulated, SimCluster, simcluster
 from paxos.testing.simbackground import hang_while
 from paxos.testing.simcluster import schedule_for
@@ -147,7 +147,7 @@ def test_a_simulated_group_may_have_several_state_machines(sim_cluster: MakeSimC
     cluster.run(story())
 
 
-def test_a_node_recovers_from_a_damaged_disk(sim_cluster: MakeSimCluster) -> None:
+def test_a_node_recovers_from_a_corrupt_disk(sim_cluster: MakeSimCluster) -> None:
     cluster = sim_cluster(Counter, seed=2)
 
     async def story() -> None:
@@ -156,14 +156,14 @@ def test_a_node_recovers_from_a_damaged_disk(sim_cluster: MakeSimCluster) -> Non
         assert cluster.cluster.world.flip(2) is not None
         await cluster.crash(3)
         await cluster.start(3)
-        assert cluster.cluster.replicas[2].status().damage is not None
+        assert cluster.cluster.replicas[2].status().corruption is not None
         assert await cluster.settle() == [1, 2, 3]
         assert cluster.machine(3).total == 30
 
     cluster.run(story())
 
 
-def test_a_single_node_with_a_damaged_disk_refuses_to_start(sim_cluster: MakeSimCluster) -> None:
+def test_a_single_node_with_a_corrupt_disk_refuses_to_start(sim_cluster: MakeSimCluster) -> None:
     cluster = sim_cluster(Counter, seed=2, nodes=1)
 
     async def story() -> None:
@@ -171,7 +171,7 @@ def test_a_single_node_with_a_damaged_disk_refuses_to_start(sim_cluster: MakeSim
             await cluster.propose(b"1")
         assert cluster.cluster.world.flip(0) is not None
         await cluster.crash(1)
-        with pytest.raises(DamagedLog, match="no other node has the data"):
+        with pytest.raises(CorruptLog, match="no other node has the data"):
             await cluster.start(1)
 
     cluster.run(story())
@@ -240,7 +240,7 @@ def test_tuning_changes_only_what_it_names(sim_cluster: MakeSimCluster) -> None:
     assert tuned == replace(usual, log_hold=10_000) != usual
 
 
-def test_options_for_checkpoints_and_damage_have_an_effect(sim_cluster: MakeSimCluster) -> None:
+def test_options_for_checkpoints_and_corruption_have_an_effect(sim_cluster: MakeSimCluster) -> None:
     class Saved(Counter):
         def snapshot(self, writer: paxos.SnapshotWriter) -> None:
             writer.write(b"%d" % self.total)
@@ -257,7 +257,7 @@ def test_options_for_checkpoints_and_damage_have_an_effect(sim_cluster: MakeSimC
         while world.flip(0) is None:
             await cluster.propose(b"1")
         await cluster.crash(1)
-        with pytest.raises(DamagedLog, match="with the option self_repair=True"):
+        with pytest.raises(CorruptLog, match="with the option self_repair=True"):
             await cluster.start(1)
 
     cluster.run(story())

@@ -185,7 +185,7 @@ cdef class Core:
         replica_free(self.replica)
 
     def restore(self, uint8_t type, uint64_t instance, bytes body not None):
-        """Replays a record of the log. Returns False if the log is damaged, because the record contradicts earlier
+        """Replays a record of the log. Returns False if the log is corrupt, because the record contradicts earlier
         records."""
         cdef int result = replica_restore(self.replica, type, instance, <const uint8_t *><const char *>body,
                                           <uint32_t>len(body))

@@ -1,11 +1,11 @@
-"""Corruption rounds: damage the data directory of a node in many different ways, and start the node.
+"""Corruption rounds: corrupt the data directory of a node in many different ways, and start the node.
 
 A small cluster runs until one node has log records of every type, two checkpoints and a spare segment. Then this node
-ends. For each damage, a forked process starts the node again and lets the cluster continue, with all checks of the
+ends. For each corruption, a forked process starts the node again and lets the cluster continue, with all checks of the
 simulation. The node must recover, or refuse to start with a message. It must never apply a wrong value.
 
 A second test is faster, because it runs only the recovery of the log. It flips one bit at a time, in every byte of the
-segments. Recovery must either return the written records or report the log as damaged. It may leave out the records of
+segments. Recovery must either return the written records or report the log as corrupt. It may leave out the records of
 the last write, because nothing proves that this write is durable.
 
 ``python -m verification.corruption --help`` lists the options.
@@ -30,7 +30,7 @@ from pathlib import Path
 from typing import Final
 
 from campaign.workload import Registers
-from paxos.errors import DamagedLog, StorageError
+from paxos.errors import CorruptLog, StorageError
 from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.native.engine.known_members import COPY
 from paxos.native.log._recovery import recover
@@ -40,7 +40,7 @@ from paxos.testing._simdisk import SimDataDir
 from paxos.testing.cluster import SECOND, Cluster, SimReplica
 from verification._sim_access import is_sealed
 
-__all__ = ["ALONE", "TOGETHER", "Damage", "Outcome", "Scene", "campaign", "scan"]
+__all__ = ["ALONE", "TOGETHER", "Corruption", "Outcome", "Scene", "campaign", "scan"]
 
 #: The verdicts. TOGETHER has the verdicts that are allowed for a node in a cluster with others, and ALONE those for a
 #: single node.
@@ -64,8 +64,8 @@ QUIET: Final = ("zeros of a header", "zeros of a write", "after the end", "spare
 
 
 @dataclass(frozen=True, slots=True)
-class Damage:
-    """A damage to a file. For a flipped bit, ``at`` is the offset of its byte."""
+class Corruption:
+    """One corruption of a file. For a flipped bit, ``at`` is the offset of its byte."""
 
     file: str
     how: str
@@ -81,21 +81,21 @@ class Outcome:
     """The number of each verdict for each kind of file and region, and the verdicts that are not allowed."""
 
     counts: dict[tuple[str, str], Counter[str]] = field(default_factory=dict)
-    wrong: list[tuple[Damage, str]] = field(default_factory=list)
+    wrong: list[tuple[Corruption, str]] = field(default_factory=list)
     messages: dict[str, str] = field(default_factory=dict)
     """For each verdict with a message, one example of the message."""
 
-    def add(self, damage: Damage, verdict: str, message: str, allowed: tuple[str, ...]) -> None:
-        kind = (kind_of(damage.file), damage.region)
+    def add(self, corruption: Corruption, verdict: str, message: str, allowed: tuple[str, ...]) -> None:
+        kind = (kind_of(corruption.file), corruption.region)
         self.counts.setdefault(kind, Counter())[verdict] += 1
         if message:
             self.messages.setdefault(verdict, message)
         if verdict not in allowed:
-            self.wrong.append((damage, f"{verdict}: {message}"))
+            self.wrong.append((corruption, f"{verdict}: {message}"))
 
     @property
     def total(self) -> int:
-        """The number of damages."""
+        """The number of corruptions."""
         return sum(counter.total() for counter in self.counts.values())
 
 
@@ -135,7 +135,7 @@ class Scene:
             self.last_write = _last_write(node)
             self.pristine = {name: bytes(self.folder.view(name)) for name in self.folder.names()}
 
-    # -- before the damage
+    # -- before the corruption
 
     @property
     def folder(self) -> SimDataDir:
@@ -211,22 +211,22 @@ class Scene:
         cluster.world.spare(victim.index)  # no write is under way now
         cluster.crash(victim)
 
-    # -- after the damage
+    # -- after the corruption
 
-    def damage(self, damage: Damage) -> None:
-        """Applies the damage."""
+    def corrupt(self, corruption: Corruption) -> None:
+        """Applies the corruption."""
         folder = self.folder
-        if damage.how == "all segments missing":
+        if corruption.how == "all segments missing":
             for name in [name for name in folder.names() if name.endswith(".seg")]:
-                folder.replace(name, None, damaged=True)
+                folder.replace(name, None, corrupt=True)
             return
-        data = self.pristine[damage.file]
-        folder.replace(damage.file, _changed(data, damage, self.pristine), damaged=True)
+        data = self.pristine[corruption.file]
+        folder.replace(corruption.file, _changed(data, corruption, self.pristine), corrupt=True)
 
-    def play(self, damage: Damage) -> tuple[str, str]:
-        """Starts the damaged node and lets the cluster continue. Returns (verdict, message)."""
+    def play(self, corruption: Corruption) -> tuple[str, str]:
+        """Starts the corrupt node and lets the cluster continue. Returns (verdict, message)."""
         heard = _Heard()
-        self.damage(damage)
+        self.corrupt(corruption)
         report = verify(self.folder)
         incarnation = self.cluster.world.incarnation(self.victim.index)
         before = self._digest()
@@ -247,7 +247,7 @@ class Scene:
         anew = self.cluster.world.incarnation(self.victim.index) != incarnation
         passed = [message for message in heard.messages if "does not verify" in message]
         noticed = aside or anew or bool(passed) or bool(installed)
-        # A damaged last write looks like one that was under way. Only the other nodes know better (rule 31).
+        # A corrupt last write looks like one that was under way. Only the other nodes know better (rule 31).
         if noticed == report.good and not (torn and not self.alone):
             return "verify disagrees", "; ".join(f"{f.path}: {f.what}" for f in report.findings)
         if aside:
@@ -264,8 +264,8 @@ class Scene:
         error = self.victim.error
         if not isinstance(error, StorageError) or len(str(error)) < 40:
             return "ended in an error of another kind", repr(error)
-        # A node with a good log and a damaged checkpoint may change the disk, because it adds a record about its start.
-        if isinstance(error, DamagedLog) and self._digest() != before:
+        # A node with a good log and a corrupt checkpoint may change the disk, because it adds a record about its start.
+        if isinstance(error, CorruptLog) and self._digest() != before:
             return "refused, but changed the disk", str(error)
         return REFUSED, str(error)
 
@@ -350,36 +350,36 @@ def _last_write(node: StoppedNode) -> int:
     return number * node.read().segment_size + [write.offset for write in node.writes(number)][-1]
 
 
-def _changed(data: bytes, damage: Damage, files: dict[str, bytes]) -> bytes | None:
-    if damage.how == "flip":
+def _changed(data: bytes, corruption: Corruption, files: dict[str, bytes]) -> bytes | None:
+    if corruption.how == "flip":
         flipped = bytearray(data)
-        flipped[damage.at] ^= 1 << damage.at % 8
+        flipped[corruption.at] ^= 1 << corruption.at % 8
         return bytes(flipped)
-    if damage.how == "missing":
+    if corruption.how == "missing":
         return None
-    if damage.how == "empty":
+    if corruption.how == "empty":
         return b""
-    if damage.how == "the first block only":
+    if corruption.how == "the first block only":
         return data[:BLOCK_BYTES]
-    if damage.how == "half of it":
+    if corruption.how == "half of it":
         return data[: len(data) // 2]
-    if damage.how == "a byte too short":
+    if corruption.how == "a byte too short":
         return data[:-1]
-    if damage.how == "doubled":
+    if corruption.how == "doubled":
         return data + data
-    if damage.how == "zeros":
+    if corruption.how == "zeros":
         return bytes(len(data))
-    assert damage.how == "another file's bytes", damage.how
+    assert corruption.how == "another file's bytes", corruption.how
     return next(
-        other for name, other in sorted(files.items()) if kind_of(name) == kind_of(damage.file) and other != data
+        other for name, other in sorted(files.items()) if kind_of(name) == kind_of(corruption.file) and other != data
     )
 
 
 WHOLE: Final = ("missing", "empty", "half of it", "a byte too short", "doubled", "zeros", "another file's bytes")
 
 
-def damages(scene: Scene, every: int) -> Iterator[Damage]:
-    """Yields the damages: a flipped bit in every ``every``-th byte, and damages to whole files.
+def corruptions(scene: Scene, every: int) -> Iterator[Corruption]:
+    """Yields the corruptions: a flipped bit in every ``every``-th byte, and corruptions of whole files.
 
     Each kind of region in each file gets at least one flipped bit.
     """
@@ -394,16 +394,16 @@ def damages(scene: Scene, every: int) -> Iterator[Damage]:
                 offsets = [begin + (begin // BLOCK_BYTES * 13) % (end - begin)]
             met.update([region] if offsets else [])
             for at in offsets:
-                yield Damage(name, "flip", region, at)
+                yield Corruption(name, "flip", region, at)
         kinds = [other for other in scene.pristine if kind_of(other) == kind_of(name)]
         for how in (*WHOLE, "the first block only"):
             if how == "another file's bytes" and len({scene.pristine[other] for other in kinds}) < 2:
                 continue
             if how == "the first block only" and kind_of(name) != "segment":
                 continue
-            if _changed(scene.pristine[name], Damage(name, how, how), scene.pristine) != scene.pristine[name]:
-                yield Damage(name, how, how)
-    yield Damage(sorted(scene.regions)[0], "all segments missing", "all segments missing")
+            if _changed(scene.pristine[name], Corruption(name, how, how), scene.pristine) != scene.pristine[name]:
+                yield Corruption(name, how, how)
+    yield Corruption(sorted(scene.regions)[0], "all segments missing", "all segments missing")
 
 
 # -- recovery alone
@@ -432,7 +432,7 @@ def scan(scene: Scene, every: int) -> Counter[str]:
                 records = found.records
                 assert records in (written, proven), f"{name}, offset {at}: other records than were written"
             else:
-                assert found.outcome == "damaged", f"{name}, offset {at}: {found.outcome}"
+                assert found.outcome == "corrupt", f"{name}, offset {at}: {found.outcome}"
                 assert found.where is not None
                 assert found.why
             del found  # releases the buffers
@@ -443,20 +443,20 @@ def scan(scene: Scene, every: int) -> Counter[str]:
 # -- whole clusters, each in its own process
 
 
-def _child(scene: Scene, damage: Damage, out: int) -> None:
+def _child(scene: Scene, corruption: Corruption, out: int) -> None:
     signal.alarm(HANG_SECONDS)
     try:
         with tempfile.TemporaryDirectory(dir=scene.cluster.files.path) as folder:
             scene.victim.folder.path = Path(folder)  # a fork copies the simulated disk, but shares these real files
-            verdict, message = scene.play(damage)
+            verdict, message = scene.play(corruption)
     except BaseException as error:
         verdict, message = "wrong", "".join(traceback.format_exception(error)[-3:])
     with os.fdopen(out, "wb") as pipe:
         pipe.write(json.dumps([verdict, " ".join(message.split())[:2000]]).encode())
 
 
-def _fork(scene: Scene, damage: Damage) -> tuple[int, int]:
-    """Starts a process that plays this damage. Returns (process, file descriptor)."""
+def _fork(scene: Scene, corruption: Corruption) -> tuple[int, int]:
+    """Starts a process that plays this corruption. Returns (process, file descriptor)."""
     reads, writes = os.pipe()
     sys.stdout.flush()
     process = os.fork()
@@ -464,7 +464,7 @@ def _fork(scene: Scene, damage: Damage) -> tuple[int, int]:
         status = 1
         try:
             os.close(reads)
-            _child(scene, damage, writes)
+            _child(scene, corruption, writes)
             status = 0
         finally:
             os._exit(status)
@@ -473,31 +473,34 @@ def _fork(scene: Scene, damage: Damage) -> tuple[int, int]:
 
 
 def campaign(
-    scene: Scene, chosen: Iterable[Damage], jobs: int, told: Callable[[Damage], object] = lambda damage: None
+    scene: Scene,
+    chosen: Iterable[Corruption],
+    jobs: int,
+    told: Callable[[Corruption], object] = lambda corruption: None,
 ) -> Outcome:
-    """Plays every damage, with ``jobs`` processes at once."""
+    """Plays every corruption, with ``jobs`` processes at once."""
     outcome = Outcome()
     allowed = ALONE if scene.alone else TOGETHER
-    running: dict[int, tuple[Damage, int]] = {}
+    running: dict[int, tuple[Corruption, int]] = {}
 
     def reap() -> None:
         process, status = os.wait()
-        damage, descriptor = running.pop(process)
+        corruption, descriptor = running.pop(process)
         with os.fdopen(descriptor, "rb") as pipe:
             data = pipe.read()
-        told(damage)
+        told(corruption)
         if data:
             verdict, message = json.loads(data)
         else:
             code = os.waitstatus_to_exitcode(status)
             verdict, message = ("hangs" if code == -signal.SIGALRM else "dies"), f"exit status {code}"
-        outcome.add(damage, verdict, message, allowed)
+        outcome.add(corruption, verdict, message, allowed)
 
-    for damage in chosen:
+    for corruption in chosen:
         if len(running) >= jobs:
             reap()
-        process, descriptor = _fork(scene, damage)
-        running[process] = (damage, descriptor)
+        process, descriptor = _fork(scene, corruption)
+        running[process] = (corruption, descriptor)
     while running:
         reap()
     return outcome
@@ -506,7 +509,7 @@ def campaign(
 def table(outcome: Outcome) -> Iterator[str]:
     """The counts as lines of a table."""
     verdicts = sorted({verdict for counter in outcome.counts.values() for verdict in counter})
-    yield "| file | what was damaged | " + " | ".join(verdicts) + " |"
+    yield "| file | what was corrupted | " + " | ".join(verdicts) + " |"
     yield "| --- | --- |" + " ---: |" * len(verdicts)
     for (kind, region), counter in sorted(outcome.counts.items()):
         yield f"| {kind} | {region} | " + " | ".join(f"{counter[verdict]:,}" for verdict in verdicts) + " |"
@@ -529,27 +532,27 @@ def main() -> int:
         parser.error("--every, --scan and --jobs must be 1 or more")
     scene = Scene(options.nodes)
     said = scan(scene, options.scan)
-    outcome = campaign(scene, damages(scene, options.every), options.jobs)
+    outcome = campaign(scene, corruptions(scene, options.every), options.jobs)
     scene.cluster.close()
     if options.json:
         print(json.dumps({
-            "nodes": options.nodes, "scanned": said, "damages": outcome.total,
+            "nodes": options.nodes, "scanned": said, "corruptions": outcome.total,
             "types": sorted({record.type for record in scene.records}),
             "counts": [
                 {"file": kind, "what": region, **counter}
                 for (kind, region), counter in sorted(outcome.counts.items())
             ],
-            "messages": outcome.messages, "wrong": [[str(damage), what] for damage, what in outcome.wrong],
+            "messages": outcome.messages, "wrong": [[str(corruption), what] for corruption, what in outcome.wrong],
         }))  # fmt: skip
     else:
         counted = ", ".join(f"{count:,} {what}" for what, count in sorted(said.items()))
         print(f"recovery alone, {said.total():,} flipped bytes: {counted}")
-        print(f"a cluster of {options.nodes}, {outcome.total:,} damages:\n")
+        print(f"a cluster of {options.nodes}, {outcome.total:,} corruptions:\n")
         print("\n".join(table(outcome)))
         for verdict, message in sorted(outcome.messages.items()):
             print(f"\n{verdict}: {message}")
-        for damage, what in outcome.wrong:
-            print(f"\nWRONG {damage}\n  {what}")
+        for corruption, what in outcome.wrong:
+            print(f"\nWRONG {corruption}\n  {what}")
     return 1 if outcome.wrong else 0
 
 

@@ -85,7 +85,7 @@ for each of them. The engine has everything that groups share. So the scopes wit
 ``explore_groups``.
 
 The model has no timers besides the events above. It also has no checkpoints, leases and log files. A record is
-either complete or missing. The tests of the log cover damaged and incomplete files.
+either complete or missing. The tests of the log cover corrupt and incomplete files.
 """
 
 from __future__ import annotations

@@ -86,7 +86,7 @@ class Cluster(Nodes):
             self.applied[node, group] = instances
         self.start(node)
         if self.handles[node].group(0).status().quarantined:
-            raise Violation(f"node {node} sets its log aside, although no fault has damaged it")
+            raise Violation(f"node {node} sets its log aside, although no fault has corrupted it")
         self.expect(f"node {node} does not find its cluster", lambda: self.handles[node].group(0).status().bootstrapped)
         if 1 in self.groups:
             self.make(1, node)

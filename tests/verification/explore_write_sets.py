@@ -100,7 +100,7 @@ class World:
         self.log: list[Instance] = []
         self.checkpoint: tuple[int, bytes] | None = None
         self.deposed: set[Node | None] = set()  # a real log loses a proposal only if the ballot of its leader ends
-        self.is_damaged = False
+        self.is_corrupt = False
         self.nodes = {name: Node(int(name), self.clock, self.proposed) for name in "12"}
         self.write_sets: list[tuple[r.WriteSet, bool]] = []
         self.begin_tool()
@@ -174,7 +174,7 @@ class World:
             )
         for cause, error in node.alarms:
             is_expected = (
-                self.is_damaged
+                self.is_corrupt
                 if cause == "tentative-differs"
                 else isinstance(error, OSError | OverflowError | MemoryError)
             )
@@ -444,11 +444,11 @@ class World:
         self.choose([Proposal(r.NewEpoch(1000 * next(self.numbers)).encode(), [])])
         self.do("restart 1, restart 2, apply 1")
 
-    def do_damage(self, name: str) -> None:
+    def do_corrupt(self, name: str) -> None:
         """The tentative state gets a row that no call has written."""
         if (branch := self.nodes[name].write_set_maker._branch) is not None and branch.runs_calls:
             stores_in(branch.states[0].machine)["unused"].rows.swap(b"\1", b"\1")
-            self.is_damaged = True
+            self.is_corrupt = True
 
     def do_stumble(self, name: str) -> None:
         """A leader runs a request, and then lacks the memory to propose its write set."""
@@ -597,7 +597,7 @@ class Walks:
 
 # fmt: off
 FAULTS = variants(
-    "lose", "double", "choose -1", "quit", "retry", "wait 40", "damage|stumble 1", "elect|restart 1", "save, restart|fetch 1",
+    "lose", "double", "choose -1", "quit", "retry", "wait 40", "corrupt|stumble 1", "elect|restart 1", "save, restart|fetch 1",
     "restore 1", "record pause|short-keys|one-key, choose -1", "elect 2, apply 2, retry, lead|commit 2", "abandon k, lead 1",
     "enter sorted, lead 1", "hurry", "shorten", "miss, evict",
 )
@@ -610,7 +610,7 @@ TROUBLE = {
     f"keyed k|l {VERBS} 3|30, lead 1?": 5, "execute n large|huge|add+huge+pay": 1, "abandon k|l": 2, "retry 0|-1|-2": 4,
     "wait 0.1|1|4": 3, "wait 9.995|40": 1, "deliver 1|2 0|-1": 3, "hear|run 1|2": 3, "elect 2?, apply 2 1|9, lead|commit 2": 4,
     "elect 1": 1, "depose 1, run 1?, hear 1?, elect 1": 0.5, "choose 1|-1": 1, "batch": 2, "double": 1, "lose": 0.5,
-    "save?, fetch 1|2": 1, "restart 1|2": 0.3, "restore 0|1|3": 0.2, "damage 1|2": 0.3, f"record {'|'.join(RECORDS)}": 2,
+    "save?, fetch 1|2": 1, "restart 1|2": 0.3, "restore 0|1|3": 0.2, "corrupt 1|2": 0.3, f"record {'|'.join(RECORDS)}": 2,
     "record short-keys|long-keys|resume": 1, "quit": 2, "stumble 1": 0.5,
     "enter sorted|sorted|wide, lead 1|1|2?": 5, "forget, lead 1?": 0.5, "restart 2 first|sorted|wide": 0.5,
     f"execute a|n {SPLIT}|loud+loud, retry|shorten?, lead 1?": 4, f"propose {SPLIT}": 1, "hurry 0|0|0.05": 2,
@@ -631,7 +631,7 @@ STORIES = (
     "begin, propose add, lead 1, propose add, lead 1, double?, choose 1, apply 1",
     "begin, record quota, double, choose, apply 1, propose add, lead 1, double, choose -1, choose",
     "begin, propose add, lead 1, record quota|pause, choose -1",
-    "begin, propose add, commit 1, propose clear|add+huge+pay, commit 1, damage 1?",
+    "begin, propose add, commit 1, propose clear|add+huge+pay, commit 1, corrupt 1?",
     "begin, propose add, lead 1, execute a add|large, stumble 1",
     # callers and keys
     "begin, execute a add 3, retry, lead 1, lead 1",

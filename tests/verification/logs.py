@@ -1,4 +1,4 @@
-"""Tests of the log on a disk that loses, tears and damages data.
+"""Tests of the log on a disk that loses, tears and corrupts data.
 
 Each seed is one life of a log. The test appends records, makes them durable, reads them back, and recycles segments.
 The process may end in any call to the disk, with or without a loss of power. A sync may fail, the disk may fill up, and
@@ -6,7 +6,7 @@ a bit may flip. The test may also change the log like a faulty writer (``wrongwr
 
 The test compares the log with a plain list of records. After every start, the log must have exactly the durable records
 in order. After them, it may have the first records that were not durable yet. If a bit was flipped, the log may report
-damage instead. Records that were recycled or cut off must never come back.
+corruption instead. Records that were recycled or cut off must never come back.
 
 ``ENDS`` lists what may coincide at the end of a segment. ``play`` tests one of these cases. It draws only which sectors
 an interrupted write leaves.
@@ -21,7 +21,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from paxos.errors import DamagedLog, StorageError, WrongDirectory
+from paxos.errors import CorruptLog, StorageError, WrongDirectory
 from paxos.native.log._segments import LogStore
 from verification._memory_disk import MemoryDisk
 from verification.wrongwriter import BODY_BYTES, FILES, HEADERS, WRITES, Newest, seal_header
@@ -78,10 +78,10 @@ class _Life:
                 self.log = log = LogStore(
                     self.disk.folder(), 1, segment_size=self.size, least=self.least, direct=self.direct
                 )
-            except DamagedLog as error:
+            except CorruptLog as error:
                 if not self.flipped:
-                    raise _Wrong(f"an undamaged log was reported as damaged: {error}") from error
-                self.outcome.happened["damage found"] += 1
+                    raise _Wrong(f"an intact log was reported as corrupt: {error}") from error
+                self.outcome.happened["corruption found"] += 1
                 raise
             except StorageError:
                 # The process ended during the start, or the disk was full. The next start must accept the files left.
@@ -247,18 +247,18 @@ class _Life:
         if log.read(position) != entry:
             raise _Wrong("a record reads back differently from disk")
         segment, offset = divmod(position, self.size)
-        # Often damage the length of the record, because the log checks the length before the checksum.
+        # Often corrupt the length of the record, because the log checks the length before the checksum.
         rotten = offset + self.dice.choice([8, 9, 10, 11, self.dice.randrange(32 + len(entry[3]))])
         bit = self.dice.randrange(8)
         if self.disk.flip(segment, rotten, bit):
-            self.refused(lambda: log.read(position), "reading a damaged record")
+            self.refused(lambda: log.read(position), "reading a corrupt record")
             self.disk.flip(segment, rotten, bit)
         self.happen("read back")
 
     def flip(self) -> None:
         """Writes one more record, and then flips a bit somewhere before it.
 
-        The new write proves that all earlier data was durable. So the next start must not treat the damage as a torn
+        The new write proves that all earlier data was durable. So the next start must not treat the corruption as a torn
         end.
         """
         log = self.log
@@ -306,7 +306,7 @@ class _Life:
         """Changes the log like a faulty writer, and checks the next start. Returns whether this life can continue."""
         dice, folder = self.dice, self.disk.folder()
         kind = dice.random()
-        where, number, verdict = last, last - oldest + 1, "damaged"
+        where, number, verdict = last, last - oldest + 1, "corrupt"
         if kind < 0.6:
             what, verdict, change = dice.choice(WRITES)
             data = bytearray(folder.view(f"{last:016x}.seg"))
@@ -339,7 +339,7 @@ class _Life:
         try:
             LogStore(self.disk.folder(), 1, segment_size=self.size).close()
         except StorageError as error:
-            said = "damaged" if isinstance(error, DamagedLog) else str(error)
+            said = "corrupt" if isinstance(error, CorruptLog) else str(error)
             if verdict not in said:
                 raise _Wrong(f"{what} in segment {where}: reported as {said}, not as {verdict}") from error
             return False
@@ -387,7 +387,7 @@ class _Life:
                 self.disk.die(dice.randrange(4, 7) + spares if self.at_ends else dice.randrange(12))
             try:
                 self.start()
-            except DamagedLog:
+            except CorruptLog:
                 return
 
 

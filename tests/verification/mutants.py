@@ -356,8 +356,8 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         1500,
     ),
     Mutant(
-        "damage-cut-as-torn",
-        "13: damage to acknowledged data is cut off like a torn tail",
+        "corruption-cut-as-torn",
+        "13: corruption of acknowledged data is cut off like a torn tail",
         "native/log/_recovery.pyx:_classify",
         "        if k.durable > position:\n",
         "        if False:\n",
@@ -496,8 +496,8 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         ("    if h.seal_due != 0 and h.now >= h.seal_due and not store_pending(h.store):\n        h.seal_due = 0\n"),
     ),
     Mutant(
-        "torn-tail-called-damaged",
-        "13: a torn tail counts as damage, and the node does not start",
+        "torn-tail-called-corrupt",
+        "13: a torn tail counts as corruption, and the node does not start",
         "native/log/_recovery.pyx:_classify",
         '        self.outcome = "torn" if self.erase or self.drop else "good"\n',
         (
@@ -609,7 +609,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "frame-checksum-ignored",
-        "22: a damaged frame is accepted",
+        "22: a corrupt frame is accepted",
         "native/protocol/_codec.pyx:frame_check",
         ("    if _extend(0, data + 12, frame.length - 12) != frame.crc:\n        return FRAME_BAD_CRC\n"),
         "",

@@ -107,11 +107,11 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "archive-trusts-its-checkpoint",
-        "76: values expire below a damaged checkpoint",
+        "76: values expire below a corrupt checkpoint",
         "node/archive/pruning.py:_raise_floors",
         "archive.checkpoint(saved).verify()",
         "pass",
-        hunt="test node/archive/test_pruning.py::test_nothing_expires_below_a_damaged_checkpoint",
+        hunt="test node/archive/test_pruning.py::test_nothing_expires_below_a_corrupt_checkpoint",
     ),
     Mutant(
         "archive-deletes-at-once",

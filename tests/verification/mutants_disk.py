@@ -74,7 +74,7 @@ DISK: Final[tuple[Mutant, ...]] = (
         hunt="test sql/test_room.py::test_the_room_of_a_majority_counts",
     ),
     _sql(
-        "sql-crash-is-damage",
+        "sql-crash-is-corruption",
         "liveness: commits reuse the slots of the durable head",
         "sql/page_store.py:_syncing",
         "self.durable.append(generation)",

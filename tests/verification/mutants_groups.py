@@ -466,7 +466,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "records-of-a-dropped-group-refused",
-        "35: a restart takes the records of a dropped group for damage, and all groups lose the log",
+        "35: a restart takes the records of a dropped group for corruption, and all groups lose the log",
         "native/engine/_round.pyx:host_restore",
         " or groups_dropped(h, group)",
         "",

@@ -17,7 +17,7 @@ INVARIANTS: Final = (
         "_core.pyx:replica_restore",
         "if not in_ring(r, instance):",
         "if instance > r.chosen and not in_ring(r, instance):",
-        hunt=f"{_TEST}test_a_log_with_a_vote_below_its_watermark_is_damaged",
+        hunt=f"{_TEST}test_a_log_with_a_vote_below_its_watermark_is_corrupt",
     ),
     Mutant(
         "slots-do-not-grow",

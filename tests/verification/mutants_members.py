@@ -13,7 +13,7 @@ _KNOWS: Final = "r.chosen >= r.members.since[r.self] and r.chosen >= r.members.a
 MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "last-voter-gives-its-log-up",
-        "9: the only voter of a cluster sets its damaged log aside, and waits for nodes that do not exist",
+        "9: the only voter of a cluster sets its corrupt log aside, and waits for nodes that do not exist",
         "native/engine/known_members.py:decide",
         "    if not others:\n        return Others.NONE\n",
         "    if not others:\n        return Others.MAJORITY\n",

@@ -127,11 +127,11 @@ PAGES: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "sql-old-page-is-trusted",
-        "55: a node with a damaged page refuses a commit that the others apply",
+        "55: a node with a corrupt page refuses a commit that the others apply",
         "sql/_tree.pyx:verified",
         "found.hash != link.hash or ",
         "",
-        hunt=f"{_MACHINE}test_a_damaged_page_never_becomes_a_result_or_a_checkpoint",
+        hunt=f"{_MACHINE}test_a_corrupt_page_never_becomes_a_result_or_a_checkpoint",
     ),
     Mutant(
         "sql-new-page-is-trusted",
@@ -143,7 +143,7 @@ PAGES: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "sql-commit-leaves-a-hole",
-        "55: a commit adds pages that it does not bring, so all nodes find their stores damaged",
+        "55: a commit adds pages that it does not bring, so all nodes find their stores corrupt",
         "sql/_tree.pyx:patch",
         "last < size <= end",
         "last < size",
@@ -188,6 +188,6 @@ PAGES: Final[tuple[Mutant, ...]] = (
         "sql/page_store.py:resume",
         "self.verify_heads()",
         "pass",
-        hunt="test sql/test_open_stores.py::test_a_store_that_loses_commits_during_its_rest_is_damaged",
+        hunt="test sql/test_open_stores.py::test_a_store_that_loses_commits_during_its_rest_is_corrupt",
     ),
 )

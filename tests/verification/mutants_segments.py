@@ -12,7 +12,7 @@ _AT_THE_END: Final = "test native/log/test_segment_lengths.py::test_crashes_at_t
 
 SEGMENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
-        "full-segment-called-damaged",
+        "full-segment-called-corrupt",
         "14: recovery does not accept a write that leaves only the last block of its segment",
         "native/log/_recovery.pyx:recovery_write",
         "room - write.length < BLOCK_BYTES)",

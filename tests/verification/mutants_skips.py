@@ -58,7 +58,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "read-error-stops-for-good",
         "17: a node stays failed after a read error has broken off its restore",
         "group/life_cycle/failure_handler.py:restore_failed",
-        "isinstance(error, DamagedCheckpoint)",
+        "isinstance(error, CorruptCheckpoint)",
         "False",
         hunt=RESCUE + "test_a_restore_that_the_disk_breaks_off_is_repeated",
     ),

@@ -194,7 +194,7 @@ TABLES = (
         "typed/tables/stored.py:read_state",
         "rows.checksum != checksum",
         "False",
-        hunt="test typed/tables/test_tables.py::test_a_checkpoint_and_a_restore_find_a_damaged_row",
+        hunt="test typed/tables/test_tables.py::test_a_checkpoint_and_a_restore_find_a_corrupt_row",
     ),
     Mutant(
         "journal-keeps-a-failed-call",

@@ -220,7 +220,7 @@ VFS: Final[tuple[Mutant, ...]] = (
         "sql/_vfs.pyx:code_of",
         "CORRUPT if",
         "OK if",
-        hunt=f"{_CONNECTION}test_a_damaged_page_does_not_reach_the_log",
+        hunt=f"{_CONNECTION}test_a_corrupt_page_does_not_reach_the_log",
     ),
     Mutant(
         "sql-connection-follows-a-restore",

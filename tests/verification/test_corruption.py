@@ -1,4 +1,4 @@
-"""A node with damaged files recovers or refuses to start. It never applies a wrong value, and never hangs."""
+"""A node with corrupt files recovers or refuses to start. It never applies a wrong value, and never hangs."""
 
 from __future__ import annotations
 
@@ -77,12 +77,12 @@ def test_alone_it_refuses_with_a_message() -> None:
     assert "restore a backup" in report["messages"][corruption.REFUSED]
 
 
-def test_recovery_that_swallows_damage_is_found() -> None:
+def test_recovery_that_swallows_corruption_is_found() -> None:
     """Checks ``scan`` itself. If it expects one record too many, it must report an error."""
     scene = corruption.Scene(1)
     try:
         scene.records.append(scene.records[-1])
-        # With this step, the scan damages only the first and the last byte of each segment.
+        # With this step, the scan corrupts only the first and the last byte of each segment.
         with pytest.raises(AssertionError, match="other records than were written"):
             corruption.scan(scene, corruption.SEGMENT_BYTES - 1)
     finally:

@@ -290,7 +290,7 @@ REASONS = {
         "list-of-requests-loses-its-tail", "nameless-voter", "reads-not-asked-again", "requests-without-a-limit",
         "table-without-a-watermark", "wait-for-priority-restarts-under-load", "lease-waits-in-the-engine",
     ),
-    "it needs input that no bare core gives: a forged frame, a damaged log, the engine, or a recovered cluster": (
+    "it needs input that no bare core gives: a forged frame, a corrupt log, the engine, or a recovered cluster": (
         "bypassing-request-given-twice", "change-without-a-row-is-not-told", "forward-brings-a-write-set",
         "log-begins-above-the-watermark", "read-confirmed-under-another-ballot", "recovered-versions-begin-anew",
         "second-value-under-one-ballot", "vote-restored-below-the-watermark",

@@ -74,11 +74,11 @@ def _to_the_end(write: Newest) -> None:
 #: Changes of the newest write: (name, report of the next start, function that makes the change). "cut" means that the
 #: start treats the write as torn and removes it.
 WRITES: Final[list[tuple[str, str, Callable[[Newest], None]]]] = [
-    ("a write of a group", "damaged", lambda write: write.put("I", 16, 1)),
-    ("a write of an odd length", "damaged", lambda write: write.put("I", 44, BLOCK_BYTES + 1)),
-    ("a write of too many records", "damaged", lambda write: write.put("I", 48, 1000)),
-    ("a write of an earlier start", "damaged", lambda write: write.put("I", 40, 0)),
-    ("a write longer than its records", "damaged", _longer),
+    ("a write of a group", "corrupt", lambda write: write.put("I", 16, 1)),
+    ("a write of an odd length", "corrupt", lambda write: write.put("I", 44, BLOCK_BYTES + 1)),
+    ("a write of too many records", "corrupt", lambda write: write.put("I", 48, 1000)),
+    ("a write of an earlier start", "corrupt", lambda write: write.put("I", 40, 0)),
+    ("a write longer than its records", "corrupt", _longer),
     ("a write of a later version", "version", lambda write: write.put("B", 12, 2)),
     ("a write with fewer records", "cut", lambda write: write.put("I", 48, 0)),
     ("a write of another history", "cut", lambda write: write.put("I", 4, 1)),
@@ -86,28 +86,28 @@ WRITES: Final[list[tuple[str, str, Callable[[Newest], None]]]] = [
     ("the last restart count", "restart count", lambda write: write.put("I", 40, 0xFFFFFFFF)),
     ("a record of a later version", "version", lambda write: write.put("B", RECORD_OFFSET + 12, 2)),
     ("a record of a later type", "version", lambda write: write.put("B", RECORD_OFFSET + 13, 99)),
-    ("a record with flags", "damaged", lambda write: write.put("H", RECORD_OFFSET + 14, 1)),
+    ("a record with flags", "corrupt", lambda write: write.put("H", RECORD_OFFSET + 14, 1)),
     ("a record of another history", "cut", lambda write: write.put("I", RECORD_OFFSET + 4, 1)),
     ("a record not filled up with zeros", "cut", lambda write: write.put("B", RECORD_OFFSET + 32 + BODY_BYTES, 1)),
     ("a write not filled up with zeros", "cut", lambda write: write.put("B", 200, 1)),
-    ("an identity of a wrong size", "damaged", lambda write: write.put("B", RECORD_OFFSET + 13, IDENTITY)),
-    ("another identity", "damaged", _identity),
+    ("an identity of a wrong size", "corrupt", lambda write: write.put("B", RECORD_OFFSET + 13, IDENTITY)),
+    ("another identity", "corrupt", _identity),
 ]
 
 #: Changes of a segment's header: (name, report of the next start, minimum number of segments that the log must have for
 #: this report, function that makes the change).
 HEADERS: Final[list[tuple[str, str, int, Callable[[bytearray], None]]]] = [
     ("a header of a later version", "version", 1, lambda segment: struct.pack_into("<I", segment, 8, 99)),
-    ("a header with an odd size", "damaged", 1, lambda segment: struct.pack_into("<Q", segment, 24, 12345)),
-    ("a header with an odd length", "damaged", 1, lambda segment: struct.pack_into("<I", segment, 68, 5)),
-    ("a header with another length", "damaged", 1, lambda segment: struct.pack_into("<I", segment, 68, 17)),
-    ("a header of another number", "damaged", 1, lambda segment: struct.pack_into("<Q", segment, 16, 1 << 40)),
-    ("a header of another log", "damaged", 2, lambda segment: struct.pack_into("<Q", segment, 32, 1)),
-    ("a header of another history", "damaged", 2, lambda segment: struct.pack_into("<I", segment, 64, 1)),
+    ("a header with an odd size", "corrupt", 1, lambda segment: struct.pack_into("<Q", segment, 24, 12345)),
+    ("a header with an odd length", "corrupt", 1, lambda segment: struct.pack_into("<I", segment, 68, 5)),
+    ("a header with another length", "corrupt", 1, lambda segment: struct.pack_into("<I", segment, 68, 17)),
+    ("a header of another number", "corrupt", 1, lambda segment: struct.pack_into("<Q", segment, 16, 1 << 40)),
+    ("a header of another log", "corrupt", 2, lambda segment: struct.pack_into("<Q", segment, 32, 1)),
+    ("a header of another history", "corrupt", 2, lambda segment: struct.pack_into("<I", segment, 64, 1)),
 ]
 
 #: Changes of whole files: (name, minimum number of segments that the log must have, function that makes the change).
-#: The next start must report damage.
+#: The next start must report corruption.
 FILES: Final[list[tuple[str, int, Callable[[bytes], bytes | None]]]] = [
     ("a segment is missing", 2, lambda data: None),
     ("a segment is cut short", 1, lambda data: data[:-BLOCK_BYTES]),

@@ -1,1 +1,1 @@
-"""Applies the chosen values of a group, and recovers its state machines after a restart or after damage."""
+"""Applies the chosen values of a group, and recovers its state machines after a restart or after corruption."""

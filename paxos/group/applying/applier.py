@@ -11,7 +11,7 @@ from types import MethodType
 from typing import ClassVar, Final, TypeVar
 
 from paxos.alarm import Alarms
-from paxos.errors import DamagedState
+from paxos.errors import CorruptState
 from paxos.group.calls.proposals import SKIPPED_CODE, Proposals
 from paxos.group.calls.reads import LEADER_WAIT_SECONDS
 from paxos.group.checkpoints.manifest import Manifest
@@ -182,18 +182,18 @@ class Applier(Receiver):
         return -1 if waits or (self.marked is not None and self._lacks_goal()) else self.applied + 1
 
     def _lacks_goal(self) -> bool:
-        return self.machines.damage is not None or self.machines.goal >= 0
+        return self.machines.corruption is not None or self.machines.goal >= 0
 
     def _note_progress(self) -> None:
         if 0 <= self.machines.goal <= self.applied and self.machines.reach_goal():
             self.restores += 1
 
-    def damaged(self, error: BaseException) -> bool:
-        """Handles an error of a state machine. Returns True if the error reports a damaged state; a repair then follows."""
-        if self.marked is None or not isinstance(error, DamagedState) or self.stopped:
+    def repair_if_corrupt(self, error: BaseException) -> bool:
+        """Handles an error of a state machine. Returns True if the error reports a corrupt state; a repair then follows."""
+        if self.marked is None or not isinstance(error, CorruptState) or self.stopped:
             return False
-        if self.marked.damage is None:
-            self.marked.note_damage(error)
+        if self.marked.corruption is None:
+            self.marked.note_corruption(error)
             self.state.change(StateChange.LOSE_STATE)
             self.suspend()
         return True
@@ -310,7 +310,7 @@ class Applier(Receiver):
         return self.applied if self.state.table_at is None else self.state.table_at
 
     def _not_applied(self, instance: int, error: BaseException, settled: Settled) -> None:
-        if self.damaged(error):
+        if self.repair_if_corrupt(error):
             self.pass_over(instance, settled)
         else:
             self.failures.apply_failed(instance, error)
@@ -440,7 +440,7 @@ class Applier(Receiver):
         self._engine.poke()  # reads may wait for these instances
         try:
             self.machines.check_chain(last, manifest.chain)
-        except DamagedState as error:
-            self.damaged(error)
+        except CorruptState as error:
+            self.repair_if_corrupt(error)
         else:
             self._note_progress()

@@ -5,7 +5,7 @@ At startup, the state machines restore a checkpoint if this is necessary, or fas
 The values of a group may be trimmed from the log before its state machines have applied them, for example while a method hangs.
 The values are then in a fetched checkpoint, or in the files of :mod:`paxos.group.checkpoints.unapplied`. Such a group is
 *suspended*: it ignores all that the engine delivers. It first restores the checkpoint, and applies the files. Then the engine
-delivers the later instances again. A group is also suspended before a damaged state is rebuilt.
+delivers the later instances again. A group is also suspended before a corrupt state is rebuilt.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 
 from paxos.alarm import Alarms, ends_process
-from paxos.errors import ConfigError, DamagedCheckpoint, WrongDirectory
+from paxos.errors import ConfigError, CorruptCheckpoint, WrongDirectory
 from paxos.group.applying.applier import Applier
 from paxos.group.applying.repair import Repair
 from paxos.group.checkpoints.checkpoint_manager import CheckpointManager
@@ -123,7 +123,7 @@ class GroupRecovery:
         self._applier.load_system()
 
     def open_checkpoints(self, *, restore: bool) -> Manifest | None:
-        """Restores the newest undamaged checkpoint if this is necessary or saves time. Returns its manifest, or None.
+        """Restores the newest intact checkpoint if this is necessary or saves time. Returns its manifest, or None.
 
         Without ``restore``, a restore that needs another thread is left out. The caller must then call ``restore_newest``.
         """
@@ -156,11 +156,11 @@ class GroupRecovery:
             self._foreign = chosen
         return chosen
 
-    def _no_checkpoint(self, first_instance: int) -> DamagedCheckpoint:
-        damaged, stored = self._retention.damaged, self._machines.stored()
-        return DamagedCheckpoint(
+    def _no_checkpoint(self, first_instance: int) -> CorruptCheckpoint:
+        corrupt, stored = self._retention.corrupt, self._machines.stored()
+        return CorruptCheckpoint(
             f"the log begins at instance {first_instance}, but no checkpoint with the earlier instances verifies "
-            f"({'damaged: ' + ', '.join(map(str, damaged)) if damaged else 'none is damaged'}). No "
+            f"({'corrupt: ' + ', '.join(map(str, corrupt)) if corrupt else 'none is corrupt'}). No "
             "other node has the data: restore a backup, or repair the disk"
             + (". Keep this directory: its stored state may be newer than the backup" if stored else "")
         )
@@ -226,7 +226,7 @@ class GroupRecovery:
         def work() -> BaseException | None:
             nonlocal unread
             try:
-                if unread:  # verify first, so that a damaged checkpoint leaves the state machines untouched
+                if unread:  # verify first, so that a corrupt checkpoint leaves the state machines untouched
                     self._checkpoints.store.verify_data(manifest)
                     unread = False
                 self._read_checkpoint(manifest, older)
@@ -237,9 +237,9 @@ class GroupRecovery:
         def done(raised: BaseException | None, no_thread: BaseException | None) -> None:
             if (error := raised or no_thread) is None:
                 self._applier.restored(manifest)
-            elif unread and isinstance(error, DamagedCheckpoint):
+            elif unread and isinstance(error, CorruptCheckpoint):
                 self._restore_another(manifest, str(error))
-            elif self._applier.damaged(error):  # the new files are damaged, not the checkpoint (rule 58)
+            elif self._applier.repair_if_corrupt(error):  # the new files are corrupt, not the checkpoint (rule 58)
                 self._machines.system.note_partial_restore()
                 error = None  # after the repair, the replay restores the checkpoint
             elif self._applier.suspended and self._checkpoints.newest > manifest.instance:
@@ -261,9 +261,9 @@ class GroupRecovery:
             self._state.change(StateChange.LOSE_STATE)
             self._applier.run_apart(work, done, progress)
 
-    def _restore_another(self, damaged: Manifest, why: str) -> None:
-        """Rejects a damaged checkpoint. The replay falls back on an older one, on the log, or on another node's checkpoint."""
-        self._retention.refuse(damaged, why)
+    def _restore_another(self, corrupt: Manifest, why: str) -> None:
+        """Rejects a corrupt checkpoint. The replay falls back on an older one, on the log, or on another node's checkpoint."""
+        self._retention.refuse(corrupt, why)
         first_instance = self._engine.first_instance()
         covered = self._checkpoints.unapplied.end(max(self._checkpoints.newest, self._applier.applied + 1))
         if self._engine.alone and covered < first_instance:
@@ -275,9 +275,9 @@ class GroupRecovery:
     def advance(self, read_records: ReadRecords, until: int) -> None:
         """Runs the next recovery step of a suspended group. Call this only while its state machines are idle."""
         applier = self._applier
-        if not applier.stopped and self._machines.damage is None:
+        if not applier.stopped and self._machines.corruption is None:
             self._applier.load_system()
-        if not applier.stopped and self._machines.damage is not None:
+        if not applier.stopped and self._machines.corruption is not None:
             if not self._checkpoints.release(self._wake):
                 return
             assert self.repair is not None
@@ -307,7 +307,7 @@ class GroupRecovery:
             self._values = None
             return False
         while self._values and not applier.applying:
-            if self._machines.damage is not None and not applier.stopped:
+            if self._machines.corruption is not None and not applier.stopped:
                 break
             instance, chain, runs = self._values.popleft()
             self._next = instance + 1

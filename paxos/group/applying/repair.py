@@ -1,4 +1,4 @@
-"""Rebuilds an on-disk state after damage (rule 58), and reopens it after the disk was full."""
+"""Rebuilds an on-disk state after corruption (rule 58), and reopens it after the disk was full."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, Final
 
 from paxos.alarm import Alarms
-from paxos.errors import DamagedState, NotAvailable, caught_damage, error_text
+from paxos.errors import CorruptState, NotAvailable, caught_corruption, error_text
 from paxos.group.applying.applier import Applier
 from paxos.group.checkpoints.checkpoint_manager import CheckpointManager
 from paxos.group.checkpoints.scrub import StateScrub
@@ -43,10 +43,10 @@ class Repair:
 
         After a full disk, the group goes back only as far as its marks require. Calls ``then`` after success.
         """
-        applier, marked, error = self._applier, self._marked, self._marked.damage
+        applier, marked, error = self._applier, self._marked, self._marked.corruption
         has_checkpoint = self._checkpoints.newest > 0
         assert error is not None
-        if isinstance(error, DamagedState) and len(marked.repairs) > MOST_REPAIRS:
+        if isinstance(error, CorruptState) and len(marked.repairs) > MOST_REPAIRS:
             self._give_up(
                 error, f"It was built again {MOST_REPAIRS} times within an hour. Check the disk and the state machine"
             )
@@ -57,7 +57,7 @@ class Repair:
 
         def work() -> BaseException | None:
             try:
-                if isinstance(error, DamagedState):
+                if isinstance(error, CorruptState):
                     marked.empty_folders(error)
                 else:
                     marked.reopen(seen)
@@ -67,7 +67,7 @@ class Repair:
 
         def done(failure: BaseException | None, no_thread: BaseException | None) -> None:
             failure = failure or no_thread
-            if failure is not None and (is_full_disk(failure) or not isinstance(error, DamagedState)):
+            if failure is not None and (is_full_disk(failure) or not isinstance(error, CorruptState)):
                 applier.fail(failure)
             elif failure is not None:
                 # The repr of an OSError omits the file name.
@@ -78,7 +78,7 @@ class Repair:
                     error, "Other state machines of the group are in memory, and have no checkpoint to go back to"
                 )
             else:
-                if isinstance(error, DamagedState):
+                if isinstance(error, CorruptState):
                     marked.start_again(seen)
                 applier.go_to_marks()
                 then()
@@ -86,8 +86,8 @@ class Repair:
         applier.run_apart(work, done, marked.freeing_steps)
 
     def _give_up(self, error: BaseException, why: str) -> None:
-        text = f"the stored state is damaged: {error}. {why}"
-        self._alarms.sound("state-damaged", "%s. This node applies no values until its restart, but still votes", text)
+        text = f"the stored state is corrupt: {error}. {why}"
+        self._alarms.sound("state-corrupt", "%s. This node applies no values until its restart, but still votes", text)
         self._state.set_table_at(self._marked.table_reached(self._applier.applied))
         self._state.fail(error, text)
 
@@ -118,7 +118,7 @@ class Repair:
 
 
 def state_scrubs(tasks: Tasks, appliers: Iterable[Applier]) -> Iterator[StateScrub]:
-    """Yields a scrub function for each state on disk. If a scrub finds damage, a repair starts."""
+    """Yields a scrub function for each state on disk. If a scrub finds corruption, a repair starts."""
 
     async def scrub(applier: Applier, machine: StateMachine, piece: int) -> int:
         def current() -> bool:
@@ -129,8 +129,10 @@ def state_scrubs(tasks: Tasks, appliers: Iterable[Applier]) -> Iterator[StateScr
         try:
             verify = scrub_hook(machine)(piece) if current() else None
             return 0 if verify is None else await tasks.run(verify)
-        except DamagedState as error:
-            if current() and applier.damaged(error):  # ignore damage in files that may have been replaced since
+        except CorruptState as error:
+            if current() and applier.repair_if_corrupt(
+                error
+            ):  # ignore corruption in files that may have been replaced since
                 raise
             return 0
 
@@ -140,25 +142,25 @@ def state_scrubs(tasks: Tasks, appliers: Iterable[Applier]) -> Iterator[StateScr
 
 
 class ReadGuard(StateMachine):
-    """Wraps a state machine for the reads of a group with marks, and starts a repair if a read finds the state damaged."""
+    """Wraps a state machine for the reads of a group with marks, and starts a repair if a read finds the state corrupt."""
 
     def __init__(self, machine: StateMachine, applier: Applier) -> None:
         self._paxos_wrapped, self._applier = machine, applier
 
     def read_batch(self, queries: Sequence[Any]) -> Sequence[object]:
         applier = self._applier
-        if applier.machines.damage is None:
+        if applier.machines.corruption is None:
             try:
-                caught_damage()
+                caught_corruption()
                 answers = computed(self._paxos_wrapped.read_batch, queries)
-                if (caught := caught_damage()) is None:
+                if (caught := caught_corruption()) is None:
                     return answers
-                applier.damaged(caught)  # the query caught DamagedState and returned an answer anyway
-            except DamagedState as error:
-                applier.damaged(error)
+                applier.repair_if_corrupt(caught)  # the query caught CorruptState and returned an answer anyway
+            except CorruptState as error:
+                applier.repair_if_corrupt(error)
         raise applier.state.explain(
             NotAvailable(
-                f"the stored state of this node is damaged ({applier.machines.damage}), and the node builds it again; "
+                f"the stored state of this node is corrupt ({applier.machines.corruption}), and the node builds it again; "
                 "nothing was read. Try again, or try another node"
             )
         )

@@ -12,7 +12,7 @@ from typing import Annotated, Final, Literal, TypeVar
 
 import msgspec
 
-from paxos.errors import DamagedBackup, DamagedCheckpoint, group_title
+from paxos.errors import CorruptBackup, CorruptCheckpoint, group_title
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.manifest import MAX_MANIFEST_BYTES, Manifest
 from paxos.group.members.member_table import MAX_NAME_BYTES
@@ -104,7 +104,7 @@ class BackupReader:
     """Reads and verifies a backup. ``read(size)`` returns up to ``size`` bytes, or ``b""`` at the end.
 
     ``name`` identifies the backup in errors. ``progress(what, done, total)`` reports groups and bytes. The constructor and the
-    methods raise DamagedBackup, or StorageError if the backup has a format that this build does not know. ``first`` is the id of
+    methods raise CorruptBackup, or StorageError if the backup has a format that this build does not know. ``first`` is the id of
     the group that comes first. It is 0, except in an archive.
     """
 
@@ -125,7 +125,7 @@ class BackupReader:
         self._instances: dict[str, int] = {}
         self._missing: dict[str, str] = {}
         if self._take(len(MAGIC)) != MAGIC:
-            raise DamagedBackup(
+            raise CorruptBackup(
                 f"{name}, offset 0: this is not a backup. Name a file that `paxos backup create` has written"
             )
         body = self._record("the head", _MAX_TEXT_BYTES)
@@ -140,7 +140,7 @@ class BackupReader:
             head = self._decode(self._record("the head of a group", _MAX_TEXT_BYTES), GroupHead)
             first = GroupHead(self._first, head.name if self._first else "", "saved")
             if head.id <= last or (not done and head != first) or not head.why.isprintable():
-                raise self.damaged(f"group {head.id} is not valid here")
+                raise self.corruption_error(f"group {head.id} is not valid here")
             last = head.id
             if head.state == "saved":
                 manifest = self._manifest(head.name)
@@ -156,10 +156,10 @@ class BackupReader:
             if self.head.groups:
                 self._progress("groups", done + 1, self.head.groups + 1)
         if self._record("the end", len(END)) != END:
-            raise self.damaged("this is not the last record")
+            raise self.corruption_error("this is not the last record")
         self._begin = self._at
         if self._read(1):
-            raise self.damaged("there are bytes after the last record")
+            raise self.corruption_error("there are bytes after the last record")
 
     def verify(self, check: Callable[[Section], object] = lambda section: None) -> BackupInfo:
         """Reads all groups, passes each to ``check``, and describes the backup."""
@@ -168,9 +168,9 @@ class BackupReader:
         head = self.head
         return BackupInfo(head.cluster_token, head.node, head.time, self._at, self._instances, self._missing)
 
-    def damaged(self, why: str) -> DamagedBackup:
+    def corruption_error(self, why: str) -> CorruptBackup:
         """Returns the error for the record that was read last."""
-        return DamagedBackup(
+        return CorruptBackup(
             f"{self.name}, offset {self._begin} ({self._what}): {why}. Use another copy, or another backup"
         )
 
@@ -178,12 +178,12 @@ class BackupReader:
         body = self._record(f"the manifest of {group_title(name)}", MAX_MANIFEST_BYTES)
         try:
             manifest = Manifest.decode(body, "the manifest")
-        except DamagedCheckpoint as error:
-            raise self.damaged(str(error)) from error
+        except CorruptCheckpoint as error:
+            raise self.corruption_error(str(error)) from error
         if manifest.cluster_token.hex() != self.head.cluster_token:
-            raise self.damaged("the checkpoint belongs to another cluster")
+            raise self.corruption_error("the checkpoint belongs to another cluster")
         if (wrong := manifest.inflated()) is not None:
-            raise self.damaged(wrong)
+            raise self.corruption_error(wrong)
         return manifest
 
     def _pieces(self, name: str, manifest: Manifest) -> Iterator[tuple[int, int, bytes]]:
@@ -195,36 +195,36 @@ class BackupReader:
             for piece, crc in enumerate(entry.pieces):
                 data = self._record(what, entry.piece_size(piece))
                 if len(data) != entry.piece_size(piece) or checksum(data) != crc:
-                    raise self.damaged("this piece does not fit the manifest")
+                    raise self.corruption_error("this piece does not fit the manifest")
                 whole = checksum(data, whole)
                 yield index, piece, data
                 done += len(data)
                 self._progress("reading a checkpoint", done, total)
             if whole != entry.crc:
-                raise self.damaged(f"the checksum of {what} is wrong")
+                raise self.corruption_error(f"the checksum of {what} is wrong")
 
     def _record(self, what: str, most: int) -> bytes:
         self._begin, self._what = self._at, what
         frame = self._take(FRAME.size)
         size, _ = FRAME.unpack(frame)
         if size > most:
-            raise self.damaged(f"the record announces {size} bytes, but it can have at most {most}")
+            raise self.corruption_error(f"the record announces {size} bytes, but it can have at most {most}")
         body = self._take(size)
         if self._framer.frame(body) != frame:
-            raise self.damaged(f"the checksum of this record of {FRAME.size + size} bytes is wrong")
+            raise self.corruption_error(f"the checksum of this record of {FRAME.size + size} bytes is wrong")
         return body
 
     def _decode(self, body: bytes, cls: type[T]) -> T:
         try:
             return msgspec.json.decode(body, type=cls)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-            raise self.damaged(f"the record is not valid ({error})") from error
+            raise self.corruption_error(f"the record is not valid ({error})") from error
 
     def _take(self, size: int) -> bytes:
         parts, end = [], self._at + size
         while self._at < end:
             if not (data := self._read(end - self._at)):
-                raise self.damaged(f"the backup is incomplete: it ends after {self._at} bytes")
+                raise self.corruption_error(f"the backup is incomplete: it ends after {self._at} bytes")
             parts.append(data)
             self._at += len(data)
         return b"".join(parts)

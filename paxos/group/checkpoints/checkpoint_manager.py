@@ -1,6 +1,6 @@
 """Makes the checkpoints of a group when they are due, so that its log stays within the budget.
 
-A part of the log is deleted only after a durable and verified checkpoint covers it (rule 26). A damaged checkpoint is replaced.
+A part of the log is deleted only after a durable and verified checkpoint covers it (rule 26). A corrupt checkpoint is replaced.
 If the group cannot make a checkpoint, it fetches one (:mod:`paxos.group.applying.fetcher`), or copies its values out of the log
 (``unapplied``).
 """
@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from paxos.alarm import Alarms, ends_process
-from paxos.errors import CheckpointFailed, DamagedState, NodeClosed, StorageError, error_repr, error_text
+from paxos.errors import CheckpointFailed, CorruptState, NodeClosed, StorageError, error_repr, error_text
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.maker import CLOSED, AppliedMachines, Made, Maker
 from paxos.group.checkpoints.manifest import Manifest
@@ -37,7 +37,7 @@ from paxos.native.engine._node_engine import GroupEngine
 
 #: Seconds between two checks whether a checkpoint is due.
 CHECK_EVERY_SECONDS: Final = 0.05
-#: Seconds until a checkpoint that seems damaged is read again.
+#: Seconds until a checkpoint that seems corrupt is read again.
 READ_AGAIN_SECONDS: Final = 2.0
 #: Seconds until the next attempt, if a checkpoint could not be made.
 MAKE_AGAIN_SECONDS: Final = 60.0
@@ -88,7 +88,7 @@ class CheckpointManager:
         self._schedule = Schedule(engine, policy, directory, sizes, bool(self._state.machines.stored()))
         self._maker = maker
         self._alarms = alarms
-        server = CheckpointSender(peers, tasks.background, store, engine.now, self.on_damage)
+        server = CheckpointSender(peers, tasks.background, store, engine.now, self.on_corruption)
         self.retention = Retention(engine, store, server, tasks, self._schedule, alarms)
         #: The values that are neither in a checkpoint nor in the log, because no checkpoint was possible.
         self.unapplied = Unapplied(engine, store.files, tasks.background, alarms, self.retention.trim_log)
@@ -226,15 +226,16 @@ class CheckpointManager:
 
         self.retention.open(log.cluster_token if log.bootstrapped else None, unneeded if large else None)
         if self.retention.unverified:
-            self._tasks.start(self.retention.verify_rest(self._found_damaged))
-        if stored and self.newest < (lost := max([first_instance, *self.retention.damaged])):
+            self._tasks.start(self.retention.verify_rest(self._found_corruption))
+        if stored and self.newest < (lost := max([first_instance, *self.retention.corrupt])):
             self._tasks.start(self._replace_lost(lost))
         return first_instance
 
-    def _found_damaged(self, manifest: Manifest, why: str) -> None:
-        """Handles damage in a checkpoint that was not read at startup."""
+    def _found_corruption(self, manifest: Manifest, why: str) -> None:
+        """Handles corruption in a checkpoint that was not read at startup."""
         if self._state.applied + 1 >= manifest.instance:
-            self.on_damage(manifest.instance, why)  # a new checkpoint of the current state can replace the damaged one
+            # A new checkpoint of the current state can replace the corrupt one.
+            self.on_corruption(manifest.instance, why)
         else:
             self.retention.refuse(manifest, why)
 
@@ -325,16 +326,16 @@ class CheckpointManager:
         """Makes a checkpoint of the present state, or waits for the one that is under way.
 
         When the checkpoint is durable, ``done`` is called with the manifest. If the checkpoint cannot be made, ``done``
-        is called with the error. Set ``here`` if the log on the disk is damaged. The checkpoint is then made from the
+        is called with the error. Set ``here`` if the log on the disk is corrupt. The checkpoint is then made from the
         state machines of this process.
         """
         self._waiting.append(done)
         if self._progress.running:
             if here and self._maker.in_child:
-                # The child process may wait forever for damaged data.
+                # The child process may wait forever for corrupt data.
                 self._progress.give_up()
                 self._maker.break_off(
-                    "the log is damaged, so the node makes another checkpoint without a child process"
+                    "the log is corrupt, so the node makes another checkpoint without a child process"
                 )
             return
         self._begin(here)
@@ -374,9 +375,9 @@ class CheckpointManager:
             # that can send them.
             self._postponed = here
             return
-        # A damaged checkpoint of the same instance occupies the file names that the new one needs, so deal with it first.
+        # A corrupt checkpoint of the same instance occupies the file names that the new one needs, so deal with it first.
         if self.retention.doubt_again(applied + 1):
-            self._tasks.start(self._replace_if_damaged(applied + 1, after=0))
+            self._tasks.start(self._replace_if_corrupt(applied + 1, after=0))
         if applied + 1 in self.retention.doubted:
             self._postponed = here
             return
@@ -447,11 +448,11 @@ class CheckpointManager:
             self._tell_engine()
             self._begin(here=True)
             return
-        # The node may have replaced the damaged state already, if another method has found the damage, too.
-        if isinstance(error, DamagedState) and (
-            openings != self._state.machines.openings() or self._state.damaged(error)
+        # The node may have replaced the corrupt state already, if another method has found the corruption, too.
+        if isinstance(error, CorruptState) and (
+            openings != self._state.machines.openings() or self._state.repair_if_corrupt(error)
         ):
-            self._alarms.log(logging.WARNING, "no checkpoint was made, because the stored state is damaged: %s", error)
+            self._alarms.log(logging.WARNING, "no checkpoint was made, because the stored state is corrupt: %s", error)
         elif manifest is None:
             self._schedule.pause(MAKE_AGAIN_SECONDS)
             if not self._progress.given_up:  # otherwise the reason was reported already
@@ -538,19 +539,19 @@ class CheckpointManager:
         self._state.machines.covered(manifest.instance)
         self.retention.add(manifest)
 
-    # -- damage
+    # -- corruption
 
-    def on_damage(self, instance: int, why: str) -> bool:
-        """Handles a checkpoint that was found to be damaged. Returns False if the damage was already known.
+    def on_corruption(self, instance: int, why: str) -> bool:
+        """Handles a checkpoint that was found to be corrupt. Returns False if the corruption was already known.
 
         This node stops offering the checkpoint to other nodes, and reads it again later.
         """
         if self.closed or not self.retention.doubt(instance, why):
             return False
-        self._tasks.start(self._replace_if_damaged(instance, after=READ_AGAIN_SECONDS))
+        self._tasks.start(self._replace_if_corrupt(instance, after=READ_AGAIN_SECONDS))
         return True
 
-    async def _replace_if_damaged(self, instance: int, after: float) -> None:
+    async def _replace_if_corrupt(self, instance: int, after: float) -> None:
         # The checkpoint is not set aside at once, because the disk may have failed only for a moment. The checkpoint may
         # also be the last copy of values that were deleted from the log.
         await self._tasks.sleep(after)

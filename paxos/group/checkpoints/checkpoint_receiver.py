@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from paxos.errors import DamagedCheckpoint, StorageError
+from paxos.errors import CorruptCheckpoint, StorageError
 from paxos.group.checkpoints.files import (
     DATA,
     MANIFEST_NEW,
@@ -56,14 +56,14 @@ class CheckpointReceiver:
                     yield index, piece
 
     def put(self, entry: int, piece: int, data: bytes) -> None:
-        """Writes a piece. If the piece does not match the manifest, raises DamagedCheckpoint and writes nothing."""
+        """Writes a piece. If the piece does not match the manifest, raises CorruptCheckpoint and writes nothing."""
         self._usable()
         name = file_name(self.manifest.instance, PART, entry)
         if not 0 <= entry < len(self._have) or not 0 <= piece < len(self._have[entry]):
-            raise DamagedCheckpoint(f"{name}: the checkpoint has no piece {piece} of entry {entry}")
+            raise CorruptCheckpoint(f"{name}: the checkpoint has no piece {piece} of entry {entry}")
         wanted = self.manifest.entries[entry]
         if len(data) != wanted.piece_size(piece) or checksum(data) != wanted.pieces[piece]:
-            raise DamagedCheckpoint(
+            raise CorruptCheckpoint(
                 f"{name}, offset {piece * PIECE_BYTES}: the {len(data)} bytes that were sent for this piece do not fit the "
                 "manifest"
             )

@@ -19,7 +19,7 @@ import zstandard
 from msgspec.structs import replace
 from typing_extensions import Buffer
 
-from paxos.errors import CheckpointFailed, DamagedCheckpoint, StorageError
+from paxos.errors import CheckpointFailed, CorruptCheckpoint, StorageError
 from paxos.group.checkpoints.checkpoint_receiver import CheckpointReceiver
 from paxos.group.checkpoints.files import (
     DATA,
@@ -64,14 +64,14 @@ class CheckpointStore:
     raise these errors:
 
     - ``OSError``: the disk reports an error.
-    - :class:`~paxos.errors.DamagedCheckpoint`: the data is damaged. The message names the file and the offset.
+    - :class:`~paxos.errors.CorruptCheckpoint`: the data is corrupt. The message names the file and the offset.
     - :class:`~paxos.errors.StorageError`: the operation is not possible now.
     """
 
     def __init__(self, files: Files) -> None:
         self.files = files
-        #: The damaged manifests that the last ``list()`` has found, each as (instance, problem).
-        self.damaged: list[tuple[int, str]] = []
+        #: The corrupt manifests that the last ``list()`` has found, each as (instance, problem).
+        self.corrupt: list[tuple[int, str]] = []
         #: Tracks all long reads. After ``reading.break_off``, these reads raise CheckpointFailed.
         self.reading = CopyMonitor()
         self._busy: set[int] = set()  # instances of checkpoints that are being written, received or removed
@@ -82,11 +82,11 @@ class CheckpointStore:
     def list(self) -> builtins.list[Manifest]:
         """Returns the usable checkpoints, newest first.
 
-        After this call, ``damaged`` lists the checkpoints that are damaged, or that a later version of this library has
+        After this call, ``corrupt`` lists the checkpoints that are corrupt, or that a later version of this library has
         written.
         """
         good: list[Manifest] = []
-        damaged: list[tuple[int, str]] = []
+        corrupt: list[tuple[int, str]] = []
         for instance, there in sorted(found(self.files).items(), reverse=True):
             name = file_name(instance, MANIFEST)
             if instance in self._busy or name not in there.values():
@@ -95,14 +95,14 @@ class CheckpointStore:
                 manifest = read_manifest(self.files, name)
                 for index in range(len(manifest.entries)):
                     if Name(instance, index, DATA) not in there:
-                        raise DamagedCheckpoint(f"{file_name(instance, DATA, index)}, offset 0: the file is missing")
+                        raise CorruptCheckpoint(f"{file_name(instance, DATA, index)}, offset 0: the file is missing")
             except FileNotFoundError:
                 continue  # another thread has removed this checkpoint meanwhile
             except StorageError as error:
-                damaged.append((instance, str(error)))
+                corrupt.append((instance, str(error)))
             else:
                 good.append(manifest)
-        self.damaged = damaged
+        self.corrupt = corrupt
         return good
 
     def resumable(self) -> builtins.list[Manifest]:
@@ -114,7 +114,7 @@ class CheckpointStore:
         return transfers
 
     def verify(self, manifest: Manifest, progress: Callable[[int, int], object] | None = None) -> None:
-        """Reads every byte of a checkpoint. Raises DamagedCheckpoint if a byte is wrong.
+        """Reads every byte of a checkpoint. Raises CorruptCheckpoint if a byte is wrong.
 
         After each piece, this method calls ``progress(done, total)``. Both arguments are numbers of bytes.
         """
@@ -122,9 +122,9 @@ class CheckpointStore:
         try:
             same = read_manifest(self.files, name) == manifest
         except FileNotFoundError as error:
-            raise DamagedCheckpoint(f"{name}, offset 0: the file is missing") from error
+            raise CorruptCheckpoint(f"{name}, offset 0: the file is missing") from error
         if not same:
-            raise DamagedCheckpoint(f"{name}, offset 0: the manifest differs from the expected one")
+            raise CorruptCheckpoint(f"{name}, offset 0: the manifest differs from the expected one")
         self.verify_data(manifest, progress)
 
     def verify_data(
@@ -166,9 +166,9 @@ class CheckpointStore:
         """Like :meth:`piece`, but returns no bytes if the checkpoint has been removed."""
         try:
             return self.piece(manifest, entry, index)
-        except DamagedCheckpoint:
+        except CorruptCheckpoint:
             # The manifest of a checkpoint is removed before its data files. So if the manifest is missing, the
-            # checkpoint was removed and is not damaged.
+            # checkpoint was removed and is not corrupt.
             if file_name(manifest.instance, MANIFEST) not in self.files.names():
                 return b""
             raise
@@ -202,11 +202,11 @@ class CheckpointStore:
     def incoming(self, manifest: Manifest) -> CheckpointReceiver:
         """Begins to receive a checkpoint, or continues an unfinished transfer of the same checkpoint.
 
-        An unfinished transfer of another checkpoint with the same instance is removed. Raises DamagedCheckpoint if a file
+        An unfinished transfer of another checkpoint with the same instance is removed. Raises CorruptCheckpoint if a file
         has a higher compression ratio than any node produces.
         """
         if (wrong := manifest.inflated()) is not None:
-            raise DamagedCheckpoint(f"checkpoint {manifest.instance}: {wrong}")
+            raise CorruptCheckpoint(f"checkpoint {manifest.instance}: {wrong}")
         manifest.encode()
         self._claim(manifest.instance)
         try:
@@ -219,10 +219,10 @@ class CheckpointStore:
 
     def prove(self, manifest: Manifest, progress: Callable[[int, int], object] | None = None) -> Manifest:
         """Reads a new checkpoint from the disk and verifies it. Returns its manifest. Removes the checkpoint if it is
-        damaged, or if ``progress`` aborts the work. For ``progress``, see :meth:`verify`."""
+        corrupt, or if ``progress`` aborts the work. For ``progress``, see :meth:`verify`."""
         try:
             self.verify(manifest, progress)
-        except (DamagedCheckpoint, OSError, CheckpointFailed):
+        except (CorruptCheckpoint, OSError, CheckpointFailed):
             self.remove(manifest.instance)
             raise
         return manifest
@@ -231,7 +231,7 @@ class CheckpointStore:
 
     @contextmanager
     def pinned(self, instances: range) -> Iterator[None]:
-        """Protects the undamaged checkpoints of these instances: inside the ``with`` block, ``surplus`` does not return them."""
+        """Protects the intact checkpoints of these instances: inside the ``with`` block, ``surplus`` does not return them."""
         self._pins[pin := object()] = instances
         try:
             yield
@@ -239,14 +239,14 @@ class CheckpointStore:
             del self._pins[pin]
 
     def surplus(
-        self, kept: int, damaged: Iterable[int], needed: Container[int], unwanted: Container[int] = ()
+        self, kept: int, corrupt: Iterable[int], needed: Container[int], unwanted: Container[int] = ()
     ) -> builtins.list[int]:
-        """Returns the instances of the checkpoints to remove: the ``damaged`` ones, and all others except the newest
+        """Returns the instances of the checkpoints to remove: the ``corrupt`` ones, and all others except the newest
         ``kept``, the ``needed`` and the pinned ones. The ``unwanted`` ones are never among the ``kept``.
         """
         listed = [each.instance for each in self.list()]
-        there = {instance for instance, _ in self.damaged}.union(listed)
-        bad = [instance for instance in damaged if instance in there]
+        there = {instance for instance, _ in self.corrupt}.union(listed)
+        bad = [instance for instance in corrupt if instance in there]
         good = [instance for instance in listed if instance not in bad]
         newest = [instance for instance in good if instance not in unwanted][:kept]
         old = [instance for instance in good if instance not in newest]
@@ -254,7 +254,7 @@ class CheckpointStore:
         return bad + [instance for instance in old if not any(instance in some for some in spared)]
 
     def remove(self, instance: int) -> None:
-        """Removes a checkpoint, even if it is damaged. Its manifest is removed first, and its data files after that."""
+        """Removes a checkpoint, even if it is corrupt. Its manifest is removed first, and its data files after that."""
         self._idle(instance)
         self._busy.add(instance)  # keeps other threads from writing a checkpoint of this instance
         try:

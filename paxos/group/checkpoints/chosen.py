@@ -103,7 +103,7 @@ def _parts(log: LogReader, end: int) -> Iterator[Sequence[tuple[int, Runs]]]:
             raise StorageError(
                 f"{log.directory}: after {LOG_WAIT_SECONDS:g} s there is no complete write at segment {segment}, offset "
                 f"{offset}. The log must hold the instances below {end}, but only those below {log.chosen} are there: "
-                "its disk hangs, or it is damaged there"
+                "its disk hangs, or it is corrupt there"
             )
         elif not log.done:
             time.sleep(0.01)

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 import zstandard
 from typing_extensions import Buffer
 
-from paxos.errors import DamagedCheckpoint
+from paxos.errors import CorruptCheckpoint
 from paxos.group.checkpoints.manifest import MAX_MANIFEST_BYTES, PIECE_BYTES, UNCOMPRESSED, Manifest, ManifestEntry
 from paxos.native.log._python_files import Files, OpenFile
 from paxos.native.protocol._codec import checksum
@@ -74,7 +74,7 @@ def erase(files: Files, instance: int) -> list[str]:
     """Removes all files of a checkpoint, finished or not, and returns their names.
 
     The manifest is removed first, and this removal is synced. After a crash, some data files may remain without a
-    manifest. Such data files do no harm. A manifest without its data files would count as damage.
+    manifest. Such data files do no harm. A manifest without its data files would count as corruption.
     """
     mine = found(files).get(instance, {})
     removed = []
@@ -93,14 +93,14 @@ def read_manifest(files: Files, name: str) -> Manifest:
     with files.open(name) as file:
         size = file.size
         if size > MAX_MANIFEST_BYTES:
-            raise DamagedCheckpoint(f"{name}: {size} bytes; a manifest has at most {MAX_MANIFEST_BYTES}")
+            raise CorruptCheckpoint(f"{name}: {size} bytes; a manifest has at most {MAX_MANIFEST_BYTES}")
         try:
             data = file.read(0, size)
         except OSError as error:
             raise unreadable(name, 0, error) from error
     manifest = Manifest.decode(data, name)
     if (parsed := parse_name(name)) is None or parsed.instance != manifest.instance:
-        raise DamagedCheckpoint(f"{name}: the manifest belongs to checkpoint {manifest.instance}")
+        raise CorruptCheckpoint(f"{name}: the manifest belongs to checkpoint {manifest.instance}")
     return manifest
 
 
@@ -120,13 +120,13 @@ def write_manifest(files: Files, manifest: Manifest) -> None:
     files.sync_directory()
 
 
-def unreadable(name: str, offset: int, error: OSError) -> DamagedCheckpoint | OSError:
-    """Returns the error to raise after a failed read: DamagedCheckpoint if the file is damaged, and otherwise
+def unreadable(name: str, offset: int, error: OSError) -> CorruptCheckpoint | OSError:
+    """Returns the error to raise after a failed read: CorruptCheckpoint if the file is corrupt, and otherwise
     ``error``."""
     if error.errno == EBADMSG:
-        return DamagedCheckpoint(f"{name}, offset {offset}: the file ends before this piece does")
+        return CorruptCheckpoint(f"{name}, offset {offset}: the file ends before this piece does")
     if error.errno == EIO:
-        return DamagedCheckpoint(f"{name}, offset {offset}: the disk cannot read it")
+        return CorruptCheckpoint(f"{name}, offset {offset}: the disk cannot read it")
     return error
 
 
@@ -139,23 +139,23 @@ class PieceFile:
         try:
             self._file: OpenFile = files.open(name)
         except FileNotFoundError as error:
-            raise DamagedCheckpoint(f"{name}, offset 0: the file is missing") from error
+            raise CorruptCheckpoint(f"{name}, offset 0: the file is missing") from error
         size = self._file.size
         if size != entry.stored:
             self._file.close()
-            raise DamagedCheckpoint(
+            raise CorruptCheckpoint(
                 f"{name}, offset {min(size, entry.stored)}: the file has {size} bytes, and should have {entry.stored}"
             )
 
     def piece(self, index: int) -> bytes:
-        """Returns one piece. Raises DamagedCheckpoint if the piece is damaged."""
+        """Returns one piece. Raises CorruptCheckpoint if the piece is corrupt."""
         offset = index * PIECE_BYTES
         try:
             data = self._file.read(offset, self.entry.piece_size(index))
         except OSError as error:
             raise unreadable(self.name, offset, error) from error
         if checksum(data) != self.entry.pieces[index]:
-            raise DamagedCheckpoint(
+            raise CorruptCheckpoint(
                 f"{self.name}, offset {offset}: the checksum of this piece of {len(data)} bytes is wrong"
             )
         return data
@@ -168,7 +168,7 @@ class PieceFile:
             crc = checksum(data, crc)
             yield data
         if crc != self.entry.crc:
-            raise DamagedCheckpoint(f"{self.name}, offset 0: the checksum of the whole file is wrong")
+            raise CorruptCheckpoint(f"{self.name}, offset 0: the checksum of the whole file is wrong")
 
     def close(self) -> None:
         """Closes the file."""
@@ -199,7 +199,7 @@ class _Stored(io.RawIOBase):
 class StreamReader(io.RawIOBase):
     """Reads the data that a state machine wrote.
 
-    If a piece is damaged, the read raises DamagedCheckpoint. The data is complete only after a read has returned no
+    If a piece is corrupt, the read raises CorruptCheckpoint. The data is complete only after a read has returned no
     bytes. Each read calls ``step``.
     """
 
@@ -225,11 +225,13 @@ class StreamReader(io.RawIOBase):
         entry = self._file.entry
         if self._left == 0:
             if self._next(bytearray(1)) or self._stored.taken != entry.stored or self._stored.read(1):
-                raise self._damaged(f"the file has more than the {entry.raw_size} bytes that the manifest names")
+                raise self._corruption_error(
+                    f"the file has more than the {entry.raw_size} bytes that the manifest names"
+                )
             return 0
         size = self._next(memoryview(buffer)[: self._left])
         if size == 0:
-            raise self._damaged("the data ends too early")
+            raise self._corruption_error("the data ends too early")
         self._left -= size
         return size
 
@@ -237,7 +239,7 @@ class StreamReader(io.RawIOBase):
         try:
             return self._uncompressed.readinto(room) or 0
         except zstandard.ZstdError as error:
-            raise self._damaged(f"the data cannot be decompressed ({error})") from error
+            raise self._corruption_error(f"the data cannot be decompressed ({error})") from error
 
     def readall(self) -> bytes:
         """Returns all remaining bytes."""
@@ -248,5 +250,5 @@ class StreamReader(io.RawIOBase):
         self._file.close()
         super().close()
 
-    def _damaged(self, why: str) -> DamagedCheckpoint:
-        return DamagedCheckpoint(f"{self._file.name}, offset {self._stored.taken}: {why}")
+    def _corruption_error(self, why: str) -> CorruptCheckpoint:
+        return CorruptCheckpoint(f"{self._file.name}, offset {self._stored.taken}: {why}")

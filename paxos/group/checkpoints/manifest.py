@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from paxos.errors import DamagedCheckpoint, StorageError
+from paxos.errors import CorruptCheckpoint, StorageError
 from paxos.native.log.disk_formats import MANIFEST_MAGIC, MANIFEST_VERSION, MAX_MANIFEST_BYTES, unknown_version
 from paxos.native.protocol._codec import checksum
 
@@ -135,20 +135,20 @@ class Manifest(Struct, frozen=True):
     def decode(cls, data: bytes, name: str = "a manifest") -> Manifest:
         """Decodes the complete content of the manifest file ``name``.
 
-        Raises DamagedCheckpoint if the content is damaged, and StorageError if the file has another version.
+        Raises CorruptCheckpoint if the content is corrupt, and StorageError if the file has another version.
         """
         _verify(data, name)
         reader = _Reader(data, name)
         instance, chain, extra, count, zero, cluster_token = reader.take(_BODY)
         if zero or count > (len(data) - _HEAD.size - _BODY.size) // _ENTRY.size:
-            raise DamagedCheckpoint(f"{name}, offset {_HEAD.size}: the counts are not possible")
+            raise CorruptCheckpoint(f"{name}, offset {_HEAD.size}: the counts are not possible")
         membership = reader.raw(extra)
         entries = tuple(reader.entry() for _ in range(count))
         manifest = cls(instance, chain, cluster_token, membership, entries)
         if reader.at != len(data):
-            raise DamagedCheckpoint(f"{name}, offset {reader.at}: there are bytes after the last entry")
+            raise CorruptCheckpoint(f"{name}, offset {reader.at}: there are bytes after the last entry")
         if (wrong := manifest._wrong()) is not None:
-            raise DamagedCheckpoint(f"{name}: {wrong}")
+            raise CorruptCheckpoint(f"{name}: {wrong}")
         return manifest
 
     def _wrong(self) -> str | None:
@@ -170,18 +170,18 @@ class Manifest(Struct, frozen=True):
 def _verify(data: bytes, name: str) -> None:
     """Checks magic, length, crc and version."""
     if len(data) < _HEAD.size:
-        raise DamagedCheckpoint(f"{name}: {len(data)} bytes are too few for a manifest")
+        raise CorruptCheckpoint(f"{name}: {len(data)} bytes are too few for a manifest")
     magic, crc, size, version, zeros = _HEAD.unpack_from(data)
     if magic != MANIFEST_MAGIC:
-        raise DamagedCheckpoint(f"{name}, offset 0: this is not the manifest of a checkpoint")
+        raise CorruptCheckpoint(f"{name}, offset 0: this is not the manifest of a checkpoint")
     if size != len(data):
-        raise DamagedCheckpoint(f"{name}, offset 8: the manifest has {len(data)} bytes, but its head says {size}")
+        raise CorruptCheckpoint(f"{name}, offset 8: the manifest has {len(data)} bytes, but its head says {size}")
     if checksum(memoryview(data)[_COVERED_OFFSET:]) != crc:
-        raise DamagedCheckpoint(f"{name}, offset 4: the checksum of the manifest is wrong")
+        raise CorruptCheckpoint(f"{name}, offset 4: the checksum of the manifest is wrong")
     if version != MANIFEST_VERSION:
         raise unknown_version(name, version, MANIFEST_VERSION)
     if any(zeros):
-        raise DamagedCheckpoint(f"{name}, offset 13: bytes that must be zero are not")
+        raise CorruptCheckpoint(f"{name}, offset 13: bytes that must be zero are not")
 
 
 def _entry_wrong(entry: ManifestEntry) -> str | None:
@@ -199,7 +199,7 @@ def _entry_wrong(entry: ManifestEntry) -> str | None:
 
 
 class _Reader:
-    """Reads the fields of a manifest one after the other. Raises DamagedCheckpoint if bytes are missing."""
+    """Reads the fields of a manifest one after the other. Raises CorruptCheckpoint if bytes are missing."""
 
     def __init__(self, data: bytes, name: str) -> None:
         self.data = data
@@ -210,7 +210,7 @@ class _Reader:
         """Skips the next ``size`` bytes, and returns their offset."""
         at = self.at
         if size > len(self.data) - at:
-            raise DamagedCheckpoint(f"{self.name}, offset {at}: {size} bytes are missing")
+            raise CorruptCheckpoint(f"{self.name}, offset {at}: {size} bytes are missing")
         self.at = at + size
         return at
 
@@ -225,10 +225,10 @@ class _Reader:
         at = self.at
         machine, size, codec, zero, stored, raw_size, crc, count = _ENTRY.unpack_from(self.data, self.need(_ENTRY.size))
         if zero:
-            raise DamagedCheckpoint(f"{self.name}, offset {at + 7}: a byte that must be zero is not")
+            raise CorruptCheckpoint(f"{self.name}, offset {at + 7}: a byte that must be zero is not")
         try:
             path = self.raw(size).decode()
         except UnicodeDecodeError as error:
-            raise DamagedCheckpoint(f"{self.name}, offset {at}: the path is not UTF-8") from error
+            raise CorruptCheckpoint(f"{self.name}, offset {at}: the path is not UTF-8") from error
         pieces = struct.unpack_from(f"<{count}I", self.data, self.need(4 * count))
         return ManifestEntry(machine, path, stored, raw_size, codec, crc, pieces)

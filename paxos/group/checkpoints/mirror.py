@@ -39,7 +39,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from paxos.errors import CheckpointFailed, ConfigError, DamagedCheckpoint, error_text
+from paxos.errors import CheckpointFailed, ConfigError, CorruptCheckpoint, error_text
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.checkpoints.chosen import ChosenLog
 from paxos.group.checkpoints.files import MANIFEST, file_name
@@ -371,7 +371,7 @@ def _make_checkpoint(job: MirrorJob) -> Manifest:
 def _restore_newest(job: MirrorJob, store: CheckpointStore, skips: SkipList) -> tuple[Machines, int, int]:
     """Returns the state machines, the next instance that they need, and the chain checksum before this instance.
 
-    The state machines are restored from the newest undamaged checkpoint. If there is no such checkpoint, they are new.
+    The state machines are restored from the newest intact checkpoint. If there is no such checkpoint, they are new.
     """
     for manifest in store.list():
         if manifest.instance > job.cut.instance or manifest.cluster_token != job.cut.cluster_token:
@@ -379,8 +379,8 @@ def _restore_newest(job: MirrorJob, store: CheckpointStore, skips: SkipList) -> 
         state = _new_machines(job, skips)
         try:
             restore_machines(store, manifest, state.machines)
-        except DamagedCheckpoint as error:
-            logger.warning("a checkpoint is damaged, so the mirror starts from an older one: %s", error)
+        except CorruptCheckpoint as error:
+            logger.warning("a checkpoint is corrupt, so the mirror starts from an older one: %s", error)
             continue
         return state, manifest.instance, manifest.chain
     return _new_machines(job, skips), 0, 0

@@ -1,4 +1,4 @@
-"""The checkpoints that one group has on this node: which is the newest, which are damaged, and which are deleted."""
+"""The checkpoints that one group has on this node: which is the newest, which are corrupt, and which are deleted."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from paxos.alarm import Alarms
-from paxos.errors import DamagedCheckpoint, WrongDirectory
+from paxos.errors import CorruptCheckpoint, WrongDirectory
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.files import MANIFEST, file_name
 from paxos.group.checkpoints.manifest import Manifest
@@ -17,7 +17,7 @@ from paxos.group.tasks.runner import Tasks
 from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
 
-DAMAGED: Final = "the checkpoint of instance %d does not verify, so the node uses or fetches another one: %s"
+CORRUPT: Final = "the checkpoint of instance %d does not verify, so the node uses or fetches another one: %s"
 #: A starting node always reads the whole of a checkpoint that has at most this many bytes.
 READ_AT_ONCE_BYTES = 16 << 20
 #: Seconds until the next attempt, if the disk could not be read.
@@ -42,7 +42,7 @@ class Retention:
         "_removals",
         "_schedule",
         "_tasks",
-        "damaged",
+        "corrupt",
         "doubted",
         "newest",
         "server",
@@ -71,9 +71,9 @@ class Retention:
         self.newest: Manifest | None = None
         #: The checkpoints not fully read at startup, newest first. The log that they cover must stay for now (rule 26).
         self.unverified: list[Manifest] = []
-        #: The instances of the checkpoints that were damaged at the start. They stay until there is a new checkpoint.
-        self.damaged: list[int] = []
-        #: The instances of the checkpoints that seem damaged, and will be read again.
+        #: The instances of the checkpoints that were corrupt at the start. They stay until there is a new checkpoint.
+        self.corrupt: list[int] = []
+        #: The instances of the checkpoints that seem corrupt, and will be read again.
         self.doubted: list[int] = []
 
     @property
@@ -93,7 +93,7 @@ class Retention:
         ``verify_rest`` later to verify that data.
         """
         self.store.clean(None if unneeded is None else partial(self._remove_later, "an unfinished checkpoint"))
-        damaged: list[tuple[int, str]] = []
+        corrupt: list[tuple[int, str]] = []
         for manifest in self.store.list():
             if cluster_token is not None and manifest.cluster_token.hex() != cluster_token:
                 raise WrongDirectory(
@@ -104,14 +104,14 @@ class Retention:
             later = unneeded(manifest) if unneeded is not None and manifest.stored > READ_AT_ONCE_BYTES else ()
             try:
                 self.store.verify_data(manifest, without=later)
-            except DamagedCheckpoint as error:
-                damaged.append((manifest.instance, str(error)))
+            except CorruptCheckpoint as error:
+                corrupt.append((manifest.instance, str(error)))
             else:
                 self._offer(manifest)  # each piece is verified when it is sent
                 self.unverified += [manifest] if later else []
-        for instance, why in damaged + self.store.damaged:
-            self._alarms.sound("checkpoint-damaged", DAMAGED, instance, why, instance=instance)
-            self.damaged.append(instance)
+        for instance, why in corrupt + self.store.corrupt:
+            self._alarms.sound("checkpoint-corrupt", CORRUPT, instance, why, instance=instance)
+            self.corrupt.append(instance)
 
     def _remove_later(self, what: str, remove: Callable[[], None]) -> None:
         def removed(_: None, error: BaseException | None) -> None:
@@ -120,32 +120,32 @@ class Retention:
 
         self._tasks.background.run(remove, removed)
 
-    async def verify_rest(self, on_damage: Callable[[Manifest, str], object]) -> None:
-        """Verifies the data that ``open`` has skipped. Calls ``on_damage`` for each checkpoint that is damaged."""
+    async def verify_rest(self, on_corruption: Callable[[Manifest, str], object]) -> None:
+        """Verifies the data that ``open`` has skipped. Calls ``on_corruption`` for each checkpoint that is corrupt."""
         while self.unverified:
             manifest = self.unverified[0]
             error = await self._tasks.submit(partial(self._verify_unless_removed, manifest)).error()
-            if error is not None and not isinstance(error, DamagedCheckpoint):
+            if error is not None and not isinstance(error, CorruptCheckpoint):
                 logger.error("the checkpoint of instance %d cannot be read now: %s", manifest.instance, error)
                 await self._tasks.sleep(RETRY_SECONDS)
             elif manifest in self.unverified:
                 self.unverified.remove(manifest)
                 if error is not None:
-                    on_damage(manifest, str(error))
+                    on_corruption(manifest, str(error))
 
     def _verify_unless_removed(self, manifest: Manifest) -> None:
         try:
             self.store.verify_data(manifest)
-        except DamagedCheckpoint:
+        except CorruptCheckpoint:
             if file_name(manifest.instance, MANIFEST) in self.store.files.names():  # removal deletes the manifest first
                 raise
 
     def refuse(self, manifest: Manifest, why: str) -> None:
-        """Stops using a damaged checkpoint. It may be the last copy of its values, so it stays until there is a new one."""
+        """Stops using a corrupt checkpoint. It may be the last copy of its values, so it stays until there is a new one."""
         if manifest in self.unverified:
             self.unverified.remove(manifest)
         if self.doubt(manifest.instance, why):
-            self.damaged.append(self.doubted.pop())
+            self.corrupt.append(self.doubted.pop())
 
     def _offer(self, manifest: Manifest) -> None:
         if self.newest is None or manifest.instance > self.newest.instance:
@@ -158,9 +158,9 @@ class Retention:
         that is no longer needed."""
         self._offer(manifest)
         self.trim_log(manifest.instance)
-        # The new checkpoint may come from another node, and replace a damaged checkpoint of the same instance.
-        damaged, self.damaged = [instance for instance in self.damaged if instance != manifest.instance], []
-        self._remove_surplus(manifest, damaged)
+        # The new checkpoint may come from another node, and replace a corrupt checkpoint of the same instance.
+        corrupt, self.corrupt = [instance for instance in self.corrupt if instance != manifest.instance], []
+        self._remove_surplus(manifest, corrupt)
 
     def remove_oversized(self) -> None:
         """Deletes the checkpoints made before the state shrank. The newest checkpoint must be verified (rule 26)."""
@@ -169,13 +169,13 @@ class Retention:
             if large := [each.instance for each in older if is_oversized(each, each.raw_size, newest.raw_size)]:
                 self._remove_surplus(newest, [], large)
 
-    def _remove_surplus(self, manifest: Manifest, damaged: list[int], unwanted: Container[int] = ()) -> None:
+    def _remove_surplus(self, manifest: Manifest, corrupt: list[int], unwanted: Container[int] = ()) -> None:
         fetched = self.server.under_way(self._engine.now())
         gone: list[int] = []
 
         def remove() -> None:
-            for instance in self.store.surplus(self._schedule.policy.kept, damaged, fetched, unwanted):
-                is_replaced = instance <= manifest.instance or instance not in damaged
+            for instance in self.store.surplus(self._schedule.policy.kept, corrupt, fetched, unwanted):
+                is_replaced = instance <= manifest.instance or instance not in corrupt
                 (self.store.remove if is_replaced else self.store.set_aside)(instance)
                 gone.append(instance)
             self.store.remove_replaced(manifest.instance)
@@ -221,10 +221,10 @@ class Retention:
         self._remove_later("a checkpoint that was refused", partial(self.store.remove, manifest.instance))
 
     def doubt(self, instance: int, why: str) -> bool:
-        """Stops using a checkpoint that seems damaged, until ``read_again``. Returns False if the damage was known."""
-        if instance in self.damaged or instance in self.doubted:
+        """Stops using a checkpoint that seems corrupt, until ``read_again``. Returns False if the corruption was known."""
+        if instance in self.corrupt or instance in self.doubted:
             return False
-        self._alarms.sound("checkpoint-damaged", DAMAGED, instance, why, instance=instance)
+        self._alarms.sound("checkpoint-corrupt", CORRUPT, instance, why, instance=instance)
         self.server.forget(instance)
         self.doubted.append(instance)
         if instance == self.newest_instance:
@@ -232,21 +232,21 @@ class Retention:
         return True
 
     async def read_again(self, instance: int) -> None:
-        """Verifies a suspect checkpoint. Uses it again if it is intact, and sets it aside if the damage is real."""
+        """Verifies a suspect checkpoint. Uses it again if it is intact, and sets it aside if the corruption is real."""
         reading = self._tasks.submit(partial(self._verify_or_set_aside, instance))
         error = await reading.error()
         self.doubted.remove(instance)
         if error is not None:
-            logger.error("the damaged checkpoint of instance %d could not be set aside: %s", instance, error)
+            logger.error("the corrupt checkpoint of instance %d could not be set aside: %s", instance, error)
         elif (manifest := reading.result()) is not None:
             logger.warning("the checkpoint of instance %d was read again and verifies, so it is kept", instance)
             self._offer(manifest)
 
     def doubt_again(self, instance: int) -> bool:
-        """Moves a checkpoint from ``damaged`` to ``doubted``, for ``read_again``. Returns False if it is not in ``damaged``."""
-        if instance not in self.damaged:
+        """Moves a checkpoint from ``corrupt`` to ``doubted``, for ``read_again``. Returns False if it is not in ``corrupt``."""
+        if instance not in self.corrupt:
             return False
-        self.damaged.remove(instance)
+        self.corrupt.remove(instance)
         self.doubted.append(instance)
         return True
 
@@ -257,8 +257,8 @@ class Retention:
             for manifest in there:
                 self.store.verify(manifest)
                 return manifest
-        except DamagedCheckpoint:
+        except CorruptCheckpoint:
             pass
-        if there or any(instance == damaged for damaged, _ in self.store.damaged):
+        if there or any(instance == corrupt for corrupt, _ in self.store.corrupt):
             self.store.set_aside(instance)
         return None

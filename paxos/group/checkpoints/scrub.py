@@ -1,14 +1,14 @@
-"""The scrub: a running node slowly reads its log, checkpoints and databases again, to find damage before the data is needed.
+"""The scrub: a running node slowly reads its log, checkpoints and databases again, to find corruption before the data is needed.
 
-A node continues to run after it has found a damaged segment of its log. The node still has its promises and accepted
-values in memory, and only the copy on the disk is damaged. So the node repairs its log:
+A node continues to run after it has found a corrupt segment of its log. The node still has its promises and accepted
+values in memory, and only the copy on the disk is corrupt. So the node repairs its log:
 
 1. It makes a checkpoint of the present state. The checkpoint covers the chosen values in the segment.
-2. It deletes the log that the checkpoint covers, including the damaged segment.
+2. It deletes the log that the checkpoint covers, including the corrupt segment.
 3. A segment with accepted values that are not chosen yet cannot be deleted. In this case, the node repeats all steps
    until the segment is deleted.
 
-The node replaces a damaged checkpoint with a new one, and rebuilds a damaged database (rule 58).
+The node replaces a corrupt checkpoint with a new one, and rebuilds a corrupt database (rule 58).
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from functools import partial
 from typing import Final
 
 from paxos.alarm import Alarms
-from paxos.errors import DamagedCheckpoint, DamagedLog, DamagedState, StorageError
+from paxos.errors import CorruptCheckpoint, CorruptLog, CorruptState, StorageError
 from paxos.group.checkpoints.checkpoint_manager import CheckpointManager
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.tasks.runner import Future, Tasks
@@ -27,7 +27,7 @@ from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.log._scrub import SegmentScrub
 
-#: Verifies piece n of a state on disk. Returns the size of the piece, or 0 after the last one. Raises DamagedState.
+#: Verifies piece n of a state on disk. Returns the size of the piece, or 0 after the last one. Raises CorruptState.
 StateScrub = Callable[[int], Awaitable[int]]
 
 #: Number of bytes that are read at once.
@@ -36,7 +36,7 @@ PIECE_BYTES: Final = 1 << 20
 OPENING_BYTES: Final = PIECE_BYTES // 8
 #: Seconds between two passes. In one pass, the scrub reads the whole log and all checkpoints.
 PASS_PAUSE_SECONDS: Final = 60.0
-#: Seconds between two attempts to delete a damaged segment.
+#: Seconds between two attempts to delete a corrupt segment.
 HEAL_AGAIN_SECONDS: Final = 1.0
 #: Seconds until the first pass, and until the next pass after the disk could not be read.
 BEGIN_AFTER_SECONDS: Final = 1.0
@@ -69,11 +69,11 @@ class Scrub:
         self._oldest_log_user = oldest_log_user or (lambda: manager)
         self._rate = rate
         self._alarms = alarms
-        self._dropping = 0  # number of the newest damaged segment that is not deleted yet; 0: none
+        self._dropping = 0  # number of the newest corrupt segment that is not deleted yet; 0: none
         #: Number of bytes that the scrub has read since startup.
         self.scrubbed_bytes = 0
-        #: Number of damaged places that the scrub has found since startup.
-        self.damage = 0
+        #: Number of corrupt places that the scrub has found since startup.
+        self.corruptions = 0
         if rate:
             tasks.start(self._read_for_ever(pause))
 
@@ -99,7 +99,7 @@ class Scrub:
         await self._tasks.sleep(max(size, 1) / self._rate)
 
     async def _read_log(self) -> None:
-        """Reads from the oldest segment to the newest. Skips a known damaged segment and all segments before it."""
+        """Reads from the oldest segment to the newest. Skips a known corrupt segment and all segments before it."""
         number = 0
         while True:
             oldest, current, _ = self._engine.node.log_span()
@@ -110,8 +110,8 @@ class Scrub:
                 try:
                     while end := self._readable_end(number, segment):
                         await self._count(await self._tasks.run(partial(segment.step, end, PIECE_BYTES)))
-                except DamagedLog as error:
-                    self._on_damaged_segment(number, error)
+                except CorruptLog as error:
+                    self._on_corrupt_segment(number, error)
 
     def _readable_end(self, number: int, segment: SegmentScrub) -> int:
         """Returns the offset up to which the scrub can read the segment now. Returns 0 if the segment was read
@@ -123,19 +123,19 @@ class Scrub:
         return end if segment.offset < end else 0
 
     async def _read_checkpoints(self) -> None:
-        # Skip checkpoints that already seem damaged. If one is replaced during this pass, its replacement would look damaged.
+        # Skip checkpoints that already seem corrupt. If one is replaced during this pass, its replacement would look corrupt.
         known = set(self._manager.retention.doubted)
-        manifests, damaged, size = await self._tasks.run(self._list_checkpoints)
+        manifests, corrupt, size = await self._tasks.run(self._list_checkpoints)
         await self._count(size)
-        for instance, why in damaged:
-            self.damage += instance not in known and self._manager.on_damage(instance, why)
+        for instance, why in corrupt:
+            self.corruptions += instance not in known and self._manager.on_corruption(instance, why)
         for manifest in manifests:
             try:
                 for index, piece in () if manifest.instance in known else manifest.pieces():
                     read = partial(self._manager.store.piece_unless_removed, manifest, index, piece)
                     await self._count(len(await self._tasks.run(read)))
-            except DamagedCheckpoint as error:
-                self.damage += self._manager.on_damage(manifest.instance, str(error))
+            except CorruptCheckpoint as error:
+                self.corruptions += self._manager.on_corruption(manifest.instance, str(error))
 
     async def _read_state(self, state: StateScrub) -> None:
         piece = 0
@@ -144,44 +144,44 @@ class Scrub:
                 piece += 1
                 await self._count(size)
                 await self._tasks.sleep(OPENING_BYTES / self._rate)
-        except DamagedState:
-            self.damage += 1
+        except CorruptState:
+            self.corruptions += 1
         except OSError as error:  # the other states must still be read
             logger.error("the scrub cannot read a state on disk: %s", error)
 
     def _list_checkpoints(self) -> tuple[list[Manifest], list[tuple[int, str]], int]:
-        """Returns the intact manifests, the damaged ones, and the bytes that were read. Runs on a background thread."""
+        """Returns the intact manifests, the corrupt ones, and the bytes that were read. Runs on a background thread."""
         store = self._manager.store
         manifests = store.list()
-        return manifests, store.damaged, sum(len(manifest.encode()) for manifest in manifests)
+        return manifests, store.corrupt, sum(len(manifest.encode()) for manifest in manifests)
 
-    # -- damage
+    # -- corruption
 
-    def _on_damaged_segment(self, number: int, error: DamagedLog) -> None:
+    def _on_corrupt_segment(self, number: int, error: CorruptLog) -> None:
         if number < self._engine.node.log_span()[0]:
             return  # the segment was deleted or reused meanwhile
-        self.damage += 1
+        self.corruptions += 1
         self._alarms.sound(
-            "log-damaged",
-            "%s. The scrub has found this damage. The node continues, because its promises are also in memory. It "
-            "now makes a checkpoint and deletes the damaged log. If the process ends before that, the next start moves "
+            "log-corrupt",
+            "%s. The scrub has found this corruption. The node continues, because its promises are also in memory. It "
+            "now makes a checkpoint and deletes the corrupt log. If the process ends before that, the next start moves "
             "the log to quarantine/ and fetches everything from the other nodes",
             error,
         )  # fmt: skip
         dropping, self._dropping = self._dropping, number
-        self._engine.node.report_damaged_segment(number)
+        self._engine.node.report_corrupt_segment(number)
         if not dropping:
             self._tasks.start(self._heal())
 
     async def _heal(self) -> None:
-        """Makes a checkpoint, and deletes the log that it covers. Repeats this until the damaged segment is deleted."""
+        """Makes a checkpoint, and deletes the log that it covers. Repeats this until the corrupt segment is deleted."""
         told = ""
         while not self._manager.stopped:
             if self._dropping < self._engine.node.log_span()[0]:
-                logger.warning("the damaged segment %d was deleted, so the log is whole again", self._dropping)
+                logger.warning("the corrupt segment %d was deleted, so the log is whole again", self._dropping)
                 self._dropping = 0
                 return
-            self._alarms.renew("log-damaged")
+            self._alarms.renew("log-corrupt")
             manager = self._oldest_log_user()
             made: Future[Manifest] = Future()
             manager.make(made.settle, here=True)
@@ -190,6 +190,6 @@ class Scrub:
             elif str(error) != told:
                 told = str(error)
                 self._alarms.sound(
-                    "heal-failed", "the damaged segment %d cannot be deleted yet: %s", self._dropping, error
+                    "heal-failed", "the corrupt segment %d cannot be deleted yet: %s", self._dropping, error
                 )
             await self._tasks.sleep(HEAL_AGAIN_SECONDS)

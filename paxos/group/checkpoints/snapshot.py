@@ -175,7 +175,7 @@ def restore_machines(
 
     After an error, do not use any of the state machines.
 
-    :raises DamagedCheckpoint: the checkpoint is damaged.
+    :raises CorruptCheckpoint: the checkpoint is corrupt.
     :raises ConfigError: the checkpoint does not fit these state machines.
     """
     inside = {entry.machine for entry in manifest.entries}

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final, TypeVar
 
-from paxos.errors import DamagedCheckpoint, StorageError
+from paxos.errors import CorruptCheckpoint, StorageError
 from paxos.group.checkpoints.checkpoint_store import CheckpointReceiver, CheckpointStore
 from paxos.group.checkpoints.manifest import MAX_MANIFEST_BYTES, PIECE_BYTES, Manifest, crc_of
 from paxos.group.tasks.background import Background, Serial
@@ -57,7 +57,7 @@ SECOND: Final = 1_000_000_000
 
 
 class CheckpointSender:
-    """The sender: answers the requests for manifests and pieces. Calls ``on_damage(instance, why)`` for a damaged piece."""
+    """The sender: answers the requests for manifests and pieces. Calls ``on_corruption(instance, why)`` for a corrupt piece."""
 
     def __init__(
         self,
@@ -65,13 +65,13 @@ class CheckpointSender:
         background: Background,
         store: CheckpointStore,
         now: Callable[[], int],
-        on_damage: Callable[[int, str], object],
+        on_corruption: Callable[[int, str], object],
     ) -> None:
         self._peers = peers
         self._background = background
         self._store = store
         self._now = now
-        self._on_damage = on_damage
+        self._on_corruption = on_corruption
         self._asked_for: dict[tuple[int, int], int] = {}  # time of the last request, by instance and node
         self._manifests: dict[int, Manifest] = {}
         # Encoded manifests that other nodes have requested, by instance. The bytes take far less memory than a Manifest
@@ -90,7 +90,7 @@ class CheckpointSender:
             self._manifests[manifest.instance] = manifest
 
     def forget(self, instance: int) -> None:
-        """Stops offering a checkpoint, because it was removed or is damaged."""
+        """Stops offering a checkpoint, because it was removed or is corrupt."""
         self._manifests.pop(instance, None)
         self._encoded.pop(instance, None)
 
@@ -103,8 +103,8 @@ class CheckpointSender:
         return sorted({instance for instance, _ in self._asked_for})
 
     def close(self) -> None:
-        """Stops reporting damaged checkpoints."""
-        self._on_damage = lambda instance, why: None
+        """Stops reporting corrupt checkpoints."""
+        self._on_corruption = lambda instance, why: None
 
     def withdraw(self) -> None:
         """Stops offering checkpoints forever. Later calls of ``offer`` have no effect."""
@@ -174,8 +174,8 @@ class CheckpointSender:
 
         def done(data: bytes | None, error: BaseException | None) -> None:
             self._busy -= 1
-            if isinstance(error, DamagedCheckpoint):
-                self._on_damage(instance, str(error))
+            if isinstance(error, CorruptCheckpoint):
+                self._on_corruption(instance, str(error))
             elif error is not None:
                 logger.error("a piece of the checkpoint of instance %d cannot be read: %s", instance, error)
             self._peers.send(node, Piece(question, data or b""))
@@ -353,17 +353,17 @@ class Fetch:
         """Decodes the manifest. Opens ``_incoming``, unless this node has the whole checkpoint already."""
         manifest = Manifest.decode(encoded)
         if manifest.instance != instance:
-            raise DamagedCheckpoint(f"the manifest is of instance {manifest.instance}, not {instance}")
+            raise CorruptCheckpoint(f"the manifest is of instance {manifest.instance}, not {instance}")
         if any(there.instance == instance for there in self._store.list()):
             try:
                 self._store.verify(manifest)
-            except DamagedCheckpoint:
+            except CorruptCheckpoint:
                 self._store.set_aside(instance)
             else:
                 self._store.files.sync_directory()  # an earlier transfer may have failed in its last sync
                 return manifest
-        elif any(damaged == instance for damaged, _ in self._store.damaged):
-            self._store.set_aside(instance)  # the manifest on the disk is damaged
+        elif any(corrupt == instance for corrupt, _ in self._store.corrupt):
+            self._store.set_aside(instance)  # the manifest on the disk is corrupt
         for other in self._store.resumable():
             if other.instance != instance:
                 self._store.discard(other.instance)  # this transfer replaces older, unfinished transfers

@@ -22,7 +22,7 @@ from functools import partial
 from typing import Final
 
 from paxos.alarm import Alarms
-from paxos.errors import DamagedCheckpoint, StorageError
+from paxos.errors import CorruptCheckpoint, StorageError
 from paxos.group.system.answers import Runs
 from paxos.group.tasks.background import Background
 from paxos.logger import logger
@@ -78,25 +78,25 @@ def _blocks(files: Files, name: str, at: int = 0) -> Generator[bytes, None, None
         while at < size:
             length, crc = _BLOCK.unpack(file.read(at, _BLOCK.size))
             if length > size - at - _BLOCK.size or checksum(data := file.read(at + _BLOCK.size, length)) != crc:
-                raise DamagedCheckpoint(f"{name}, offset {at}: the checksum is wrong")
+                raise CorruptCheckpoint(f"{name}, offset {at}: the checksum is wrong")
             yield data
             at += _BLOCK.size + length
 
 
 def unapplied_in(files: Files, incarnation: str) -> tuple[dict[int, int], dict[str, Exception]]:
-    """Returns a map from each file's first instance to its end, and the damaged files. Reads only the first blocks."""
+    """Returns a map from each file's first instance to its end, and the corrupt files. Reads only the first blocks."""
     there: dict[int, int] = {}
-    damaged: dict[str, Exception] = {}
+    corrupt: dict[str, Exception] = {}
     for name in files.names():
         if re.fullmatch(f"{FILE}[0-9a-f]{{16}}", name) is not None:
             try:
                 first, end, whose = _HEAD.unpack(next(_blocks(files, name), b""))
-            except (OSError, DamagedCheckpoint, struct.error) as error:
-                damaged[name] = error
+            except (OSError, CorruptCheckpoint, struct.error) as error:
+                corrupt[name] = error
                 continue
             if whose.hex() == incarnation:
                 there[first] = end
-    return there, damaged
+    return there, corrupt
 
 
 def reach(there: Mapping[int, int], first_instance: int) -> int:
@@ -109,7 +109,7 @@ def reach(there: Mapping[int, int], first_instance: int) -> int:
 def values_in(files: Files, there: Mapping[int, int], first: int) -> Iterator[tuple[int, int, Runs]]:
     """Yields the consecutive instances in the files, starting at ``first``, each as (instance, chain checksum, values).
 
-    ``there`` comes from :func:`unapplied_in`. Raises DamagedCheckpoint or OSError if a file cannot be read.
+    ``there`` comes from :func:`unapplied_in`. Raises CorruptCheckpoint or OSError if a file cannot be read.
     """
     for start, end in sorted(there.items()):
         if start <= first < end:
@@ -125,10 +125,10 @@ def _name(first: int) -> str:
 
 
 def _verified_size(files: Files, name: str, instances: int) -> int:
-    """Reads a whole file, and returns its size. Raises DamagedCheckpoint if the file is damaged."""
+    """Reads a whole file, and returns its size. Raises CorruptCheckpoint if the file is corrupt."""
     sizes = [_BLOCK.size + len(data) for data in _blocks(files, name)]
     if len(sizes) != instances + 1:
-        raise DamagedCheckpoint(f"{name}: the file does not have the instances that were written")
+        raise CorruptCheckpoint(f"{name}: the file does not have the instances that were written")
     return sum(sizes)
 
 
@@ -185,20 +185,20 @@ class Unapplied:
         """Finds and verifies the files. Returns the first instance that the files or the log have. The log begins with
         ``first_instance``."""
         if any([name.startswith(FILE) for name in self._files.names()]):
-            there, damaged = unapplied_in(self._files, self._engine.node.incarnation)
+            there, corrupt = unapplied_in(self._files, self._engine.node.incarnation)
             for first, end in there.items():
                 try:
                     self.add(first, end, _verified_size(self._files, _name(first), end - first))
-                except (OSError, DamagedCheckpoint, struct.error) as error:
-                    damaged[_name(first)] = error
-            for name, why in damaged.items():
-                self._damaged(f"the file {name}", why)
+                except (OSError, CorruptCheckpoint, struct.error) as error:
+                    corrupt[_name(first)] = error
+            for name, why in corrupt.items():
+                self._report_corruption(f"the file {name}", why)
         return reach(self._there, first_instance)
 
-    def _damaged(self, which: str, error: Exception) -> None:
+    def _report_corruption(self, which: str, error: Exception) -> None:
         self._alarms.sound(
-            "checkpoint-damaged",
-            "%s with values that no checkpoint has is damaged: %s",
+            "checkpoint-corrupt",
+            "%s with values that no checkpoint has is corrupt: %s",
             which,
             error,
             error=error,
@@ -223,9 +223,9 @@ class Unapplied:
                             found.append(_unpack(data))
                             first, size = first + 1, size + len(data)
                 self._read_to = start, first, at
-            except (OSError, DamagedCheckpoint, struct.error) as error:
-                self._damaged("a file", error)
-                del self._there[start]  # forget the damaged file, as a restart would
+            except (OSError, CorruptCheckpoint, struct.error) as error:
+                self._report_corruption("a file", error)
+                del self._there[start]  # forget the corrupt file, as a restart would
                 self.size -= self._sizes.pop(start)
         return found
 

@@ -7,7 +7,7 @@ import logging
 from paxos.alarm import Alarms, ends_process
 from paxos.errors import (
     ConfigError,
-    DamagedCheckpoint,
+    CorruptCheckpoint,
     Diverged,
     SchemaDiffers,
     UnknownVersion,
@@ -65,8 +65,8 @@ class FailureHandler:
         self._state.set_table_at(None)  # the table of groups may be only partly restored
         self._machines.forget_hold()
         retired = isinstance(error, UnknownVersion) and not self._is_too_old(error)
-        # After a fault of the disk, the same checkpoint may do: a fetch verifies it, and replaces it if it is damaged.
-        resumes_from = checkpoint + 1 if retired else checkpoint if isinstance(error, DamagedCheckpoint) else None
+        # After a fault of the disk, the same checkpoint may do: a fetch verifies it, and replaces it if it is corrupt.
+        resumes_from = checkpoint + 1 if retired else checkpoint if isinstance(error, CorruptCheckpoint) else None
         if self._state.stopped and isinstance(error, UnknownVersion):
             self._alarms.log(
                 logging.WARNING, "the checkpoint of instance %d does not help this node: %s", checkpoint, error
@@ -125,7 +125,7 @@ class FailureHandler:
         which, way_out = ("", "") if value is None else self._advise(value)
         rescue = ". If another node has a later checkpoint, this node continues with that checkpoint by itself"
         way_out = way_out if resumes_from is None else rescue + way_out
-        if isinstance(error, DamagedCheckpoint) and resumes_from is not None:
+        if isinstance(error, CorruptCheckpoint) and resumes_from is not None:
             text = f"this node could not read its checkpoint: {error}"
             self._alarms.sound(
                 "apply-failed",

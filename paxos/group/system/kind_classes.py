@@ -191,7 +191,7 @@ def drop_count_text(values: int) -> str:
 
 
 def read_classes(files: Files, cluster_token: str, name: str = FILE) -> dict[str, KindClasses]:
-    """Returns the classes in the file, by kind. The log and the checkpoints have them, too, so a damaged file does no harm."""
+    """Returns the classes in the file, by kind. The log and the checkpoints have them, too, so a corrupt file does no harm."""
     if name not in files.names():
         return {}
     try:
@@ -204,7 +204,7 @@ def read_classes(files: Files, cluster_token: str, name: str = FILE) -> dict[str
             return {}
         return msgspec.json.decode(data[_HEAD.size :], type=dict[str, KindClasses])
     except (OSError, ValueError, struct.error) as error:
-        logger.warning("%s/%s is damaged, so this node does without it: %s", files.path, name, error)
+        logger.warning("%s/%s is corrupt, so this node does without it: %s", files.path, name, error)
         return {}
 
 

@@ -58,7 +58,7 @@ class Storage:
     #: The state must not be used before this instance is applied. Until then, it is unverified or has been rewound.
     goal = -1
     #: The error that requires rebuilding the state, or just reopening it after a full disk. None: no repair is pending.
-    damage: BaseException | None = None
+    corruption: BaseException | None = None
 
     def load_system(self) -> bool:
         """Loads the system state from which the replay starts. Returns whether the table of groups has changed."""
@@ -69,7 +69,7 @@ class Storage:
         return True
 
     def check_chain(self, instance: int, chain: int) -> None:
-        """Raises DamagedState if a stored state was built from values that differ from the chosen ones, up to this instance."""
+        """Raises CorruptState if a stored state was built from values that differ from the chosen ones, up to this instance."""
 
     def reach_goal(self) -> bool:
         """Call this when ``goal`` is applied. Returns whether the table of groups has changed."""

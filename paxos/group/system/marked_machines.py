@@ -24,7 +24,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from paxos.alarm import Alarms
-from paxos.errors import ConfigError, DamagedState, NodeClosed, caught_damage, error_repr, error_text
+from paxos.errors import ConfigError, CorruptState, NodeClosed, caught_corruption, error_repr, error_text
 from paxos.group.system.answers import MAX_RESULT_BYTES, Runs, packed
 from paxos.group.system.folders import Folders
 from paxos.group.system.group_table import GroupTable
@@ -48,7 +48,7 @@ WHOLE_AFTER_BYTES = 4 << 20
 INSTANCE_COST_BYTES: Final = 1024
 #: The largest system state in a mark, since writes wait while it is stored. Above this size, the replay begins at a checkpoint.
 LARGEST_WHOLE_BYTES = 32 << 20
-#: A group rebuilds a damaged state at most MOST_REPAIRS times in REPAIRS_WITHIN_NS. Beyond that, the files are not the cause.
+#: A group rebuilds a corrupt state at most MOST_REPAIRS times in REPAIRS_WITHIN_NS. Beyond that, the files are not the cause.
 MOST_REPAIRS: Final = 3
 REPAIRS_WITHIN_NS: Final = 3600 * 10**9
 #: The node reads back this many marks of a new state, so that a bug in storing them shows now, not at the next start.
@@ -145,7 +145,7 @@ class _Files:
         for pair in found if isinstance(found, Iterable) else [found]:
             try:
                 instance, mark = pair
-                # A damaged database may return any type for a mark. Treat a wrong type like a wrong checksum.
+                # A corrupt database may return any type for a mark. Treat a wrong type like a wrong checksum.
                 marks[operator.index(instance)] = (
                     bytes(mark) if isinstance(mark, bytes | bytearray | memoryview) else b""
                 )
@@ -207,7 +207,7 @@ class MarkedMachines(Machines):
         self._table = table
         self._new_system = self._system_state(io.BytesIO())
         self._system_to_load = b""
-        #: The times at which damage was recently found.
+        #: The times at which corruption was recently found.
         self.repairs: tuple[int, ...] = ()
         self._rebuilds = False  # whether the replay is building the state again
         self._lacks_checkpoint = False  # whether the in-memory state machines must still be rewound to a checkpoint
@@ -232,8 +232,8 @@ class MarkedMachines(Machines):
                 files.open()
                 marks = self._read_marks(id_)
                 if marks and (why := wrong or self.skips.stored_in(max(marks))) is not None:
-                    raise DamagedState(why)
-            except DamagedState as error:
+                    raise CorruptState(why)
+            except CorruptState as error:
                 self._replace(id_, error)
                 marks = {}
             self._stored[id_], files.given = marks, None if marks else {}
@@ -304,13 +304,13 @@ class MarkedMachines(Machines):
         marks = {}
         for instance, data in self._files[id_].marks().items():
             if len(data) <= 4 or checksum(data[4:]).to_bytes(4, "little") != data[:4]:
-                raise DamagedState(f"the mark of instance {instance} has a wrong checksum")
+                raise CorruptState(f"the mark of instance {instance} has a wrong checksum")
             try:
                 mark = marks[instance] = _decode(data[4:])
             except msgspec.DecodeError as error:
-                raise DamagedState(f"the mark of instance {instance} cannot be read: {error}") from None
+                raise CorruptState(f"the mark of instance {instance} cannot be read: {error}") from None
             if (why := self._violation(mark, id_, instance)) is not None:
-                raise DamagedState(f"the mark of instance {instance} {why}")
+                raise CorruptState(f"the mark of instance {instance} {why}")
         return marks
 
     def _violation(self, mark: Mark, id_: int, instance: int) -> str | None:
@@ -327,10 +327,10 @@ class MarkedMachines(Machines):
             )
         return None
 
-    def _replace(self, id_: int, error: DamagedState, *, keep: bool = True, confirmed: bool = False) -> None:
+    def _replace(self, id_: int, error: CorruptState, *, keep: bool = True, confirmed: bool = False) -> None:
         """Gives a state machine an empty folder."""
         files = self._files[id_]
-        self._close_damaged(files)
+        self._close_corrupt(files)
         if keep:
             aside = self._set_aside(id_, error_text(error))
             if confirmed:
@@ -343,17 +343,17 @@ class MarkedMachines(Machines):
             try:
                 files.open()
                 return
-            except DamagedState as again:
-                self._alarms.log(logging.WARNING, "the new folder is damaged, too, and is emptied again: %s", again)
-                self._close_damaged(files)
+            except CorruptState as again:
+                self._alarms.log(logging.WARNING, "the new folder is corrupt, too, and is emptied again: %s", again)
+                self._close_corrupt(files)
                 self._folders.empty(files.folder)
         files.open()
 
-    def _close_damaged(self, files: _Files) -> None:
+    def _close_corrupt(self, files: _Files) -> None:
         try:
             files.close()
-        except DamagedState as again:
-            self._alarms.log(logging.WARNING, "close_files() of a damaged state has raised %r", again)
+        except CorruptState as again:
+            self._alarms.log(logging.WARNING, "close_files() of a corrupt state has raised %r", again)
 
     def _set_aside(self, id_: int, why: str) -> Path:
         aside = self._folders.set_aside(self._files[id_].folder, why)
@@ -384,7 +384,7 @@ class MarkedMachines(Machines):
     # -- an instance
 
     def apply_marked(self, chain: int, instance: int, runs: Runs) -> list[Sequence[object]]:
-        """Like ``apply``, but also commits the instance. Raises DamagedState if a stored state does not fit the log."""
+        """Like ``apply``, but also commits the instance. Raises CorruptState if a stored state does not fit the log."""
         present, last = self._present, self._last
         self._prepare_marks()
         for id_, files in self._files.items():
@@ -394,7 +394,7 @@ class MarkedMachines(Machines):
             else:
                 present[id_] = self._stored_mark(id_, instance, chain)
         whole = self._whole() if self._until_whole <= 0 and instance > max(last.values()) else b""
-        caught_damage()
+        caught_corruption()
         results = self.apply(instance, runs)
         try:
             _raise_caught()
@@ -425,10 +425,10 @@ class MarkedMachines(Machines):
         self._present.update({id_: self._new_mark(id_, instance, 0, None) for id_ in self._files})
 
     def _prepare_marks(self) -> None:
-        if (found := self.results.take_damage()) is not None:
+        if (found := self.results.take_corruption()) is not None:
             raise found
         if self._lacks_checkpoint:
-            raise DamagedState("the checkpoint for its repair cannot be used")
+            raise CorruptState("the checkpoint for its repair cannot be used")
         if not self._cluster_token and self._engine.node.bootstrapped():
             self._cluster_token = bytes.fromhex(self._engine.node.cluster_token())
 
@@ -444,7 +444,7 @@ class MarkedMachines(Machines):
         self._until_whole -= weight
 
     def _comparable(self, end: int) -> bool:
-        return self.damage is None and super()._comparable(end)
+        return self.corruption is None and super()._comparable(end)
 
     def _new_mark(self, id_: int, instance: int, chain: int, results: list[_Stored] | None) -> Mark:
         return Mark(FORMAT, self._cluster_token, self._incarnation, self._engine.id, id_, instance, chain, results)
@@ -472,7 +472,7 @@ class MarkedMachines(Machines):
         self.check_chain(instance, chain)
         mark = self._stored[id_].pop(instance, None)
         if mark is None or mark.results is None:
-            raise DamagedState(f"it lacks the mark of instance {instance}, which no checkpoint of this node replaces")
+            raise CorruptState(f"it lacks the mark of instance {instance}, which no checkpoint of this node replaces")
         if mark.events:
             self._due_events = deque(sorted([*self._due_events, *[(event, id_) for event in mark.events]]))
         return mark
@@ -480,7 +480,7 @@ class MarkedMachines(Machines):
     def check_chain(self, instance: int, chain: int) -> None:
         for id_, marks in self._stored.items():
             if (mark := marks.get(instance)) is not None and mark.chain != chain:
-                raise DamagedState(f"its values up to instance {instance} are not those in the log")
+                raise CorruptState(f"its values up to instance {instance} are not those in the log")
             if mark is not None and mark is self._files[id_].unproven:
                 self._end_doubt(self._files[id_])
 
@@ -490,7 +490,7 @@ class MarkedMachines(Machines):
         if self._due_events:
             self._emit_stored()
             if self._due_events:
-                raise DamagedState(f"the events in the mark of instance {instance} do not follow the earlier ones")
+                raise CorruptState(f"the events in the mark of instance {instance} do not follow the earlier ones")
         return results
 
     def _apply_one(self, id_: int, instance: int, values: list[bytes]) -> Sequence[object]:
@@ -498,7 +498,7 @@ class MarkedMachines(Machines):
             return super()._apply_one(id_, instance, values)
         if instance <= self._last[id_]:
             if mark.results is None or len(mark.results) != len(values):
-                raise DamagedState(
+                raise CorruptState(
                     f"it has applied other values of instance {instance} than the cluster, which skips some"
                 )
             if values:
@@ -567,7 +567,7 @@ class MarkedMachines(Machines):
                 self._folders.end_restore(files.folder)
                 files.open()
 
-    # -- a damaged state
+    # -- a corrupt state
 
     def openings(self) -> int:
         return sum(files.openings for files in self._files.values())
@@ -577,19 +577,19 @@ class MarkedMachines(Machines):
         """Whether a state machine of the group has its state in memory. Only a checkpoint can rewind that state."""
         return not all([stores_state(each) for each in self._machines.values()])
 
-    def note_damage(self, error: DamagedState) -> None:
-        """Sets ``damage``. A repair then calls ``empty_folders``, ``start_again`` and ``load_system``."""
+    def note_corruption(self, error: CorruptState) -> None:
+        """Sets ``corruption``. A repair then calls ``empty_folders``, ``start_again`` and ``load_system``."""
         now = self._engine.now()
         self.repairs = (*[at for at in self.repairs if now - at < REPAIRS_WITHIN_NS], now)
         self.note_broken_off(error)
 
     def note_broken_off(self, error: BaseException) -> None:
-        """Sets ``damage``, unless a repair is pending. After a full disk, a repair calls ``reopen`` and ``load_system``."""
-        self.damage = self.damage or error
+        """Sets ``corruption``, unless a repair is pending. After a full disk, a repair calls ``reopen`` and ``load_system``."""
+        self.corruption = self.corruption or error
         self.system.events.withdraw_news()  # the events may come from an instance that was not committed
         self.results.void()
 
-    def empty_folders(self, error: DamagedState) -> None:
+    def empty_folders(self, error: CorruptState) -> None:
         """Sets the folders aside. Deletes a state that is still being rebuilt, because it cannot be the last copy."""
         for id_ in self._files:
             self._stored[id_] = {}
@@ -600,7 +600,7 @@ class MarkedMachines(Machines):
         # Reads have seen the instances up to `applied`. The table of groups may also include the failed instance.
         begun = [mark.instance for mark in self._present.values()]
         self.goal = max(applied, *begun, self.goal if self._rebuilds else 0)
-        self.damage, self._rebuilds, self._lacks_checkpoint = None, True, self.has_memory
+        self.corruption, self._rebuilds, self._lacks_checkpoint = None, True, self.has_memory
         if self._table is not None:
             self.system.use_table(GroupTable())  # replay into a scratch table: other groups still use the real one
         self._last.update({id_: machine.last_applied() for id_, machine in self.machines.items()})
@@ -608,7 +608,7 @@ class MarkedMachines(Machines):
         self._system_to_load, self._oldest, self._until_whole = self._new_system, 0, 0
         self._due_events.clear()
         self.results.jump_to(0)
-        self.results.take_damage()
+        self.results.take_corruption()
         self.forget_failure()
 
     def has_room(self) -> bool:
@@ -617,13 +617,13 @@ class MarkedMachines(Machines):
 
     def reopen(self, applied: int) -> None:
         """Discards the open transactions, and rewinds to the stored marks, as a starting node does. Keeps the folders."""
-        error, rebuilds, goal = self.damage, self._rebuilds, self.goal
+        error, rebuilds, goal = self.corruption, self._rebuilds, self.goal
         for files in self._files.values():
             files.close()
         self.start_again(applied)
-        self.damage, self._rebuilds, self.goal = error, rebuilds, max(goal, self.goal)
+        self.corruption, self._rebuilds, self.goal = error, rebuilds, max(goal, self.goal)
         self.open_all(None)
-        self.damage = None
+        self.corruption = None
 
     def table_reached(self, applied: int) -> int | None:
         """Returns the last instance applied to the table of groups. None: the table cannot advance without the state."""
@@ -685,8 +685,8 @@ class MarkedMachines(Machines):
 
 
 def watched(method: Callable[..., T], *arguments: object) -> T:
-    """Calls a state machine. If the state machine has caught a DamagedState, raises that error again."""
-    caught_damage()
+    """Calls a state machine. If the state machine has caught a CorruptState, raises that error again."""
+    caught_corruption()
     result = method(*arguments)
     _raise_caught()
     return result
@@ -703,7 +703,7 @@ def computed(method: Callable[..., Sequence[object]], *arguments: object) -> lis
 
 
 def _raise_caught() -> None:
-    if (caught := caught_damage()) is not None:  # the state machine has turned the exception into a result
+    if (caught := caught_corruption()) is not None:  # the state machine has turned the exception into a result
         raise caught
 
 

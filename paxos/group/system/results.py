@@ -2,7 +2,7 @@
 
 The chain checksum finds values that differ. This check finds equal values whose effects differ. The cause is a state machine that
 is not deterministic, changed code, or another setting of the process. A typed group applies its write sets without the
-user's code. There the cause is damaged memory, or a fault of this library.
+user's code. There the cause is corrupt memory, or a fault of this library.
 
 :class:`paxos.group.system.records.Check` records divide the log into ranges. Each range has two checksums: one of all its
 results, and one of the digests of the state at its end. A record carries the checksums on which a majority of the voters has
@@ -19,7 +19,7 @@ from typing import Any, Final
 
 import msgspec
 
-from paxos.errors import DamagedState, Diverged
+from paxos.errors import CorruptState, Diverged
 from paxos.group.system.records import NO_STATE, Check, Checksums, Scope, sized, take_sized
 from paxos.logger import logger
 from paxos.machine._checksums import Tally, checksum_of
@@ -91,7 +91,7 @@ class Results:
 
     __slots__ = (
         "_changed",
-        "_damage",
+        "_corruption",
         "_digested",
         "_failed",
         "_machines",
@@ -144,7 +144,7 @@ class Results:
         self._undigested = False  # whether the last range with values has ended without a digest
         self._failed = False  # whether the last digest failed to produce a majority checksum
         self._warned = False
-        self._damage: DamagedState | None = None
+        self._corruption: CorruptState | None = None
 
     @property
     def unrecorded(self) -> bool:
@@ -215,14 +215,14 @@ class Results:
         self.cost = self._now() - begun
         return checksum_of(taken)
 
-    def take_damage(self) -> DamagedState | None:
-        """Returns the damage that a digest of a stored state has found since the last call, or None."""
-        damage, self._damage = self._damage, None
-        return damage
+    def take_corruption(self) -> CorruptState | None:
+        """Returns the corruption that a digest of a stored state has found since the last call, or None."""
+        corruption, self._corruption = self._corruption, None
+        return corruption
 
     def _warn(self, id_: int, error: Exception) -> None:
-        if isinstance(error, DamagedState) and has_marks(self._machines[id_]):
-            self._damage = error
+        if isinstance(error, CorruptState) and has_marks(self._machines[id_]):
+            self._corruption = error
         elif not self._warned:
             self._warned = True
             logger.warning(

@@ -83,7 +83,7 @@ class SkipList:
         for line in lines:
             if (found := _LINE.fullmatch(line)) is None:
                 raise StorageError(
-                    f"{files.path}/{FILE} is damaged ({line[:80]!r}). Without it, this node may apply values that it has "
+                    f"{files.path}/{FILE} is corrupt ({line[:80]!r}). Without it, this node may apply values that it has "
                     "agreed to skip (rule 33). Repair the disk, or let a node with a new id take the place of this one: "
                     "`paxos member replace`. Keep this directory until the new node votes"
                 )

@@ -17,8 +17,8 @@ cdef class NodeEngine:
     cdef str directory
     cdef readonly uint64_t segment_bytes
     cdef uint64_t least_segment     # length of the shortest segments, in bytes
-    cdef str quarantined            # path to which recover() has moved a damaged log, or None
-    cdef str damage                 # reason why recover() has moved the log there, or None
+    cdef str quarantined            # path to which recover() has moved a corrupt log, or None
+    cdef str corruption             # reason why recover() has moved the log there, or None
     cdef readonly set poked         # ids of the groups that have called poke() since drain()
 
     cdef int ensure_open(self) except -1        # raises NodeClosed if the node was closed
@@ -28,9 +28,9 @@ cdef class NodeEngine:
     # Called when Python takes events. Returns False if the events belong to another process.
     cdef bint drains(self) except -1
     # Opens the log in `directory` (a path or a DataDir), and replays the log into the host. There are two cases if the
-    # log is damaged:
+    # log is corrupt:
     # - If `quarantine` is set and the cluster has other nodes, the log is moved into the quarantine. A new log begins.
-    # - Otherwise the function raises DamagedLog.
+    # - Otherwise the function raises CorruptLog.
     cdef int recover(self, object directory, object segment_size, bint direct, bint quarantine, uint64_t seed,
                      uint64_t fresh_hi, uint64_t fresh_lo) except -1
     cdef int close_old_copy(self) except -1

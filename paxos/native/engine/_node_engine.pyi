@@ -121,11 +121,11 @@ class NodeEngine:
         written: only its bytes before the offset are durable. Before the engine's first round, the newest segment is 0.
         """
     def scrub(self, segment: int) -> SegmentScrub:
-        """Returns an object that searches a segment of the log for damage. It reads the segment piece by piece."""
+        """Returns an object that searches a segment of the log for corruption. It reads the segment piece by piece."""
     def tail(self, start_of: Callable[[int], tuple[int, int] | None]) -> LogTail:
         """Returns an object that finds the chosen values in the log, from its oldest segment on."""
-    def report_damaged_segment(self, segment: int) -> None:
-        """Reports that a segment is damaged on the disk.
+    def report_corrupt_segment(self, segment: int) -> None:
+        """Reports that a segment is corrupt on the disk.
 
         The engine deletes this segment and all older ones as soon as a checkpoint covers their content.
         """

@@ -14,7 +14,7 @@ from paxos.native.engine._ids cimport Ids
 from paxos.native.engine._meter cimport Meter, histogram_read
 from paxos.native.engine._queues cimport (
     GroupQueue, GroupStatus, ORDER_ABSTAIN, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT,
-    ORDER_DAMAGED_SEGMENT, ORDER_DELIVER, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS,
+    ORDER_CORRUPT_SEGMENT, ORDER_DELIVER, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS,
     ORDER_OFFER, ORDER_PATIENT, ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_STOP_VOTING, ORDER_TIMESTAMPS,
     ORDER_TRANSFER, ORDER_TRIM_LOG, ORDER_WALL, REASON_COUNT, Status, clock_now, queues_add, queues_alive, queues_disk_full,
     queues_forget, queues_gather, queues_group, queues_leased, queues_members, queues_membership, queues_order, queues_poke,
@@ -45,7 +45,7 @@ from paxos.native.engine.known_members import Others, decide, newest, others_of,
 from paxos.native.log.quarantine_mark import NO_WRONG_INSTANCE, distrusted, mark, set_aside
 from paxos.native.log._log_tail import LogTail
 from paxos.native.log._scrub import SegmentScrub
-from paxos.errors import ConfigError, DamagedLog, DiskFull, NodeClosed, NotAvailable, Overloaded, StorageError
+from paxos.errors import ConfigError, CorruptLog, DiskFull, NodeClosed, NotAvailable, Overloaded, StorageError
 
 logger = logging.getLogger("paxos")
 
@@ -164,10 +164,10 @@ cdef class NodeEngine:
             if marked is not None:
                 self.replay(seed, fresh_hi, fresh_lo)
                 unused = h.bootstrap.state == STATE_EMPTY
-                raise DamagedLog(marked[1])
+                raise CorruptLog(marked[1])
             self.replay(seed, fresh_hi, fresh_lo)
             return 0
-        except DamagedLog as error:
+        except CorruptLog as error:
             why = str(error)
             if self.log is not None:
                 self.log.close()
@@ -181,15 +181,15 @@ cdef class NodeEngine:
             finally:
                 folder.close()
             if others is not Others.MAJORITY and not unused:
-                raise DamagedLog(f"{why}. Nothing was changed on disk: {others.value}") from error
+                raise CorruptLog(f"{why}. Nothing was changed on disk: {others.value}") from error
             if not quarantine:
-                raise DamagedLog(f"{why}. Nothing was changed on disk; with the option self_repair=True the node sets the "
+                raise CorruptLog(f"{why}. Nothing was changed on disk; with the option self_repair=True the node sets the "
                                  "log aside, and recovers from the other nodes") from error
         try:
             self.put_aside(folder, why)
         except OSError as error:
             raise StorageError(f"{why}. The log could not be set aside: {error}") from error
-        self.damage = why
+        self.corruption = why
         self.open_log(folder, segment_size, direct)
         self.replay(seed, fresh_hi, fresh_lo)
         return 0
@@ -212,7 +212,7 @@ cdef class NodeEngine:
         The node that reported newer members may itself run on a copy. Only an operator can tell, so nothing changes on disk.
         """
         if self.host.outgrown:
-            raise DamagedLog(
+            raise CorruptLog(
                 f"{self.directory} names this node as the only voter, but node {self.host.outgrown} has newer members of the "
                 "same cluster. So this data directory is an old copy from before the cluster grew, and this node would "
                 "take writes that the others never get. Nothing was changed on disk. If the other nodes are your cluster, "
@@ -221,7 +221,7 @@ cdef class NodeEngine:
         return 0
 
     cdef int put_aside(self, DataDir folder, str why) except -1:
-        """Moves the damaged log into the quarantine. Then removes the marker that distrust() has written.
+        """Moves the corrupt log into the quarantine. Then removes the marker that distrust() has written.
 
         Saves the members first: the log may hold the only copy, and the next start needs them even if the quarantine is gone.
         """
@@ -288,9 +288,9 @@ cdef class NodeEngine:
             g = h.groups[n]
             if g.replica != NULL and g.replica.promised.round > ROUND_MAX:
                 # This promise is binding, so the node can vote again only as a new incarnation (rule 10).
-                raise DamagedLog(f"the log in {self.log.directory} has promised a ballot of round "
+                raise CorruptLog(f"the log in {self.log.directory} has promised a ballot of round "
                                  f"{g.replica.promised.round}. No cluster ever reaches this round: a forged message or "
-                                 "damaged memory has caused it")
+                                 "corrupt memory has caused it")
         if h.bootstrap.state == STATE_BOOTSTRAPPED:
             self.host.configured = h.bootstrap.members       # the members in the log replace the members in the options
         return 0
@@ -332,7 +332,7 @@ cdef class NodeEngine:
         else:
             bad = host_restore_first(self.host, r.type, r.group, r.instance, r.body, r.size, r.position, reading == 1)
         if bad:
-            raise DamagedLog(
+            raise CorruptLog(
                 f"the log in {self.log.directory} contradicts itself: the record at position {r.position} "
                 f"(type {r.type}, instance {r.instance}) does not fit the records before it")
         return 0
@@ -481,9 +481,9 @@ cdef class NodeEngine:
         incarnation = log.incarnation_hi, log.incarnation_lo
         return LogTail(log._folder, self.log_span()[0], self.host.options.node, incarnation, start_of)
 
-    def report_damaged_segment(self, uint64_t segment):
+    def report_corrupt_segment(self, uint64_t segment):
         if not self.stopped:
-            queues_order(&self.host.queues, 0, ORDER_DAMAGED_SEGMENT, 0, segment, 0, NULL)
+            queues_order(&self.host.queues, 0, ORDER_CORRUPT_SEGMENT, 0, segment, 0, NULL)
 
     def oldest_log_user(self):
         cdef Status s
@@ -872,5 +872,5 @@ cdef class GroupEngine:
             frames_refused={REASON_NAMES[i]: s.refused[i] for i in range(REASON_COUNT)},
             log_segments=s.segments, log_size=s.log_size, disk_full=bool(s.disk_full), log_mode=node.log_mode,
             log_writes=s.writes, log_bytes=s.log_bytes, log_records=s.log_records, log_ns=s.log_time,
-            quarantined=node.quarantined, damage=node.damage,
+            quarantined=node.quarantined, corruption=node.corruption,
         )

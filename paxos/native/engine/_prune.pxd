@@ -11,7 +11,7 @@ cdef void prune_base(Host *h, HostedGroup *g, uint64_t instance) noexcept nogil
 cdef void prune_install(Host *h, HostedGroup *g, uint64_t instance, uint32_t chain, const Membership *members) noexcept nogil
 # Returns whether the log would exceed its budget with one more segment.
 cdef bint prune_full(const Host *h) noexcept nogil
-# Returns whether the segment that is being written is damaged. The log must then continue in a new segment.
+# Returns whether the segment that is being written is corrupt. The log must then continue in a new segment.
 cdef bint prune_rotates(const Host *h) noexcept nogil
 # Stops idle groups from pinning the oldest segment. If new records can replace all records of that segment, logs the new
 # records. Otherwise sets Host.oldest_log_user to a group that must make a checkpoint first.

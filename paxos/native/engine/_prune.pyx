@@ -14,8 +14,8 @@ A segment is deleted if all these conditions hold:
 While the log is within its budget and the disk is not full, the log keeps some instances below the checkpoint for nodes
 that have fallen behind: the `hold` newest instances, and the instances that a peer is reading at the moment.
 
-A damaged segment is not kept for other nodes. It is deleted as soon as a checkpoint covers its content. Afterwards, the
-log is intact again. If the damaged segment is still being written, the log first continues in a new segment.
+A corrupt segment is not kept for other nodes. It is deleted as soon as a checkpoint covers its content. Afterwards, the
+log is intact again. If the corrupt segment is still being written, the log first continues in a new segment.
 
 **Many groups.** The oldest segment may hold the newest records of a group that has had no work since. If a checkpoint
 covers all instances of this group, prune_idle_groups writes these records again. Otherwise the group must make a
@@ -49,12 +49,12 @@ cdef bint _over_budget(const Host *h) noexcept nogil:
     return h.store.size > h.budget
 
 
-cdef bint _damaged(const Host *h) noexcept nogil:
-    return h.damaged_segment >= h.store.writer.oldest
+cdef bint _has_corrupt_segment(const Host *h) noexcept nogil:
+    return h.corrupt_segment >= h.store.writer.oldest
 
 
 cdef bint prune_rotates(const Host *h) noexcept nogil:
-    return h.damaged_segment >= h.store.writer.segment and not h.disk_full
+    return h.corrupt_segment >= h.store.writer.segment and not h.disk_full
 
 
 cdef void _rewritten(Host *h, HostedGroup *g, uint64_t segment) noexcept nogil:
@@ -84,7 +84,7 @@ cdef void prune_base(Host *h, HostedGroup *g, uint64_t instance) noexcept nogil:
         return
     g.covered = max(g.covered, min(instance, g.replica.chosen))
     h.pruning = h.pruning or h.log_pinned  # this group may no longer pin the oldest segment
-    if not _over_budget(h) and not _damaged(h) and not h.disk_full:
+    if not _over_budget(h) and not _has_corrupt_segment(h) and not h.disk_full:
         first = first - h.hold if first > h.hold else 0
         # The instances kept for other nodes may fill at most a quarter of the log budget. If they filled more, the next
         # checkpoint would be due at once.
@@ -95,7 +95,7 @@ cdef void prune_base(Host *h, HostedGroup *g, uint64_t instance) noexcept nogil:
             if g.reading & bit(i) and g.reads[i].next < first:
                 first = g.reads[i].next
     first = min(first, g.cursor)    # Python still has to get the instances from g.cursor on
-    if first == g.replica.first_instance and _damaged(h) and g.base_segment <= h.damaged_segment < segment:
+    if first == g.replica.first_instance and _has_corrupt_segment(h) and g.base_segment <= h.corrupt_segment < segment:
         if not replica_base_again(g.replica, h.now):
             return                  # the checkpoint does not cover all chosen instances; wait for a later checkpoint
     elif first <= g.replica.first_instance or first > g.replica.chosen or index_get(&g.index, first - 1) == 0:
@@ -166,7 +166,7 @@ cdef void prune_idle_groups(Host *h) noexcept nogil:
     cdef uint64_t oldest = h.store.writer.oldest, segment = h.store.writer.segment
     cdef uint32_t i, moved = 0
     h.moving = False
-    if h.group_count < 2 or h.backlog.count or not (h.store.size > h.budget // 4 or h.disk_full or _damaged(h)):
+    if h.group_count < 2 or h.backlog.count or not (h.store.size > h.budget // 4 or h.disk_full or _has_corrupt_segment(h)):
         return
     if h.searched_segment != segment:
         h.searched_segment = segment

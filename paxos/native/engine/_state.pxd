@@ -215,7 +215,7 @@ cdef struct Host:
     uint64_t bootstrap_segment      # the newest records of the bootstrap are in this segment or a newer one
     uint32_t awaits_checkpoint      # number of groups with `awaits_checkpoint`
     bint pruning                    # true if there may be segments that can be deleted
-    uint64_t damaged_segment        # number of the newest segment that is damaged on the disk; 0: none
+    uint64_t corrupt_segment        # number of the newest segment that is corrupt on the disk; 0: none
     bint too_large                  # true after another node has sent a value that is too large for a segment of this log
     bint stopped_voting             # true if the log of this node is wrong. The node then neither votes nor leads
     char old_copy_reason[512]       # why the data directory is known to be an old copy (rule 31); "": it is not known

@@ -95,6 +95,6 @@ class EngineStatus(Struct, frozen=True, kw_only=True):
     log_bytes: int
     log_records: int
     log_ns: int
-    #: The path to which this run of the node has moved a damaged log, and the reason. None: the log was not moved.
+    #: The path to which this run of the node has moved a corrupt log, and the reason. None: the log was not moved.
     quarantined: str | None
-    damage: str | None
+    corruption: str | None

@@ -5,7 +5,7 @@ that belongs to a cluster ignores the option, so it may be years out of date.
 
 While a node runs, it keeps a copy of the table outside its log, in the file ``members`` beside its checkpoints. It writes
 the copy shortly after each change, so after a crash the copy may be old. So this module also searches the checkpoints,
-the undamaged part of the log, and the logs in ``quarantine/``.
+the intact part of the log, and the logs in ``quarantine/``.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from collections.abc import Collection, Iterator
 from errno import EBADMSG, EIO
 from typing import Final
 
-from paxos.errors import DamagedLog
+from paxos.errors import CorruptLog
 from paxos.native.engine._replay import Replay, voters_in
 from paxos.native.log._data_dir import DataDir
 from paxos.native.log._python_files import Files
@@ -181,7 +181,7 @@ def _manifests(files: Files) -> Iterator[tuple[bytes, bytes]]:
 
 
 def _in_log(folder: DataDir) -> dict[int, bytes]:
-    """Returns the table of members of each group after the last undamaged record of a log. The result is empty if the
+    """Returns the table of members of each group after the last intact record of a log. The result is empty if the
     disk cannot read the log."""
     found = _recovered(folder)
     return {} if found is None else _logged(found)
@@ -191,7 +191,7 @@ def _recovered(folder: DataDir) -> RecoveredLog | None:
     numbers = folder.segments()
     try:
         return recover(zip(numbers, folder.views([f"{n:016x}.seg" for n in numbers]), strict=True))
-    except DamagedLog:
+    except CorruptLog:
         return None
 
 

@@ -3,7 +3,7 @@
 
     LOCK                  the pid of the process that uses the directory; locked with flock while the log is open
     log/                  the segments of the log, and spare files for later segments
-    quarantine/<number>/  a damaged log that the node has replaced, with the reason in why.txt
+    quarantine/<number>/  a corrupt log that the node has replaced, with the reason in why.txt
     checkpoints/          finished and unfinished checkpoints
 """
 import fcntl
@@ -21,7 +21,7 @@ from paxos.native.log._reserve cimport reserve_close, reserve_open
 from paxos.native.log._segment_pool cimport ZEROS_BYTES
 from paxos.native.protocol._types cimport BLOCK_BYTES, SEGMENT_VERSION
 
-from paxos.errors import DamagedLog, DirectoryInUse, StorageError
+from paxos.errors import CorruptLog, DirectoryInUse, StorageError
 from paxos.syscalls import name_thread, sync_all, sync_data
 from paxos.native.log.disk_formats import refuse_unknown_formats
 
@@ -61,9 +61,9 @@ def segment_number(name):
     return int(stem, 16) if ending == "seg" and len(stem) == 16 and set(stem) <= set("0123456789abcdef") else None
 
 
-def damage(path, offset, why):
-    """Returns the error message for durable data that is damaged or missing."""
-    return (f"{path}, offset {offset}: {why}. Data that this node had made durable is damaged or missing. So the node "
+def corruption_text(path, offset, why):
+    """Returns the error message for durable data that is corrupt or missing."""
+    return (f"{path}, offset {offset}: {why}. Data that this node had made durable is corrupt or missing. So the node "
             "may have lost promises, and must not vote with this log")
 
 
@@ -124,7 +124,7 @@ cdef class DataDir:
     File names are relative to ``log/``.
 
     All methods raise ``OSError`` if a system call fails. ``open()`` also raises :class:`~paxos.errors.DirectoryInUse`.
-    ``view()`` raises :class:`~paxos.errors.DamagedLog` if the disk cannot read a file. Only one thread at a time may
+    ``view()`` raises :class:`~paxos.errors.CorruptLog` if the disk cannot read a file. Only one thread at a time may
     use a DataDir.
     """
 
@@ -284,7 +284,7 @@ cdef class DataDir:
                         break
                     offset += n
             except OSError as error:
-                raise DamagedLog(damage(path, offset // BLOCK_BYTES * BLOCK_BYTES,
+                raise CorruptLog(corruption_text(path, offset // BLOCK_BYTES * BLOCK_BYTES,
                                         f"the disk cannot read it ({error.strerror})")) from error
             return MappedFile(fd, size) if size else b""
         finally:

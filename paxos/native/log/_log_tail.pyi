@@ -64,7 +64,7 @@ class LogReader:
     :param end_chain: the chain checksum of all values before ``end``, as reported by the node.
     :param group: the id of the group.
     :param pace: is called after each read from the disk. It may wait, or raise an exception.
-    :raises StorageError: the log cannot be read, belongs to another node, no longer contains ``first``, or is damaged.
+    :raises StorageError: the log cannot be read, belongs to another node, no longer contains ``first``, or is corrupt.
     """
 
     def __new__(

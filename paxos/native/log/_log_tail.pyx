@@ -287,7 +287,7 @@ cdef class LogTail:
             return reader_next(&self.log)
 
     cdef int _succeeded(self, int outcome) except -1:
-        """Returns True on success. Skips a segment that is deleted or was found damaged twice, which may leave a gap in the
+        """Returns True on success. Skips a segment that is deleted or was found corrupt twice, which may leave a gap in the
         runs."""
         cdef int error = self.log.error if outcome == BAD_DISK else EBADMSG
         if outcome == TAKEN:
@@ -467,7 +467,7 @@ cdef class LogReader(_Cursor):
             self._enter(self.log.number + 1, True)
         outcome = reader_next(&self.log)
         if outcome == BAD_WRITE and self.log.error < CONTRADICTION:
-            return 0                    # the node has not finished this write, or the write is damaged
+            return 0                    # the node has not finished this write, or the write is corrupt
         if outcome != TAKEN:
             self._fail(outcome)
         for i in range(self.log.walk.table.count):

@@ -78,7 +78,7 @@ cdef int store_full(Store *s) noexcept nogil
 cdef bint store_takes(Store *s, size_t size) noexcept nogil
 # Reads and verifies the record at a position. Returns a copy of its header and body, and sets *size to the size of the
 # copy. The caller must free the copy. Returns NULL if there is no valid record, and sets *error to an errno. EBADMSG
-# means that the record is damaged.
+# means that the record is corrupt.
 cdef uint8_t *store_read(Store *s, uint64_t position, uint32_t *size, int *error) noexcept nogil
 # Recycles the oldest segment: its file becomes a spare, or is removed. Before that, a durable write says that the log
 # now begins after this segment. This write also makes all pending records durable.

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Checks the bytes of a log: which records it contains, where it ends, and whether it is damaged. See recover()."""
+"""Checks the bytes of a log: which records it contains, where it ends, and whether it is corrupt. See recover()."""
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from paxos.native.log._log_format cimport RecordRef, Segment
 
@@ -56,7 +56,7 @@ cdef class RecoveredLog:
     cdef uint64_t *numbers
     cdef readonly str outcome
     cdef readonly int row
-    cdef readonly size_t legible    # number of records before the end of the log, or before the damage
+    cdef readonly size_t legible    # number of records before the end of the log, or before the corruption
     cdef readonly object cut
     cdef readonly object where
     cdef readonly str why

@@ -1,4 +1,4 @@
-"""Checks the bytes of a log: which records it contains, where it ends, and whether it is damaged."""
+"""Checks the bytes of a log: which records it contains, where it ends, and whether it is corrupt."""
 
 from collections.abc import Iterable
 from typing import TypeAlias, final
@@ -11,7 +11,7 @@ _Range: TypeAlias = tuple[int, int, int]
 class RecoveredLog:
     """The result of :func:`recover`. The buffers of all segments stay in use as long as this object exists.
 
-    - ``outcome``: ``"empty"``, ``"good"``, ``"torn"``, ``"damaged"`` or ``"unsupported"``. ``row`` is the row of the
+    - ``outcome``: ``"empty"``, ``"good"``, ``"torn"``, ``"corrupt"`` or ``"unsupported"``. ``row`` is the row of the
       table in _recovery.pyx that led to this outcome.
     - ``cut``: the (segment, offset) where the log ends. The next write goes there. None unless the outcome is good or
       torn.
@@ -58,5 +58,5 @@ class RecoveredLog:
 def recover(segments: Iterable[tuple[int, Buffer]]) -> RecoveredLog:
     """Checks a log. ``segments`` contains (number, bytes) for each segment file, in any order.
 
-    This function does no I/O. If the log is damaged, the result says so, and no error is raised.
+    This function does no I/O. If the log is corrupt, the result says so, and no error is raised.
     """

@@ -38,22 +38,22 @@ for each case. The table uses these names:
 
     row  what is found                                                      result
      1   no segment                                                         empty: a new log
-     2   a header does not verify, and row 12 does not apply                damage
+     2   a header does not verify, and row 12 does not apply                corruption
      3   an unknown version or type in a header or record with a right crc  unsupported
-     4   a gap in the segment numbers                                       damage: a segment is missing
-     5   the number of the first segment is above the highest `oldest`      damage: the oldest segment is missing
+     4   a gap in the segment numbers                                       corruption: a segment is missing
+     5   the number of the first segment is above the highest `oldest`      corruption: the oldest segment is missing
      6   a header contradicts another header, the name or length of the
          file, or the crc of the previous record; or the segment
-         number is too high for positions of 64 bits                        damage
-     7   the last segment ends with LOG_END_FLAG                                 damage: the newest segment is missing
-     8   H > P                                                              damage: acknowledged data is bad
-     9   a record has the right crc and chain, but impossible contents      damage
+         number is too high for positions of 64 bits                        corruption
+     7   the last segment ends with LOG_END_FLAG                            corruption: the newest segment is missing
+     8   H > P                                                              corruption: acknowledged data is bad
+     9   a record has the right crc and chain, but impossible contents      corruption
     10   H <= P, only zeros from P to the end of S, no segment S+1          good: the log ends at P
     11   H <= P, other bytes after P, no segment S+1                        torn: later bytes are erased
     12   H <= P, S+1 is the last segment and contains no valid write, and
          S+1 has a bad header or D = P: a crash interrupted the change
          from S to S+1                                                      torn: S+1 becomes a spare again
-    13   as row 12, but D < P, or there are more segments after S+1         damage
+    13   as row 12, but D < P, or there are more segments after S+1         corruption
 
 A special case of row 2: segment n ends with LOG_END_FLAG, but n+1 has a bad header and contains no write. A crash cannot
 cause this, because n+1 gets its header before n ends. So the disk must have lost the header.
@@ -295,7 +295,7 @@ cdef class RecoveredLog:
     def record(self, size_t index):
         """Returns a record as (position, type, group, instance, body). Raises IndexError unless ``index < legible``.
 
-        Tools use this method to show the records before the damage.
+        Tools use this method to show the records before the corruption.
         """
         cdef RecordRef *ref
         if index >= self.legible:
@@ -321,7 +321,7 @@ cdef class RecoveredLog:
             self.view_count += 1
 
     cdef _bad(self, int row, uint64_t number, uint64_t offset, str why):
-        self.outcome = "unsupported" if row == 3 else "damaged"
+        self.outcome = "unsupported" if row == 3 else "corrupt"
         self.row = row
         self.where = (number, offset)
         self.why = why

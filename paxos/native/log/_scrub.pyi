@@ -1,4 +1,4 @@
-"""Checks a segment of a running log for damage: reads the segment from the disk and verifies every write."""
+"""Checks a segment of a running log for corruption: reads the segment from the disk and verifies every write."""
 
 from typing import final
 
@@ -8,7 +8,7 @@ __test__: dict[str, str]
 
 @final
 class SegmentScrub:
-    """Checks segment ``number`` of the log in ``folder`` for damage. Only one thread at a time may use an object.
+    """Checks segment ``number`` of the log in ``folder`` for corruption. Only one thread at a time may use an object.
 
     ``node`` and ``incarnation`` identify the log that the segment must belong to.
     """
@@ -25,7 +25,7 @@ class SegmentScrub:
 
         The log must be durable up to ``end``.
 
-        Raises DamagedLog with file and offset if the data does not verify. This error is a false alarm if the log has
+        Raises CorruptLog with file and offset if the data does not verify. This error is a false alarm if the log has
         recycled the segment in the meantime. So the caller must then check whether the segment still belongs to the
         log.
         """

@@ -1,7 +1,7 @@
 # cython: language_level=3
-"""Checks a segment of a running log for damage: reads the segment from the disk and verifies every write.
+"""Checks a segment of a running log for corruption: reads the segment from the disk and verifies every write.
 
-If data does not verify here, the next start would report damage, too. But the log may recycle the segment during the
+If data does not verify here, the next start would report corruption, too. But the log may recycle the segment during the
 check. So after an error, the caller must check whether the segment still belongs to the log.
 """
 import os
@@ -14,9 +14,9 @@ from paxos.native.log._segment_reader cimport (
     BAD_HEADER, BAD_WRITE, SegmentReader, TAKEN, reader_close, reader_enter, reader_free, reader_init, reader_next,
 )
 
-from paxos.native.log._data_dir import damage
+from paxos.native.log._data_dir import corruption_text
 from paxos.native.log._recovery import _REASONS
-from paxos.errors import DamagedLog
+from paxos.errors import CorruptLog
 
 
 cdef class SegmentScrub:
@@ -58,10 +58,10 @@ cdef class SegmentScrub:
         self.close()
         path = self.folder.where(f"{self.log.number:016x}.seg")
         if outcome == BAD_HEADER:
-            raise DamagedLog(damage(path, 0, "the segment's header does not verify, or is that of another segment"))
+            raise CorruptLog(corruption_text(path, 0, "the segment's header does not verify, or is that of another segment"))
         if outcome == BAD_WRITE:
-            raise DamagedLog(damage(path, self.log.walk.offset, _REASONS[self.log.error]))
+            raise CorruptLog(corruption_text(path, self.log.walk.offset, _REASONS[self.log.error]))
         if self.log.error in (EIO, EBADMSG, ENOENT):
             why = "the file is missing" if self.log.error == ENOENT else "the disk cannot read it"
-            raise DamagedLog(damage(path, self.log.walk.offset, why))
+            raise CorruptLog(corruption_text(path, self.log.walk.offset, why))
         raise OSError(self.log.error, os.strerror(self.log.error), path)

@@ -36,9 +36,9 @@ from paxos.native.log._log_writer cimport (
 )
 from paxos.native.protocol._types cimport BLOCK_BYTES, Record, RECORD_IDENTITY, RECORD_STARTS, RecordIdentity, Start, xzalloc
 
-from paxos.native.log._data_dir import damage
+from paxos.native.log._data_dir import corruption_text
 from paxos.native.log._recovery import recover
-from paxos.errors import DamagedLog, StorageError, WrongDirectory
+from paxos.errors import CorruptLog, StorageError, WrongDirectory
 from paxos.syscalls import DATA_SYNC, PORTABLE, show_in_top
 
 
@@ -78,7 +78,7 @@ cdef class LogStore:
     When the constructor returns, all recovered records are durable. The identity record of this run is durable, too.
     The constructor raises:
 
-    - :class:`~paxos.errors.DamagedLog` if the log is damaged
+    - :class:`~paxos.errors.CorruptLog` if the log is corrupt
     - :class:`~paxos.errors.DirectoryInUse` if a process holds the lock
     - :class:`~paxos.errors.WrongDirectory` if the log belongs to another node
     - :class:`~paxos.errors.StorageError` for all other problems, with an ``OSError`` as its cause if a system call
@@ -112,17 +112,17 @@ cdef class LogStore:
         spares = sorted(name for name in self._folder.names()
                         if name.startswith(("spare-", "making-")) and name.endswith(".tmp"))
         found = recover(zip(numbers, self._folder.views([f"{n:016x}.seg" for n in numbers])))
-        if found.outcome in ("damaged", "unsupported"):
+        if found.outcome in ("corrupt", "unsupported"):
             number, offset = found.where
             if found.outcome == "unsupported":
                 raise StorageError(f"{self._path(number)}, offset {offset}: {found.why}. Use the release that wrote it")
             if found.node not in (0, node_id):
-                # This error must not be DamagedLog. After DamagedLog a node replaces the log, but the log of another
+                # This error must not be CorruptLog. After CorruptLog a node replaces the log, but the log of another
                 # node must not be replaced.
                 raise WrongDirectory(f"{self.directory} belongs to node {found.node}, not to node {node_id}, and is "
-                                     "also damaged: name this node's own data directory. "
-                                     f"{damage(self._path(number), offset, found.why)}")
-            raise DamagedLog(damage(self._path(number), offset, found.why))
+                                     "also corrupt: name this node's own data directory. "
+                                     f"{corruption_text(self._path(number), offset, found.why)}")
+            raise CorruptLog(corruption_text(self._path(number), offset, found.why))
         if found.outcome != "empty":
             if found.node != node_id:
                 raise WrongDirectory(f"{self.directory} belongs to node {found.node}, not to node {node_id}: name this "

@@ -1,7 +1,7 @@
 """Refuses a data directory of a format that this build does not know, before anything in the directory is changed.
 
-Without this check, a node could mistake unknown formats for damage. It would then move the log to the quarantine, or delete the
-checkpoints. Each version of a segment or manifest keeps its magic, its checksum and its version at the same offsets.
+Without this check, a node could mistake unknown formats for corruption. It would then move the log to the quarantine, or delete
+the checkpoints. Each version of a segment or manifest keeps its magic, its checksum and its version at the same offsets.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def _files(folder: str, ending: str) -> Iterator[str]:
 
 
 def _other_version(path: str, kind: _Kind, known: int) -> int | None:
-    """Returns the version of a file if it is not ``known``. Returns None for a damaged file."""
+    """Returns the version of a file if it is not ``known``. Returns None for a corrupt file."""
     try:
         with open(path, "rb") as file:
             data = file.read(16)
@@ -65,5 +65,5 @@ def _other_version(path: str, kind: _Kind, known: int) -> int | None:
                 return None
             data += file.read(kind.checked - len(data))
     except OSError:
-        return None  # the code that needs the file reports this damage
+        return None  # the code that needs the file reports this corruption
     return version if checksum(data[8:]).to_bytes(4, "little") == data[4:8] else None

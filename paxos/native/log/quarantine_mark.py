@@ -4,7 +4,7 @@ The marker is the file ``distrust`` in the directory of the checkpoints. It cont
 checkpoint that includes this instance is wrong, too. Each group other than the first has its own marker. If such a group is
 wrong, the node's marker only makes the next start quarantine the shared log.
 
-At its next start, the node reads the marker, treats the log as damaged and moves it to quarantine. The node then returns
+At its next start, the node reads the marker, treats the log as corrupt and moves it to quarantine. The node then returns
 as a new incarnation. The marker is removed last. So if a crash interrupts these steps, the next start repeats them.
 """
 

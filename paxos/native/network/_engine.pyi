@@ -23,7 +23,7 @@ class Engine(NodeEngine):
     cluster. Without ``auto_init``, it bootstraps one only at ``paxos init``.
 
     The constructor raises ConfigError (for a wrong option or address, or a port in use), DirectoryInUse,
-    WrongDirectory, DamagedLog or StorageError. If a log write fails later, the process ends with status 74 and a
+    WrongDirectory, CorruptLog or StorageError. If a log write fails later, the process ends with status 74 and a
     message on stderr.
 
     Any thread may call any method, but only one thread at a time may call drain().

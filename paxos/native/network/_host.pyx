@@ -97,8 +97,9 @@ cdef void fatal(Host *h, const char *what, int error) noexcept nogil:
 cdef void _broken(Host *h, const Replica *r) noexcept nogil:
     """Ends the process, because its memory is not trusted. The next start builds each replica from the log."""
     _limit_last_message()
-    fprintf(stderr, "paxos: node %u: the invariant %s is broken (group %u, instance %llu). The cause is a bug in paxos, or damaged "
-            "memory. This node has sent and logged nothing of the wrong step. The process stops with status %d. Keep the data "
+    fprintf(stderr, "paxos: node %u: the invariant %s is broken (group %u, instance %llu). The cause is a bug in paxos, or "
+            "corrupt memory. This node has sent and logged nothing of the wrong step. The process stops with status %d. "
+            "Keep the data "
             "directory, start the node again, and report this message.\n",
             h.options.node, r.broken, r.options.group, <unsigned long long>r.chosen, <int>EXIT_INVARIANT)
     fflush(stderr)

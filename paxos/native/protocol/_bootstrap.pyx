@@ -9,7 +9,7 @@ bootstrap only after the record is durable. So after a crash it continues with t
 cluster is bootstrapped. The coordinator can begin only while its host provides a cluster token in `fresh_hi` and `fresh_lo`.
 With the option `auto_init` the host always provides one; otherwise it does so only during `paxos init` (rule 66).
 
-**Lost logs.** A node reports LOST instead of EMPTY if its damaged log was quarantined, or if it has checkpoints but no log.
+**Lost logs.** A node reports LOST instead of EMPTY if its corrupt log was quarantined, or if it has checkpoints but no log.
 Such a node bootstraps no new cluster. Otherwise, nodes that have all lost their logs would replace the old cluster by a new,
 empty one. Only an operator may decide to start a new cluster. A node with the option `join` reports LOST, too: its host
 clears its bit in `empty`.

@@ -270,7 +270,7 @@ cdef struct Replica:
 cdef inline void invariant(Replica *r, const char *name, bint holds) noexcept nogil:
     """States a fact that safety rests on. If it does not hold, the host ends the process before any effect of this step.
 
-    Only a bug or damaged memory may break an invariant. Refuse a wrong frame or record before it gets here, or one peer could end
+    Only a bug or corrupt memory may break an invariant. Refuse a wrong frame or record before it gets here, or one peer could end
     all nodes. docs/internals/invariants.md lists the invariants.
     """
     if not holds and r.broken == NULL:

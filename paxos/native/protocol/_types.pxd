@@ -412,7 +412,7 @@ cdef enum:
     MEMBER_ROWS = 32                # number of rows in the table of members, including row NO_ROW
     NO_ROW = 31                     # index of the last row, which always stays free; means "the node has no row"
     ADDRESS_MAX_BYTES = 255         # longest HOST:PORT in bytes
-    # No cluster ever reaches these numbers. If a counter is higher, somebody has forged it, or memory was damaged
+    # No cluster ever reaches these numbers. If a counter is higher, somebody has forged it, or memory was corrupted
     # (rule 32). A counter must never wrap around to 0.
     ROUND_MAX = 281474976710656     # 2**48: highest round of a ballot
     ROUND_LEAP = 4294967296         # 2**32: no node can miss this many elections

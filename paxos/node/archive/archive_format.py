@@ -21,7 +21,7 @@ import msgspec
 import zstandard
 
 from paxos.config import ArchiveUrl
-from paxos.errors import ConfigError, DamagedBackup, StorageError
+from paxos.errors import ConfigError, CorruptBackup, StorageError
 from paxos.group.backups.backup_format import FRAME, VERSION, BackupReader, Framer
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.skip_list import ValueId
@@ -250,7 +250,7 @@ class _Cipher:
 class ClusterArchive:
     """Accesses only the objects of the cluster ``id_``. The methods block, and are thread-safe.
 
-    They raise DamagedBackup if an object is damaged or missing, and StorageError if the store fails.
+    They raise CorruptBackup if an object is corrupt or missing, and StorageError if the store fails.
     """
 
     def __init__(self, archive: Archive, id_: str, undeleted: list[str] | None = None) -> None:
@@ -282,7 +282,7 @@ class ClusterArchive:
     def body(self, name: str, cls: type[T]) -> T:
         """Verifies a whole object, and returns its body."""
         if (data := self.store.get(f"{self.id}/{name}", LARGEST_OBJECT_BYTES)) is None:
-            raise self.damaged(name, "it is missing")
+            raise self.corruption_error(name, "it is missing")
         return self._decode(name, data, 1, cls)
 
     def _decode(self, name: str, data: bytes, number: int, cls: type[T]) -> T:
@@ -292,7 +292,7 @@ class ClusterArchive:
             frame = stream.read(FRAME.size)
             record = stream.read(int.from_bytes(frame[:4], "little"))
             if framer.frame(record) != frame:
-                raise self.damaged(name, "its checksum is wrong")
+                raise self.corruption_error(name, "its checksum is wrong")
         version, encrypted = data[len(MAGIC) : _HEAD_OFFSET]
         if version != VERSION:
             raise unknown_version(f"{self.store.location}/{full}", version, VERSION)
@@ -308,10 +308,10 @@ class ClusterArchive:
                 raise ValueError("it is too large")
             return msgspec.msgpack.decode(zstandard.ZstdDecompressor().decompress(record), type=cls)
         except (ValueError, RecursionError, zstandard.ZstdError, msgspec.MsgspecError) as error:
-            raise self.damaged(name, str(error)) from error
+            raise self.corruption_error(name, str(error)) from error
 
-    def damaged(self, name: str, why: str) -> DamagedBackup:
-        return DamagedBackup(f"{self.store.location}/{self.id}/{name} cannot be used: {why}")
+    def corruption_error(self, name: str, why: str) -> CorruptBackup:
+        return CorruptBackup(f"{self.store.location}/{self.id}/{name} cannot be used: {why}")
 
     def names(self, folder: str, pattern: str = "[0-9a-f]{4,}") -> list[str]:
         """Returns the names in a folder, ignoring unrelated files that do not match ``pattern``."""
@@ -334,32 +334,35 @@ class ClusterArchive:
                 raise
             self._undeleted.append(str(error))
 
-    def _heads(self, folder: str, cls: type[T], damage: list[str]) -> dict[str, T]:
+    def _heads(self, folder: str, cls: type[T], corruption: list[str]) -> dict[str, T]:
         names = [f"{folder}/{name}" for name in self.names(folder)]
-        heads = in_parallel(self.store, lambda name: self.sound_head(name, cls, damage), names)
+        heads = in_parallel(self.store, lambda name: self.sound_head(name, cls, corruption), names)
         return {name: head for name, head in zip(names, heads, strict=True) if head is not None}
 
-    def sound_head(self, name: str, cls: type[T], damage: list[str]) -> T | None:
-        """Like :meth:`head`, but for a damaged object it adds the error to ``damage`` and returns None."""
+    def sound_head(self, name: str, cls: type[T], corruption: list[str]) -> T | None:
+        """Like :meth:`head`, but for a corrupt object it adds the error to ``corruption`` and returns None."""
         try:
             return self.head(name, cls)
-        except DamagedBackup as error:
-            damage.append(str(error))
+        except CorruptBackup as error:
+            corruption.append(str(error))
             return None
 
     # -- the kinds of objects
 
-    def identities(self, damage: list[str] | None = None) -> dict[int, str]:
-        """Maps each number that identifies this archive to its cluster token. Raises on damage, unless ``damage`` is given."""
-        noted = [] if damage is None else damage
+    def identities(self, corruption: list[str] | None = None) -> dict[int, str]:
+        """Maps each number that identifies this archive to its cluster token.
+
+        Raises if an object is corrupt, unless ``corruption`` is given.
+        """
+        noted = [] if corruption is None else corruption
         found = {
             number: cluster_token
             for cluster_token, number in self._heads("identities", tuple[str, int], noted).values()
         }
-        if noted and damage is None:
-            raise DamagedBackup(f"{noted[0]}. Unless the key is wrong, delete this object. A node replaces it")
+        if noted and corruption is None:
+            raise CorruptBackup(f"{noted[0]}. Unless the key is wrong, delete this object. A node replaces it")
         if len({*found.values()}) > 1:
-            raise self.damaged("identities", "it names several clusters. Give each of them a new location")
+            raise self.corruption_error("identities", "it names several clusters. Give each of them a new location")
         return found
 
     def claim(self, cluster_token: str, unique: int, now: Date) -> list[int]:
@@ -371,7 +374,7 @@ class ClusterArchive:
             self.put(f"identities/{unique:0{_CONTENT_DIGITS}x}{now.wall:012x}", (cluster_token, unique))
             found = self.identities()
         if cluster_token not in found.values():
-            raise self.damaged("identities", "it does not name this cluster. Give this cluster a new location")
+            raise self.corruption_error("identities", "it does not name this cluster. Give this cluster a new location")
         return sorted(found)
 
     def put_typed_kinds(self, kinds: TypedKinds, now: Date) -> None:
@@ -389,13 +392,15 @@ class ClusterArchive:
                 # Keep one old copy, because a restore may have listed the folder before the new copy was written.
                 self.delete([name for name, age in ages.items() if age > self.window][:-1])
 
-    def typed_kinds(self, damage: list[str]) -> TypedKinds:
+    def typed_kinds(self, corruption: list[str]) -> TypedKinds:
         """Returns the kinds whose logs have write sets."""
-        return {kind: ids for each in self._heads("kinds", TypedKinds, damage).values() for kind, ids in each.items()}
+        return {
+            kind: ids for each in self._heads("kinds", TypedKinds, corruption).values() for kind, ids in each.items()
+        }
 
-    def notices(self, damage: list[str]) -> dict[str, Notice]:
+    def notices(self, corruption: list[str]) -> dict[str, Notice]:
         """Returns the notices by name, the oldest first."""
-        return self._heads("expired", Notice, damage)
+        return self._heads("expired", Notice, corruption)
 
     def checkpoints(self, folder: str = "checkpoints") -> list[Saved]:
         """Returns the complete checkpoints, by group and instance. The folder ``parts`` also has unfinished ones."""
@@ -418,14 +423,14 @@ class ClusterArchive:
 
         return BackupReader(read, f"{self.store.location}/{self.id}/checkpoints/{saved.name}", progress, saved.group)
 
-    def volumes(self, damage: list[str]) -> Iterator[tuple[str, ArchiveIndex]]:
+    def volumes(self, corruption: list[str]) -> Iterator[tuple[str, ArchiveIndex]]:
         """Yields the name and the index of each volume."""
         names = self.names("values", "[0-9a-f]{12,}-[0-9a-f]{16}")
-        return zip(names, in_parallel(self.store, lambda name: self._index(name, damage), names), strict=True)
+        return zip(names, in_parallel(self.store, lambda name: self._index(name, corruption), names), strict=True)
 
-    def _index(self, volume: str, damage: list[str]) -> ArchiveIndex:
+    def _index(self, volume: str, corruption: list[str]) -> ArchiveIndex:
         def head(number: int) -> ArchiveIndex | None:
-            return self.sound_head(pack_name(volume, number), ArchiveIndex, damage)
+            return self.sound_head(pack_name(volume, number), ArchiveIndex, corruption)
 
         if (index := head(VOLUME_PACKS)) is not None:
             return index

@@ -323,8 +323,8 @@ class Archiver:
         try:
             self._report_unrenewed(await self._checkpoints.renew())
             if 0 in believed:
-                damage = await self._requests.once(lambda archive: prune(archive, clock, unique, table.was_dropped))
-                self._report_gap(damage, listed(list(damage.values())))
+                corruption = await self._requests.once(lambda archive: prune(archive, clock, unique, table.was_dropped))
+                self._report_gap(corruption, listed(list(corruption.values())))
                 await self._requests.once(lambda archive: archive.renew_descriptions(clock()))
             if believed:
                 found = (await self._requests.once(read_coverage))[0]

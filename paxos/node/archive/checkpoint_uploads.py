@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from paxos.errors import DamagedCheckpoint, PaxosError, StorageError, error_repr
+from paxos.errors import CorruptCheckpoint, PaxosError, StorageError, error_repr
 from paxos.group.backups.backup_format import BackupHead, framed, saved_group
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.snapshot import position_of
@@ -218,8 +218,8 @@ class CheckpointUploads:
                 if len(part := await self._tasks.run(partial(_next_part, stream))) < PART_BYTES:
                     break
                 await self._requests.make(methodcaller("put", f"parts/{saved.name}/{count:04x}", None, part))
-        except DamagedCheckpoint as error:
-            group.checkpoints.on_damage(manifest.instance, str(error))
+        except CorruptCheckpoint as error:
+            group.checkpoints.on_corruption(manifest.instance, str(error))
             raise
         await self._requests.put_typed_kinds()
         head = index_of([tracked], date.steady, self._uploaders.windows)

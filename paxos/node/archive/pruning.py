@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from paxos.errors import DamagedBackup
+from paxos.errors import CorruptBackup
 from paxos.group.system.skip_list import SkipList
 from paxos.node.archive.archive_format import GONE, ClusterArchive, Date, Notice, Saved
 
@@ -20,7 +20,7 @@ GRACE_SECONDS: Final = 86400
 def prune(
     archive: ClusterArchive, clock: Callable[[], Date], unique: int, was_dropped: Callable[[int], bool]
 ) -> dict[int, str]:
-    """Returns the groups with a damaged checkpoint, and the damage. Blocks, and raises StorageError."""
+    """Returns the groups with a corrupt checkpoint, and the corruption. Blocks, and raises StorageError."""
     now = clock()  # the requests may take long, so this date may end an age, but must not begin one
     notices, checkpoints = archive.notices([]), archive.checkpoints()
     ripe = [name for name, notice in notices.items() if now.since(notice.date) > min(GRACE_SECONDS, archive.window)]
@@ -54,12 +54,12 @@ def prune(
     floors = {group: floor for group, floor in _founded(last, checkpoints).items() if group in skips}
     floors |= {group: GONE for group, date in dropped.items() if now.since(date) > archive.window}
     old = [saved for saved in checkpoints if now.since(saved.date) > archive.window]
-    damage = _raise_floors(
+    corruption = _raise_floors(
         archive, floors, [each for each in old if not skips[each.group].contains_skipped(each.instance)]
     )
     if (floors, dropped) != (last.floors, last.dropped):
         archive.put(f"expired/{now.steady:012x}{unique:016x}", Notice(clock(), floors, dropped))
-    return damage
+    return corruption
 
 
 def _founded(notice: Notice, checkpoints: list[Saved]) -> dict[int, int]:
@@ -70,16 +70,16 @@ def _founded(notice: Notice, checkpoints: list[Saved]) -> dict[int, int]:
 
 def _raise_floors(archive: ClusterArchive, floors: dict[int, int], old: list[Saved]) -> dict[int, str]:
     """Raises each floor to the newest of the ``old`` checkpoints that can be read back intact."""
-    damage = {}
+    corruption = {}
     for saved in reversed(old):
         if saved.instance > floors.get(saved.group, 0):
             try:
                 archive.checkpoint(saved).verify()
-            except DamagedBackup as error:
-                damage[saved.group] = str(error)
+            except CorruptBackup as error:
+                corruption[saved.group] = str(error)
             else:
                 floors[saved.group] = saved.instance
-    return damage
+    return corruption
 
 
 def _delete_folder(archive: ClusterArchive, folder: str) -> None:

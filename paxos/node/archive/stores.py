@@ -232,7 +232,7 @@ class Bucket:
             except self._errors.GenericError as error:
                 if "416 Range Not Satisfiable" not in str(error):
                     raise
-                return b""  # an empty object is damage, not a failure of the store
+                return b""  # an empty object is corruption, not a failure of the store
 
         return self._read(get)
 

@@ -19,7 +19,7 @@ import msgspec
 from paxos.config import BEYOND_ALL_INSTANCES, CATCH_UP_SECONDS
 from paxos.errors import (
     CheckpointFailed,
-    DamagedCheckpoint,
+    CorruptCheckpoint,
     NodeClosed,
     NotAvailable,
     NotHere,
@@ -226,11 +226,11 @@ class _Taking:
     def _read(self, group: GroupRuntime, instance: int, read: Callable[[], T]) -> T:
         try:
             return read()
-        except (DamagedCheckpoint, OSError, CheckpointFailed) as error:
+        except (CorruptCheckpoint, OSError, CheckpointFailed) as error:
             if self._groups.first.closed:
                 raise self._groups.first.state.gone() from error
-            if isinstance(error, DamagedCheckpoint):  # else later backups of an idle group would reuse this checkpoint
-                group.tasks.background.soon(partial(group.checkpoints.on_damage, instance, str(error)))
+            if isinstance(error, CorruptCheckpoint):  # else later backups of an idle group would reuse this checkpoint
+                group.tasks.background.soon(partial(group.checkpoints.on_corruption, instance, str(error)))
             why = group.state.gone() if group.closed else error
             raise PaxosError(
                 f"node {group.node_id} cannot read its checkpoint of {group_title(group.name)}: {why}. Try again, or try "

@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 
-from paxos.errors import DamagedCheckpoint, NotAvailable, StorageError, group_title
+from paxos.errors import CorruptCheckpoint, NotAvailable, StorageError, group_title
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.checkpoints.chosen import ChosenLog, usable_checkpoints
 from paxos.group.checkpoints.snapshot import position_of
@@ -71,7 +71,7 @@ def earliest_state(store: CheckpointStore, checkpoints: list[Manifest], oldest: 
         return 0, 0
     for each in reversed(checkpoints):
         if each.instance >= oldest:
-            with suppress(DamagedCheckpoint):  # the caller may not need this checkpoint at all
+            with suppress(CorruptCheckpoint):  # the caller may not need this checkpoint at all
                 return each.instance, position_of(store, each)[1]
     return None
 

@@ -6,7 +6,7 @@ them.
 
 - A closing node writes them durably, with a digest of each state.
 - A running node writes the checksums of its failed groups to a second file. It does so in the
-  background, and without a sync. This file outlasts ``kill -9``. A loss of power may damage it, but not the first file.
+  background, and without a sync. This file outlasts ``kill -9``. A loss of power may corrupt it, but not the first file.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from typing import Final, Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
-from paxos.alarm import HELP, Help, Limit, kind_of
+from paxos.alarm import HELP, Help, Limit, kind_of, received_name
 from paxos.errors import IF_MAJORITY_LOST, NodeClosed, group_title, listed, no_cluster_advice
 from paxos.group.calls.slow_calls import PARTS
 from paxos.group.members.group_members import ENOUGH_VOTERS, staying_voters
@@ -253,11 +253,12 @@ def _alarms(facts: dict[int, Facts]) -> Iterator[AlarmView]:
         agreeing = sum(abs(wall - peer_clocks[node]) <= CLOCKS_AGREE_NS for wall in peer_clocks.values())
         ended = "clock-wrong" if 2 * agreeing > len(peer_clocks) else None
         for alarm in told.alarms:
-            kind = kind_of(alarm.cause)
+            cause = received_name(alarm.cause)
+            kind = kind_of(cause)
             yield AlarmView(
                 node, printable(kind), alarm.group and printable(alarm.group), printable(alarm.text), alarm.age,
-                alarm.active and alarm.cause != ended, HELP.get(kind, Help("of a newer release")).advice,
-                printable(alarm.cause),
+                alarm.active and cause != ended, HELP.get(kind, Help("of a newer release")).advice,
+                printable(cause),
             )  # fmt: skip
 
 

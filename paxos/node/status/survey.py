@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from paxos.alarm import LIMITS, LastAlarm, text_of_peer
+from paxos.alarm import LIMITS, LastAlarm, sent_name, text_of_peer
 from paxos.errors import NodeClosed
 from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.group.group_runtime import GroupRuntime
@@ -50,7 +50,7 @@ _UNTIL_ENDED: Final = {
 }  # fmt: skip
 #: These alarms are active as long as their group is failed.
 _WHILE_FAILED: Final = {
-    "apply-failed", "diverged", "schema-differs", "state-damaged", "unknown-version", "value-skipped",
+    "apply-failed", "diverged", "schema-differs", "state-corrupt", "unknown-version", "value-skipped",
 }  # fmt: skip
 
 
@@ -208,7 +208,7 @@ class Survey:
                 newer[alarm.cause, active] += 1
                 found.append((not active, newer[alarm.cause, active], age, alarm))
         return [
-            AlarmFact(alarm.cause, alarm.group, printable(alarm.text), age / 1e9, not over)
+            AlarmFact(sent_name(alarm.cause), alarm.group, printable(alarm.text), age / 1e9, not over)
             for over, _, age, alarm in sorted(found, key=lambda each: each[:3])[:MOST_FACTS]
         ]
 

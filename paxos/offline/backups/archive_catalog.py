@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from paxos.errors import ConfigError, DamagedBackup, RecoveryRefused, UnknownGroup, group_title, listed
+from paxos.errors import ConfigError, CorruptBackup, RecoveryRefused, UnknownGroup, group_title, listed
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.kind_classes import KindClasses
 from paxos.group.system.skip_list import SkipList
@@ -83,8 +83,8 @@ class ArchiveInfo:
 
     cluster_id: str
     groups: list[ArchivedGroup]
-    damage: list[str]
-    """Names each object that was found to be damaged or missing."""
+    corruption: list[str]
+    """Names each object that was found to be corrupt or missing."""
     copy: bool
     """Whether a restore has made the cluster as a copy of another one."""
     made: int
@@ -106,7 +106,7 @@ def list_archive(
         if verify:
             catalog.verify()
         groups = [*map(catalog.describe, catalog.ids)]
-        found.append(ArchiveInfo(id_, groups, sorted({*catalog.damage}), catalog.copy, made_at(id_) * 10**9))
+        found.append(ArchiveInfo(id_, groups, sorted({*catalog.corruption}), catalog.copy, made_at(id_) * 10**9))
     return found
 
 
@@ -155,7 +155,7 @@ class Catalog:
         self.archive = archive = ClusterArchive(whole, choose_cluster(whole, cluster_id))
         self.progress, self.copy = progress, False
         self._older = [id_ for id_ in whole.clusters() if id_ < archive.id]
-        self.damage: list[str] = []
+        self.corruption: list[str] = []
         self.rows: dict[int, GroupRow] = {}
         self.skips: dict[int, SkipList] = defaultdict(SkipList)
         #: See ``ArchiveIndex.reached``.
@@ -164,18 +164,18 @@ class Catalog:
         #: Both are ordered by instance.
         self.spans: dict[int, list[Located]] = defaultdict(list)
         self.checkpoints: dict[int, list[Saved]] = defaultdict(list)
-        self.cluster_token = next(iter(archive.identities(self.damage).values()), "")
-        self._floors = next(reversed(archive.notices(self.damage).values()), Notice()).floors
+        self.cluster_token = next(iter(archive.identities(self.corruption).values()), "")
+        self._floors = next(reversed(archive.notices(self.corruption).values()), Notice()).floors
         progress("reading the index of the archive", 0, 1)
-        known = len(self.damage)
+        known = len(self.corruption)
         self._read_heads()
         #: Whether some object heads are unreadable. Those objects may hold the newest values of any group.
-        self.lacks_heads = len(self.damage) > known
-        if not self.cluster_token and self.damage:  # probably the key is wrong
-            raise DamagedBackup(self.damage[0])
-        known = len(self.damage)
-        typed = archive.typed_kinds(self.damage)  # read last, because a node uploads a kind before its values
-        self.damaged_kinds = self.damage[known:]
+        self.lacks_heads = len(self.corruption) > known
+        if not self.cluster_token and self.corruption:  # probably the key is wrong
+            raise CorruptBackup(self.corruption[0])
+        known = len(self.corruption)
+        typed = archive.typed_kinds(self.corruption)  # read last, because a node uploads a kind before its values
+        self.corrupt_kinds = self.corruption[known:]
         self.classes = {kind: KindClasses(revision=1, machines=ids) for kind, ids in typed.items()}
         progress("reading the index of the archive", 1, 1)
 
@@ -185,7 +185,7 @@ class Catalog:
         for saved in archive.checkpoints():
             if saved.instance >= self._floors.get(saved.group, 0):
                 self.checkpoints[saved.group].append(saved)
-        for volume, index in archive.volumes(self.damage):
+        for volume, index in archive.volumes(self.corruption):
             self._note(index)
             for group, spans in index.spans.items():
                 self.spans[group] += [Located(volume, each) for each in spans if each.end > self._floors.get(group, 0)]
@@ -194,7 +194,7 @@ class Catalog:
         idle = [id_ for id_ in self.checkpoints if id_ and id_ not in self.rows]
         unnamed = [f"checkpoints/{saved.name}" for id_ in idle for saved in self.checkpoints[id_]]
         for head in in_parallel(
-            archive.store, lambda name: archive.sound_head(name, ArchiveIndex, self.damage), unnamed
+            archive.store, lambda name: archive.sound_head(name, ArchiveIndex, self.corruption), unnamed
         ):
             self._note(head or ArchiveIndex())
         for saved in self.checkpoints[0][-1:]:  # the packs that marked the cluster as a copy may have expired
@@ -282,19 +282,19 @@ class Catalog:
     def refusal(self, id_: int, why: str, advice: str = "") -> RecoveryRefused:
         """Returns the error for a moment that cannot be restored. The name of the group is appended to ``why``."""
         periods = "; ".join(map(str, self.describe(id_).periods[-10:])) or "nothing"
-        damage = f", as far as it is not damaged: {listed(self.damage, '; ')}" if self.damage else ""
+        corruption = f", as far as it is not corrupt: {listed(self.corruption, '; ')}" if self.corruption else ""
         if self._older and not advice:
             advice = f". For a moment before this cluster was made, give --cluster-id with an older one: {', '.join(self._older)}"
-        return RecoveryRefused(f"{why} {group_title(self.name_of(id_))}. It can restore {periods}{damage}{advice}")
+        return RecoveryRefused(f"{why} {group_title(self.name_of(id_))}. It can restore {periods}{corruption}{advice}")
 
     def runs(self, packs: set[str]) -> Iterator[tuple[str, Run]]:
-        """Yields the runs in these packs, each with the name of its pack. Unusable packs are reported in ``damage``."""
+        """Yields the runs in these packs, each with the name of its pack. Unusable packs are reported in ``corruption``."""
 
         def read(name: str) -> list[tuple[str, Run]]:
             try:
                 return [(name, run) for run in self.archive.body(name, list[Run])]
-            except DamagedBackup as error:
-                self.damage.append(str(error))
+            except CorruptBackup as error:
+                self.corruption.append(str(error))
                 return []
 
         for done, runs in enumerate(in_parallel(self.archive.store, read, sorted(packs)), 1):
@@ -302,13 +302,13 @@ class Catalog:
             yield from runs
 
     def verify(self) -> None:
-        """Reads all objects, and adds to ``damage``. The chain checksums of values and checkpoints must fit each other."""
+        """Reads all objects, and adds to ``corruption``. The chain checksums of values and checkpoints must fit each other."""
         checkpoints = [saved for all_ in self.checkpoints.values() for saved in all_]
         for done, saved in enumerate(checkpoints, 1):
             try:
                 self.archive.checkpoint(saved, self.progress).verify()
-            except DamagedBackup as error:
-                self.damage.append(str(error))
+            except CorruptBackup as error:
+                self.corruption.append(str(error))
             self.progress("checkpoints", done, len(checkpoints))
         chains = {(id_, each.span.end): each.span.chain for id_, all_ in self.spans.items() for each in all_}
         chains |= {(saved.group, saved.instance): saved.chain for saved in checkpoints}
@@ -319,4 +319,4 @@ class Catalog:
                 if not fits or (run.first + len(own) - 1, own[-1]) != (run.end, run.chain):
                     raise ValueError(f"its values from instance {run.first} on have another chain checksum")
             except ValueError as error:
-                self.damage.append(str(self.archive.damaged(name, str(error))))
+                self.corruption.append(str(self.archive.corruption_error(name, str(error))))

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from datetime import datetime
 from typing import IO, Final, NamedTuple
 
-from paxos.errors import DamagedBackup
+from paxos.errors import CorruptBackup
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.system.answers import Runs
 from paxos.group.system.group_table import GroupRow
@@ -76,8 +76,8 @@ class ArchiveSource(GroupSource):
         self.moved_to = catalog.moved_to(self.row)
 
     def check_machines(self, machines: Mapping[int, StateMachine]) -> None:
-        if self._catalog.damaged_kinds and not self.is_typed and any(each.commands_of for each in machines.values()):
-            raise DamagedBackup(f"{self._catalog.damaged_kinds[0]}. A restore of the whole cluster does not need it")
+        if self._catalog.corrupt_kinds and not self.is_typed and any(each.commands_of for each in machines.values()):
+            raise CorruptBackup(f"{self._catalog.corrupt_kinds[0]}. A restore of the whole cluster does not need it")
         super().check_machines(machines)
 
     def begin_with_state(self) -> bool:
@@ -95,8 +95,8 @@ class ArchiveSource(GroupSource):
         try:
             for section in self._catalog.archive.checkpoint(saved, self.progress).sections():
                 manifest = section.unpack(self.store)
-        except DamagedBackup as error:
-            self._catalog.damage.append(str(error))
+        except CorruptBackup as error:
+            self._catalog.corruption.append(str(error))
             return None
         return manifest
 
@@ -147,7 +147,7 @@ class ArchiveSource(GroupSource):
                 try:
                     values = values_of_run(os.pread(self._spool.fileno(), size, offset), first, before)
                 except ValueError as error:
-                    raise self._catalog.archive.damaged(f"values (instance {first})", str(error)) from error
+                    raise self._catalog.archive.corruption_error(f"values (instance {first})", str(error)) from error
                 at = max(at, first)
                 if self._chain is None or chain == (values[at - first - 1][3] if at > first else before):
                     yield from enumerate(values[at - first :], at)
@@ -161,7 +161,7 @@ class ArchiveSource(GroupSource):
                 self.complete, self.next_time = True, time
                 return
             if instance + 1 in self._chains and self._chains[instance + 1] != {chain}:
-                self._catalog.damage.append(
+                self._catalog.corruption.append(
                     f"it has two histories of instance {instance}, perhaps because nodes ran on copied data directories"
                 )
                 return

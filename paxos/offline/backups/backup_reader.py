@@ -106,7 +106,7 @@ def groups_in_backup(backup: Backup, names: Collection[str], progress: Progress 
 
 @contextmanager
 def group_in_backup(backup: Backup, name: str, progress: Progress = silent) -> Iterator[GroupSource]:
-    """Yields a group of a backup. Raises ConfigError, DamagedBackup or UnknownGroup."""
+    """Yields a group of a backup. Raises ConfigError, CorruptBackup or UnknownGroup."""
     with closing(groups_in_backup(backup, [name], progress)) as found:
         if (group := next(found, None)) is None:
             raise UnknownGroup(f"the backup lacks {group_title(name)}. Use a backup of a node that holds it")

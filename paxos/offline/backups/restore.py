@@ -21,7 +21,7 @@ from typing import Any, BinaryIO, Final, cast
 
 import msgspec
 
-from paxos.errors import ConfigError, DamagedBackup, RecoveryRefused, StorageError, listed
+from paxos.errors import ConfigError, CorruptBackup, RecoveryRefused, StorageError, listed
 from paxos.group.backups.backup_format import BackupReader, Section
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.files import PieceFile, StreamReader
@@ -55,7 +55,7 @@ _TABLE_BYTES, _ROW_BYTES = 4 << 20, 4 << 10
 def verify_backup(backup: Backup, progress: Progress = silent) -> BackupInfo:
     """Checks every byte of a backup, and describes it. ``backup`` is a path, or a stream that is read to its end.
 
-    :raises StorageError: the backup is damaged or incomplete. The message names the offset.
+    :raises StorageError: the backup is corrupt or incomplete. The message names the offset.
     :raises ConfigError: the file cannot be opened.
     """
     with opened_backup(backup, progress) as reader:
@@ -88,7 +88,7 @@ def restore(
     :param accept_loss: leave out the groups that are missing, and end a group at a gap or a move. The result names them.
     :raises UnknownVersion: the archive has a record of a newer release of paxos.
     :raises ConfigError: a file cannot be opened, ``to`` is not empty, or the node ids cannot be used.
-    :raises StorageError: a backup is damaged or incomplete. Or groups are missing, or the backups belong to different clusters.
+    :raises StorageError: a backup is corrupt or incomplete. Or groups are missing, or the backups belong to different clusters.
         Or the disk is full or has failed, or another process makes a cluster in the same directory.
     """
     if not backups:
@@ -133,7 +133,7 @@ def opened_backup(backup: Backup, progress: Progress) -> Iterator[BackupReader]:
             try:
                 data = file.read(size)
             except OSError as error:  # wrap it: the caller would blame an OSError on the disk of the new cluster
-                raise DamagedBackup(f"{name}, offset {at}: it cannot be read ({error}). Use another copy") from error
+                raise CorruptBackup(f"{name}, offset {at}: it cannot be read ({error}). Use another copy") from error
             at += len(data)
             return data
 
@@ -238,10 +238,10 @@ def checked_membership(reader: BackupReader, manifest: Manifest) -> dict[str, An
     try:
         fields = membership_fields(manifest.membership) | {"instance": manifest.instance}
     except (struct.error, ValueError) as error:
-        raise reader.damaged(f"the members are not valid ({error})") from error
+        raise reader.corruption_error(f"the members are not valid ({error})") from error
     for name, limit in _LIMITS.items():
         if fields[name] >= limit or (name == "instance" and not manifest.instance):
-            raise reader.damaged(f"{name} = {fields[name]} is not possible")
+            raise reader.corruption_error(f"{name} = {fields[name]} is not possible")
     return fields
 
 
@@ -262,8 +262,8 @@ def _table(reader: BackupReader, manifest: Manifest, read: Callable[[], GroupTab
                 checked_name("kind", row.kind)
             if not row.hosts or not 0 < row.id <= table.newest:
                 raise ValueError(f"group {row.name!r} has no nodes, or a wrong id")
-    except DamagedBackup:
+    except CorruptBackup:
         raise  # this error names its offset already
     except (ValueError, RecursionError, msgspec.MsgspecError, StorageError) as error:
-        raise reader.damaged(f"the table of groups is not valid: {error!r:.200}") from error
+        raise reader.corruption_error(f"the table of groups is not valid: {error!r:.200}") from error
     return table

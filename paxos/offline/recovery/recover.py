@@ -170,7 +170,7 @@ class Recovery:
             electorate = self.first.electorates[0]
             raise RecoveryRefused(
                 f"a majority is here: of {len(electorate.nodes)} voters the logs of nodes "
-                f"{', '.join(map(str, electorate.here))} are undamaged. If these are the "
+                f"{', '.join(map(str, electorate.here))} are intact. If these are the "
                 "directories that the nodes last ran on, nothing is lost: start these nodes, and start each lost node "
                 "with its id and a new directory. An older copy, such as a backup or a snapshot of a disk, may lack "
                 f"acknowledged writes: to make a new cluster from such copies, add --copies{self._advice_for_groups()}"

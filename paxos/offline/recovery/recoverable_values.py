@@ -4,14 +4,14 @@ docs/explanation/membership.md explains the recovery for users. This text gives 
 code. "Here" means: in one of the given directories. Three names are used:
 
 - q is the quorum: the number of voters in a majority.
-- T is the set of voters whose undamaged log is here. It has fewer than q members.
+- T is the set of voters whose intact log is here. It has fewer than q members.
 - L is the set of all other voters. These are the lost voters.
 
 A value is chosen when q voters have durably accepted it under one ballot. Every later ballot then has the same value at
 that instance. This leads to the following rules:
 
 - An instance is certainly chosen if a log here says so. An instance is also certainly chosen if the logs of q members
-  have accepted the same value under one ballot. Damaged logs count as well.
+  have accepted the same value under one ballot. Corrupt logs count as well.
 - For any other instance, the value with the highest ballot found here is kept. Suppose that the instance was chosen
   under some ballot. If a log here has accepted a value under this ballot or a later one, the kept value is the chosen
   value.
@@ -63,7 +63,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from paxos.errors import DamagedCheckpoint, RecoveryRefused
+from paxos.errors import CorruptCheckpoint, RecoveryRefused
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.members.member_table import ALPHA
 from paxos.offline.log_records import Value, leadership_of, membership_fields
@@ -126,11 +126,11 @@ class Electorate:
     nodes: list[int]
     quorum: int
     here: list[int]
-    """The voters whose undamaged log is in one of the given directories."""
+    """The voters whose intact log is in one of the given directories."""
 
     @property
     def lost(self) -> list[int]:
-        """The voters without an undamaged log in the given directories."""
+        """The voters without an intact log in the given directories."""
         return [node for node in self.nodes if node not in self.here]
 
     @property
@@ -186,7 +186,7 @@ class RecoveryReport:
     quorum: int
     """Number of voters that are needed for a majority in the newest membership."""
     sources: list[SourceLog]
-    damaged_checkpoints: list[str]
+    corrupt_checkpoints: list[str]
     known_chosen: int
     """A log or a checkpoint proves that all instances below this one were chosen."""
     checkpoint: int
@@ -228,7 +228,7 @@ class RecoveryReport:
 
     @property
     def lost(self) -> list[int]:
-        """The voters without an undamaged log in the given directories."""
+        """The voters without an intact log in the given directories."""
         return [member.node for member in self.members if member.lost and member.votes]
 
     @property
@@ -347,7 +347,7 @@ class GroupAnalysis:
         if self._first is None and not any(survivor.system.bootstrapped for survivor in self.survivors):
             raise RecoveryRefused(
                 "no log here contains the members of the cluster, so it is unknown what may be lost. Name a directory "
-                "whose log is undamaged up to its bootstrap record; paxos inspect log shows that"
+                "whose log is intact up to its bootstrap record; paxos inspect log shows that"
             )
         return max(self._tables(), key=lambda known: (known.trusted, known.version, known.chosen))
 
@@ -479,8 +479,8 @@ class GroupAnalysis:
                 CheckpointStore(checkpoint.files).verify(
                     checkpoint.manifest, lambda done, of: self._progress("verifying a checkpoint", done, of)
                 )
-            except DamagedCheckpoint as error:
-                report.damaged_checkpoints.append(f"{checkpoint.path}, checkpoint {instance}: {error}")
+            except CorruptCheckpoint as error:
+                report.corrupt_checkpoints.append(f"{checkpoint.path}, checkpoint {instance}: {error}")
                 continue
             self.source = checkpoint
             report.checkpoint, report.checkpoint_from = instance, checkpoint.path
@@ -500,9 +500,9 @@ class GroupAnalysis:
             self._pieces.append((at, end, survivor, run))
             at = end
         if at == 0 and known:
-            damaged = f" ({'; '.join(report.damaged_checkpoints)})" if report.damaged_checkpoints else ""
+            corrupt = f" ({'; '.join(report.corrupt_checkpoints)})" if report.corrupt_checkpoints else ""
             raise NoBeginning(
-                f"there is no beginning: no checkpoint here is undamaged{damaged}, and every log begins above instance "
+                f"there is no beginning: no checkpoint here is intact{corrupt}, and every log begins above instance "
                 "0. Name the directory, or the backup, that has a checkpoint"
             )
         report.certain = report.kept = at
@@ -536,7 +536,7 @@ class GroupAnalysis:
             report.kept += 1
             report.bytes += size + LEARN_OVERHEAD_BYTES
             # If the logs of a majority have the value under one ballot, the value is chosen, even if no node knew this.
-            # Damaged logs count here.
+            # Corrupt logs count here.
             if report.certain == instance and any(
                 all(one.majority((s.id, s.incarnation) for s in some) for one in sets) for some in by.values()
             ):

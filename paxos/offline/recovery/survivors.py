@@ -3,7 +3,7 @@
 The log is read in the same way as when a node starts, with two differences:
 
 - Reading begins at the first watermark in the log, and not at the newest BASE record.
-- A damaged log is read up to the damage, because it may have values that no other log has.
+- A corrupt log is read up to the corruption, because it may have values that no other log has.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from paxos.errors import DamagedLog, RecoveryRefused
+from paxos.errors import CorruptLog, RecoveryRefused
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.unapplied import FILE
@@ -70,7 +70,7 @@ class ChosenRun:
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """A checkpoint whose manifest is undamaged. ``path`` is the data directory that contains the checkpoint."""
+    """A checkpoint whose manifest is intact. ``path`` is the data directory that contains the checkpoint."""
 
     path: str
     files: Files
@@ -176,7 +176,7 @@ class Survivor:
 
     - ``good``
     - ``torn``: the last write was not complete when the process ended, and is ignored
-    - ``damaged``
+    - ``corrupt``
     - ``distrusted``: values from some instance on differ from those of the majority
     - ``empty``
     - ``not bootstrapped``
@@ -236,10 +236,10 @@ class Survivor:
         cannot read it."""
         try:
             found = self.log.read(progress)
-        except DamagedLog as error:
+        except CorruptLog as error:
             raise RecoveryRefused(
                 f"{error}. Copy the readable part of this directory to another disk (ddrescue fills the rest with "
-                "zeros), and name the copy: the data before the damage can be used"
+                "zeros), and name the copy: the data before the corruption can be used"
             ) from error
         if found.outcome == "unsupported":
             number, offset = found.where or (0, 0)
@@ -252,18 +252,18 @@ class Survivor:
             self.id = found.node
             self.system = self.log.system(progress)
             self.incarnation = self.system.incarnation
-            self.state, self.why = ("damaged", found.why) if found.outcome == "damaged" else (self.log.outcome, "")
-            if found.outcome == "damaged" and found.where is not None:
+            self.state, self.why = ("corrupt", found.why) if found.outcome == "corrupt" else (self.log.outcome, "")
+            if found.outcome == "corrupt" and found.where is not None:
                 self.why = f"{self.log.name_of(found.where[0])}, offset {found.where[1]}: {found.why}"
             self._walk(progress)
         groups = {*self.log.groups(), *(group_of_file(name) for name in self._names())} - {0}
         for other in map(self.of, sorted(groups)):
             if found.outcome != "empty":
                 other._walk(progress)
-            if self.whole and other.state == "damaged":  # the records of all groups are in one log
+            if self.whole and other.state == "corrupt":  # the records of all groups are in one log
                 self.state, self.why = other.state, other.why
         for one in (*self.others.values(), self):
-            if self.state == "damaged":
+            if self.state == "corrupt":
                 one.state, one.why = self.state, self.why
             one._read_checkpoint_folder()
         if self.state in ("good", "torn") and not self.system.bootstrapped:
@@ -301,7 +301,7 @@ class Survivor:
 
     def _note_contradiction(self, record: Record) -> None:
         number, offset = self.log.locate(record.position)
-        self.state = "damaged"
+        self.state = "corrupt"
         self.why = (
             f"{self.log.name_of(number)}, offset {offset}: the record here ({record.type}, instance {record.instance}) "
             "contradicts the records before it"
@@ -320,7 +320,7 @@ class Survivor:
             )
         store = CheckpointStore(files)
         self.checkpoints = [Checkpoint(self.path, files, manifest) for manifest in store.list()]
-        self.bad_checkpoints = [f"{self.path}, checkpoint {instance}: {why}" for instance, why in store.damaged]
+        self.bad_checkpoints = [f"{self.path}, checkpoint {instance}: {why}" for instance, why in store.corrupt]
         if (marked := distrusted(files)) is None or marked[0] >= NO_WRONG_INSTANCE:
             return  # without wrong values, everything in this log can be used
         first, why = marked

@@ -30,7 +30,7 @@ OF_NODE: Final = {
     "log_size_bytes": "Size of the log, without its spare segments.",
     "disk_free_bytes": "Free room on the volume of the data directory.",
     "disk_full": "1 if the disk has no room for another segment of the log.",
-    "scrubbed_bytes_total": "Bytes that the scrub has read again and found undamaged.",
+    "scrubbed_bytes_total": "Bytes that the scrub has read again and found intact.",
     "peer_connected": "1 if the connection to the node `peer` is up.",
     "peer_round_trip_seconds": "Round trip to the node `peer`, without the time in queues. 0: not measured.",
     "peer_queued_bytes": "Bytes that wait for the node `peer`, or are on their way to it.",

@@ -1,7 +1,7 @@
 """The replies of a node to other processes, in the Redis protocol.
 
 A reply is ``bytes``, an ``int``, a ``bool``, ``None``, a ``list`` of replies, or an error. The first word of an error is
-the name of its class.
+the name of its class, or its entry in ``errors.SENT_ERROR_NAMES``.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ BEGUN: Final = b" begun"
 
 _ERRORS: Final[dict[str, type[Exception]]] = {
     **{
-        name: cls
+        errors.SENT_ERROR_NAMES.get(name, name): cls
         for name, cls in vars(errors).items()
         if isinstance(cls, type) and issubclass(cls, PaxosError) and cls is not PartialOutcome
     },
@@ -169,6 +169,7 @@ class Raised(Exception):
 
 def _encode_error(error: BaseException) -> bytes:
     name, text = type(error).__name__, error_text(error).removesuffix(errors.NotHere.ADVICE)
+    name = errors.SENT_ERROR_NAMES.get(name, name)
     if _ERRORS.get(name) is not type(error) and type(error) is not Raised:
         name, text = PaxosError.__name__, f"the node has raised {error_repr(error)}"
     if isinstance(error, Overloaded) and error.expected_wait is not None:

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import enum
 import math
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, Final, Literal
 
 import msgspec
 
+from paxos.alarm import received_name, sent_name
 from paxos.errors import ConfigError
 from paxos.group.members.member_table import ChangeKind, Members
 from paxos.group.members.placement import GroupMove, RebalancePlan
@@ -22,8 +24,9 @@ from paxos.status import FailedValue, GroupInfo, Leader, NodeStatus, UnusedData
 
 #: Seconds for which a node holds a long poll for a change. The node then answers anyway, to show that it still works.
 HOLD_SECONDS: Final = 5.0
-#: The fields of a :class:`paxos.NodeStatus` that are sent under another key, because older nodes and clients expect that key.
-_SENT_STATUS_KEYS: Final = {"bootstrapped": "formed"}
+#: The reply to STATUS keeps the first names of these fields of NodeStatus, because older clients require them.
+_SENT_STATUS_KEYS: Final = {"bootstrapped": "formed", "scrub_corruptions": "scrub_damage"}
+_RECEIVED_STATUS_KEYS: Final = {sent: name for name, sent in _SENT_STATUS_KEYS.items()}
 
 
 class Scope(enum.Enum):
@@ -74,13 +77,20 @@ class Rpc:
 
     def encode_result(self, result: object) -> bytes:
         """Returns the reply of a node."""
-        data = msgspec.json.encode(result)
-        return _with_keys(data, _SENT_STATUS_KEYS) if self.result is NodeStatus else data
+        if self.method == "status":
+            result = _respell_status(msgspec.to_builtins(result), _SENT_STATUS_KEYS, sent_name)
+        elif self.method == "overview":
+            result = _respell_overview(msgspec.to_builtins(result), sent_name)
+        return msgspec.json.encode(result)
 
     def decode(self, result: bytes) -> Any:
         """Returns the result in the reply of a node."""
-        if self.result is NodeStatus:
-            result = _with_keys(result, {key: name for name, key in _SENT_STATUS_KEYS.items()})
+        if self.method == "status":
+            sent = msgspec.json.decode(result, type=dict[str, Any])
+            status = _respell_status(sent, _RECEIVED_STATUS_KEYS, received_name)
+            return msgspec.convert(status, self.result, str_keys=True)
+        if self.method == "overview":
+            return _respell_overview(msgspec.json.decode(result, type=self.result), received_name)
         return msgspec.json.decode(result, type=self.result)
 
     def parse(self, data: bytes) -> dict[str, Any]:
@@ -91,10 +101,18 @@ class Rpc:
             raise ConfigError(f"the arguments {data!r:.300} are not valid: {error}") from None
 
 
-def _with_keys(data: bytes, new_keys: dict[str, str]) -> bytes:
-    """Renames keys at the top level of a JSON object."""
-    entries = msgspec.json.decode(data, type=dict[str, msgspec.Raw])
-    return msgspec.json.encode({new_keys.get(key, key): value for key, value in entries.items()})
+def _respell_status(status: dict[str, Any], fields: dict[str, str], alarm_name: Callable[[str], str]) -> dict[str, Any]:
+    """Renames the fields of a status, and the kinds of its alarms."""
+    if isinstance(counts := status.get("alarms"), dict):
+        status["alarms"] = {alarm_name(kind): count for kind, count in counts.items()}
+    return {fields.get(name, name): value for name, value in status.items()}
+
+
+def _respell_overview(overview: dict[str, Any], alarm_name: Callable[[str], str]) -> dict[str, Any]:
+    """Renames the kinds and the causes of the alarms in an overview."""
+    for alarm in overview.get("alarms", ()):
+        alarm.update({key: alarm_name(alarm[key]) for key in ("kind", "cause") if key in alarm})
+    return overview
 
 
 class Place(msgspec.Struct, frozen=True):

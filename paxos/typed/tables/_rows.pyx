@@ -248,7 +248,7 @@ cdef class Walk:
 
     cdef read(self):
         if self.block != NULL and not _parse(&self.entry, _start(<bytes>self.block) + self.offset, _end(<bytes>self.block)):
-            raise SystemError("a block of rows is damaged")
+            raise SystemError("a block of rows is corrupt")
 
     cdef step(self):
         self.offset = self.entry.end - _start(<bytes>self.block)

@@ -280,7 +280,7 @@ def _verified(name: str, rows: Rows) -> Iterator[bytes]:
         yield from rows.pieces()
     except ValueError as error:
         raise ValueError(
-            f"the table {name} is damaged in the memory of this process: {error}. Restart this node, which builds the table "
+            f"the table {name} is corrupt in the memory of this process: {error}. Restart this node, which builds the table "
             "again from its disk"
         ) from None
 

@@ -116,7 +116,7 @@ def test_a_close_during_the_load_ends_the_calls_and_loses_nothing(
     run(tmp_path, story, **ALONE)
 
 
-def test_no_row_is_loaded_from_a_checkpoint_whose_damage_is_found_late(tmp_path: Path, gate: Gate) -> None:
+def test_no_row_is_loaded_from_a_checkpoint_whose_corruption_is_found_late(tmp_path: Path, gate: Gate) -> None:
     async def story(c: Cluster) -> None:
         await stop_with_a_row(c)
         gate.open.set()

@@ -1,4 +1,4 @@
-"""Real nodes that lag, are new or are damaged recover by themselves: deleted log, checkpoints, a lost disk."""
+"""Real nodes that lag, are new or are corrupt recover by themselves: deleted log, checkpoints, a lost disk."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import paxos
 from marks import long_cases
 from mirror_machines import Bare, Journal
 from nodes import DEADLINE, SMALL, VALUE, Cluster, book, flip, other_than, run, until
-from paxos.errors import DamagedLog, WrongDirectory
+from paxos.errors import CorruptLog, WrongDirectory
 from paxos.group.tasks.background import Threads
 from paxos.group.tasks.messages import AskOffer, Piece
 from support.alarm_causes import causes
@@ -130,7 +130,7 @@ def test_all_disks_can_be_replaced_one_by_one(tmp_path: Path) -> None:
     run(tmp_path, story)
 
 
-def test_a_damaged_log_is_set_aside_and_the_node_recovers(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_corrupt_log_is_set_aside_and_the_node_recovers(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def story(c: Cluster) -> None:
         await c.write(700)
         await c.level()
@@ -151,7 +151,7 @@ def test_a_damaged_log_is_set_aside_and_the_node_recovers(tmp_path: Path, caplog
     run(tmp_path, story, log_budget=8 << 20)  # no checkpoint deletes the first segment
 
 
-def test_without_quarantine_a_damaged_log_is_refused_and_kept(tmp_path: Path) -> None:
+def test_without_quarantine_a_corrupt_log_is_refused_and_kept(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         await c.write(700)
         await c.level()
@@ -161,7 +161,7 @@ def test_without_quarantine_a_damaged_log_is_refused_and_kept(tmp_path: Path) ->
         first = min(log.glob("*.seg"))
         flip(first, 9000)
         before = {file.name: file.read_bytes() for file in log.iterdir()}
-        with pytest.raises(DamagedLog, match="self_repair=True"):
+        with pytest.raises(CorruptLog, match="self_repair=True"):
             await c.start(hurt, self_repair=False)
         assert {file.name: file.read_bytes() for file in log.iterdir()} == before
 
@@ -169,7 +169,7 @@ def test_without_quarantine_a_damaged_log_is_refused_and_kept(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("how", ["newest", "all"])
-def test_a_damaged_checkpoint_is_not_used(tmp_path: Path, how: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_corrupt_checkpoint_is_not_used(tmp_path: Path, how: str, caplog: pytest.LogCaptureFixture) -> None:
     async def story(c: Cluster) -> None:
         await c.write(250)
         await c.level()
@@ -200,7 +200,7 @@ def test_a_damaged_checkpoint_is_not_used(tmp_path: Path, how: str, caplog: pyte
 
 @pytest.mark.parametrize("found", ["at the start", "later"])
 @pytest.mark.parametrize("suffix", ["-0.data", ".manifest"])
-def test_a_new_checkpoint_replaces_a_damaged_one_of_the_same_instance(
+def test_a_new_checkpoint_replaces_a_corrupt_one_of_the_same_instance(
     tmp_path: Path, suffix: str, found: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("paxos.group.checkpoints.checkpoint_manager.READ_AGAIN_SECONDS", 0.1)
@@ -215,13 +215,13 @@ def test_a_new_checkpoint_replaces_a_damaged_one_of_the_same_instance(
         (file,) = (tmp_path / str(hurt) / "checkpoints").glob("*" + suffix)
         flip(file, file.stat().st_size // 2)
         if found == "later":
-            c.nodes[hurt]._calls.group.checkpoints.on_damage(made, "the scrub has found it")
+            c.nodes[hurt]._calls.group.checkpoints.on_corruption(made, "the scrub has found it")
         else:
             await c.stop(hurt)
             await c.start(hurt)
             await c.level()
         assert await c.nodes[hurt].admin.checkpoint() >= made
-        assert causes(c.nodes[hurt]) == {"checkpoint-damaged": 1}
+        assert causes(c.nodes[hurt]) == {"checkpoint-corrupt": 1}
         store = c.nodes[hurt]._calls.group.checkpoints.store
         store.verify(store.list()[0])
 
@@ -229,7 +229,7 @@ def test_a_new_checkpoint_replaces_a_damaged_one_of_the_same_instance(
 
 
 @pytest.mark.parametrize("suffix", ["-0.data", ".manifest"])
-def test_a_fetched_checkpoint_replaces_a_damaged_one_of_the_same_instance(tmp_path: Path, suffix: str) -> None:
+def test_a_fetched_checkpoint_replaces_a_corrupt_one_of_the_same_instance(tmp_path: Path, suffix: str) -> None:
     async def story(c: Cluster) -> None:
         await c.write(250)
         await c.level()
@@ -392,8 +392,8 @@ def test_a_sync_node_makes_checkpoints(tmp_path: Path) -> None:
 # ---- regressions, each with its reason ----
 
 
-def test_nodes_that_all_have_damaged_logs_bootstrap_no_new_cluster(tmp_path: Path) -> None:
-    """After a faulty disk firmware and a power loss all logs may be damaged. If each node counted as empty, they would
+def test_nodes_that_all_have_corrupt_logs_bootstrap_no_new_cluster(tmp_path: Path) -> None:
+    """After a faulty disk firmware and a power loss all logs may be corrupt. If each node counted as empty, they would
     bootstrap a new cluster without asking the operator (rule 9). So they wait for a node that still has its log."""
 
     async def story(c: Cluster) -> None:
@@ -407,7 +407,7 @@ def test_nodes_that_all_have_damaged_logs_bootstrap_no_new_cluster(tmp_path: Pat
             flip(min((tmp_path / str(id_) / "log").glob("*.seg")), 9000)
         await c.start()
         heard = [n._engine.group(0).status() for n in c.nodes.values()]  # type: ignore[attr-defined]
-        assert all(s.damage for s in heard)
+        assert all(s.corruption for s in heard)
         await until(
             lambda: all(all(n.status().result().peers.values()) for n in c.nodes.values()), "all nodes are connected"
         )
@@ -634,7 +634,7 @@ def test_closing_a_node_ends_a_call_that_waits_for_a_checkpoint(
     asyncio.run(main())
 
 
-def test_a_checkpoint_found_damaged_while_sending_is_made_again(tmp_path: Path) -> None:
+def test_a_checkpoint_found_corrupt_while_sending_is_made_again(tmp_path: Path) -> None:
     async def story(c: Cluster) -> None:
         await c.write(120)
         for node in c.nodes.values():
@@ -662,9 +662,9 @@ def test_a_checkpoint_found_damaged_while_sending_is_made_again(tmp_path: Path) 
     run(tmp_path, story)
 
 
-def test_a_damaged_directory_of_another_node_is_not_set_aside(tmp_path: Path) -> None:
-    """It is refused like an undamaged one: a node never takes the place of another node because that one's disk is
-    damaged."""
+def test_a_corrupt_directory_of_another_node_is_not_set_aside(tmp_path: Path) -> None:
+    """It is refused like an intact one: a node never takes the place of another node because that one's disk is
+    corrupt."""
 
     async def story(c: Cluster) -> None:
         await c.write(500)
@@ -675,7 +675,7 @@ def test_a_damaged_directory_of_another_node_is_not_set_aside(tmp_path: Path) ->
         flip(min((tmp_path / str(mine) / "log").glob("*.seg")), 9000)
         (tmp_path / str(other)).rename(tmp_path / "own")
         (tmp_path / str(mine)).rename(tmp_path / str(other))
-        with pytest.raises(WrongDirectory, match="belongs to node 1, not to node 2, and is also damaged"):
+        with pytest.raises(WrongDirectory, match="belongs to node 1, not to node 2, and is also corrupt"):
             await c.start(other)
         assert not (tmp_path / str(other) / "quarantine").exists()
         (tmp_path / str(other)).rename(tmp_path / str(mine))

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import paxos
-from paxos.errors import DamagedCheckpoint
+from paxos.errors import CorruptCheckpoint
 from paxos.group.system.records import SKIPS_ID, Skip
 from paxos.group.system.skip_list import UNDECIDED
 from paxos.native.log import quarantine_mark
@@ -284,7 +284,7 @@ def test_a_restore_that_the_disk_breaks_off_is_repeated(name: str, own_thread: b
         await sim.start(3)
         assert await sim.total(3, name) == 101
         assert left == [0]
-        assert {type(alarm.error) for alarm in sim.alarms if alarm.kind == "apply-failed"} == {DamagedCheckpoint}
+        assert {type(alarm.error) for alarm in sim.alarms if alarm.kind == "apply-failed"} == {CorruptCheckpoint}
         assert all("could not read its checkpoint" in each.text for each in sim.alarms if each.kind == "apply-failed")
         await sim.at(1, name).execute(b"1")
         await sim.restart(3)
@@ -292,11 +292,11 @@ def test_a_restore_that_the_disk_breaks_off_is_repeated(name: str, own_thread: b
 
     Unlucky.own_thread = own_thread
     with Failing(Sum) as sim:
-        sim.cluster.tolerate(DamagedCheckpoint)
+        sim.cluster.tolerate(CorruptCheckpoint)
         sim.run(story())
 
 
-@pytest.mark.parametrize(("error", "by_itself"), [(DamagedCheckpoint("unreadable"), True), (Bug(), False)])
+@pytest.mark.parametrize(("error", "by_itself"), [(CorruptCheckpoint("unreadable"), True), (Bug(), False)])
 def test_an_alarm_promises_a_rescue_only_if_the_node_looks_for_one(error: Exception, by_itself: bool) -> None:
     class Broken(Sum):
         def restore(self, reader: paxos.SnapshotReader) -> None:
@@ -311,7 +311,7 @@ def test_an_alarm_promises_a_rescue_only_if_the_node_looks_for_one(error: Except
         assert {"by itself" in alarm.text for alarm in sim.alarms if alarm.kind == "apply-failed"} == {by_itself}
 
     with Failing(Sum) as sim:
-        sim.cluster.tolerate(DamagedCheckpoint)
+        sim.cluster.tolerate(CorruptCheckpoint)
         sim.run(story())
 
 

@@ -1,4 +1,4 @@
-"""Checkpoints on disk: a read returns what was written, or an error that names the damaged place."""
+"""Checkpoints on disk: a read returns what was written, or an error that names the corrupt place."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from verification._memory_disk import MemoryDisk
 
 from checkpoint_parts import CLUSTER_TOKEN, LARGE, MEMBERSHIP, MIB, SMALL, check, kinds, noise, read, words, write
-from paxos.errors import DamagedCheckpoint, StorageError
+from paxos.errors import CorruptCheckpoint, StorageError
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.files import PieceFile, StreamReader
 from paxos.group.checkpoints.manifest import UNCOMPRESSED, ZSTD, Manifest, ManifestEntry, pieces_of
@@ -246,7 +246,7 @@ def test_checkpoints_are_listed_newest_first_without_removed_ones(store: Checkpo
         with pytest.raises(StorageError):
             call(7)
     check(store, manifests[300], SMALL)
-    with pytest.raises(DamagedCheckpoint, match="differs from the expected one"):
+    with pytest.raises(CorruptCheckpoint, match="differs from the expected one"):
         store.verify(replace(manifests[300], chain=78))
 
 
@@ -264,7 +264,7 @@ def test_clean_removes_only_leftovers_of_a_crash(store: CheckpointStore) -> None
     manifest = write(store, 5, SMALL)
     with store.incoming(replace(manifest, instance=8)):
         pass
-    (where(store) / f"{6:016x}.manifest").write_bytes(b"damaged")
+    (where(store) / f"{6:016x}.manifest").write_bytes(b"corrupt")
     (where(store) / f"{6:016x}-0.data").write_bytes(b"its data")
     kept = {*store.files.names(), "foreign", "0000000000000009.data", "000000000000000A-0.data", "9-0.data"}
     left = {
@@ -280,12 +280,12 @@ def test_clean_removes_only_leftovers_of_a_crash(store: CheckpointStore) -> None
     check(store, manifest, SMALL)
     assert [m.instance for m in store.resumable()] == [8]
     assert [m.instance for m in store.list()] == [5]
-    assert [n for n, _ in store.damaged] == [6]
+    assert [n for n, _ in store.corrupt] == [6]
     store.remove(6)
     assert kinds(store.files, 6) == []
 
 
-# ---- damage ----
+# ---- corruption ----
 
 
 def test_every_flipped_byte_is_found(store: CheckpointStore) -> None:
@@ -300,25 +300,25 @@ def test_every_flipped_byte_is_found(store: CheckpointStore) -> None:
             path.write_bytes(bad)
             if name.endswith(".manifest"):
                 assert store.list() == []
-                [(instance, why)] = store.damaged
+                [(instance, why)] = store.corrupt
                 assert instance == 9
                 assert name in why
-                with pytest.raises(DamagedCheckpoint, match=name):
+                with pytest.raises(CorruptCheckpoint, match=name):
                     Manifest.decode(bytes(bad), name)
             else:
                 number = int(name[17 : name.index(".")])
                 entry = manifest.entries[number]
-                with store.open_stream(manifest, entry.machine, entry.path) as stream, pytest.raises(DamagedCheckpoint):
+                with store.open_stream(manifest, entry.machine, entry.path) as stream, pytest.raises(CorruptCheckpoint):
                     stream.read()
-                with pytest.raises(DamagedCheckpoint, match=name):
+                with pytest.raises(CorruptCheckpoint, match=name):
                     store.piece(manifest, number, 0)
-            with pytest.raises(DamagedCheckpoint, match=f"{name}, offset "):
+            with pytest.raises(CorruptCheckpoint, match=f"{name}, offset "):
                 store.verify(manifest)
         path.write_bytes(whole)
     check(store, manifest, good)
 
 
-def test_an_error_about_damage_names_file_and_offset(store: CheckpointStore, tmp_path: Path) -> None:
+def test_an_error_about_corruption_names_file_and_offset(store: CheckpointStore, tmp_path: Path) -> None:
     manifest = write(store, 9, LARGE)
     path = where(store) / f"{9:016x}-0.data"
     whole = path.read_bytes()
@@ -332,14 +332,14 @@ def test_an_error_about_damage_names_file_and_offset(store: CheckpointStore, tmp
             path.unlink()
         else:
             path.write_bytes(bad)
-        with pytest.raises(DamagedCheckpoint, match=f"{path.name}, offset {offset}: "):
+        with pytest.raises(CorruptCheckpoint, match=f"{path.name}, offset {offset}: "):
             store.verify(manifest)
-        with pytest.raises(DamagedCheckpoint), store.open_stream(manifest, 1) as stream:
+        with pytest.raises(CorruptCheckpoint), store.open_stream(manifest, 1) as stream:
             stream.read()
-        with pytest.raises(DamagedCheckpoint):
+        with pytest.raises(CorruptCheckpoint):
             store.piece(manifest, 0, 1)
     assert store.list() == []
-    assert store.damaged == [(9, f"{path.name}, offset 0: the file is missing")]
+    assert store.corrupt == [(9, f"{path.name}, offset 0: the file is missing")]
     with pytest.raises(StorageError, match="no piece 2 of entry 0"):
         store.piece(manifest, 0, 2)
 
@@ -350,34 +350,34 @@ def test_the_checksum_of_a_whole_file_is_checked(store: CheckpointStore) -> None
     wrong = replace(manifest, entries=(replace(first, crc=first.crc ^ 1), *rest))
     (where(store) / f"{9:016x}.manifest").write_bytes(wrong.encode())
     for call in (lambda: store.verify(wrong), store.open_stream(wrong, 1).read):
-        with pytest.raises(DamagedCheckpoint, match="the checksum of the whole file is wrong"):
+        with pytest.raises(CorruptCheckpoint, match="the checksum of the whole file is wrong"):
             call()
 
 
-def test_files_of_a_wrong_size_are_damage(store: CheckpointStore) -> None:
+def test_files_of_a_wrong_size_are_corruption(store: CheckpointStore) -> None:
     """A data file is cut short while it is read, and a manifest is larger than any memory."""
     manifest = write(store, 9, LARGE)
     with store.open_stream(manifest, 1) as stream:
         stream.read(10)
         os.truncate(where(store) / f"{9:016x}-0.data", MIB)
-        with pytest.raises(DamagedCheckpoint, match=f"offset {MIB}: the file ends before this piece does"):
+        with pytest.raises(CorruptCheckpoint, match=f"offset {MIB}: the file ends before this piece does"):
             stream.read()
     os.truncate(where(store) / f"{9:016x}.manifest", 1 << 40)
     assert store.list() == []
-    assert "at most 16777216" in store.damaged[0][1]
+    assert "at most 16777216" in store.corrupt[0][1]
 
 
-def test_a_failed_read_counts_as_damage() -> None:
+def test_a_failed_read_counts_as_corruption() -> None:
     """The simulated disk fails to read, as for a bad sector."""
     disk = MemoryDisk(1)
     store = CheckpointStore(disk.folder().files())
     manifest = write(store, 9, SMALL)
     disk.fail(read=True)
     assert store.list() == []
-    assert "the disk cannot read it" in store.damaged[0][1]
+    assert "the disk cannot read it" in store.corrupt[0][1]
     with store.open_stream(manifest, 1) as stream:
         disk.fail(read=True)
-        with pytest.raises(DamagedCheckpoint, match="cannot read"):
+        with pytest.raises(CorruptCheckpoint, match="cannot read"):
             stream.read()
     check(store, manifest, SMALL)
 
@@ -386,7 +386,7 @@ def test_a_manifest_under_another_name_is_refused(store: CheckpointStore) -> Non
     write(store, 9, {})
     (where(store) / f"{9:016x}.manifest").rename(where(store) / f"{8:016x}.manifest")
     assert store.list() == []
-    assert "belongs to checkpoint 9" in store.damaged[0][1]
+    assert "belongs to checkpoint 9" in store.corrupt[0][1]
 
 
 def resealed(data: bytes) -> bytes:
@@ -399,11 +399,11 @@ def test_an_unknown_manifest_version_is_named_in_the_error(store: CheckpointStor
     data[12] = 7
     with pytest.raises(StorageError, match="version 7, but this release of paxos knows only version 2") as caught:
         Manifest.decode(resealed(bytes(data)), "x.manifest")
-    assert not isinstance(caught.value, DamagedCheckpoint)
+    assert not isinstance(caught.value, CorruptCheckpoint)
     path = where(store) / f"{9:016x}.manifest"
     path.write_bytes(resealed(bytes(data)))
     assert store.list() == []
-    assert "version 7" in store.damaged[0][1]
+    assert "version 7" in store.corrupt[0][1]
     assert store.clean() == []
     path.rename(path.with_suffix(".manifest.part"))
     assert store.resumable() == []
@@ -420,7 +420,7 @@ def test_unsafe_paths_are_refused(path: str) -> None:
     at = data.rindex(struct.pack("<IH", 1, 1))
     forged = data[: at + 4] + struct.pack("<H", len(raw)) + data[at + 6 : -1] + raw
     forged = resealed(forged[:8] + struct.pack("<I", len(forged)) + forged[12:])
-    with pytest.raises(DamagedCheckpoint, match=r"no valid name|UTF-8"):
+    with pytest.raises(CorruptCheckpoint, match=r"no valid name|UTF-8"):
         Manifest.decode(forged)
 
 
@@ -464,7 +464,7 @@ def test_a_manifest_above_its_limits_is_refused(store: CheckpointStore) -> None:
         manifest_of(huge).encode()
 
 
-def test_a_manifest_with_wrong_counts_is_damage() -> None:
+def test_a_manifest_with_wrong_counts_is_corruption() -> None:
     good = manifest_of(entry_of(b"x"), entry_of(b"", path="p" * 32)).encode()
     count = 16 + 8 + 4 + 4
     for at, value, why in (
@@ -478,10 +478,10 @@ def test_a_manifest_with_wrong_counts_is_damage() -> None:
         (12, 1 << 24 | good[12], "offset 13: bytes that must be zero"),
         (56 + 7 + 4, 1 << 24, "offset 70: a byte that must be zero"),
     ):
-        with pytest.raises(DamagedCheckpoint, match=why):
+        with pytest.raises(CorruptCheckpoint, match=why):
             Manifest.decode(resealed(good[:at] + struct.pack("<I", value) + good[at + 4 :]))
     for data in (b"", good[:15], b"?" + good[1:]):
-        with pytest.raises(DamagedCheckpoint, match=r"too few for a manifest|not the manifest"):
+        with pytest.raises(CorruptCheckpoint, match=r"too few for a manifest|not the manifest"):
             Manifest.decode(data)
 
 
@@ -543,7 +543,7 @@ def test_compressed_data_must_match_the_manifest(folder: DataDir) -> None:
         (bomb, 1000),
         (wide.compress(noise(1, MIB)) + wide.flush(), MIB),
     ):
-        with pytest.raises(DamagedCheckpoint):
+        with pytest.raises(CorruptCheckpoint):
             wrong.read(stored, raw_size)
 
 
@@ -566,7 +566,7 @@ def test_a_state_of_zeros_is_compressed_only_so_far_that_others_accept_it(store:
 
 def test_a_small_checkpoint_of_another_node_that_grows_to_gigabytes_is_refused(store: CheckpointStore) -> None:
     entry = entry_of(bytes(257_000), raw_size=8_400_000_000, codec=ZSTD)
-    with pytest.raises(DamagedCheckpoint, match="from 257000 to 8400000000 bytes"):
+    with pytest.raises(CorruptCheckpoint, match="from 257000 to 8400000000 bytes"):
         store.incoming(manifest_of(entry))
     assert store.files.names() == []
 
@@ -580,7 +580,7 @@ def test_no_compressed_bytes_crash_the_reader(data: st.DataObject) -> None:
     with closing(MemoryDisk(1).folder()) as folder:
         try:
             got = Wrong(folder).read(bytes(frame), len(raw_size))
-        except DamagedCheckpoint:
+        except CorruptCheckpoint:
             return
     assert got == raw_size
 
@@ -615,7 +615,7 @@ def test_no_checkpoint_begins_while_the_same_instance_is_being_removed(store: Ch
 def test_a_checkpoint_that_fails_verification_after_its_commit_is_removed(
     store: CheckpointStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for error in (DamagedCheckpoint("rotten"), OSError(5, "cannot be read")):
+    for error in (CorruptCheckpoint("rotten"), OSError(5, "cannot be read")):
         manifest = write(store, 9, SMALL)
         with monkeypatch.context() as patched:
 

@@ -25,7 +25,7 @@ from checkpoint_parts import (
     write,
 )
 from marks import long_cases
-from paxos.errors import DamagedCheckpoint, StorageError
+from paxos.errors import CorruptCheckpoint, StorageError
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.manifest import Manifest
 
@@ -156,7 +156,7 @@ def check_after_crash(
 ) -> None:
     """Checks the conditions that must hold after every crash."""
     listed = {manifest.instance: manifest for manifest in store.list()}
-    assert store.damaged == []
+    assert store.corrupt == []
     assert set(listed) <= {OLD, NEW}
     assert OLD in listed or act is remove_old
     assert not (finished and act is remove_old and OLD in listed)
@@ -260,7 +260,7 @@ def test_a_transfer_accepts_only_matching_pieces() -> None:
             (3, 0, right),
             (-3, 1, right),
         ):
-            with pytest.raises(DamagedCheckpoint, match=r"part"):
+            with pytest.raises(CorruptCheckpoint, match=r"part"):
                 transfer.put(entry, piece, data)
         assert (0, 1) in list(transfer.missing())
         with pytest.raises(StorageError, match="being written, received or removed"):

@@ -549,7 +549,7 @@ def test_a_repair_waits_for_the_function(monkeypatch: pytest.MonkeyPatch) -> Non
         held = hold_workers(sim.cluster.replicas[0].side(0), monkeypatch)
         making = asyncio.create_task(node.admin.checkpoint())
         await asyncio.sleep(1)
-        sim.machine(1).damage = "insert"
+        sim.machine(1).corruption = "insert"
         writing = asyncio.create_task(node.execute(b"b", timeout=60))
         await asyncio.sleep(1)
         assert "close_files" not in sim.machine(1).calls
@@ -644,10 +644,10 @@ def test_no_log_is_deleted_below_a_checkpoint_that_the_start_has_not_read(monkey
     """Rule 26."""
     verify, waits = retention.Retention.verify_rest, [True]
 
-    async def later(self: retention.Retention, on_damage: Any) -> None:
+    async def later(self: retention.Retention, on_corruption: Any) -> None:
         while waits:
             await self._tasks.sleep(0.1)
-        await verify(self, on_damage)
+        await verify(self, on_corruption)
 
     async def story(sim: Failing) -> None:
         await sim.node(1).create_group("busy", kind="sum")
@@ -708,7 +708,7 @@ def with_shop(tmp_path: Path, story: Callable[[Cluster, Gate], Any], **options: 
     run(tmp_path, whole, count=1, kinds={"table": partial(Restoring, gate)}, check_results=False, **options)
 
 
-def damage_newest(tmp_path: Path) -> None:
+def corrupt_newest(tmp_path: Path) -> None:
     """Changes a byte in the copy of the database."""
     newest = max(tmp_path.glob("1/checkpoints/g*.manifest")).stem
     (file,) = tmp_path.glob(f"1/checkpoints/{newest}-0.data")
@@ -740,15 +740,15 @@ def test_a_start_leaves_large_checkpoints_to_the_background(tmp_path: Path, monk
                 assert gate.open.wait(DEADLINE)
             verify(store, manifest, progress, without)
 
-        damage_newest(tmp_path)
+        corrupt_newest(tmp_path)
         monkeypatch.setattr(CheckpointStore, "verify_data", slow)
         await c.start()
         shop = c.nodes[1].group("shop")
         assert await shop.read(None, timeout=DEADLINE) == [b"a", b"b"]
         assert not heard
         gate.open.set()
-        await until(lambda: heard, "the damage is found")
-        assert [alarm.cause for alarm in heard] == ["checkpoint-damaged"]
+        await until(lambda: heard, "the corruption is found")
+        assert [alarm.cause for alarm in heard] == ["checkpoint-corrupt"]
         assert not gate.notes
 
     monkeypatch.setattr(retention, "READ_AT_ONCE_BYTES", 0)
@@ -760,7 +760,7 @@ def test_a_checkpoint_that_the_start_has_not_read_is_verified_before_its_restore
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_log: bool
 ) -> None:
     async def story(c: Cluster, gate: Gate) -> None:
-        damage_newest(tmp_path)
+        corrupt_newest(tmp_path)
         shutil.rmtree(next(tmp_path.glob("1/group-*/state")))
         gate.open.set()
         await c.start()

@@ -401,7 +401,7 @@ def test_a_checkpoint_holds_several_state_machines(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_a_mirror_starts_from_the_newest_checkpoint_that_verifies(tmp_path: Path) -> None:
-    """Damaged checkpoints are skipped, and so are those of another cluster or above the wanted instance. Without a
+    """Corrupt checkpoints are skipped, and so are those of another cluster or above the wanted instance. Without a
     usable one the mirror starts at the beginning of the log."""
 
     async def story() -> None:
@@ -411,10 +411,10 @@ def test_a_mirror_starts_from_the_newest_checkpoint_that_verifies(tmp_path: Path
             for _ in range(4):
                 await written(nodes, 10, 2000)
                 made.append(job_of(nodes[1], path, machines.Journal))
-            old, damaged, foreign, last = made
+            old, corrupt, foreign, last = made
             await asyncio.to_thread(make_checkpoint, old)
-            await asyncio.to_thread(make_checkpoint, damaged)
-            file = path / "checkpoints" / f"{damaged.cut.instance:016x}-0.data"
+            await asyncio.to_thread(make_checkpoint, corrupt)
+            file = path / "checkpoints" / f"{corrupt.cut.instance:016x}-0.data"
             data = bytearray(file.read_bytes())
             data[len(data) // 2] ^= 1
             file.write_bytes(data)

@@ -1,4 +1,4 @@
-"""A running node reads its log and its checkpoints again, finds damage and repairs it."""
+"""A running node reads its log and its checkpoints again, finds corruption and repairs it."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from campaign.workload import Registers, Workload
 from nodes import DEADLINE, flip, run, until
 from nodes import Cluster as RealCluster
 from paxos.alarm import Alarms
-from paxos.errors import DamagedCheckpoint, DamagedLog
+from paxos.errors import CorruptCheckpoint, CorruptLog
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.scrub import Scrub
 from paxos.native.log._recovery import recover
@@ -91,12 +91,12 @@ def test_a_flipped_bit_is_reported_with_the_offset_of_its_write() -> None:
         for begin, length in log.writes(number):
             for at in (begin, begin + 4, begin + 44, begin + 60, begin + length // 2, begin + length - 1):
                 assert log.disk.flip(number, at, 3)
-                with pytest.raises(DamagedLog, match=f"{number:016x}.seg, offset {begin}:"):
+                with pytest.raises(CorruptLog, match=f"{number:016x}.seg, offset {begin}:"):
                     read(log.scrub(number), SEGMENT_BYTES if number == 1 else log.offset, 1 << 14)
                 assert log.disk.flip(number, at, 3)
                 tried += 1
         assert log.disk.flip(number, 40, 0)
-        with pytest.raises(DamagedLog, match="offset 0: the segment's header"):
+        with pytest.raises(CorruptLog, match="offset 0: the segment's header"):
             log.scrub(number).step(SEGMENT_BYTES, 1 << 14)
         assert log.disk.flip(number, 40, 0)
     assert tried > 40
@@ -113,22 +113,22 @@ def test_the_scrub_ignores_writes_that_are_not_durable_yet() -> None:
     assert scrub.offset == begin
 
 
-def test_a_missing_or_unreadable_segment_is_damage() -> None:
+def test_a_missing_or_unreadable_segment_is_corruption() -> None:
     log = Log([100])
-    with pytest.raises(DamagedLog, match="the file is missing"):
+    with pytest.raises(CorruptLog, match="the file is missing"):
         log.scrub(9).step(SEGMENT_BYTES, 4096)
     log.disk.fail(read=True)
-    with pytest.raises(DamagedLog, match="the disk cannot read it"):
+    with pytest.raises(CorruptLog, match="the disk cannot read it"):
         log.scrub(1).step(SEGMENT_BYTES, 4096)
 
 
 @pytest.mark.parametrize("oldest", [1, 2])
-def test_only_a_segment_that_is_still_in_the_log_is_damage(oldest: int) -> None:
+def test_only_a_segment_that_is_still_in_the_log_is_corruption(oldest: int) -> None:
     stub: Any = Recycled(oldest)
     time = VirtualTime()
     scrub = Scrub(stub, time.tasks(), stub, 1000, Alarms(1))
     time.advance(10)
-    assert scrub.damage == (oldest == 1)
+    assert scrub.corruptions == (oldest == 1)
     assert stub.dropped == [1] * (oldest == 1)
 
 
@@ -162,9 +162,9 @@ class Life:
     def outcome(self, replica: SimReplica) -> str:
         return recover(log_bytes(self.cluster.world, replica.index)).outcome
 
-    def damage(self, replica: SimReplica, segment: int) -> None:
-        """Flips bits of a segment until the next start would call the log damaged."""
-        while self.outcome(replica) != "damaged":
+    def corrupt(self, replica: SimReplica, segment: int) -> None:
+        """Flips bits of a segment until the next start would call the log corrupt."""
+        while self.outcome(replica) != "corrupt":
             assert self.cluster.world.flip(replica.index, segment) is not None
 
 
@@ -182,17 +182,17 @@ def test_a_running_node_finds_a_flipped_bit_and_repairs_its_log(which: str, busy
         assert hurt.group is not None
         oldest, current, _ = hurt.handle.log_span()
         assert oldest < current or which == "current"
-        life.damage(hurt, oldest if which == "sealed" else current)
+        life.corrupt(hurt, oldest if which == "sealed" else current)
         incarnation, starts = life.cluster.world.incarnation(1), life.cluster.world.run_number(1)
         group = hurt.group
         assert life.cluster.run_until(
-            lambda: life.cluster.replicas[group.node_id - 1].runtime.status(group).scrub_damage == 1, 30
+            lambda: life.cluster.replicas[group.node_id - 1].runtime.status(group).scrub_corruptions == 1, 30
         )
-        assert life.cluster.run_until(lambda: life.outcome(hurt) != "damaged", 60)
+        assert life.cluster.run_until(lambda: life.outcome(hurt) != "corrupt", 60)
         assert life.cluster.world.run_number(1) == starts
         assert life.cluster.world.incarnation(1) == incarnation
         assert life.cluster.world.votes(1)
-        assert [r.runtime.status(r.group).scrub_damage for r in life.cluster.replicas if r.group is not None] == [
+        assert [r.runtime.status(r.group).scrub_corruptions for r in life.cluster.replicas if r.group is not None] == [
             0,
             1,
             0,
@@ -200,31 +200,31 @@ def test_a_running_node_finds_a_flipped_bit_and_repairs_its_log(which: str, busy
         # The remaining log is enough for its own next start, and for nodes that learn from it.
         life.cluster.crash(hurt)
         assert hurt.start()
-        assert hurt.status().damage is None
+        assert hurt.status().corruption is None
         assert life.cluster.world.incarnation(1) == incarnation
         life.idle()
     finally:
         life.cluster.close()
 
 
-def test_without_a_scrub_damage_is_found_at_the_next_start() -> None:
+def test_without_a_scrub_corruptions_is_found_at_the_next_start() -> None:
     life = Life(rate=0)
     try:
         life.write(2)
         life.idle()
         hurt = life.cluster.replicas[1]
-        life.damage(hurt, 1)
+        life.corrupt(hurt, 1)
         life.cluster.run(30.0)
-        assert life.outcome(hurt) == "damaged"
+        assert life.outcome(hurt) == "corrupt"
         life.cluster.crash(hurt)
         assert hurt.start()
-        assert hurt.status().damage is not None
+        assert hurt.status().corruption is not None
     finally:
         life.cluster.close()
 
 
 @pytest.mark.long
-def test_segments_recycled_during_a_scrub_are_no_damage() -> None:
+def test_segments_recycled_during_a_scrub_are_not_corruption() -> None:
     life = Life(budget=1 << 19, rate=1 << 17)
     try:
         life.cluster.run(120.0)
@@ -233,7 +233,7 @@ def test_segments_recycled_during_a_scrub_are_no_damage() -> None:
             status = replica.runtime.status(replica.group)
             assert status.first_instance > 0
             assert status.scrubbed_bytes > 1 << 20
-            assert status.scrub_damage == 0
+            assert status.scrub_corruptions == 0
     finally:
         life.cluster.close()
 
@@ -276,7 +276,7 @@ def test_a_checkpoint_is_kept_after_one_failed_read(calls: int | None) -> None:
             assert (group.checkpoints.newest, group.checkpoints.retention.server.newest) == (made, made), (
                 "the checkpoint stays, and is offered again"
             )
-            assert life.cluster.replicas[group.node_id - 1].runtime.status(group).scrub_damage == 1
+            assert life.cluster.replicas[group.node_id - 1].runtime.status(group).scrub_corruptions == 1
             assert group.checkpoints.may_make(), "the failed read does not prevent later checkpoints"
             cluster.crash(keeps, power=True)
         assert keeps.start()
@@ -285,7 +285,7 @@ def test_a_checkpoint_is_kept_after_one_failed_read(calls: int | None) -> None:
         assert cluster.run_until(lambda: all(map(cluster.world.votes, range(3))) and cluster.level(), 30)
 
 
-def test_a_damaged_checkpoint_stays_until_it_is_replaced() -> None:
+def test_a_corrupt_checkpoint_stays_until_it_is_replaced() -> None:
     life = Life()
     with closing(life.cluster) as cluster:
         life.idle()
@@ -295,8 +295,8 @@ def test_a_damaged_checkpoint_stays_until_it_is_replaced() -> None:
         manager.make(lambda manifest, error: None)
         assert cluster.run_until(lambda: manager.newest == made, 10)
         kept = {f"suspect-{name}" for name in store.files.names() if name.startswith(f"{made:016x}")}
-        with patch.object(store, "verify", side_effect=DamagedCheckpoint("a bad disk")):  # the replacement fails, too
-            manager.on_damage(made, "a bad disk")
+        with patch.object(store, "verify", side_effect=CorruptCheckpoint("a bad disk")):  # the replacement fails, too
+            manager.on_corruption(made, "a bad disk")
             assert cluster.run_until(lambda: manager.failures.last is not None, 10)
         store.remove_replaced(made - 1)
         assert kept <= set(store.files.names())
@@ -317,7 +317,7 @@ def eager(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("eager")
-def test_a_damaged_checkpoint_is_replaced_by_a_new_one(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_corrupt_checkpoint_is_replaced_by_a_new_one(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     heard: list[paxos.Alarm] = []
 
     async def story(c: RealCluster) -> None:
@@ -328,11 +328,11 @@ def test_a_damaged_checkpoint_is_replaced_by_a_new_one(tmp_path: Path, caplog: p
         (file,) = (tmp_path / "1" / "checkpoints").glob("*-0.data")
         with caplog.at_level(logging.CRITICAL, "paxos"):
             flip(file, file.stat().st_size // 2)
-            await until(lambda: node.status().result().scrub_damage == 1, "the damage is found")
+            await until(lambda: node.status().result().scrub_corruptions == 1, "the corruption is found")
             assert f"checkpoint of instance {made} does not verify" in caplog.text
             await until(lambda: node.status().result().checkpoint >= made, "there is a new checkpoint")
         await until(lambda: bool(heard), "the callback has been called")
-        assert [(alarm.cause, alarm.node_id, alarm.instance) for alarm in heard] == [("checkpoint-damaged", 1, made)]
+        assert [(alarm.cause, alarm.node_id, alarm.instance) for alarm in heard] == [("checkpoint-corrupt", 1, made)]
         store = node._calls.group.checkpoints.store
         for manifest in store.list():
             store.verify(manifest)
@@ -342,7 +342,7 @@ def test_a_damaged_checkpoint_is_replaced_by_a_new_one(tmp_path: Path, caplog: p
     run(tmp_path, story, count=3, on_alarm=heard.append)
 
 
-def test_damage_is_reported_once_if_its_doubt_ends_during_a_pass(
+def test_corruption_is_reported_once_if_its_doubt_ends_during_a_pass(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Scrub, "_read_for_ever", AsyncMock())  # this test makes the only pass
@@ -358,24 +358,24 @@ def test_damage_is_reported_once_if_its_doubt_ends_during_a_pass(
         with patch.object(scrub, "_list_checkpoints", lambda: doubted.clear() or listed):
             runtime.tasks.start(scrub._read_checkpoints(), ended)
             await asyncio.wait_for(ended, DEADLINE)
-        assert scrub.damage == 0
+        assert scrub.corruptions == 0
 
     run(tmp_path, story, count=1)
 
 
 @pytest.mark.usefixtures("eager")
-def test_a_damaged_log_on_a_real_disk_is_repaired_in_place(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_corrupt_log_on_a_real_disk_is_repaired_in_place(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def story(c: RealCluster) -> None:
         await c.write(700)
         await c.level()
         hurt = await c.other_than_leader()
         node = c.nodes[hurt]
         await until(lambda: node.status().result().scrubbed_bytes > 1 << 18, "a pass is complete")
-        assert (await node.status()).scrub_damage == 0
+        assert (await node.status()).scrub_corruptions == 0
         first = min((tmp_path / str(hurt) / "log").glob("*.seg"))
         with caplog.at_level(logging.WARNING, "paxos"):
             flip(first, 9000)
-            await until(lambda: node.status().result().scrub_damage > 0, "the damage is found")
+            await until(lambda: node.status().result().scrub_corruptions > 0, "the corruption is found")
             await until(lambda: "whole again" in caplog.text, "the segment is gone")
         assert f"{first.name}, offset 8192" in caplog.text
         assert (await node.status()).first_instance > 0
@@ -383,10 +383,10 @@ def test_a_damaged_log_on_a_real_disk_is_repaired_in_place(tmp_path: Path, caplo
         await c.level()
         await c.stop(hurt)
         await c.start(hurt)
-        assert c.nodes[hurt]._engine.group(0).status().damage is None  # type: ignore[attr-defined]
+        assert c.nodes[hurt]._engine.group(0).status().corruption is None  # type: ignore[attr-defined]
         await c.level()
 
-    run(tmp_path, story, log_budget=8 << 20)  # no automatic checkpoint may delete the segment that the test damages
+    run(tmp_path, story, log_budget=8 << 20)  # no automatic checkpoint may delete the segment that the test corrupts
 
 
 def test_the_scrub_keeps_its_rate(tmp_path: Path) -> None:
@@ -435,7 +435,7 @@ def test_a_log_that_begins_between_bootstrap_and_bootstrapped_is_intact() -> Non
             log.flush()
             log.recycle(1)
         assert replica.start()
-        assert replica.status().damage is None
+        assert replica.status().corruption is None
         assert life.cluster.world.incarnation(1) == incarnation
     finally:
         life.cluster.close()

@@ -288,7 +288,7 @@ def test_an_existing_checkpoint_is_not_fetched_again(tmp_path: Path) -> None:
     assert (1, AskPiece) not in net.asked
 
 
-def test_a_damaged_checkpoint_is_fetched_again(tmp_path: Path) -> None:
+def test_a_corrupt_checkpoint_is_fetched_again(tmp_path: Path) -> None:
     net = Net(tmp_path, {1: 70})
     make(net.here, 70)
     (data,) = (tmp_path / "9" / "checkpoints").glob("*.data")
@@ -332,22 +332,22 @@ def test_malformed_questions_do_no_harm(tmp_path: Path, data: bytes) -> None:
 
 
 @pytest.mark.parametrize(("instance", "alarms"), [(60, []), (70, [70])])
-def test_a_removed_checkpoint_is_damage_only_if_it_is_the_newest(
+def test_a_removed_checkpoint_is_corruption_only_if_it_is_the_newest(
     tmp_path: Path, instance: int, alarms: list[int]
 ) -> None:
-    store, time, carrier, on_damage = CheckpointStore(DataDir(tmp_path).files()), VirtualTime(), Mock(), Mock()
+    store, time, carrier, on_corruption = CheckpointStore(DataDir(tmp_path).files()), VirtualTime(), Mock(), Mock()
     peers = Peers(carrier)
-    server = CheckpointSender(peers, time, store, lambda: time.now, on_damage)
+    server = CheckpointSender(peers, time, store, lambda: time.now, on_corruption)
     for each in (60, 70):
         server.offer(make(store, each))
     store.remove(instance)
     peers.receive(9, encode(AskPiece(instance, 0, 0)))
     time.until(lambda: carrier.send.called)
     carrier.send.assert_called_once_with(9, encode(Piece(AskPiece(instance, 0, 0), b"")))
-    assert [call.args[0] for call in on_damage.call_args_list] == alarms
+    assert [call.args[0] for call in on_corruption.call_args_list] == alarms
 
 
-def test_a_checkpoint_with_a_damaged_manifest_is_fetched_again(tmp_path: Path) -> None:
+def test_a_checkpoint_with_a_corrupt_manifest_is_fetched_again(tmp_path: Path) -> None:
     net = Net(tmp_path, {1: 70})
     make(net.here, 70)
     (manifest,) = (tmp_path / "9" / "checkpoints").glob("*.manifest")

@@ -13,7 +13,7 @@ import pytest
 
 from nodes import flip
 from paxos.alarm import Alarms
-from paxos.errors import DamagedCheckpoint
+from paxos.errors import CorruptCheckpoint
 from paxos.group.checkpoints.unapplied import Unapplied
 from paxos.native.log._data_dir import DataDir
 from paxos.native.log._python_files import Files
@@ -48,11 +48,11 @@ def files(tmp_path: Path) -> Iterator[Files]:
         yield folder.files()
 
 
-def opened(engine: Any, files: Files, damage: Callable[[], object] = lambda: None) -> Unapplied:
-    """Returns an object that does its background work at once. Calls ``damage`` before a file is read and checked."""
+def opened(engine: Any, files: Files, corrupt: Callable[[], object] = lambda: None) -> Unapplied:
+    """Returns an object that does its background work at once. Calls ``corrupt`` before a file is read and checked."""
 
     def run(work: Callable[[], Any], done: Callable[[Any, BaseException | None], object]) -> None:
-        damage()
+        corrupt()
         try:
             done(work(), None)
         except Exception as error:
@@ -61,9 +61,9 @@ def opened(engine: Any, files: Files, damage: Callable[[], object] = lambda: Non
     return Unapplied(engine, files, Mock(run=run), Alarms(1), engine.trim_log_below)
 
 
-def kept(engine: Any, files: Files, damage: Callable[[], object] = lambda: None) -> Unapplied:
+def kept(engine: Any, files: Files, corrupt: Callable[[], object] = lambda: None) -> Unapplied:
     """Copies VALUES to a file."""
-    unapplied = opened(engine, files, damage)
+    unapplied = opened(engine, files, corrupt)
     unapplied.begin(4)
     for value in VALUES:
         unapplied.take(*value)
@@ -77,7 +77,7 @@ def test_values_are_read_in_pieces(files: Files, monkeypatch: pytest.MonkeyPatch
     assert pieces == [VALUES[:2], VALUES[2:4], VALUES[4:], [], VALUES[1:3]]
 
 
-def test_a_damaged_copy_of_values_does_not_replace_the_log(files: Files) -> None:
+def test_a_corrupt_copy_of_values_does_not_replace_the_log(files: Files) -> None:
     """Rule 26."""
     engine: Any = Engine()
     kept(engine, files, lambda: flip(Path(files.path, "unapplied-0000000000000004.new"), 150))
@@ -98,7 +98,7 @@ def test_a_file_of_another_node_counts_only_after_it_was_verified(files: Files) 
             file.append(sent)
             return here.commit(file, first, end)
 
-    with pytest.raises(DamagedCheckpoint):
+    with pytest.raises(CorruptCheckpoint):
         receive(data[:-1] + b"?")
     assert here.open(9) == 9
     receive(data)
@@ -115,17 +115,17 @@ def test_a_file_is_durable_before_its_name_and_both_before_the_log_goes(files: F
     assert [call[0] for call in disk.method_calls][-4:] == ["file.sync", "rename", "sync_directory", "trim"]
 
 
-def test_no_damage_to_a_file_goes_unnoticed(files: Files, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_corruption_of_a_file_goes_unnoticed(files: Files, monkeypatch: pytest.MonkeyPatch) -> None:
     kept(engine := Engine(), files)
     monkeypatch.setattr(Alarms, "sound", sound := Mock())
     whole = (path := Path(files.path, *files.names())).read_bytes()
     for at in range(0, len(whole), 5):
-        for damaged in whole[:at], whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :]:
+        for corrupt in whole[:at], whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :]:
             sound.reset_mock()
-            path.write_bytes(damaged)
+            path.write_bytes(corrupt)
             unapplied = opened(engine, files)
             assert (unapplied.open(9), unapplied.size, sound.call_count) == (9, 0, 1)
-            unapplied.add(4, 9, len(whole))  # as if the damage had come after the start
+            unapplied.add(4, 9, len(whole))  # as if the corruption had come after the start
             found = unapplied.values(4)
             assert found == VALUES[: len(found)]
             assert found == VALUES or (unapplied.end(4), unapplied.size, sound.call_count) == (4, 0, 2)

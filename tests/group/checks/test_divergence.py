@@ -314,6 +314,6 @@ def test_a_simulated_node_with_a_wrong_log_stops_and_recovers(
         incarnation = cluster.world.incarnation(wrong.index)
         cluster.crash(wrong)
         assert wrong.start()
-        assert "not those of the majority" in str(wrong.status().damage)
+        assert "not those of the majority" in str(wrong.status().corruption)
         assert cluster.world.incarnation(wrong.index) != incarnation
         assert cluster.run_until(lambda: cluster.world.votes(wrong.index) and cluster.level(), 30)

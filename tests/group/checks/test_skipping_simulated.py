@@ -13,7 +13,7 @@ import paxos
 from campaign.callback import Callback
 from failing import Failing, Fussy, ThreadFussy, fill
 from marks import long_cases
-from paxos.errors import DamagedCheckpoint
+from paxos.errors import CorruptCheckpoint
 from paxos.group.checks.skip_vote import SkipVote
 from paxos.testing.cluster import Cluster, SimReplica
 
@@ -172,7 +172,7 @@ def test_a_node_that_restarts_before_the_decision_goes_on_by_itself(name: str, c
             await sim.node(1).create_group("new", kind="sum", timeout=30)
         elif meanwhile == "failed restore":
             applier = sim.node(2)._local.runtime.groups.get(name).applier
-            applier.failures.restore_failed(applier.applied, value[0] + 1, DamagedCheckpoint("half read"))
+            applier.failures.restore_failed(applier.applied, value[0] + 1, CorruptCheckpoint("half read"))
         await sim.at(1, name).admin.skip(*value)
         await sim.sleep(3)
         asking = {alarm.node_id for alarm in sim.alarms if alarm.kind == "restart-needed"}

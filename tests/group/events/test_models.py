@@ -222,16 +222,16 @@ def test_the_last_subscriber_may_leave_while_another_thread_adds_an_event() -> N
     assert log.end == 1
 
 
-def test_damaged_events_in_a_checkpoint_are_refused() -> None:
+def test_corrupt_events_in_a_checkpoint_are_refused() -> None:
     log = EventLog(paxos.Context(), Tally(True))
     for _ in range(2):
         log.add(0, b"topic", b"value")
     data = saved(log)
-    damaged = [data[:size] for size in range(len(data))]
-    damaged += [
+    corrupt = [data[:size] for size in range(len(data))]
+    corrupt += [
         data[:at] + struct.pack("<I", value) + data[at + 4 :] for at in (8, 24, 32, 36) for value in (1, 1 << 31)
     ]
-    for each in damaged:
+    for each in corrupt:
         with pytest.raises(ValueError):  # noqa: PT011
             load(log, each)
     assert saved(log) == data

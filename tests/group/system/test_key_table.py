@@ -118,7 +118,7 @@ def test_a_key_takes_at_most_80_bytes_and_only_while_it_is_kept() -> None:
         tracemalloc.stop()
 
 
-def test_damaged_bytes_are_refused() -> None:
+def test_corrupt_bytes_are_refused() -> None:
     store = KeyStore(1000)
     for name, result in ((b"a" * 16, b"short"), (b"b" * 16, bytes(20))):
         store.add(name, SAME, 1, 0, 7)

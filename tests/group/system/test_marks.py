@@ -1,4 +1,4 @@
-"""State on disk: it is bound to its history (rule 56), a restart loses nothing (rule 57), and damage is repaired (rule 58)."""
+"""State on disk is bound to its history (rule 56), a restart loses nothing (rule 57), and corruption is repaired (rule 58)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from disk_machines import Notes, Table, ThreadNotes, ThreadTable
 from failing import Sum
 from marks import long_cases
 from nodes import DEADLINE, book
-from paxos.errors import DamagedCheckpoint
+from paxos.errors import CorruptCheckpoint
 from paxos.group.checkpoints import maker, retention
 from paxos.group.system import marked_machines as marks
 from paxos.group.system.folders import Folders
@@ -645,7 +645,7 @@ def test_several_state_machines_lose_different_instances(monkeypatch: pytest.Mon
             await sim.start(3)
             await sim.settle()
         assert not alarms(sim, 3)
-        sim.machine(3, 2).damage = "insert"
+        sim.machine(3, 2).corruption = "insert"
         await sim.node(3).execute(b"x", machine=2, timeout=WAIT)
         await same_system_states(sim)
         assert sim.machine(3, 1).total == 11
@@ -666,8 +666,8 @@ def test_restarts_and_repairs_keep_the_version_of_each_value() -> None:
         node = await sim.deploy(1, NewNotes)
         assert await node.execute(b"b", timeout=WAIT) == 2
         assert await node.admin.upgrade(timeout=WAIT) == 2
-        for row, damage in enumerate(("", "", "commit_instance"), 3):
-            sim.machine(1).damage = damage
+        for row, corruption in enumerate(("", "", "commit_instance"), 3):
+            sim.machine(1).corruption = corruption
             assert await sim.node(1).execute(b"c", timeout=WAIT) == row
             assert side(sim, 1).applier.machines.system.events.end == row
             await (await sim.deploy(1)).wait_ready(WAIT)
@@ -676,7 +676,7 @@ def test_restarts_and_repairs_keep_the_version_of_each_value() -> None:
     simulate(story, Notes, nodes=1)
 
 
-# -- a damaged state
+# -- a corrupt state
 
 
 @pytest.mark.parametrize(
@@ -692,7 +692,7 @@ def test_restarts_and_repairs_keep_the_version_of_each_value() -> None:
         ),
     ],
 )
-def test_a_damaged_state_is_built_again(machine: Any, method: str, nodes: int, checkpoint: bool) -> None:
+def test_a_corrupt_state_is_built_again(machine: Any, method: str, nodes: int, checkpoint: bool) -> None:
     async def story(sim: SimCluster) -> None:
         node, client = sim.node(1), await sim.connect(1)
         await node.execute(b"a", key="a", timeout=WAIT)
@@ -703,7 +703,7 @@ def test_a_damaged_state_is_built_again(machine: Any, method: str, nodes: int, c
         await node.drop_group("dropped", timeout=WAIT)
         async with node.events() as events:
             await node.execute(b"b", timeout=WAIT)
-            sim.machine(1).damage = method
+            sim.machine(1).corruption = method
             if method == "select":
                 with contextlib.suppress(paxos.NotAvailable):  # a client may ask again by itself
                     await client.read(b"", timeout=WAIT)
@@ -726,7 +726,7 @@ def test_a_damaged_state_is_built_again(machine: Any, method: str, nodes: int, c
 @pytest.mark.parametrize(
     ("machine", "name", "times"), [(Table, "", 1), *long_cases((ThreadTable, "g", 2), (Table, "g", 3), (Table, "", 9))]
 )
-def test_damage_during_the_restore_of_a_fetched_checkpoint(machine: Any, name: str, times: int) -> None:
+def test_corruption_during_the_restore_of_a_fetched_checkpoint(machine: Any, name: str, times: int) -> None:
     class Unlucky(machine):  # type: ignore[misc]
         left = 0
 
@@ -735,7 +735,7 @@ def test_damage_during_the_restore_of_a_fetched_checkpoint(machine: Any, name: s
             if self.left:
                 self.left -= 1
                 self.insert(b"garbage")
-                raise paxos.DamagedState("the disk has lost a write")
+                raise paxos.CorruptState("the disk has lost a write")
 
     async def story(sim: SimCluster) -> None:
         await sim.node(1).create_group("g", kind="unlucky", timeout=WAIT)
@@ -751,8 +751,8 @@ def test_damage_during_the_restore_of_a_fetched_checkpoint(machine: Any, name: s
         sim.machine(3, group=name).left = times
         sim.heal()
         if times > marks.MOST_REPAIRS:
-            sim.cluster.may_raise = (paxos.DamagedState,)
-            await until(sim, lambda: "state-damaged" in alarms(sim, 3))
+            sim.cluster.may_raise = (paxos.CorruptState,)
+            await until(sim, lambda: "state-corrupt" in alarms(sim, 3))
             late = await sim.deploy(3)
         assert await late.read(None, timeout=WAIT) == await others[0].read(None, timeout=WAIT)
         assert len(set_aside(sim, 3)) == 1
@@ -765,7 +765,7 @@ def test_damage_during_the_restore_of_a_fetched_checkpoint(machine: Any, name: s
 
 def test_a_full_disk_only_delays_the_restore_of_a_failed_group() -> None:
     """Rule 17. A read error breaks off the first restore, and a full disk the second."""
-    errors = [OSError(errno.ENOSPC, "full"), DamagedCheckpoint("the disk cannot read it")]
+    errors = [OSError(errno.ENOSPC, "full"), CorruptCheckpoint("the disk cannot read it")]
 
     class Unlucky(Table):
         def restore(self, reader: paxos.SnapshotReader) -> None:
@@ -780,7 +780,7 @@ def test_a_full_disk_only_delays_the_restore_of_a_failed_group() -> None:
         sim.partition([1, 2], [3])
         await sim.sleep(3)
         await outrun(sim, instance=(await late.status()).chosen)
-        sim.cluster.may_raise = (DamagedCheckpoint,)
+        sim.cluster.may_raise = (CorruptCheckpoint,)
         sim.heal()
         await until(sim, lambda: not errors and not side(sim, 3).state.stopped)
         assert await late.read(None, timeout=WAIT) == await others[0].read(None, timeout=WAIT)
@@ -792,7 +792,7 @@ def test_a_full_disk_only_delays_the_restore_of_a_failed_group() -> None:
 @pytest.mark.parametrize("name", ["", "g"])
 def test_a_failed_group_votes_while_it_has_no_room_for_a_restore(name: str) -> None:
     """Rule 17. It falls behind the logs of the others again and again, and its checkpoints must not pile up."""
-    errors, full = [DamagedCheckpoint("the disk cannot read it")], [True]
+    errors, full = [CorruptCheckpoint("the disk cannot read it")], [True]
 
     class Unlucky(Table):
         def restore(self, reader: paxos.SnapshotReader) -> None:
@@ -806,7 +806,7 @@ def test_a_failed_group_votes_while_it_has_no_room_for_a_restore(name: str) -> N
         await sim.settle()
         first, _, late = [node.group(name) if name else node for node in sim.nodes]
         failed = side(sim, 3, name)
-        sim.cluster.tolerate(DamagedCheckpoint)
+        sim.cluster.tolerate(CorruptCheckpoint)
         for _ in range(3):
             sim.partition([1, 2], [3])
             await sim.sleep(3)
@@ -823,7 +823,7 @@ def test_a_failed_group_votes_while_it_has_no_room_for_a_restore(name: str) -> N
     simulate(story, Table if name else Unlucky, kinds={"unlucky": Unlucky})
 
 
-def test_damage_ends_the_replay_of_unapplied_values() -> None:
+def test_corruption_ends_the_replay_of_unapplied_values() -> None:
     async def story(sim: SimCluster) -> None:
         sim.cluster.may_raise = (TypeError,)
         group = await sim.node(1).create_group("g", kind="table")
@@ -831,8 +831,8 @@ def test_damage_ends_the_replay_of_unapplied_values() -> None:
         assert [await group.execute(b"x") for _ in range(3)] == [1, 2, 3]
         while side(sim, 1, "g").engine.first_instance() < 3:
             await asyncio.gather(sim.execute(bytes(60_000)), sim.sleep(1))
-        damage = [paxos.DamagedState("a bad page")] * 2 + [DEFAULT] * 4  # the second one hits the repair
-        state.insert = Mock(wraps=state.insert, side_effect=damage)
+        errors = [paxos.CorruptState("a bad page")] * 2 + [DEFAULT] * 4  # the second one hits the repair
+        state.insert = Mock(wraps=state.insert, side_effect=errors)
         await group.execute(b"y")
         assert await group.read(None) == [b"x"] * 3 + [b"y"]
 
@@ -853,7 +853,7 @@ def test_the_fast_path_leaves_whole_marks_and_repairs_to_the_general_one(monkeyp
         assert len(general) < 10
         assert len(stored(sim.machine(1).directory)) < 20
         for count in 44, 47:  # only one of two instances in a row can get the system state
-            sim.machine(1).damage = "commit_instance"
+            sim.machine(1).corruption = "commit_instance"
             calls = [node.propose(b"b", timeout=WAIT), node.execute(b"c", timeout=WAIT)]
             calls.append(node.propose(b"d", timeout=WAIT))
             assert sorted([await call for call in calls]) == [count - 2, count - 1, count]
@@ -866,23 +866,23 @@ def test_the_fast_path_leaves_whole_marks_and_repairs_to_the_general_one(monkeyp
 def test_repairs_have_an_end(machine: Any) -> None:
     class Hopeless(machine):  # type: ignore[misc]
         def apply(self, instance: int, value: bytes) -> object:
-            raise paxos.DamagedState("always")
+            raise paxos.CorruptState("always")
 
     async def story(sim: SimCluster) -> None:
-        sim.cluster.may_raise = (paxos.DamagedState,)
+        sim.cluster.may_raise = (paxos.CorruptState,)
         node = sim.node(1)
         group = await node.create_group("g", kind="hopeless", timeout=WAIT)
         with pytest.raises(paxos.StateMachineFailed, match="built again 3 times"):
             await group.execute(b"a", timeout=WAIT)
-        assert alarms(sim, 1) == {"state-set-aside": 1, "state-damaged": 1}
+        assert alarms(sim, 1) == {"state-set-aside": 1, "state-corrupt": 1}
         assert sim.machine(1, group="g").calls.count("open_files") == 4
 
     simulate(story, kinds={"hopeless": Hopeless}, nodes=1)
 
 
 @pytest.mark.parametrize(("at_start", "times"), [(False, 2), (True, 2), (False, 9)])
-def test_damage_in_a_new_folder_costs_only_another_attempt(at_start: bool, times: int) -> None:
-    """Rule 58. The disk loses the first write to the folder that replaces a damaged one."""
+def test_corruption_in_a_new_folder_costs_only_another_attempt(at_start: bool, times: int) -> None:
+    """Rule 58. The disk loses the first write to the folder that replaces a corrupt one."""
     errors: list[Exception] = []
 
     class Unlucky(Table):
@@ -895,13 +895,13 @@ def test_damage_in_a_new_folder_costs_only_another_attempt(at_start: bool, times
 
     async def story(sim: SimCluster) -> None:
         await sim.node(1).execute(b"a", timeout=WAIT)
-        errors.extend([paxos.DamagedState("no head")] * times)
+        errors.extend([paxos.CorruptState("no head")] * times)
         if at_start:
             await sim.deploy(1)
         else:
-            sim.machine(1).damage = "commit_instance"
+            sim.machine(1).corruption = "commit_instance"
         if times > marks.MOST_REPAIRS:
-            sim.cluster.may_raise = (paxos.DamagedState,)
+            sim.cluster.may_raise = (paxos.CorruptState,)
             with pytest.raises(paxos.StateMachineFailed, match="no head"):
                 await sim.node(1).execute(b"b", timeout=WAIT)
         else:
@@ -949,11 +949,11 @@ class Lazy(Careless):
 
 @pytest.mark.parametrize("machine", [Careless, *long_cases(Lazy)])
 @pytest.mark.parametrize(("method", "key"), [("insert", None), ("insert", "takes the general path"), ("select", None)])
-def test_damage_that_the_state_machine_catches_is_no_result(machine: Any, method: str, key: str | None) -> None:
+def test_corruption_that_the_state_machine_catches_is_no_result(machine: Any, method: str, key: str | None) -> None:
     async def story(sim: SimCluster) -> None:
         sim.cluster.compare = lambda *_: None  # type: ignore[method-assign]
         await sim.execute(b"a")
-        sim.machine(1).damage = method
+        sim.machine(1).corruption = method
         assert await sim.node(1).execute(b"b", key=key, timeout=WAIT) == 2
         with contextlib.suppress(paxos.NotAvailable):
             assert await sim.node(1).read(None, timeout=WAIT) == [b"a", b"b"]
@@ -964,17 +964,17 @@ def test_damage_that_the_state_machine_catches_is_no_result(machine: Any, method
 
 
 @pytest.mark.long
-def test_damage_that_a_lazy_answer_catches_is_no_answer(tmp_path: Path) -> None:
+def test_corruption_that_a_lazy_answer_catches_is_no_answer(tmp_path: Path) -> None:
     machine = Lazy()
     with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=lambda: machine) as node:
         node.execute(b"a", timeout=DEADLINE)
-        machine.damage = "select"
-        with pytest.raises(paxos.NotAvailable, match="is damaged"):
+        machine.corruption = "select"
+        with pytest.raises(paxos.NotAvailable, match="is corrupt"):
             node.read(None, timeout=DEADLINE)
 
 
 @pytest.mark.long
-def test_a_checkpoint_that_the_start_finds_damaged_is_replaced() -> None:
+def test_a_checkpoint_that_the_start_finds_corrupt_is_replaced() -> None:
     """The state needs no checkpoint for its start. But it needs one for its next repair."""
 
     async def story(sim: SimCluster) -> None:
@@ -989,16 +989,16 @@ def test_a_checkpoint_that_the_start_finds_damaged_is_replaced() -> None:
             0, (head, [(name, bytes(len(data)) if name.endswith(".data") else data) for name, data in files], rest)
         )
         await sim.start(1)
-        assert "checkpoint-damaged" in alarms(sim, 1)
+        assert "checkpoint-corrupt" in alarms(sim, 1)
         await until(sim, lambda: side(sim, 1).checkpoints.newest)
 
     simulate(story, Table, nodes=1, check_results=False)
 
 
-def test_a_digest_may_find_the_damage() -> None:
+def test_a_digest_may_find_the_corruption() -> None:
     async def story(sim: SimCluster) -> None:
         await sim.execute(b"a")
-        sim.machine(1).damage = "select"
+        sim.machine(1).corruption = "select"
         await until(sim, lambda: set_aside(sim, 1))
 
     simulate(story, Digested, nodes=1)
@@ -1007,13 +1007,13 @@ def test_a_digest_may_find_the_damage() -> None:
 def test_a_failed_commit_stops_the_group_and_loses_nothing() -> None:
     class Failing(Table):
         def called(self, method: str) -> None:
-            if self.damage == method:
+            if self.corruption == method:
                 raise OSError(errno.EIO, "the disk has failed")
 
     async def story(sim: SimCluster) -> None:
         sim.cluster.may_raise = (OSError,)
         await sim.execute(b"a")
-        sim.machine(1).damage = "commit_instance"
+        sim.machine(1).corruption = "commit_instance"
         with pytest.raises(paxos.StateMachineFailed):
             await sim.node(1).execute(b"b")
         await sim.node(1).create_group("g", kind="table", timeout=WAIT)
@@ -1233,7 +1233,7 @@ def test_the_checkpoints_of_a_state_that_has_shrunk_give_their_room_back(monkeyp
 
         def snapshot(self, writer: paxos.SnapshotWriter) -> None:
             self.copies += 1
-            if self.damage:
+            if self.corruption:
                 raise OSError("the disk has failed")
             writer.write(random.Random(0).randbytes(self.size))
 
@@ -1248,13 +1248,13 @@ def test_the_checkpoints_of_a_state_that_has_shrunk_give_their_room_back(monkeyp
         await sim.execute(b"60000")
         await sim.sleep(25)
         assert sim.machine(1).copies == 2, "a small change is not worth a checkpoint"
-        sim.machine(1).damage = "no room"
+        sim.machine(1).corruption = "no room"
         await sim.execute(b"1000")
         await until(sim, lambda: sim.machine(1).copies == 3)
         await sim.sleep(25)
         assert large() == [True, True], "nothing has replaced them"
         old = side(sim, 1).checkpoints.retention
-        sim.machine(1).damage = ""
+        sim.machine(1).corruption = ""
         await until(sim, lambda: sim.machine(1).copies == 4)
         await until(sim, lambda: large() == [False, True] and not old._removals)
         for _ in range(2):
@@ -1279,7 +1279,7 @@ def test_a_repair_goes_on_when_a_full_disk_has_room() -> None:
         sim.cluster.may_raise = (sqlite3.OperationalError,)
         await sim.execute(b"a")
         await sim.node(1).admin.checkpoint()
-        sim.machine(1).damage, sim.machine(1).full = "insert", True
+        sim.machine(1).corruption, sim.machine(1).full = "insert", True
         with pytest.raises(paxos.StateMachineFailed, match="full"):
             await sim.node(1).execute(b"b", timeout=WAIT)
         sim.machine(1).full = False
@@ -1304,18 +1304,18 @@ def test_a_real_node_repairs_a_file_that_is_no_database(tmp_path: Path) -> None:
 
 
 def test_a_failed_repair_names_the_file(monkeypatch: pytest.MonkeyPatch) -> None:
-    class Damaged(Table):
+    class Corrupt(Table):
         def apply(self, instance: int, value: bytes) -> Any:
-            raise paxos.DamagedState("always")
+            raise paxos.CorruptState("always")
 
     def refuse(*_: object) -> None:
         raise PermissionError(13, "Permission denied", "data/set-aside")
 
     async def story(sim: SimCluster) -> None:
-        sim.cluster.may_raise = (paxos.DamagedState,)
-        group = await sim.node(1).create_group("g", kind="damaged", timeout=WAIT)
+        sim.cluster.may_raise = (paxos.CorruptState,)
+        group = await sim.node(1).create_group("g", kind="corrupt", timeout=WAIT)
         monkeypatch.setattr("paxos.group.system.marked_machines.MarkedMachines.empty_folders", refuse)
         with pytest.raises(paxos.StateMachineFailed, match="data/set-aside"):
             await group.execute(b"a", timeout=WAIT)
 
-    simulate(story, kinds={"damaged": Damaged}, nodes=1)
+    simulate(story, kinds={"corrupt": Corrupt}, nodes=1)

@@ -142,7 +142,7 @@ RECORDS = st.one_of(
 
 
 @st.composite
-def damaged_records(draw: st.DrawFn) -> bytes:
+def corrupt_records(draw: st.DrawFn) -> bytes:
     """A record with some errors, or with none."""
     record = bytearray(draw(RECORDS))
     for _ in range(draw(st.integers(0, 3))):
@@ -151,7 +151,7 @@ def damaged_records(draw: st.DrawFn) -> bytes:
     return bytes(record[: len(record) - cut]) + draw(st.binary(max_size=3))
 
 
-@given(st.lists(st.one_of(damaged_records(), st.binary(max_size=60)), max_size=30))
+@given(st.lists(st.one_of(corrupt_records(), st.binary(max_size=60)), max_size=30))
 @settings(deadline=None)
 def test_any_record_gets_the_same_answer_on_every_node(records: list[bytes]) -> None:
     """Only a record of a newer build raises an exception. An invalid one changes nothing, and reaches no state machine."""

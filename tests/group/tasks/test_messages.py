@@ -101,7 +101,7 @@ def test_a_malformed_message_is_dropped_and_takes_no_memory(data: bytes, caplog:
 
 
 @pytest.mark.parametrize("message", EXAMPLES, ids=lambda message: type(message).__name__)
-def test_damaged_messages_raise_nothing(message: Message) -> None:
+def test_corrupt_messages_raise_nothing(message: Message) -> None:
     assert decode(encode(message)) == message
     chance, peers = random.Random(1), Peers(Mock())
     for _ in range(5000):

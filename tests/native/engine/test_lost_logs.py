@@ -1,4 +1,4 @@
-"""A node whose log is damaged or gone asks the newest table of members whether other nodes have its data."""
+"""A node whose log is corrupt or gone asks the newest table of members whether other nodes have its data."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from campaign.contradictory_logs import contradict
 from frames import BALLOT, membership
 from leftovers import BASE, Leftovers, digest
 from nodes import DEADLINE, SMALL, Journal, book, flip, until
-from paxos.errors import DamagedLog
+from paxos.errors import CorruptLog
 from paxos.group.members.known_members import keep_copy
 from paxos.group.members.member_table import ChangeKind
 from paxos.native.engine._replay import voters_in
@@ -113,7 +113,7 @@ def run(path: Path, story: Any) -> None:
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("loss", ["damaged", "gone"])
+@pytest.mark.parametrize("loss", ["corrupt", "gone"])
 def test_a_node_that_began_alone_joins_the_others_again(tmp_path: Path, loss: str) -> None:
     async def story(c: Changed) -> None:
         await c.grown()
@@ -153,7 +153,7 @@ def test_an_old_copy_from_before_the_cluster_grew_takes_no_writes(tmp_path: Path
         await c.nodes.pop(1).close()
         shutil.rmtree(c.path / "1")
         saved.rename(c.path / "1")
-        with pytest.raises(DamagedLog, match=r"node [23] has newer members.*`paxos member replace`"):
+        with pytest.raises(CorruptLog, match=r"node [23] has newer members.*`paxos member replace`"):
             await c.open(1, [1, 2, 3])
         alone = await c.open(1, [1])  # it cannot ask anybody, but the others will connect
         await until(lambda: causes(alone).get("newer-members") == 1, "the node hears of the cluster")
@@ -161,7 +161,7 @@ def test_an_old_copy_from_before_the_cluster_grew_takes_no_writes(tmp_path: Path
     run(tmp_path, story)
 
 
-@pytest.mark.parametrize("loss", ["damaged", "gone"])
+@pytest.mark.parametrize("loss", ["corrupt", "gone"])
 def test_the_last_voter_of_a_shrunk_cluster_changes_nothing(tmp_path: Path, loss: str) -> None:
     async def story(c: Changed) -> None:
         for node in (1, 2, 3):
@@ -177,7 +177,7 @@ def test_the_last_voter_of_a_shrunk_cluster_changes_nothing(tmp_path: Path, loss
             shutil.rmtree(c.log(1))
         else:
             flip(min(c.log(1).glob("*.seg")), 9000)
-        before = digest(c.path / "1" / "log", c.path / "1" / "checkpoints") if loss == "damaged" else None
+        before = digest(c.path / "1" / "log", c.path / "1" / "checkpoints") if loss == "corrupt" else None
         with pytest.raises(paxos.StorageError, match="no other node has the data"):
             await c.open(1, [1, 2, 3])
         assert not (c.path / "1" / "quarantine").exists()
@@ -281,7 +281,7 @@ def test_a_node_that_cannot_read_its_members_names_both_ways_out(tmp_path: Path)
     before = digest(tmp_path / "1" / "log")
 
     async def story(c: Changed) -> None:
-        with pytest.raises(DamagedLog, match=r"If other nodes run.*If no other node runs.*Keep this directory"):
+        with pytest.raises(CorruptLog, match=r"If other nodes run.*If no other node runs.*Keep this directory"):
             await c.open(1, [1, 2, 3])
 
     run(tmp_path, story)

@@ -152,7 +152,7 @@ def test_a_copied_directory_is_found_among_real_nodes(tmp_path: Path) -> None:
         c.start(old)
         status = c.running[old].group(0).status()
         assert status.quarantined is not None
-        assert "is an old copy" in status.damage
+        assert "is an old copy" in status.corruption
         c.until(lambda: bool(c.running[old].group(0).status().votes))
         c.wait_level()
         assert c.values(old) == [b"v", b"w"]
@@ -584,7 +584,7 @@ def test_simulated_rollbacks_lose_no_value() -> None:
 
 
 def test_a_promise_of_an_absurd_round_costs_only_its_node(cluster: Cluster, alarms: list[Alarm]) -> None:
-    """Rule 32. Damaged memory could bring such a promise into a log."""
+    """Rule 32. Corrupt memory could bring such a promise into a log."""
     node = follower(cluster)
     cluster.world.disable_checker()  # for the checker, the promise comes from nowhere
     cluster.crash(node)

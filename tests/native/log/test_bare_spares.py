@@ -75,7 +75,7 @@ def test_long_writes_survive_a_loss_of_power_at_each_step(direct: bool) -> None:
 
 
 def test_an_oversized_file_does_not_become_a_spare(tmp_path: Path) -> None:
-    """The log would write to such a segment, and the next start would refuse it as damaged."""
+    """The log would write to such a segment, and the next start would refuse it as corrupt."""
     size, body = 1 << 16, b"v" * 50_000
     LogStore(tmp_path, 1, segment_size=size).close()
     for spare in tmp_path.glob("log/spare-*"):

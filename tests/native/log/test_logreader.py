@@ -399,7 +399,7 @@ def test_a_segment_deleted_during_the_read_is_an_error(log: Log) -> None:
             read(reader)
 
 
-def test_a_reader_never_returns_damaged_values(log: Log) -> None:
+def test_a_reader_never_returns_corrupt_values(log: Log) -> None:
     """All returned values are correct. The others are missing, or an error is raised."""
     log.run(12, 3000)
     log.seal()

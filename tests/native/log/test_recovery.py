@@ -223,8 +223,8 @@ def test_records_that_were_cut_stay_lost_after_a_second_crash() -> None:
     assert cases > 300
 
 
-def test_every_flipped_byte_is_damage_or_cuts_the_last_write() -> None:
-    """A flipped byte is damage. In the last write, which nothing seals, it cuts that write. After the last write it is
+def test_every_flipped_byte_is_corruption_or_cuts_the_last_write() -> None:
+    """A flipped byte is corruption. In the last write, which nothing seals, it cuts that write. After the last write it is
     erased."""
     writer = small()
     good = writer.run({})
@@ -233,14 +233,14 @@ def test_every_flipped_byte_is_damage_or_cuts_the_last_write() -> None:
     last = writer.ops[-1]
     data = bytearray(good[1])
     end = last.offset + len(last.data)
-    seen = {"damaged": 0, "cut": 0, "erased": 0}
+    seen = {"corrupt": 0, "cut": 0, "erased": 0}
     for at in range(SIZE):
         for flip in (0xFF, 1 << at % 8) if at < end else (0x10,):
             data[at] ^= flip
             found = recover([(1, data)])
             if at < last.offset:
-                assert found.outcome == "damaged", at
-                seen["damaged"] += 1
+                assert found.outcome == "corrupt", at
+                seen["corrupt"] += 1
             else:
                 assert found.outcome == "torn", at
                 assert found.cut == (1, last.offset if at < end else end)
@@ -261,7 +261,7 @@ def test_a_flipped_byte_in_an_unsealed_last_write_cuts_it() -> None:
         data[at] ^= 0x40
         found = recover([(1, data)])
         if at < last.offset:
-            assert found.outcome == "damaged", at
+            assert found.outcome == "corrupt", at
         else:
             assert found.outcome == "torn", at
             assert entries(found) == writer.entries(-1)
@@ -269,7 +269,7 @@ def test_a_flipped_byte_in_an_unsealed_last_write_cuts_it() -> None:
         data[at] ^= 0x40
 
 
-def test_a_flipped_byte_in_either_of_two_segments_is_damage() -> None:
+def test_a_flipped_byte_in_either_of_two_segments_is_corruption() -> None:
     writer = two_segments(3000)
     good = writer.run({})
     last = writer.ops[-1]
@@ -280,7 +280,7 @@ def test_a_flipped_byte_in_either_of_two_segments_is_damage() -> None:
     ):
         files[number][at] ^= 0x81
         found = recover(list(files.items()))
-        assert found.outcome == "damaged", (number, at)
+        assert found.outcome == "corrupt", (number, at)
         del found
         files[number][at] ^= 0x81
 
@@ -306,12 +306,12 @@ def test_row_1_no_segment_is_a_new_log() -> None:
 
 
 @pytest.mark.parametrize("number", [1, 2])
-def test_row_2_a_bad_header_of_a_used_segment_is_damage(number: int) -> None:
+def test_row_2_a_bad_header_of_a_used_segment_is_corruption(number: int) -> None:
     found = recover_files(put(two_segments().run({}), number, 20, b"\xff"))
-    assert (found.outcome, found.row, found.where) == ("damaged", 2, (number, 0))
+    assert (found.outcome, found.row, found.where) == ("corrupt", 2, (number, 0))
 
 
-def test_row_2_a_lost_header_of_an_unwritten_segment_is_damage() -> None:
+def test_row_2_a_lost_header_of_an_unwritten_segment_is_corruption() -> None:
     writer = Writer().begin().rotate()
     assert recover_files(writer.run({})).outcome == "good"
     found = recover_files(put(writer.run({}), 2, 0, bytes(BLOCK)))
@@ -319,7 +319,7 @@ def test_row_2_a_lost_header_of_an_unwritten_segment_is_damage() -> None:
 
 
 @pytest.mark.parametrize("data", [b"", bytes(100), bytes(SIZE), b"\xff" * SIZE])
-def test_row_2_a_first_segment_without_a_header_is_damage(data: bytes) -> None:
+def test_row_2_a_first_segment_without_a_header_is_corruption(data: bytes) -> None:
     assert recover_files({1: data}).row == 2
 
 
@@ -354,14 +354,14 @@ def three_segments() -> Files:
     return Writer().begin().rotate().write((ACCEPT, 0, 1, b"a")).rotate().write((ACCEPT, 0, 2, b"b")).run({})
 
 
-def test_row_4_a_missing_middle_segment_is_damage() -> None:
+def test_row_4_a_missing_middle_segment_is_corruption() -> None:
     files = three_segments()
     del files[2]
     found = recover_files(files)
-    assert (found.outcome, found.row, found.where) == ("damaged", 4, (2, 0))
+    assert (found.outcome, found.row, found.where) == ("corrupt", 4, (2, 0))
 
 
-def test_row_5_a_missing_oldest_segment_is_damage_unless_it_was_recycled() -> None:
+def test_row_5_a_missing_oldest_segment_is_corruption_unless_it_was_recycled() -> None:
     files = three_segments()
     del files[1]
     assert (recover_files(files).row, recover_files(files).where) == (5, (1, 0))
@@ -377,7 +377,7 @@ def test_row_5_a_missing_oldest_segment_is_damage_unless_it_was_recycled() -> No
     assert recover_files(files).row == 5
 
 
-def test_row_6_segments_of_different_logs_are_damage() -> None:
+def test_row_6_segments_of_different_logs_are_corruption() -> None:
     files = three_segments()
     other = Layout(SIZE, node=1, incarnation=(1, 1))
     assert recover_files(put(files, 2, 0, other.header(2))).row == 6
@@ -389,22 +389,22 @@ def test_row_6_segments_of_different_logs_are_damage() -> None:
     assert recover_files({1: files[1], 2: stranger[2]}).row == 6
 
 
-def test_row_7_a_missing_newest_segment_is_damage() -> None:
+def test_row_7_a_missing_newest_segment_is_corruption() -> None:
     files = three_segments()
     del files[3]
     found = recover_files(files)
-    assert (found.outcome, found.row, found.where) == ("damaged", 7, (3, 0))
+    assert (found.outcome, found.row, found.where) == ("corrupt", 7, (3, 0))
     del files[2]
     assert (recover_files(files).row, recover_files(files).where) == (7, (2, 0))
 
 
-def test_row_8_a_bad_place_below_the_durable_end_is_damage() -> None:
+def test_row_8_a_bad_place_below_the_durable_end_is_corruption() -> None:
     """Rule 13: such a record was durable once, so this is no torn write."""
     writer = small()
     files = writer.run({})
     op = writer.ops[2]
     found = recover_files(put(files, 1, op.offset, bytes(len(op.data))))
-    assert (found.outcome, found.row, found.where) == ("damaged", 8, (1, op.offset))
+    assert (found.outcome, found.row, found.where) == ("corrupt", 8, (1, op.offset))
     assert found.why.endswith(f"durable up to segment 1, offset {writer.ops[-1].offset}")
     files = two_segments().run({})
     assert recover_files(put(files, 1, BLOCK, bytes(SIZE - BLOCK))).row == 8
@@ -419,17 +419,17 @@ def test_row_8_a_torn_write_can_prove_earlier_ones_durable() -> None:
 
 
 @pytest.mark.parametrize("field_at", [32, 40, 44, 48, 8, 16])
-def test_row_9_a_write_with_impossible_fields_is_damage(field_at: int) -> None:
+def test_row_9_a_write_with_impossible_fields_is_corruption(field_at: int) -> None:
     writer = Writer().begin().write((ACCEPT, 0, 0, b"a"))
     files = writer.run({})
     place = writer.ops[-1].offset
     head = bytearray(files[1][place : place + 56])
     head[field_at : field_at + 4] = {8: b"\x10\0\0\0", 40: b"\0\0\0\0"}.get(field_at, b"\xff\xff\xff\x7f")
     found = recover_files(put(files, 1, place, reseal(bytes(head), 1)))
-    assert (found.outcome, found.row) == ("damaged", 9)
+    assert (found.outcome, found.row) == ("corrupt", 9)
 
 
-def test_row_9_an_identity_of_another_node_is_damage() -> None:
+def test_row_9_an_identity_of_another_node_is_corruption() -> None:
     writer = Writer().begin()
     writer.write((IDENTITY, 0, 0, struct.pack("<QQII", *INCARNATION, 2, 1)))
     assert recover_files(writer.run({})).row == 9
@@ -484,12 +484,12 @@ def test_row_12_an_unfinished_new_segment_is_dropped(header: str) -> None:
     assert (again.outcome, entries(again)) == ("good", writer.entries() + after.entries())
 
 
-def test_row_13_an_impossible_later_segment_is_damage() -> None:
+def test_row_13_an_impossible_later_segment_is_corruption() -> None:
     writer = unfinished()
     files = writer.run({}, -1)
     longer = Writer().begin().write((ACCEPT, 0, 0, b"a")).write((ACCEPT, 0, 1, b"a")).run({})
     assert recover_files({1: longer[1], 2: files[2]}).row == 13
-    assert recover_files({**files, 3: bytes(SIZE)}).outcome == "damaged"
+    assert recover_files({**files, 3: bytes(SIZE)}).outcome == "corrupt"
 
 
 def test_log_bytes_within_a_value_prove_nothing() -> None:
@@ -558,7 +558,7 @@ TRUE = BASE.entries()
 @given(st.lists(st.tuples(st.integers(0, 2**64 - 1), st.binary(max_size=6000)), max_size=3))
 def test_random_bytes_never_crash_the_recovery(segments: list[tuple[int, bytes]]) -> None:
     found = recover(segments)
-    assert found.outcome == ("empty" if not segments else "damaged")
+    assert found.outcome == ("empty" if not segments else "corrupt")
 
 
 @settings(max_examples=300, deadline=None)
@@ -572,7 +572,7 @@ def test_random_bytes_never_crash_the_recovery(segments: list[tuple[int, bytes]]
     st.sampled_from([None, None, None, 1, 2]),
 )
 @example([], [(2, 0, 14), (2, 0, 15)], 2)
-def test_no_damage_ever_yields_a_changed_record(
+def test_no_corruption_ever_yields_a_changed_record(
     patches: list[tuple[int, int, bytes]], moves: list[tuple[int, int, int]], missing: int | None
 ) -> None:
     files = dict(GOOD)
@@ -595,16 +595,16 @@ def test_no_damage_ever_yields_a_changed_record(
             sealed = sound[-1] // BLOCK - 1
         assert len(got) >= sealed
     else:
-        assert (found.outcome, got) == ("damaged", [])
+        assert (found.outcome, got) == ("corrupt", [])
         assert found.why
 
 
-def test_a_segment_whose_positions_do_not_fit_into_64_bits_is_damage() -> None:
+def test_a_segment_whose_positions_do_not_fit_into_64_bits_is_corruption() -> None:
     """The fuzz target `segments` has found this. Recovery looked for the last write before the first segment."""
     number = (1 << 64) // SIZE + 1
     log = Layout(SIZE, oldest=number)  # its positions are those of segment 1, as after an overflow
     write = struct.pack("<IIBBH8xQQIIII", 0, 24, 1, 1, 0, log.durable, log.durable, 1, BLOCK, 0, 1)
     crc = google_crc32c.value(struct.pack("<QQQ", *log.incarnation, number) + write)
     found = recover({number: (log.header(number) + struct.pack("<I", crc) + write).ljust(SIZE, b"\0")})
-    assert (found.outcome, found.row, found.where) == ("damaged", 6, (number, 0))
+    assert (found.outcome, found.row, found.where) == ("corrupt", 6, (number, 0))
     assert "too high" in found.why

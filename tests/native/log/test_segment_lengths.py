@@ -9,7 +9,7 @@ import os
 import pytest
 from verification._memory_disk import MemoryDisk
 
-from paxos.errors import DamagedLog, StorageError
+from paxos.errors import CorruptLog, StorageError
 from paxos.native.log._segments import LogStore
 from verification.logs import ENDS, End, play
 
@@ -109,14 +109,14 @@ def test_a_short_segment_is_filled_to_its_last_block(blocks: int) -> None:
 
 
 @pytest.mark.parametrize("cut", [BLOCK, LEAST // 2])
-def test_a_short_segment_that_lost_its_end_is_damage(cut: int) -> None:
+def test_a_short_segment_that_lost_its_end_is_corruption(cut: int) -> None:
     disk = MemoryDisk(4)
     log = open_log(disk)
     write(log, 1, 100)
     log.close()
     folder = disk.folder()
     folder.replace(f"{1:016x}.seg", bytes(folder.view(f"{1:016x}.seg"))[:-cut])
-    with pytest.raises(DamagedLog, match="its header says"):
+    with pytest.raises(CorruptLog, match="its header says"):
         open_log(disk)
 
 

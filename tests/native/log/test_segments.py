@@ -18,7 +18,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from log_layout import Layout
-from paxos.errors import DamagedLog, DirectoryInUse, StorageError, WrongDirectory
+from paxos.errors import CorruptLog, DirectoryInUse, StorageError, WrongDirectory
 from paxos.native.log._data_dir import segment_number
 from paxos.native.log._recovery import recover
 from paxos.native.log._segments import LogStore
@@ -188,7 +188,7 @@ def test_reading_a_position_without_a_record_fails(tmp_path: Path) -> None:
                 store.read(wrong)
 
 
-def test_reading_a_damaged_record_fails(tmp_path: Path, direct: bool) -> None:
+def test_reading_a_corrupt_record_fails(tmp_path: Path, direct: bool) -> None:
     with open_store(tmp_path, direct=direct) as store:
         positions = fill(store, 60)
         for i in range(8):
@@ -245,32 +245,32 @@ def test_a_recycled_segment_is_used_again_without_old_records(tmp_path: Path) ->
         assert store.counters()["segments"] > 3
 
 
-def test_a_lost_oldest_segment_is_damage_but_recycled_ones_are_not(tmp_path: Path) -> None:
+def test_a_lost_oldest_segment_is_corruption_but_recycled_ones_are_not(tmp_path: Path) -> None:
     with open_store(tmp_path) as store:
         fill(store, 60)
         store.recycle(1)
     with open_store(tmp_path) as store:
         assert values(store)[-1][0] == 59
     (tmp_path / "log" / f"{2:016x}.seg").unlink()
-    with pytest.raises(DamagedLog, match="0000000000000002"):
+    with pytest.raises(CorruptLog, match="0000000000000002"):
         open_store(tmp_path)
 
 
 @pytest.mark.parametrize("which", [1, 3, -1])
-def test_a_lost_segment_is_damage(tmp_path: Path, which: int) -> None:
+def test_a_lost_segment_is_corruption(tmp_path: Path, which: int) -> None:
     with open_store(tmp_path) as store:
         fill(store, 60)
         store.flush()
     numbers = sorted(segments(tmp_path))
     lost = tmp_path / "log" / f"{numbers[which] if which < 0 else which:016x}.seg"
     lost.unlink()
-    with pytest.raises(DamagedLog, match="missing") as caught:
+    with pytest.raises(CorruptLog, match="missing") as caught:
         open_store(tmp_path)
     assert lost.name in str(caught.value)
     assert "must not vote with this log" in str(caught.value)
 
 
-def test_damage_is_reported_with_file_and_offset_and_changes_nothing(tmp_path: Path) -> None:
+def test_corruption_is_reported_with_file_and_offset_and_changes_nothing(tmp_path: Path) -> None:
     with open_store(tmp_path) as store:
         position = store.append(ACCEPT, 0, 0, b"first")
         store.flush()
@@ -280,7 +280,7 @@ def test_damage_is_reported_with_file_and_offset_and_changes_nothing(tmp_path: P
     data = bytearray(path.read_bytes())
     data[position % SIZE + 33] ^= 1
     path.write_bytes(data)
-    with pytest.raises(DamagedLog) as caught:
+    with pytest.raises(CorruptLog) as caught:
         open_store(tmp_path)
     assert str(path) in str(caught.value)
     assert f"offset {position % SIZE - 56}" in str(caught.value)

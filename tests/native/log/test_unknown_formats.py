@@ -49,7 +49,7 @@ def recover(directory: Path) -> None:
 
 @pytest.mark.parametrize("use", [open_node, open_log, verify, recover], ids=lambda use: use.__name__)
 @pytest.mark.parametrize(("step", "release"), [(-1, "older"), (1, "newer")])
-@pytest.mark.parametrize("left", ["all", "the log", "checkpoints", "checkpoints and a damaged log"])
+@pytest.mark.parametrize("left", ["all", "the log", "checkpoints", "checkpoints and a corrupt log"])
 def test_a_directory_of_another_format_is_refused_and_unchanged(
     tmp_path: Path, left: str, step: int, release: str, use: Callable[[Path], object]
 ) -> None:
@@ -75,11 +75,11 @@ def test_a_directory_of_another_format_is_refused_and_unchanged(
     assert content(directory) == before
 
 
-def test_a_damaged_version_is_damage_and_no_other_format(tmp_path: Path) -> None:
+def test_a_corrupt_version_is_corruption_and_no_other_format(tmp_path: Path) -> None:
     old = Leftovers(tmp_path, 3)
     old.choose(3)
     old[1].checkpoint(3)
     old.close()
     flip(next(tmp_path.glob("1/log/*.seg")), 8)
     flip(next(tmp_path.glob("1/checkpoints/*.manifest")), 12)
-    assert [finding.level for finding in verify(tmp_path / "1").findings].count("damage") == 2
+    assert [finding.level for finding in verify(tmp_path / "1").findings].count("corruption") == 2

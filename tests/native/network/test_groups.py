@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from engines import HOUR_NS, Engines, MakeEngines
 from nodes import flip
-from paxos.errors import ConfigError, DamagedLog, NodeClosed, NotAvailable
+from paxos.errors import ConfigError, CorruptLog, NodeClosed, NotAvailable
 from paxos.group.members.member_table import LEAVING, MembershipTable
 from paxos.native.engine.engine_events import PeerMessage
 from paxos.offline.stopped_node import StoppedNode
@@ -305,12 +305,12 @@ def test_the_checkpoint_of_a_dropped_group_holds_up_no_other_group(make_engines:
     c.until(lambda: c.values(1, 2) == [b"waits"])
 
 
-def test_damage_below_idle_groups_leaves_the_log(make_engines: MakeEngines) -> None:
+def test_corruption_below_idle_groups_leaves_the_log(make_engines: MakeEngines) -> None:
     c = started(make_engines, 1, 2, count=1)
     node = c.running[1]
     for group in (1, 2, 2, 2):
         c.propose(1, b"x" * 100_000, group=group)
-    node.report_damaged_segment(1)
+    node.report_corrupt_segment(1)
 
     def gone() -> bool:
         oldest = node.oldest_log_user()
@@ -386,7 +386,7 @@ def test_a_wiped_node_and_a_late_one_choose_nothing(make_engines: MakeEngines) -
 
 
 @pytest.mark.parametrize("others", ["too few", "majority", "dropped"])
-def test_a_damaged_log_stays_if_a_group_needs_it(make_engines: MakeEngines, others: str) -> None:
+def test_a_corrupt_log_stays_if_a_group_needs_it(make_engines: MakeEngines, others: str) -> None:
     """Rule 9: the others take the node in again only in groups in which they are a majority."""
     c = started(make_engines)
     for node in (2, 3):
@@ -402,7 +402,7 @@ def test_a_damaged_log_stays_if_a_group_needs_it(make_engines: MakeEngines, othe
     segment = min((c.directory / "3").rglob("*.seg"))
     flip(segment, segment.read_bytes().index(b"last" if others == "dropped" else b"needle"))
     if others == "too few":
-        with pytest.raises(DamagedLog, match="in at least one group"):
+        with pytest.raises(CorruptLog, match="in at least one group"):
             c.open(3)
     else:
         assert c.open(3).group(0).status().quarantined

@@ -308,7 +308,7 @@ def test_group_frames_are_admitted_from_nodes_of_the_cluster_only() -> None:
     assert not BootstrapCore(1, [1, 2, 3], (1, 1), (1, 1)).admits(member), "an empty node admits no node"
 
 
-def test_bootstrap_records_that_do_not_fit_the_node_are_damage() -> None:
+def test_bootstrap_records_that_do_not_fit_the_node_are_corruption() -> None:
     world = bootstrapped()
     records = world.members[1].disk
     bootstrap = next(body for kind, body in records if kind == 3)

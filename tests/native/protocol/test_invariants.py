@@ -28,7 +28,7 @@ ROWS = [row(1), row(2), row(3)]
 LATER = T + 10_000 * MS
 
 
-def test_a_log_with_a_vote_below_its_watermark_is_damaged() -> None:
+def test_a_log_with_a_vote_below_its_watermark_is_corrupt() -> None:
     core, restarted = follower(), Core(1, membership(ROWS))
     (_, _, kind, _, vote), *_ = core.receive(T, frame(ACCEPT, 2, ballot=ballot(1, 2), data=X))
     assert restarted.restore(kind, 0, vote)
@@ -88,7 +88,7 @@ def test_the_version_of_the_membership_does_not_wrap_around() -> None:
     assert core.state()["version"] == 2**32 - 1
 
 
-def test_a_log_that_begins_at_an_absurd_instance_is_damaged() -> None:
+def test_a_log_that_begins_at_an_absurd_instance_is_corrupt() -> None:
     core = node()
     core.receive(T, learned(0, noops(1)))
     ((*_, base),) = core.base(T, 1, 0)

@@ -195,12 +195,12 @@ GOOD = record(RECORD_ACCEPT, ballot=ballot(1, 2), data=X)
         (77, 0, b""),
     ],
 )
-def test_a_record_that_contradicts_the_log_is_damage(kind: int, instance: int, body: bytes) -> None:
+def test_a_record_that_contradicts_the_log_is_corruption(kind: int, instance: int, body: bytes) -> None:
     core = restored((RECORD_ACCEPT, 0, GOOD))
     assert not core.restore(kind, instance, body)
 
 
-def test_a_watermark_that_goes_back_is_damage() -> None:
+def test_a_watermark_that_goes_back_is_corruption() -> None:
     core = restored(
         (RECORD_ACCEPT, 0, GOOD), (RECORD_WATERMARK, 0, record(RECORD_WATERMARK, chosen=1, chain=chain([(1, X)])))
     )

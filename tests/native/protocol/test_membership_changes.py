@@ -476,7 +476,7 @@ def test_a_restart_begins_at_the_newest_log_base() -> None:
         (RECORD_ACCEPT, at + 1, record(RECORD_ACCEPT, ballot=ballot(4, 3), chosen=at - 1, chain=5, data=X)),
         (RECORD_BASE, at, body),
         (RECORD_WATERMARK, 0, record(RECORD_WATERMARK, chosen=at, chain=checksum)),
-        (RECORD_BASE, at, body),  # written again, because the segment of the first one is damaged
+        (RECORD_BASE, at, body),  # written again, because the segment of the first one is corrupt
         (RECORD_WATERMARK, 0, record(RECORD_WATERMARK, chosen=at, chain=checksum)),
     ]
     for found in before:
@@ -509,7 +509,7 @@ def test_records_after_a_log_base_must_not_go_back(kind: int, instance: int, bod
     assert not again.restore(kind, instance, body)
 
 
-def test_a_malformed_log_base_is_damage() -> None:
+def test_a_malformed_log_base_is_corruption() -> None:
     core = follower()
     core.receive(T, learned(0, noops(10)))
     body = base_body(core)

@@ -154,7 +154,7 @@ def test_errors_lost_answers_and_delays_lose_nothing(tmp_path: Path, url: str, p
     run(tmp_path, lambda cluster: add(cluster, *range(5)), machine=Notes, archive=url)
     proxy.fault = lambda method: None
     assert notes_in(url) == list(range(5))
-    assert not list_archive(url, verify=True)[0].damage
+    assert not list_archive(url, verify=True)[0].corruption
 
 
 @pytest.mark.parametrize("fault", [500, 503, "lost", "cut"])
@@ -267,7 +267,7 @@ def test_a_restored_cluster_prunes_only_its_own_objects(tmp_path: Path, url: str
     run(tmp_path / "new", until_pruned, machine=Notes, count=1, archive=f"{url}?days=0.0001")
     assert old.cluster_id not in repr(proxy.requests)
     still, new = list_archive(url, verify=True)
-    assert (still, new.damage) == (old, [])
+    assert (still, new.corruption) == (old, [])
     with pytest.raises(ConfigError, match=f"{old.cluster_id}, {new.cluster_id}.*--cluster-id"):
         restore(url, to=tmp_path / "third", nodes=[1], copy=False)
     restore(url, to=tmp_path / "third", nodes=[1], copy=False, cluster_id=new.cluster_id)

@@ -133,7 +133,7 @@ def test_mistakes_are_named(tool: Tool) -> None:
     assert not Path("new").exists()
 
 
-def test_verify_builds_each_group_and_finds_damage(tool: Tool) -> None:
+def test_verify_builds_each_group_and_finds_corruption(tool: Tool) -> None:
     tool("inspect verify archive")
     assert "trial" not in tool.err
     assert re.search(
@@ -144,7 +144,7 @@ def test_verify_builds_each_group_and_finds_damage(tool: Tool) -> None:
     assert tool.err.count("the trial restore has succeeded") == 2
     pack = min(file for file in Path("archive").glob("*/values/**/*") if file.is_file())
     pack.write_bytes(pack.read_bytes()[:-1])
-    assert "DAMAGED" in tool("inspect verify archive", 1)
+    assert "CORRUPT" in tool("inspect verify archive", 1)
 
 
 def refuse(*_: object) -> None:

@@ -62,7 +62,7 @@ async def test_the_prefixes_of_pruned_objects_are_no_groups_and_no_gaps(
     empty = prefixes - {name.rpartition("/")[0] for name in sim.objects}
     assert {each.split("/")[1] for each in empty} == {"parts", "values"}
     (info,) = list_archive(sim.archive, verify=True)
-    assert ([(each.name, len(each.periods), each.current) for each in info.groups], info.damage) == (
+    assert ([(each.name, len(each.periods), each.current) for each in info.groups], info.corruption) == (
         [("", 1, True)],
         [],
     )

@@ -56,7 +56,7 @@ async def test_a_restore_under_way_keeps_its_files(sim: Archiving) -> None:
     await sim.sleep(WINDOW - 1)
     assert sim.listed().periods[0].first > catalog.describe(0).periods[0].first
     catalog.verify()
-    assert not catalog.damage
+    assert not catalog.corruption
 
 
 @scene(window=WINDOW, nodes=1)
@@ -94,11 +94,11 @@ async def test_a_node_that_has_not_reached_the_archive_ages_nothing(sim: Archivi
 
 @pytest.mark.long
 @scene(window=WINDOW, nodes=1)
-async def test_nothing_expires_below_a_damaged_checkpoint(sim: Archiving) -> None:
+async def test_nothing_expires_below_a_corrupt_checkpoint(sim: Archiving) -> None:
     await sim.add(1, pause=20)
     values = sim.names("values")
     for name in sim.names("checkpoints"):
-        sim.damage(name)
+        sim.corrupt(name)
     for _ in range(8):
         await sim.sleep(WINDOW / 2)
         assert notes_in(sim.archive) == [1]
@@ -157,7 +157,7 @@ async def test_a_checkpoint_whose_last_request_arrives_late_has_its_parts(
     assert sim.names("parts") == parts
     await sim.until(lambda: sim.objects.keys().isdisjoint(parts), within=4 * WINDOW)
     sim.objects |= late
-    assert not list_archive(sim.archive, verify=True)[0].damage
+    assert not list_archive(sim.archive, verify=True)[0].corruption
 
 
 @scene(window=WINDOW, nodes=1)
@@ -169,7 +169,7 @@ async def test_an_upload_that_has_lost_a_part_begins_again(sim: Archiving, monke
     del sim.objects[sim.names("parts")[0]]
     sim.cut_off()
     await sim.until(lambda: sim.names("checkpoints"))
-    assert not list_archive(sim.archive, verify=True)[0].damage
+    assert not list_archive(sim.archive, verify=True)[0].corruption
 
 
 class NoSnapshots(paxos.StateMachine):

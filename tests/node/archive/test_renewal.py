@@ -49,7 +49,7 @@ def test_a_bucket_may_delete_what_is_two_windows_old(
             if step >= 14:
                 moment, states = past[-7]
                 assert {name: notes_in(sim.archive, name, moment) for name in states} == states
-                assert not list_archive(sim.archive, verify=True)[0].damage
+                assert not list_archive(sim.archive, verify=True)[0].corruption
         restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True, before=moment)
         assert not sim.alarms
 

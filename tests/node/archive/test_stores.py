@@ -15,7 +15,7 @@ import pytest
 from archives import Notes, notes_in
 from nodes import Cluster, archived
 from paxos.config import ArchiveUrl
-from paxos.errors import ConfigError, DamagedBackup, StorageError
+from paxos.errors import ConfigError, CorruptBackup, StorageError
 from paxos.group.backups import backup_file
 from paxos.group.backups.backup_format import Framer
 from paxos.node.archive import archive_format
@@ -152,13 +152,13 @@ def test_no_object_can_stand_in_for_another(tmp_path: Path, monkeypatch: pytest.
         return archive.body("other", int)
 
     plain, encrypted = opened(tmp_path / "archive"), opened(with_key(tmp_path))
-    with pytest.raises(DamagedBackup, match="checksum"):
+    with pytest.raises(CorruptBackup, match="checksum"):
         swapped(plain, "a")
     monkeypatch.setattr(archive_format, "Framer", lambda context: Framer(b""))  # an attacker can correct the checksums
     assert swapped(plain, "b") == 2
     with pytest.raises(StorageError, match="not encrypted"):
         encrypted.body("b", int)
-    with pytest.raises(DamagedBackup, match="somebody has changed it"):
+    with pytest.raises(CorruptBackup, match="somebody has changed it"):
         swapped(encrypted, "c")
 
 
@@ -183,7 +183,7 @@ def test_a_restored_cluster_shares_the_folder_of_the_old_one(tmp_path: Path, enc
     restore(url, to=tmp_path / "new", nodes=[1], copy=False)
     asyncio.run(add("new", 2))
     first, second = list_archive(url, verify=True)
-    assert not first.damage + second.damage
+    assert not first.corruption + second.corruption
     assert old in [files(tmp_path / "archive" / each.cluster_id) for each in (first, second)]
     with pytest.raises(ConfigError, match="--cluster-id"):
         notes_in(url)

@@ -138,9 +138,9 @@ async def test_the_longest_window_of_the_nodes_counts(sim: Archiving) -> None:
 
 
 @scene(nodes=1)
-async def test_the_advice_for_a_damaged_identity_works(sim: Archiving) -> None:
+async def test_the_advice_for_a_corrupt_identity_works(sim: Archiving) -> None:
     await sim.add(1, pause=35)
-    sim.damage(name := sim.names("identities")[0])
+    sim.corrupt(name := sim.names("identities")[0])
     await sim.add(2, pause=5)
     assert "delete this object" in str(sim.alarms)
     del sim.objects[name]

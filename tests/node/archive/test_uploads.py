@@ -242,18 +242,18 @@ async def test_a_closing_node_uploads_its_last_write(sim: Archiving) -> None:
 
 
 @scene(window=70)
-async def test_no_damage_goes_unnoticed(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_no_corruption_goes_unnoticed(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(checkpoint_uploads, "PART_BYTES", 300)
     await sim.add(1, 2, pause=9)
     await sim.add(3, pause=1.5)
     assert sim.names("parts")
-    assert not list_archive(sim.archive, verify=True)[0].damage
+    assert not list_archive(sim.archive, verify=True)[0].corruption
     intact = dict(sim.objects)
     for name, data in intact.items():
         other = next(each for each in reversed(intact.values()) if each != data)
         for wrong in (8, 20, -1, data[:-1], b"", other):
-            sim.damage(name, wrong) if isinstance(wrong, int) else sim.objects.update({name: wrong})
-            assert name in "".join(list_archive(sim.archive, verify=True)[0].damage)
+            sim.corrupt(name, wrong) if isinstance(wrong, int) else sim.objects.update({name: wrong})
+            assert name in "".join(list_archive(sim.archive, verify=True)[0].corruption)
             try:
                 found = notes_in(sim.archive)
             except paxos.StorageError as error:

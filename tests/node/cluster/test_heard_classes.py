@@ -160,7 +160,7 @@ def test_other_code_is_refused_at_open_and_the_old_code_opens_again(tmp_path: Pa
         if where == "checkpoint":
             node.admin.checkpoint()
     if where == "checkpoint":
-        (tmp_path / "checkpoints" / FILE).write_bytes(b"damaged" * 10)
+        (tmp_path / "checkpoints" / FILE).write_bytes(b"corrupt" * 10)
     with pytest.raises(paxos.SchemaDiffers, match=r"(?s)Unfit does not fit.*total"):
         opened(tmp_path, **code(Unfit))
     with opened(tmp_path, **code(Shop)) as node:
@@ -473,7 +473,7 @@ def test_members_that_have_left_or_lack_the_kind_have_no_class() -> None:
     play(story, kinds={"shop": Shop})
 
 
-def test_a_damaged_file_is_ignored_although_it_can_be_decoded(tmp_path: Path) -> None:
+def test_a_corrupt_file_is_ignored_although_it_can_be_decoded(tmp_path: Path) -> None:
     with opened(tmp_path, Shop) as node:
         node.execute(Shop.add(1), timeout=DEADLINE)
     file = tmp_path / "checkpoints" / FILE

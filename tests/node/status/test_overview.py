@@ -192,10 +192,10 @@ def test_an_alarm_about_one_event_ends_after_some_time(monkeypatch: pytest.Monke
 
     @simulated
     async def story(sim: SimCluster) -> None:
-        runtime(sim, 1).first.alarms.sound("log-damaged", "a scratch")
+        runtime(sim, 1).first.alarms.sound("log-corrupt", "a scratch")
         for expected in (
-            ("degraded", [(1, "data-damaged", True)]),
-            ("healthy", [(1, "data-damaged", False)]),
+            ("degraded", [(1, "data-corrupt", True)]),
+            ("healthy", [(1, "data-corrupt", False)]),
             ("healthy", []),
         ):
             seen = await look(sim)

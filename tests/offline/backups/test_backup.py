@@ -238,7 +238,7 @@ def test_memory_does_not_grow_with_the_state(tmp_path: Path) -> None:
             tracemalloc.stop()
 
 
-def test_a_damaged_checkpoint_fails_the_backup_and_raises_an_alarm(tmp_path: Path) -> None:
+def test_a_corrupt_checkpoint_fails_the_backup_and_raises_an_alarm(tmp_path: Path) -> None:
     alarms: list[paxos.Alarm] = []
     with (
         running(tmp_path, on_alarm=alarms.append, tuning=paxos.Tuning(scrub_rate=0)) as (node,),
@@ -250,7 +250,7 @@ def test_a_damaged_checkpoint_fails_the_backup_and_raises_an_alarm(tmp_path: Pat
             stream.read()
         with pytest.raises(paxos.PaxosError, match="has failed"):
             stream.read()
-        wait(lambda: "checkpoint-damaged" in [alarm.cause for alarm in alarms], "the alarm")
+        wait(lambda: "checkpoint-corrupt" in [alarm.cause for alarm in alarms], "the alarm")
 
 
 def test_a_group_without_snapshots_is_named(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""The file of a backup: how it is written, and what a restore does with a damaged or hostile one."""
+"""The file of a backup: how it is written, and what a restore does with a corrupt or hostile one."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import pytest
 import paxos
 from backups import bodies, framed
 from nodes import Journal, book
-from paxos.errors import DamagedBackup, RecoveryRefused
+from paxos.errors import CorruptBackup, RecoveryRefused
 from paxos.group.backups.backup_file import save_backup
 from paxos.group.backups.backup_format import MAGIC, BackupReader, GroupHead
 from paxos.group.system.records import SYSTEM_ID
@@ -34,7 +34,7 @@ def test_each_wrong_byte_and_each_cut_is_refused_with_its_place() -> None:
     for at in range(len(GOOD)):
         record = max(start for start in starts if start <= at)
         for wrong in (GOOD[:at] + bytes([GOOD[at] ^ 1]) + GOOD[at + 1 :], GOOD[:at]):
-            with pytest.raises(DamagedBackup, match=rf"^the backup, offset {record}\b"):
+            with pytest.raises(CorruptBackup, match=rf"^the backup, offset {record}\b"):
                 verify_backup(io.BytesIO(wrong))
 
 
@@ -55,7 +55,7 @@ def test_the_head_of_a_later_group_is_checked(number: int, why: str) -> None:
         return BackupReader(io.BytesIO(data).read, "").verify().missing
 
     assert missing(1, "late") == missing(2**31 - 1, "late") == {"a": "late"}
-    with pytest.raises(DamagedBackup, match="is not valid"):
+    with pytest.raises(CorruptBackup, match="is not valid"):
         missing(number, why)
 
 
@@ -158,7 +158,7 @@ def test_the_file_is_private_and_gets_its_name_after_it_is_durable(
 
 
 @pytest.mark.parametrize("links", [True, False])
-def test_no_file_is_overwritten_and_no_damaged_backup_is_kept(
+def test_no_file_is_overwritten_and_no_corrupt_backup_is_kept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, links: bool
 ) -> None:
     def refuse(*paths: object) -> None:
@@ -167,7 +167,7 @@ def test_no_file_is_overwritten_and_no_damaged_backup_is_kept(
     if not links:
         monkeypatch.setattr(os, "link", refuse)
     file = tmp_path / "backup"
-    with pytest.raises(DamagedBackup):
+    with pytest.raises(CorruptBackup):
         save_backup(io.BytesIO(GOOD[:-1]).read, file)
     with pytest.raises(paxos.ConfigError, match="exists already"):
         save_backup(io.BytesIO(GOOD).read, file, lambda *_: file.write_bytes(b"came meanwhile"))

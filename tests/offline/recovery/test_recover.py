@@ -30,10 +30,10 @@ from leftovers import (
 from marks import long_cases
 from paxos import ConfigError, StorageError
 from paxos.cli import main
-from paxos.errors import DamagedLog, DirectoryInUse, RecoveryRefused
+from paxos.errors import CorruptLog, DirectoryInUse, RecoveryRefused
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.system.records import SYSTEM_ID, NewEpoch
-from paxos.native.log._data_dir import DataDir, damage
+from paxos.native.log._data_dir import DataDir, corruption_text
 from paxos.native.log._segments import LogStore
 from paxos.native.log.quarantine_mark import mark
 from paxos.offline import Recovery, make_cluster, verify
@@ -149,7 +149,7 @@ def test_half_of_an_even_cluster_loses_no_acknowledged_value(tmp_path: Path) -> 
 
 
 def accepted_by_two(tmp_path: Path) -> Leftovers:
-    """Nodes 1 and 2 of three, with a damaged log on node 2. Two such nodes cannot start, but they prove what was
+    """Nodes 1 and 2 of three, with a corrupt log on node 2. Two such nodes cannot start, but they prove what was
     chosen."""
     old = Leftovers(tmp_path, 3)
     old.choose(3)
@@ -157,7 +157,7 @@ def accepted_by_two(tmp_path: Path) -> Leftovers:
         old[node].accept(3, (1, 1), value("chosen, nobody was told"))
         old[node].accept(4, (node, node), value(f"of {node}"))
     old[2].store.flush()
-    old[2].accept(5, LATER, value("damaged"))
+    old[2].accept(5, LATER, value("corrupt"))
     old[2].store.flush()
     old.close()
     flip(segment(tmp_path / "2"), offset_of(tmp_path / "2", 5) + 40)
@@ -171,17 +171,17 @@ def test_a_value_accepted_by_a_majority_under_one_ballot_is_certain(tmp_path: Pa
         "instance 3 was accepted by a majority under one ballot, instance 4 under two ballots"
     )
     assert [(found.instance, found.round) for found in report.unknown] == [(4, 2)]
-    assert report.may_be_lost_from == 4, "the report cannot tell what node 2 accepted after the damage"
+    assert report.may_be_lost_from == 4, "the report cannot tell what node 2 accepted after the corruption"
     assert kept(*old.dirs(1, 2))[4] == value("of 2")
     assert [(source.node, source.state, source.counts) for source in report.sources] == [
         (1, "good", True),
-        (2, "damaged", False),
+        (2, "corrupt", False),
     ]
     assert f"{1:016x}.seg, offset " in report.sources[1].why
-    assert report.members[1].why == "its log is damaged"
+    assert report.members[1].why == "its log is corrupt"
 
 
-def test_the_damaged_log_of_a_single_node_serves_up_to_the_damage(tmp_path: Path) -> None:
+def test_the_corrupt_log_of_a_single_node_serves_up_to_the_corruption(tmp_path: Path) -> None:
     alone = Leftovers(tmp_path, 1)
     alone.choose(3)
     alone[1].store.flush()
@@ -193,7 +193,7 @@ def test_the_damaged_log_of_a_single_node_serves_up_to_the_damage(tmp_path: Path
 
 
 def quarantined(tmp_path: Path) -> tuple[Leftovers, Path]:
-    """The log of node 2 was damaged and set aside, and a new one was begun."""
+    """The log of node 2 was corrupt and set aside, and a new one was begun."""
     old = accepted_by_two(tmp_path)
     folder = DataDir(str(tmp_path / "2"))
     folder.open()
@@ -245,15 +245,15 @@ def test_the_newest_checkpoint_and_the_log_after_it_are_kept(tmp_path: Path) -> 
     assert sorted(kept(*old.dirs(2, 3))) == [7, 8, 9]
 
 
-def test_a_damaged_checkpoint_is_skipped(tmp_path: Path) -> None:
+def test_a_corrupt_checkpoint_is_skipped(tmp_path: Path) -> None:
     old = with_checkpoints(tmp_path)
     flip(next((tmp_path / "2" / "checkpoints").glob(f"{7:016x}-0.data")), 2)
     report = analyze(*old.dirs(2))
     assert (report.checkpoint, report.certain) == (4, 10), "the log still holds the instances below its BASE record"
-    assert f"checkpoint 7: {7:016x}-0.data" in report.damaged_checkpoints[0]
+    assert f"checkpoint 7: {7:016x}-0.data" in report.corrupt_checkpoints[0]
     flip(next((tmp_path / "2" / "checkpoints").glob(f"{4:016x}.manifest")), 20)
     report = analyze(*old.dirs(2))
-    assert (report.checkpoint, report.certain, len(report.damaged_checkpoints)) == (0, 10, 2)
+    assert (report.checkpoint, report.certain, len(report.corrupt_checkpoints)) == (0, 10, 2)
 
 
 def begins_above(tmp_path: Path) -> Leftovers:
@@ -301,7 +301,7 @@ def test_no_new_cluster_is_made_without_values(tmp_path: Path) -> None:
 
 def test_logs_without_their_beginning_are_refused(tmp_path: Path) -> None:
     old = begins_above(tmp_path)
-    refused("no checkpoint here is undamaged, and every log begins above instance 0", *old.dirs(2))
+    refused("no checkpoint here is intact, and every log begins above instance 0", *old.dirs(2))
 
 
 def test_values_from_a_quarantine_mark_on_are_not_used(tmp_path: Path) -> None:
@@ -323,11 +323,11 @@ def test_values_from_a_quarantine_mark_on_are_not_used(tmp_path: Path) -> None:
 # -- what is refused
 
 
-def test_a_majority_of_undamaged_logs_is_refused(tmp_path: Path) -> None:
+def test_a_majority_of_intact_logs_is_refused(tmp_path: Path) -> None:
     old = Leftovers(tmp_path, 3)
     old.choose(3)
     old.close()
-    refused("a majority is here: of 3 voters the logs of nodes 1, 3 are undamaged.*start these nodes", *old.dirs(3, 1))
+    refused("a majority is here: of 3 voters the logs of nodes 1, 3 are intact.*start these nodes", *old.dirs(3, 1))
 
 
 def test_copies_of_a_majority_make_a_new_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -451,19 +451,19 @@ def test_after_a_read_error_recovery_asks_for_a_copy_of_the_disk(
     old.close()
 
     def unreadable(*arguments: object) -> None:
-        raise DamagedLog(damage("segment", 4096, "the disk cannot read it"))
+        raise CorruptLog(corruption_text("segment", 4096, "the disk cannot read it"))
 
     monkeypatch.setattr(StoppedNode, "read", unreadable)
     refused("the disk cannot read it.*name the copy", *old.dirs(2))
 
 
-def test_an_unreadable_log_is_reported_as_damaged(tmp_path: Path) -> None:
+def test_an_unreadable_log_is_reported_as_corrupt(tmp_path: Path) -> None:
     old = Leftovers(tmp_path, 3)
     old.choose(3)
     old.close()
     flip(segment(tmp_path / "3"), 100)
     report = analyze(*old.dirs(2, 3))
-    assert report.sources[1].state == "damaged"
+    assert report.sources[1].state == "corrupt"
     assert (report.certain, report.lost) == (3, [1, 3])
     refused("none of these directories was ever part|who the members", *old.dirs(3))
 
@@ -644,12 +644,12 @@ def test_the_report_changes_nothing(tmp_path: Path) -> None:
     session(f"""
         $ recover {one} {two}
         cluster       id 1122334455667788, 3 members, a majority is 2
-          node 1       here, and undamaged
-          node 2       LOST: its log is damaged
+          node 1       here, and intact
+          node 2       LOST: its log is corrupt
           node 3       LOST: its directory is not here
         logs
           ~/1: node 1, good; 3 instances known to be chosen, 2 accepted above them
-          ~/2: node 2, damaged; 3 instances known to be chosen, 2 accepted above them
+          ~/2: node 2, corrupt; 3 instances known to be chosen, 2 accepted above them
             0000000000000001.seg, offset 12288: a record of this write does not verify, but the log was durable up to segment ...
 
         built from    the logs, which begin at instance 0

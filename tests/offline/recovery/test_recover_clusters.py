@@ -23,7 +23,7 @@ from handles import leads
 from leftovers import digest, flip
 from nodes import Journal, book, cluster, leader_of, merged, until
 from paxos.cli import main
-from paxos.errors import DamagedLog
+from paxos.errors import CorruptLog
 from paxos.kv import KvStateMachine
 from paxos.kv import values as v
 from paxos.offline import Recovery, make_cluster
@@ -192,8 +192,8 @@ def test_an_old_membership_change_has_no_effect_in_the_new_cluster(tmp_path: Pat
     asyncio.run(story())
 
 
-def test_values_before_the_damage_are_recovered(tmp_path: Path) -> None:
-    """Values before the damage are kept. The report says that later ones may be lost."""
+def test_values_before_the_corruption_are_recovered(tmp_path: Path) -> None:
+    """Values before the corruption are kept. The report says that later ones may be lost."""
 
     async def story() -> None:
         await live(tmp_path / "old")
@@ -371,7 +371,7 @@ def test_a_node_refuses_the_log_of_an_unfinished_recovery(
         assert not node.system().bootstrapped
 
     async def story() -> None:
-        with pytest.raises(DamagedLog, match="contradicts itself"):
+        with pytest.raises(CorruptLog, match="contradicts itself"):
             await paxos.Node.open(path, node_id=1, cluster=book(1), state_machine=Journal, **OPTIONS)
 
     asyncio.run(story())

@@ -85,7 +85,7 @@ class Story:
             if dice.random() < 0.3:
                 self.tell(ballot, reached[1:], me.chosen)
             if dice.random() < 0.1:
-                # Damage cuts or ruins whole writes, so the log must have several.
+                # Corruption cuts or ruins whole writes, so the log must have several.
                 self.old[dice.choice(reached)].store.flush()
             if dice.random() < 0.05:
                 return
@@ -132,7 +132,7 @@ class Story:
         n.chosen += 1
 
 
-def damage(path: Path, dice: random.Random) -> None:
+def corrupt(path: Path, dice: random.Random) -> None:
     with StoppedNode(path) as node:
         end = node.end
     assert end is not None
@@ -141,7 +141,7 @@ def damage(path: Path, dice: random.Random) -> None:
 
 
 def legible(path: Path) -> tuple[bool, dict[int, list[tuple[int, int]]]]:
-    """Whether a log is undamaged, and the ballots of the values that it accepted, as far as it can be read."""
+    """Whether a log is intact, and the ballots of the values that it accepted, as far as it can be read."""
     ballots: dict[int, list[tuple[int, int]]] = {}
     with StoppedNode(path) as node:
         for record in node.records():
@@ -156,9 +156,9 @@ def check(story: Story, path: Path, seen: Counter[str]) -> None:
     whole = left[: story.quorum - 1 if dice.random() < 0.6 else 0]
     for node in left:
         if node not in whole:
-            damage(path / str(node), dice)
+            corrupt(path / str(node), dice)
     logs = {node: legible(path / str(node)) for node in left}
-    whole = [node for node in left if logs[node][0]]  # the damage may have hit unused bytes
+    whole = [node for node in left if logs[node][0]]  # the corruption may have hit unused bytes
     if len(whole) >= story.quorum or not any(log[1] for log in logs.values()):
         seen["nothing to do"] += 1
         return

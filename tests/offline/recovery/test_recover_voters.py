@@ -17,8 +17,8 @@ from paxos.offline.stopped_node import StoppedNode
 from verification._bare_core import Core
 
 
-def damage_end(log: OldLog) -> None:
-    """Closes a log with damage at its end. All records before the damage can be used."""
+def corrupt_end(log: OldLog) -> None:
+    """Closes a log with corruption at its end. All records before the corruption can be used."""
     log.store.flush()
     log.promise((1, 1))
     log.close()
@@ -27,7 +27,7 @@ def damage_end(log: OldLog) -> None:
 
 
 def test_members_without_a_vote_provide_values_but_no_majority(tmp_path: Path) -> None:
-    """Node 4 is an observer and node 5 a learner. Both logs are undamaged and hold more than that of node 2, the only
+    """Node 4 is an observer and node 5 a learner. Both logs are intact and hold more than that of node 2, the only
     voter left."""
     old = Leftovers(tmp_path, 3)
     old.choose(3)
@@ -93,7 +93,7 @@ def test_only_the_new_voters_count_after_a_change_is_in_force(tmp_path: Path) ->
 
 
 def test_a_certain_value_needs_majorities_of_both_sets_of_voters(tmp_path: Path) -> None:
-    """Nodes 1 and 2, whose logs are damaged later, are a majority of the old voters only."""
+    """Nodes 1 and 2, whose logs are corrupted later, are a majority of the old voters only."""
     for place, accepted in (("a", (1, 2)), ("b", (1, 2, 4))):
         old = Leftovers(tmp_path / place, 3)
         old.late(4)
@@ -104,7 +104,7 @@ def test_a_certain_value_needs_majorities_of_both_sets_of_voters(tmp_path: Path)
         for node in accepted:
             old[node].accept(1, (1, 1), value("more"))
         for node in accepted:
-            damage_end(old.logs.pop(node))
+            corrupt_end(old.logs.pop(node))
         old.close()
         report = analyze(*old.dirs(*accepted))
         assert (report.certain, report.kept) == ((1, 2) if len(accepted) == 2 else (2, 2))
@@ -226,7 +226,7 @@ def test_a_new_cluster_has_only_voters_and_ignores_old_changes(
     assert main(["recover", *map(str, old.dirs(2, 4)), "--new-cluster", "--to", str(new), "--yes"]) == 0
     out = capsys.readouterr().out
     assert "4 members, 3 of them voters, a majority is 2" in out
-    assert "node 4       observer; here, and undamaged" in out
+    assert "node 4       observer; here, and intact" in out
     assert "below instance 67: nodes 1, 2, 3 vote, a majority is 2" in out
     assert sorted(path.name for path in new.iterdir()) == ["1", "2", "3", "recovered.json"]
     assert json.loads((new / "recovered.json").read_text())["membership"] == 4

@@ -114,7 +114,7 @@ def test_a_checkpoint_remembers_the_zones_and_builds_no_index(shop: Shop, monkey
     other.place(1, Order("cy", placed=datetime(2030, 1, 1)))  # replaces the only row with a zone
 
 
-def test_a_damaged_index_is_noticed(shop: Shop) -> None:
+def test_a_corrupt_index_is_noticed(shop: Shop) -> None:
     pieces: list[bytes] = []
     write_state(held_by(shop), lambda stream: pieces.extend([b"".join(stream), b""]))
     pieces[4:] = [each.replace(b"B-2", b"B-3") for each in pieces[4:]]  # after the head and the table

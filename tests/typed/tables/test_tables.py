@@ -321,13 +321,13 @@ def test_the_bytes_and_the_checksums_of_rows_stay() -> None:
     )
 
 
-def test_a_checkpoint_and_a_restore_find_a_damaged_row() -> None:
+def test_a_checkpoint_and_a_restore_find_a_corrupt_row() -> None:
     shop = shop_with(a="precious")
     with pytest.raises(ValueError, match="table rows in the checkpoint do not have their checksum"):
         Shop().restore(io.BytesIO(saved(shop).replace(b"precious", b"previous")))
     (block,) = store_of(shop.rows).rows.pieces()
     ctypes.memmove(block, block.replace(b"precious", b"previous"), len(block))
-    with pytest.raises(ValueError, match="table rows is damaged in the memory"):
+    with pytest.raises(ValueError, match="table rows is corrupt in the memory"):
         saved(shop)
 
 
