@@ -1,4 +1,4 @@
-"""Measures what one hostile user with a login takes from a node, from an operator, and from another user.
+"""Measures what one hostile, authenticated user takes from a node, from an operator, and from another user.
 
 The node and the hostile user have their own processes. The other user makes one write at a time.
 """

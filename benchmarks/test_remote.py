@@ -129,9 +129,9 @@ def production(path: Path) -> Iterator[dict[str, Member]]:
         each[node] = {"tls": tls, "access": access, "serve": f"127.0.0.1:{port}"}
     with Nodes(path, Store, each=each, loop="uvloop", election_timeout=1.5) as nodes, contextlib.ExitStack() as stack:
         callers = {"node": (leader := nodes.members[nodes.leader()])}
-        login = {"password": secret, "tls_ca": str(path / "certs" / "ca.crt")}
+        credentials = {"password": secret, "tls_ca": str(path / "certs" / "ca.crt")}
         for name, threads in ("connect_sync", True), ("connect", False):
-            callers[name] = leader.client(each[leader.node_id]["serve"], threads=threads, **login)
+            callers[name] = leader.client(each[leader.node_id]["serve"], threads=threads, **credentials)
             stack.callback(callers[name].kill)
         yield callers
 

@@ -132,7 +132,7 @@ HELP: Final[dict[str, Help]] = {
     ),
     "archive-failed": Help(
         "The archive cannot be used, is two minutes behind, has a gap, or is not renewed in time. Writes go on",
-        "Remove the cause. A new login needs a restart. The archive then catches up by itself; see `paxos help backup`",
+        "Remove the cause. New credentials need a restart. The archive then catches up by itself; see `paxos help backup`",
     ),
     "bug": Help("The library itself has an error", "Report the bug, with the log of the node"),
     "callback-failed": Help(

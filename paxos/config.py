@@ -214,7 +214,7 @@ class ArchiveUrl:
     location: str
     days: float = 7.0
     key: str | None = None
-    login: str | None = None
+    credentials: str | None = None
 
     @classmethod
     def parse(cls, url: object) -> Self:
@@ -228,22 +228,24 @@ class ArchiveUrl:
         if (
             not location
             or (is_url and not re.fullmatch(r"(s3|gs|az)://[\w.-]+(/.*)?", location))
-            or given.keys() - {"days", "key", "login"}
+            or given.keys() - {"days", "key", "credentials"}
         ):
             raise ConfigError(
                 "an archive is a folder, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH, and only "
-                "?days=N&key=FILE&login=FILE may follow. Write credentials and endpoints into the file that login names"
+                "?days=N&key=FILE&credentials=FILE may follow. Write credentials and endpoints into the last file"
             )
         # With these characters, the value may be the credentials, which the error about a missing file would show.
-        if "login" in given and not (is_url and re.fullmatch("[^:=]+", given["login"])):
-            raise ConfigError("the login of an archive must be the path of a file, and only a bucket has one")
+        if "credentials" in given and not (is_url and re.fullmatch("[^:=]+", given["credentials"])):
+            raise ConfigError(
+                "credentials= of an archive must be the path of a file, and only a bucket has credentials"
+            )
         if "key" in given and not _is_secret(given["key"]):
             raise ConfigError(
                 "the key of an archive must be the path of a file that `paxos certs --secret FILE` has made"
             )
         days = given.get("days", "7")
         Bounds(0.0001, 36500, "days").check("archive: days", float(days) if re.fullmatch(r"\d*\.?\d+", days) else days)
-        return cls(location, float(days), given.get("key"), given.get("login"))
+        return cls(location, float(days), given.get("key"), given.get("credentials"))
 
     @property
     def is_folder(self) -> bool:
@@ -252,7 +254,9 @@ class ArchiveUrl:
     def with_paths(self, absolute: Callable[[str], str]) -> str:
         """Returns the URL, with the function ``absolute`` applied to each file path in it."""
         location = absolute(self.location) if self.is_folder else self.location
-        files = [f"&{name}={absolute(path)}" for name, path in [("key", self.key), ("login", self.login)] if path]
+        files = [
+            f"&{name}={absolute(path)}" for name, path in [("key", self.key), ("credentials", self.credentials)] if path
+        ]
         return f"{location}?days={self.days}{''.join(files)}"
 
 
@@ -368,7 +372,7 @@ class Options:
     archive: str | os.PathLike[str] | None = None
     """Location of a continuous backup, from which you can restore any moment of the last 7 days. It is a folder,
     ``s3://BUCKET/PATH``, ``gs://BUCKET/PATH`` or ``az://CONTAINER/PATH``. The suffix ``?days=30&key=FILE`` keeps more days, and
-    encrypts the files. ``login=FILE`` names the credentials of a bucket. Buckets and keys need the extra ``cypaxos[archive]``.
+    encrypts the files. ``credentials=FILE`` names the credentials of a bucket. Buckets and keys need the extra ``cypaxos[archive]``.
     See ``paxos help backup``."""
     tuning: Tuning = field(default_factory=Tuning)
     """The options that few clusters need, as in ``tuning=paxos.Tuning(window=16)``."""

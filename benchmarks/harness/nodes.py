@@ -96,10 +96,10 @@ class Member(Process):
         search_path = os.pathsep.join(sys.path if checkout is None else [str(checkout), *sys.path])
         super().__init__(node_id, command, {**os.environ, "PYTHONPATH": search_path, **(environment or {})})
 
-    def client(self, address: str, *, threads: bool = False, **login: str) -> Member:
+    def client(self, address: str, *, threads: bool = False, **credentials: str) -> Member:
         """Starts a process that has a client of the node at ``address``, in place of a node."""
         other = copy.copy(self)
-        other._command = [*self._command[:-1], worker.client_settings(address, threads, **login)]
+        other._command = [*self._command[:-1], worker.client_settings(address, threads, **credentials)]
         other.start()
         return other
 

@@ -54,9 +54,9 @@ async def resolved(result: Any) -> Any:
     return await result if inspect.isawaitable(result) else result
 
 
-def client_settings(address: str | list[str], threads: bool = False, loop: str = "asyncio", **login: str) -> str:
+def client_settings(address: str | list[str], threads: bool = False, loop: str = "asyncio", **credentials: str) -> str:
     """Returns the argument of a program that has a client of the node at ``address``, in place of a node."""
-    return json.dumps({"connect": address, "threads": threads, "login": login, "loop": loop})
+    return json.dumps({"connect": address, "threads": threads, "credentials": credentials, "loop": loop})
 
 
 async def open_node(given: dict[str, Any]) -> Any:
@@ -90,7 +90,7 @@ async def answer_requests(subject: object) -> None:
 
 async def serve(given: dict[str, Any]) -> None:
     connect = paxos.connect_sync if given["threads"] else paxos.connect
-    node = await resolved(connect(given["connect"], **given["login"]) if "connect" in given else open_node(given))
+    node = await resolved(connect(given["connect"], **given["credentials"]) if "connect" in given else open_node(given))
     try:
         await answer_requests(node)
     finally:

@@ -74,8 +74,8 @@ class WorkerNodes(Harness):
 
     async def _start_worker(self, number: int, threads: bool) -> Process:
         known = [self._address((number + at) % NODES + 1) for at in range(NODES)]
-        login = {"tls_ca": str(self._certificates[1] / "ca.crt")} if self._certificates else {}
-        return await self.spawn(client_settings(known, threads, "uvloop", **login))
+        credentials = {"tls_ca": str(self._certificates[1] / "ca.crt")} if self._certificates else {}
+        return await self.spawn(client_settings(known, threads, "uvloop", **credentials))
 
     async def window(self, load: Load, seconds: float, warmup: float) -> dict[str, float]:
         if self._rows != load.rows:

@@ -60,7 +60,7 @@ spec:
             - {name: PAXOS_PATH, value: /var/lib/paxos/data}
             - {name: PAXOS_REQUIRE_MOUNT, value: /var/lib/paxos}
             # Name your bucket. After the loss of all volumes, only this archive has your data.
-            - {name: PAXOS_ARCHIVE, value: "s3://backups/paxos?login=/etc/paxos/secrets/archive.env"}
+            - {name: PAXOS_ARCHIVE, value: "s3://backups/paxos?credentials=/etc/paxos/secrets/archive.env"}
             - {name: PAXOS_METRICS, value: "0.0.0.0:9464"}
             # The node serves until the probe has failed three times, and all proxies know it.
             - {name: PAXOS_STOP_DELAY, value: "10"}

@@ -24,7 +24,7 @@ from paxos.remote.client.remote import RemoteNode
 from paxos.remote.client.routes import Routes
 from paxos.remote.rpc.addresses import give_up
 from paxos.remote.rpc.cluster_identity import ClusterIdentity
-from paxos.remote.rpc.login import File, Login
+from paxos.remote.rpc.user_credentials import File, UserCredentials
 
 
 class _InLoop:
@@ -88,10 +88,10 @@ class Client(FirstGroup):
 
 
 async def _linked(
-    addresses: str | Sequence[str], timeout: float, cluster_identity: ClusterIdentity, login: Login
+    addresses: str | Sequence[str], timeout: float, cluster_identity: ClusterIdentity, credentials: UserCredentials
 ) -> ClientLink:
     """Returns a link that has reached a node."""
-    return await ClientLink(addresses, cluster_identity, login).follow_groups(Routes).reached(timeout)
+    return await ClientLink(addresses, cluster_identity, credentials).follow_groups(Routes).reached(timeout)
 
 
 def connect(
@@ -111,7 +111,7 @@ def connect(
     :param address: ``unix:PATH`` or ``HOST:PORT``, as in the option ``serve`` of the node. With a list of addresses, the client
         uses the first node that answers. If that node is lost later, the client fails over to the next address.
     :param timeout: time in seconds for the first connection. A node that is starting may not answer at once.
-    :param user: the user to log in as, if it is not ``default``. This and the next arguments apply only to TCP addresses.
+    :param user: the user to authenticate as, if it is not ``default``. This and the next arguments apply only to TCP addresses.
     :param password: the password of the user.
     :param tls_ca: a file with the certificate authorities to trust. With it, the client uses TLS. The certificate of a node must
         name the host in its address. The client reads the files again for each new connection.
@@ -124,7 +124,9 @@ def connect(
 
     async def connected() -> Client:
         return Client(
-            await _linked(address, timeout, ClusterIdentity(), Login(user, password, tls_ca, tls_cert, tls_key))
+            await _linked(
+                address, timeout, ClusterIdentity(), UserCredentials(user, password, tls_ca, tls_cert, tls_key)
+            )
         )
 
     return Opening(connected())
@@ -151,9 +153,9 @@ class _ClientThread:
 
     _made: LinkThread | None = None
 
-    def __init__(self, addresses: str | Sequence[str], timeout: float, login: Login) -> None:
+    def __init__(self, addresses: str | Sequence[str], timeout: float, credentials: UserCredentials) -> None:
         self._addresses = addresses
-        self._login = login
+        self._credentials = credentials
         self._timeout = timeout
         self._cluster_identity = ClusterIdentity()  # a forked child stays in the cluster of its parent
         self._locks: dict[str, threading.Lock] = {}  # with `setdefault`, racing threads share one lock
@@ -174,7 +176,9 @@ class _ClientThread:
             if self._closed:
                 raise NodeClosed("this client was closed")
             if self._made is None:
-                self._made = LinkThread(_linked(self._addresses, self._timeout, self._cluster_identity, self._login))
+                self._made = LinkThread(
+                    _linked(self._addresses, self._timeout, self._cluster_identity, self._credentials)
+                )
             return self._made
 
     def forked(self) -> None:
@@ -264,4 +268,4 @@ def connect_sync(
 ) -> SyncClient:
     """Connects to a node of another process, for programs with threads. Parameters and errors are those of
     :func:`connect`."""
-    return SyncClient(_ClientThread(address, timeout, Login(user, password, tls_ca, tls_cert, tls_key)))
+    return SyncClient(_ClientThread(address, timeout, UserCredentials(user, password, tls_ca, tls_cert, tls_key)))

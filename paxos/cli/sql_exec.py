@@ -65,7 +65,7 @@ def command(
                 path, at.address, database, create=create, reads=reads, lock_timeout=lock_timeout, **at.keywords()
             )
     except sqlite3.Error as error:
-        at.explain_refused_login(error)
+        at.explain_refused_credentials(error)
         advice = ". So does --create" if isinstance(error.__cause__, paxos.UnknownGroup) else ""
         raise RequestFailed(f"{error}{advice}") from error
     finally:

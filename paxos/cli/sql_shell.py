@@ -56,7 +56,7 @@ def connected(at: Target, database: str, **options: Any) -> Iterator[sqlite3.Con
         ) as db:
             yield db
     except sqlite3.Error as error:
-        at.explain_refused_login(error)
+        at.explain_refused_credentials(error)
         raise RequestFailed(str(error)) from error
     except (KeyboardInterrupt, SystemExit) as error:
         for note in getattr(error, "__notes__", ())[:1]:  # the note reports the outcome of an interrupted commit

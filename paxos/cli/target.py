@@ -1,4 +1,4 @@
-"""How a command finds a running node, logs in there, and explains a failure to do so.
+"""How a command finds a running node, authenticates there, and explains a failure to do so.
 
 No option takes a password itself, because all users of a machine can see the arguments of a process.
 """
@@ -29,9 +29,9 @@ from paxos.remote.client.link_thread import LinkThread
 from paxos.remote.client.routes import Routes
 from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import ClusterIdentity
-from paxos.remote.rpc.login import Login
 from paxos.remote.rpc.missing_rights import obstacle_to_socket
 from paxos.remote.rpc.rpcs import RPCS
+from paxos.remote.rpc.user_credentials import UserCredentials
 from paxos.remote.server.acl_file import read_password
 
 _T = TypeVar("_T")
@@ -53,7 +53,7 @@ _TLS_ADVICE: Final = (
     "has access.client_ca, give --tls-cert and --tls-key from that authority"
 )
 _OPTIONS: Final = {
-    "user": "User to log in as.",
+    "user": "User to authenticate as.",
     "password_file": "File with the password. Without it, the password is that in $PAXOS_PASSWORD.",
     "tls_ca": "Use TLS, and trust the authorities in this file.",
     "tls_cert": "Client certificate, if the node requires one.",
@@ -87,11 +87,11 @@ class Target:
     """The address of a node, and the credentials for it."""
 
     address: str
-    login: Login
+    credentials: UserCredentials
 
     def keywords(self) -> dict[str, Any]:
         """Returns the keyword arguments for :func:`paxos.connect`."""
-        return asdict(self.login)
+        return asdict(self.credentials)
 
     def run(self, work: Callable[[Operator], Awaitable[_T]], late: str = "") -> _T:
         """Connects, and returns the result of ``work``. Raises RequestFailed; appends ``late`` if the outcome is unknown."""
@@ -122,10 +122,10 @@ class Target:
             except AccessDenied as error:
                 raise self._denied(error) from error
 
-    def explain_refused_login(self, error: Exception) -> None:
-        """If a refused login caused this :mod:`paxos.sql` error, raises RequestFailed with advice for the command line."""
+    def explain_refused_credentials(self, error: Exception) -> None:
+        """If refused credentials caused this :mod:`paxos.sql` error, raises RequestFailed with advice for the command line."""
         if isinstance(error.__cause__, AccessDenied):
-            self.run(Operator.cluster_token)  # logs in again; does not raise if the user merely lacks a permission
+            self.run(Operator.cluster_token)  # authenticates again; does not raise if the user merely lacks a permission
 
     def _denied(self, error: AccessDenied) -> RequestFailed:
         local = self.address.startswith("unix:")  # of the Unix sockets, only those of the option `share` deny calls
@@ -133,7 +133,7 @@ class Target:
         return RequestFailed(f"{self.address}: {error}. {advice}")
 
     async def _connect(self) -> link.ClientLink:
-        made = link.ClientLink(self.address, ClusterIdentity(), self.login, STEP_SECONDS).follow_groups(Routes)
+        made = link.ClientLink(self.address, ClusterIdentity(), self.credentials, STEP_SECONDS).follow_groups(Routes)
         try:
             return await made.reached(5 * STEP_SECONDS)
         except (NotAvailable, AccessDenied) as error:
@@ -142,7 +142,7 @@ class Target:
                 raise NotRunning(text) from error
             # Strip the link's own advice, because it refers to arguments of connect(), not to command-line options.
             why = made.all_reasons().partition(": give connect()")[0].partition(". Check tls_ca=")[0].rstrip(".")
-            usual = _TLS_ADVICE if self.login.tls_ca else _WHICH_ADDRESS
+            usual = _TLS_ADVICE if self.credentials.tls_ca else _WHICH_ADDRESS
             if why.endswith(os.strerror(errno.EACCES)):
                 usual = obstacle_to_socket(self.address)
             advice = next((text for phrase, text in _ADVICE.items() if phrase in why.removeprefix(self.address)), usual)
@@ -150,7 +150,7 @@ class Target:
 
 
 def at_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Adds ``-c``, ``--at`` and the options to log in. The command gets a :class:`Target` as ``at``.
+    """Adds ``-c``, ``--at`` and the authentication options. The command gets a :class:`Target` as ``at``.
 
     ``at`` is None if the user passes ``--path`` or ``--backup`` instead of ``--at``. It is also None if the command has the
     option ``--prune`` or ``--as``, and the user omits that option.
@@ -158,10 +158,10 @@ def at_option(command: Callable[..., Any]) -> Callable[..., Any]:
 
     @functools.wraps(command)
     def run(at: str | None, **given: Any) -> Any:
-        login = {name: given.pop(name) for name in _OPTIONS}
+        credentials = {name: given.pop(name) for name in _OPTIONS}
         offline = at is None and (given.get("path") or given.get("backup") or given.get("prune") is False)
         offline = offline or given.get("new_name", "") is None
-        return command(at=None if offline else _target(at, **login), **given)
+        return command(at=None if offline else _target(at, **credentials), **given)
 
     for name, text in reversed(_OPTIONS.items()):
         click.option(
@@ -192,7 +192,7 @@ def _target(
 ) -> Target:
     address = at or setting("serve", "--at ADDRESS")
     if isinstance(endpoint := parse_endpoint(address), str):  # the permissions of the socket decide who may connect
-        return Target(address, Login())
+        return Target(address, UserCredentials())
     password = read_password(password_file) if password_file else os.environb.get(b"PAXOS_PASSWORD") or None
     # With only --at, the user may mean another cluster, which must not get the password of this machine's node.
     if (at is None or has_config()) and (access := settings().options.get("access")):
@@ -211,4 +211,4 @@ def _target(
         raise click.UsageError("--tls-key needs --tls-cert")
     if tls_cert and not tls_ca:
         raise click.UsageError("--tls-cert needs --tls-ca, to check the certificate of the node")
-    return Target(address, Login(user, password, tls_ca, tls_cert, tls_key))
+    return Target(address, UserCredentials(user, password, tls_ca, tls_cert, tls_key))

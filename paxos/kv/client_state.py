@@ -99,10 +99,10 @@ class Session:
 
     # -- the user
 
-    def log_in(self, name: bytes, password: bytes) -> ErrorReply | None:
+    def authenticate(self, name: bytes, password: bytes) -> ErrorReply | None:
         """Changes the user, or returns an error and keeps the user."""
         digest = digest_of(password)
-        if (user := self.server.gate.log_in(name, digest)) is None:
+        if (user := self.server.gate.authenticate(name, digest)) is None:
             # Do not log the user name, because people sometimes type their password there.
             self.server.warn(f"{self.address} has sent a wrong user name or password")
             return ErrorReply("WRONGPASS invalid username-password pair or user is disabled.")

@@ -493,7 +493,7 @@ _BAD_NAME: Final = Local(
 def _hello(session: Session, args: Args) -> Local:
     protocol = session.protocol
     name: bytes | None = None
-    login: Args = []
+    credentials: Args = []
     if len(args) > 1:
         wanted = parse_int64(args[1])
         if wanted is None:
@@ -510,11 +510,11 @@ def _hello(session: Session, args: Args) -> Local:
                 return _BAD_NAME
             at += 2
         elif option == b"AUTH" and at + 2 < len(args):
-            login = args[at + 1 : at + 3]
+            credentials = args[at + 1 : at + 3]
             at += 3
         else:
             return Local(ErrorReply(f"ERR Syntax error in HELLO option '{args[at][:64].decode('latin-1')}'"))
-    if login and (error := session.log_in(*login)) is not None:
+    if credentials and (error := session.authenticate(*credentials)) is not None:
         return Local(error)
     if session.user is NOBODY:
         return Local(HELLO_NEEDS_AUTH)
@@ -538,7 +538,7 @@ def _auth(session: Session, args: Args) -> Local:
         return SYNTAX_ERROR
     if len(args) == 2 and session.server.gate.users.get(DEFAULT, NOBODY).nopass:
         return NO_PASSWORD
-    return Local(session.log_in(args[1] if len(args) == 3 else DEFAULT, args[-1]) or OK)
+    return Local(session.authenticate(args[1] if len(args) == 3 else DEFAULT, args[-1]) or OK)
 
 
 def _acl_cat(session: Session, args: Args) -> Local:

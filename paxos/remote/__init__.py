@@ -2,7 +2,7 @@
 
     rpc/       what both sides share: addresses, calls, replies and rights
     client/    connects to one of several nodes, reconnects, and retries writes. It loads no engine
-    server/    the port ``serve=``: logins, budgets, and the handlers of calls
+    server/    the port ``serve=``: authentication, budgets, and the handlers of calls
     metrics/   the HTTP port: metrics, health checks and the status page
 
 **A write of a client.** If its connection breaks, the client sends the same batch again. The cluster applies it once.

@@ -107,7 +107,7 @@ def connect(address: str, group: str, *, reads: Reads = "linearizable", **argume
     each statement wait 20 s for a node that is down, or for ``timeout`` if that is longer.
 
     :raises Unavailable: no node answers at the address, or the group is unknown or not a database.
-    :raises sqlite3.DatabaseError: with the code ``SQLITE_AUTH``: the login is wrong, or has no right to the database.
+    :raises sqlite3.DatabaseError: with the code ``SQLITE_AUTH``: the credentials are wrong, or give no right to the database.
     :raises sqlite3.NotSupportedError: paxos.sql cannot hook into this Python's SQLite library.
     """
     name = uri(address, group, reads=reads, **{key: arguments.pop(key) for key in OPTIONS if key in arguments})

@@ -41,8 +41,8 @@ def redirect(path: str | os.PathLike[str], address: str, group: str, *, create: 
     except Unavailable as error:
         if not (create and isinstance(error.__cause__, UnknownGroup)):
             raise
-        login = {key: value for key, value in options.items() if key not in ("reads", "lock_timeout")}
-        with paxos.connect_sync(address, **login) as client:
+        credentials = {key: value for key, value in options.items() if key not in ("reads", "lock_timeout")}
+        with paxos.connect_sync(address, **credentials) as client:
             client.create_group(group, kind="sql")
     if not is_placeholder(path):
         put_placeholder(path, group)

@@ -1,4 +1,4 @@
-"""The commands find a node, its login, its data and its classes in the settings of ``paxos run``."""
+"""The commands find a node, its credentials, its data and its classes in the settings of ``paxos run``."""
 
 from __future__ import annotations
 
@@ -112,7 +112,7 @@ def test_a_class_that_needs_arguments_is_a_wrong_setting(run: Run, flag: str) ->
     assert "'rate'. Name a function" in error
 
 
-def test_the_login_comes_from_the_settings_only_for_their_node(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_credentials_come_from_the_settings_only_for_their_node(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     certificate(Path("etc/tls"))
     Path("etc/password").write_text("hunter2")
     with opened(f'serve = "0.0.0.0:{(port := free_port())}"\naccess = {{ tls = "tls", password_file = "password" }}'):
@@ -125,13 +125,13 @@ def test_the_login_comes_from_the_settings_only_for_their_node(run: Run, monkeyp
 
 
 @pytest.mark.parametrize("command", ["sql shop .tables {}", "sql exec --file a.db=shop {} -- false"])
-def test_a_refused_login_has_the_same_advice_in_all_sql_commands(run: Run, command: str) -> None:
+def test_refused_credentials_have_the_same_advice_in_all_sql_commands(run: Run, command: str) -> None:
     certificate(Path("etc/tls"))
     Path("etc/password").write_text("hunter2")
     Path("wrong").write_text("hunter3")
     at = f"127.0.0.1:{free_port()}"
     with opened(f'serve = "{at}"\naccess = {{ tls = "tls", password_file = "password" }}'):
-        for login in ("", "--tls-ca etc/tls/tls.crt", "--tls-ca etc/tls/tls.crt --password-file wrong"):
-            error = run(command.format(f"--at {at} {login}"), 1)
-            assert ("--password-file" if login else "--tls-ca") in error
-            assert error == run(f"sql list --at {at} {login}", 1)
+        for credentials in ("", "--tls-ca etc/tls/tls.crt", "--tls-ca etc/tls/tls.crt --password-file wrong"):
+            error = run(command.format(f"--at {at} {credentials}"), 1)
+            assert ("--password-file" if credentials else "--tls-ca") in error
+            assert error == run(f"sql list --at {at} {credentials}", 1)

@@ -55,7 +55,7 @@ def test_a_node_that_waits_for_others_has_started(systemd: socket.socket, settin
 
 @pytest.mark.processes
 @pytest.mark.parametrize(
-    "setting", long_cases("tls=missing", "databases=" + "long" * 99, "archive=s3://b?login=missing")
+    "setting", long_cases("tls=missing", "databases=" + "long" * 99, "archive=s3://b?credentials=missing")
 )
 def test_a_node_with_a_wrong_setting_has_not_started(systemd: socket.socket, setting: str) -> None:
     assert subprocess.run(command(setting), timeout=DEADLINE, check=False).returncode

@@ -133,11 +133,11 @@ def test_an_unusable_file_does_not_open_the_port(option: str, path: str) -> None
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_redis_py_logs_in(acl: Path, protocol: int, caplog: pytest.LogCaptureFixture) -> None:
     async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        def client(login: str) -> redis.asyncio.Redis:
-            return redis.asyncio.Redis.from_url(f"redis://{login}127.0.0.1:{kv.address[1]}?protocol={protocol}")
+        def client(credentials: str) -> redis.asyncio.Redis:
+            return redis.asyncio.Redis.from_url(f"redis://{credentials}127.0.0.1:{kv.address[1]}?protocol={protocol}")
 
-        for login in ("hunter2:hunter2@", "app:hunter2@", ":secret@", ""):
-            async with client(login) as wrong:
+        for credentials in ("hunter2:hunter2@", "app:hunter2@", ":secret@", ""):
+            async with client(credentials) as wrong:
                 with pytest.raises(redis.AuthenticationError):
                     await wrong.get("k")
         async with client("app:secret@") as app:

@@ -58,8 +58,8 @@ def test_a_client_of_three_nodes_reaches_the_groups_on_six(tmp_path: Path) -> No
         stack.callback(stack.enter_context(subprocess.Popen(command, env=environment)).kill)
 
     def connect(machine: int) -> paxos.SyncClient:
-        login = {"password": (tmp_path / "password").read_text().strip(), "tls_ca": tmp_path / "certs/ca.crt"}
-        return stack.enter_context(paxos.connect_sync(address(machine, "7201"), timeout=DEADLINE, **login))
+        credentials = {"password": (tmp_path / "password").read_text().strip(), "tls_ca": tmp_path / "certs/ca.crt"}
+        return stack.enter_context(paxos.connect_sync(address(machine, "7201"), timeout=DEADLINE, **credentials))
 
     certify, install, rebalance, shrink = blocks("grow.md", "sh")
     kinds, shared = blocks("grow.md", "toml")

@@ -113,7 +113,7 @@ def main() -> int:
             cgroup.mkdir()
             stack.callback(remove_cgroup, cgroup)
         path = os.pathsep.join([str(Path(sys.executable).parent), str(cache / "minio/bin"), os.environ["PATH"]])
-        # No login or proxy of the host may help the commands.
+        # No credentials or proxy of the host may help the commands.
         clean = {"PATH": path, "PYTHONPATH": f"{TOP}/tests:{TOP}/tests/support", "HOME": str(scratch)}
         command = [*ISOLATED, sys.executable, "-u", "-m", "pages.story", root, wheels.absolute(), *cgroups]
         with subprocess.Popen(command, cwd=scratch, env=clean, start_new_session=True) as story:

@@ -111,8 +111,8 @@ def start_bucket(secret: str) -> Path:
     run("host", f"""paxos certs store --nodes 1 --host {COMPUTER} >/dev/null
 install -D store/node-1/tls.crt store/minio/public.crt
 install -D store/node-1/tls.key store/minio/private.key""")  # fmt: skip
-    login = f"MINIO_ROOT_USER=bank MINIO_ROOT_PASSWORD={secret} MINIO_UPDATE=off MINIO_BROWSER=off"
-    start("minio", f"{login} exec minio server --certs-dir store/minio --address {COMPUTER}:9000 store/data")
+    credentials = f"MINIO_ROOT_USER=bank MINIO_ROOT_PASSWORD={secret} MINIO_UPDATE=off MINIO_BROWSER=off"
+    start("minio", f"{credentials} exec minio server --certs-dir store/minio --address {COMPUTER}:9000 store/data")
     put = [
         "curl", "--fail", "--cacert", "store/ca.crt", "-X", "PUT", "--aws-sigv4", "aws:amz:us-east-1:s3", "-u", f"bank:{secret}",
         "-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", f"https://{COMPUTER}:9000/backups",

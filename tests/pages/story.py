@@ -62,8 +62,8 @@ class Story:
         return self.first.run(AS_NODE.format(f"sql shop {shlex.quote(statements)}"))
 
     def wait_until_healthy(self) -> None:
-        login = ["--password-file", f"{self.desk}/password", "--tls-ca", f"{self.desk}/certs/ca.crt"]
-        until(lambda: succeeds("paxos", "status", "--at", "10.0.0.1:7201", *login), "the cluster is healthy")
+        credentials = ["--password-file", f"{self.desk}/password", "--tls-ca", f"{self.desk}/certs/ca.crt"]
+        until(lambda: succeeds("paxos", "status", "--at", "10.0.0.1:7201", *credentials), "the cluster is healthy")
 
     def send_release(self, machine: Machine) -> None:
         (self.desk / "node.toml").write_text(self.settings.replace("node_id = 1", f"node_id = {machine.id}"))
@@ -120,7 +120,7 @@ class Story:
         (self.desk / "store-ca.crt").write_bytes(start_bucket(self.secret).read_bytes())
         (self.desk / "archive.env").write_text(block("AWS_ENDPOINT_URL", ("=SECRET", f"={self.secret}")))
         (self.desk / "bank.py").write_text(BANK)
-        assert block('archive = "s3://backups/bank?login=archive.env"\n') in self.settings
+        assert block('archive = "s3://backups/bank?credentials=archive.env"\n') in self.settings
         self.at_desk(block("paxos certs certs"))
         self.set_up_machines()
 

@@ -314,8 +314,8 @@ def test_nodes_without_code_are_replaced_backed_up_and_restored(tmp_path: Path) 
 def test_a_node_at_a_port_has_users(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "password").write_text("a&b =c")
     port = f"127.0.0.1:{free_port()}"
-    login = f"--set=access.password_file={tmp_path}/password"
-    with SqlNodes(tmp_path, "--set=databases=shop", f"--set=serve={port}", login, size=1):
+    credentials = f"--set=access.password_file={tmp_path}/password"
+    with SqlNodes(tmp_path, "--set=databases=shop", f"--set=serve={port}", credentials, size=1):
         assert main(["sql", "shop", "create table t (a)", "--at", port]) == 1
         monkeypatch.setenv("PAXOS_PASSWORD", "a&b =c")
         assert main(["sql", "shop", "create table t (a)", "--at", port]) == 0

@@ -18,8 +18,8 @@ import pytest
 from paxos.remote.client.link import ClientLink, TargetGroup
 from paxos.remote.client.remote import RemoteGroup
 from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity
-from paxos.remote.rpc.login import Login
 from paxos.remote.rpc.replies import encode
+from paxos.remote.rpc.user_credentials import UserCredentials
 
 START_SECONDS = 100.0
 DOWN = OSError(errno.ECONNREFUSED, "refused")
@@ -128,11 +128,11 @@ class Net(asyncio.BaseEventLoop):
 
     # -- for the test
 
-    def connect(self, nodes: str = "a", step_timeout: float = 0, **login: str) -> ClientLink:
+    def connect(self, nodes: str = "a", step_timeout: float = 0, **credentials: str) -> ClientLink:
         """Makes ``link``. Each letter names a node."""
         self.nodes = dict.fromkeys(nodes, FIRST)
         self.link = self.inside(
-            ClientLink, [f"{node}:1" for node in nodes], ClusterIdentity(), Login(**login), step_timeout
+            ClientLink, [f"{node}:1" for node in nodes], ClusterIdentity(), UserCredentials(**credentials), step_timeout
         )
         return self.link
 

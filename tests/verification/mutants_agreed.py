@@ -406,7 +406,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "remote/server/repeated_writes.py:keyed",
         "_share(user)",
         "0",
-        hunt="test group/system/test_caller_limits.py::test_the_login_decides_whose_keys_a_client_takes",
+        hunt="test group/system/test_caller_limits.py::test_the_user_decides_whose_keys_a_client_takes",
     ),
     Mutant(
         "tenant-takes-the-reserve",
@@ -414,7 +414,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "remote/server/acl_file.py:_with_unchecked",
         "operator = user.keys and ",
         "operator = ",
-        hunt="test group/system/test_caller_limits.py::test_the_login_decides_whose_keys_a_client_takes",
+        hunt="test group/system/test_caller_limits.py::test_the_user_decides_whose_keys_a_client_takes",
     ),
     Mutant(
         "one-user-takes-all-callers",
@@ -470,7 +470,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "remote/server/repeated_writes.py:begin_batch",
         "(caller, number, watermark)",
         "(secret, number, watermark)",
-        hunt="test group/system/test_caller_limits.py::test_the_login_decides_whose_place_a_client_takes",
+        hunt="test group/system/test_caller_limits.py::test_the_user_decides_whose_place_a_client_takes",
     ),
     Mutant(
         "callers-not-in-checkpoints",

@@ -11,7 +11,7 @@ __all__ = ["CLIENTS"]
 CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "password-for-any-node",
-        "82: a client logs in at whatever answers at a learned address",
+        "82: a client authenticates at whatever answers at a learned address",
         "remote/client/link.py:reach",
         "if node and",
         "if False and",

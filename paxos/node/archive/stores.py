@@ -20,7 +20,7 @@ from paxos.group.backups.backup_file import new_file
 from paxos.group.tasks.background import Background
 from paxos.logger import logger
 from paxos.native.log._data_dir import sync_directory
-from paxos.node.archive.login import read_login, store_options
+from paxos.node.archive.store_credentials import read_store_credentials, store_options
 from paxos.syscalls import show_in_top
 
 T = TypeVar("T")
@@ -66,7 +66,7 @@ class ObjectStore(Protocol):
 
 def open_store(url: ArchiveUrl, *, patient: bool) -> ObjectStore:
     """Returns the store without contacting it. ``patient``: reads wait for an unreachable bucket. Raises ConfigError."""
-    return FolderStore(Path(url.location)) if url.is_folder else Bucket(url.location, url.login, patient=patient)
+    return FolderStore(Path(url.location)) if url.is_folder else Bucket(url.location, url.credentials, patient=patient)
 
 
 class FolderStore:
@@ -136,14 +136,14 @@ class FolderStore:
 
 
 class Bucket:
-    """A store that obstore reaches with the credentials in the file ``login``, or in the environment."""
+    """A store that obstore reaches with the credentials in the file ``credentials``, or in the environment."""
 
     parallel = 16
 
-    def __init__(self, location: str, login: str | None = None, *, patient: bool = False) -> None:
+    def __init__(self, location: str, credentials: str | None = None, *, patient: bool = False) -> None:
         self.location, self._patient = location, patient
         self._has_read, self._tell_at = False, 0.0
-        self._login = read_login(location, login)
+        self._credentials = read_store_credentials(location, credentials)
         try:
             import obstore
         except ImportError as error:
@@ -155,7 +155,7 @@ class Bucket:
         s3 = {"disable_bulk_delete": True}
         configs: Any = [s3, s3 | {"checksum_algorithm": "sha256"}] if location.startswith("s3") else [{}]
         retries: Any = {"max_retries": 3, "retry_timeout": timedelta(seconds=10)}
-        options = store_options(location, self._login)
+        options = store_options(location, self._credentials)
         try:
             with self._request():
                 self._clients = [
@@ -170,10 +170,10 @@ class Bucket:
         try:
             yield
         except (self._errors.BaseError, OSError, ValueError) as error:
-            text = _explained(str(error), self._login)
+            text = _explained(str(error), self._credentials)
             if not self._has_read and _NO_CREDENTIALS.search(text):
                 raise StorageError(
-                    f"{self.location}: the credentials are missing. Give this machine a role, or add ?login=FILE to the archive; "
+                    f"{self.location}: the credentials are missing. Give this machine a role, or add ?credentials=FILE to the archive; "
                     f"see `paxos help backup`. The search for them has ended with: {text}"
                 ) from None
             raise (_Away if _TRANSIENT.search(str(error)) else StorageError)(f"{self.location}: {text}") from None
@@ -181,7 +181,7 @@ class Bucket:
             if type(error).__name__ != "PanicException":  # no module exports this Rust class
                 raise
             raise StorageError(
-                f"{self.location}: obstore cannot make a request. Look in the login for an endpoint without https://, and "
+                f"{self.location}: obstore cannot make a request. Look in the credentials for an endpoint without https://, and "
                 "for credentials with a line break"
             ) from None
 
@@ -249,7 +249,7 @@ class Bucket:
         list(in_parallel(self, delete, names))
 
 
-def _explained(error: str, login: dict[str, str]) -> str:
+def _explained(error: str, credentials: dict[str, str]) -> str:
     """Returns the error text without credentials. A server may echo the key and the token, and a URL may contain a signature."""
     if re.search("<Code>(NoSuchBucket|ContainerNotFound)<", error):
         return "the bucket does not exist: create it, or correct its name"
@@ -259,7 +259,7 @@ def _explained(error: str, login: dict[str, str]) -> str:
         return (
             "the certificate of the store has an unknown authority: name its file in a variable such as AWS_CA_BUNDLE"
         )
-    for name, value in [*login.items(), *os.environ.items()]:
+    for name, value in [*credentials.items(), *os.environ.items()]:
         if len(value) > 3 and re.match("(AWS|AZURE|GOOGLE)_.*(KEY|SECRET|TOKEN)", name):
             error = error.replace(value, f"${name}")
     text = re.sub(r"(status code: [^:]*).*", r"\1", re.split(r'[<{\n]|: string "', error)[0])

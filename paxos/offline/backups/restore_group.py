@@ -35,8 +35,8 @@ from paxos.remote.client.admin_calls import ask
 from paxos.remote.client.link import ClientLink, TargetGroup
 from paxos.remote.client.link_thread import LinkThread
 from paxos.remote.rpc.cluster_identity import ClusterIdentity
-from paxos.remote.rpc.login import Login
 from paxos.remote.rpc.rpcs import RPCS
+from paxos.remote.rpc.user_credentials import UserCredentials
 from paxos.typed.releases.fitting import check_fit, is_unrelated
 from paxos.typed.releases.schema import class_of
 from paxos.typed.releases.verdict import Candidate
@@ -74,12 +74,12 @@ def restore_group(
     voters: Sequence[int] | None = None,
     results_revision: int = 0,
     timeout: float = 3600.0,
-    **login: Any,
+    **credentials: Any,
 ) -> RestoredGroup:
     """Makes the group ``name`` in a running cluster, with the last state of ``source``. The group is paused.
 
     ``factory`` is the code of the nodes. A typed group needs it only if its class has changed since. ``at`` is the address of one
-    node, and ``login`` has the keywords of :func:`paxos.connect`. After an error or an interrupt, the unfinished group is
+    node, and ``credentials`` has the keywords of :func:`paxos.connect`. After an error or an interrupt, the unfinished group is
     dropped. If that fails, the error has a note.
 
     :param kind: the kind of the new group. Default: the kind of the old group. The first group has the empty kind.
@@ -89,7 +89,7 @@ def restore_group(
     :raises ConfigError: the code does not fit, or has no checkpoints.
     :raises UnknownVersion: the code of a version is missing.
     """
-    with closing(LinkThread(_linked(at, Login(**login)))) as thread:
+    with closing(LinkThread(_linked(at, UserCredentials(**credentials)))) as thread:
 
         async def call(rpc: str, seconds: float, /, **arguments: object) -> Any:
             done: Future[Any] = Future()
@@ -104,8 +104,8 @@ def restore_group(
     return made
 
 
-async def _linked(address: str, login: Login) -> ClientLink:
-    return await ClientLink(address, ClusterIdentity(), login, CALL_SECONDS).reached(CALL_SECONDS)
+async def _linked(address: str, credentials: UserCredentials) -> ClientLink:
+    return await ClientLink(address, ClusterIdentity(), credentials, CALL_SECONDS).reached(CALL_SECONDS)
 
 
 class GroupRestore:

@@ -63,20 +63,20 @@ class _DirectConnection:
 
     def connect(self) -> None:
         """Raises OSError or PaxosError unless the node of ``wire`` lets this connection in."""
-        endpoint, login = parse_endpoint(self.wire.address), self._link.login
+        endpoint, credentials = parse_endpoint(self.wire.address), self._link.credentials
         self.socket.settimeout(_DIAL_SECONDS)
         self.socket.connect(endpoint)
         if not isinstance(endpoint, str):
             keep_alive(self.socket, *KEEPALIVE)
             self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            if (context := login.context()) is not None:
+            if (context := credentials.context()) is not None:
                 self.socket = context.wrap_socket(
                     self.socket, server_hostname=endpoint[0], do_handshake_on_connect=False
                 )
                 self.socket.do_handshake()  # a separate step, so that a fork meanwhile finds `self.socket`
         self.socket.setblocking(False)
         self.poller.register(self.socket, select.POLLIN)
-        if not isinstance(endpoint, str) and (args := login.args()):
+        if not isinstance(endpoint, str) and (args := credentials.args()):
             self._greet("PING")  # PING first, so that a TLS port never gets the password in cleartext
             self._greet("AUTH", *args)
         node = Identity.of(self._greet("HELLO", VERSION))

@@ -45,10 +45,10 @@ from paxos.remote.client._collector import RequestCollector
 from paxos.remote.rpc._packing import packed, time_limits
 from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity, node_tag
-from paxos.remote.rpc.login import Login
 from paxos.remote.rpc.replies import VERSION, Limits, Raised, decode_error
 from paxos.remote.rpc.rpcs import RPCS, Place
 from paxos.remote.rpc.tls_contexts import NEEDS_TLS, reason_of
+from paxos.remote.rpc.user_credentials import UserCredentials
 from paxos.syscalls import keep_alive
 
 #: A call waits this many seconds beyond its timeout for the node's answer, because the node knows the outcome best.
@@ -251,7 +251,7 @@ class DialFailures:
 
     reasons: dict[str, str] = field(default_factory=dict)  # why there is no connection
     foreign: dict[str, str] = field(default_factory=dict)  # the last foreign cluster that was logged
-    denied: set[str] = field(default_factory=set)  # these nodes have refused the login
+    denied: set[str] = field(default_factory=set)  # these nodes have refused the credentials
 
 
 class Router(Protocol):
@@ -276,9 +276,13 @@ class ClientLink:
     """
 
     def __init__(
-        self, addresses: str | Sequence[str], cluster_identity: ClusterIdentity, login: Login, step_timeout: float = 0.0
+        self,
+        addresses: str | Sequence[str],
+        cluster_identity: ClusterIdentity,
+        credentials: UserCredentials,
+        step_timeout: float = 0.0,
     ) -> None:
-        self.login, self._step_timeout = login, step_timeout
+        self.credentials, self._step_timeout = credentials, step_timeout
         self.cluster_identity = cluster_identity
         if isinstance(addresses, str) or not isinstance(addresses, Sequence):
             addresses = [addresses]
@@ -427,7 +431,7 @@ class ClientLink:
         link = ClientLink(
             self.addresses[self._next :] + self.addresses[: self._next],
             replace(self.cluster_identity),
-            self.login,
+            self.credentials,
             self._step_timeout,
         )
         self._aparts = [*(each for each in self._aparts if not each.closed), link]
@@ -609,7 +613,7 @@ class ClientLink:
                                 wire.send(call, max(call.until - self.loop.time(), 0))
                         return
                     self._next = (self._next + 1) % len(targets)
-                # If every node has refused the login, a retry cannot help.
+                # If every node has refused the credentials, a retry cannot help.
                 denied = self.failures.denied.issuperset(self.addresses)
                 if denied or self._step_timeout:
                     waiting, self._waiting = self._waiting, {}
@@ -632,7 +636,7 @@ class ClientLink:
         wire = Wire(self, address)
         self.failures.denied.discard(address)
         try:
-            context, begun = None if isinstance(endpoint, str) else self.login.context(), self.loop.time()
+            context, begun = None if isinstance(endpoint, str) else self.credentials.context(), self.loop.time()
             async with asyncio.timeout(self._step()):
                 if isinstance(endpoint, str):
                     await self.loop.create_unix_connection(lambda: wire, endpoint)
@@ -645,7 +649,7 @@ class ClientLink:
                     await wire.start_tls(context, endpoint[0])
             if node and await self._greet(wire, "PING", "TAG") != node_tag(self.cluster_identity.cluster_token, node):
                 raise PaxosError("another node answers there")  # it must not get the password (rule 82)
-            if not isinstance(endpoint, str) and (args := self.login.args()):
+            if not isinstance(endpoint, str) and (args := self.credentials.args()):
                 # PING comes first, so that a forgotten tls_ca= does not send the password unencrypted.
                 await self._greet(wire, "PING")
                 await self._greet(wire, "AUTH", *args)

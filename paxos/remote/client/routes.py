@@ -210,7 +210,7 @@ class Routes:
         """Returns why the client must not dial the learned address of a node, if there is a reason (rule 82)."""
         if node not in self._learned:
             return ""
-        return objection_to(self._learned[node], self._link.addresses, self._link.login.tls_ca is not None)
+        return objection_to(self._learned[node], self._link.addresses, self._link.credentials.tls_ca is not None)
 
     def learned(self) -> list[tuple[str, int]]:
         """Returns the new addresses that the client may dial, each with its node."""

@@ -110,6 +110,6 @@ def _facts(runtime: NodeRuntime, points: list[Point]) -> tuple[HTTPStatus, bytes
         return HTTPStatus.SERVICE_UNAVAILABLE, b"the node is stopping\n"
     facts, now = msgspec.to_builtins(overview), time.monotonic()
     for alarm in facts["alarms"]:
-        del alarm["text"]  # it may quote values, and this port has no login
+        del alarm["text"]  # it may quote values, and this port has no authentication
     facts["points"] = [(round(at - now, 1), round(writes, 1), latency, lag) for at, writes, latency, lag in points]
     return HTTPStatus.OK, msgspec.json.encode(facts)

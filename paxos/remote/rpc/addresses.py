@@ -47,7 +47,7 @@ def objection_to(learned: str, given: Iterable[str], tls: bool) -> str:
     except ConfigError as error:
         return str(error) if learned else "it was opened without serve="
     if kind(learned) == _UNIX:
-        return "a Unix socket has no login, and this client was given none"
+        return "a Unix socket has no authentication, and this client was given no Unix socket"
     return "" if tls else "without TLS, a client uses only addresses of the kind that it was given"
 
 

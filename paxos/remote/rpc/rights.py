@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-#: The rights that a call may need, besides those of an operator. ``EVERYBODY`` includes clients that have not logged in.
+#: The rights that a call may need, besides those of an operator. ``EVERYBODY`` includes clients that have not authenticated.
 READ: Final = b"READ"
 WRITE: Final = b"WRITE"
 ANY_USER: Final = b"any user"

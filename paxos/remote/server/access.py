@@ -45,7 +45,7 @@ class Gate:
         user = self.users.get(DEFAULT, NOBODY)
         return user if user.enabled and user.nopass else NOBODY
 
-    def log_in(self, name: bytes, digest: bytes) -> User | None:
+    def authenticate(self, name: bytes, digest: bytes) -> User | None:
         """Returns the user with this name, or None if the password with this digest is not valid."""
         user = self.users.get(name, NOBODY)
         return user if user.accepts(digest) else None
@@ -54,7 +54,7 @@ class Gate:
         """Returns the user of a connection after :meth:`reload`, or None if it has lost its password or a right."""
         if old is NOBODY:
             return old
-        new = self.log_in(old.name, digest)
+        new = self.authenticate(old.name, digest)
         if new is None or not old.commands <= new.commands:
             return None
         return new if new.keys or (not old.keys and old.patterns <= new.patterns) else None

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from paxos.errors import ConfigError
-from paxos.remote.rpc.login import MAX_PASSWORD_BYTES
+from paxos.remote.rpc.user_credentials import MAX_PASSWORD_BYTES
 from paxos.remote.server.users import CATEGORIES, DEFAULT, Port, User, digest_of
 
 #: The maximum size of a file in bytes. (MAX_PASSWORD_BYTES must fit into the bytes that a client may send before it
@@ -76,7 +76,7 @@ def read_users(path: Path, port: Port) -> dict[bytes, User]:
                 raise ConfigError(f"{path}, line {number}, word {position}: {error}") from None
         users[user.name] = _with_unchecked(user, port)
     if not any(user.enabled and (user.nopass or user.digests) for user in users.values()):
-        raise ConfigError(f"{path}: no user can log in. Add a line such as: user admin on >PASSWORD ~* +@all")
+        raise ConfigError(f"{path}: no user can authenticate. Add a line such as: user admin on >PASSWORD ~* +@all")
     return users
 
 

@@ -55,7 +55,7 @@ _RECENT_SECONDS: Final = 0.005
 class Share:
     """The state of one user of one port."""
 
-    def __init__(self, name: str = "without a login", operator: bool = False) -> None:
+    def __init__(self, name: str = "unauthenticated", operator: bool = False) -> None:
         self.name, self.operator = name, operator
         self.arriving = self.unread = 0  # bytes of requests that have not begun, and of unread replies
         self.left_behind = 0  # bytes of calls that still wait, although their connections have ended
@@ -141,7 +141,7 @@ class Budgets:
         self._served = 0.0  # the seconds of all users in this round
 
     def crowded(self) -> bool:
-        """Whether a new stranger (a client that has not logged in) displaces the oldest one."""
+        """Whether a new stranger (a client that has not authenticated) displaces the oldest one."""
         return len(self._accounts) > self.connections.total
 
     def full(self, starting: int) -> bool:
@@ -268,15 +268,15 @@ class Account:
         self.heavy = False
         self._begun = self._owed = 0.0
         self._left: tuple[Share, int] | None = None
-        #: The limits of a client that has not logged in.
+        #: The limits of a client that has not authenticated.
         self.stranger: Stranger | None = None
         budgets._accounts[self] = None
 
     def limit_stranger(self, user: User, tunnel: Tunnel | None, commands: int, port_is_full: bool = False) -> None:
-        """Begins, enforces or ends the limits for a client without a login. ``commands``: how many it has just sent."""
+        """Begins, enforces or ends the limits for an unauthenticated client. ``commands``: how many it has just sent."""
         budgets, stranger = self._budgets, self.stranger
         known = user is not NOBODY and (tunnel is None or tunnel.open)
-        # If the user is at its connection limit, keep the pre-login limits: the client may still log in as another user.
+        # If the user is at its connection limit, keep these limits: the client may still authenticate as another user.
         if (known and not self.enter(user)) or self not in budgets._accounts:
             if stranger is not None:
                 stranger.leave()

@@ -130,12 +130,12 @@ class Channels:
         self.end_all()
 
     def end_all(self) -> None:
-        """Ends the present channels. They must not outlast the login that has begun them."""
+        """Ends the present channels. They must not outlast the authentication that has begun them."""
         self._on_applying_thread(self._end_all)
 
     def _end_all(self) -> None:
         for channel in list(self.by_id.values()):
-            channel.end(NotAvailable("the connection or its login has ended"))
+            channel.end(NotAvailable("the connection or its authentication has ended"))
 
 
 class _RemoteFeed(Feed):

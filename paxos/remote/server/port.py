@@ -1,4 +1,4 @@
-"""The base of the port ``serve=`` and of the port for Redis clients. It handles TLS, clients without a login, and budgets."""
+"""The base of the port ``serve=`` and of the port for Redis clients. It handles TLS, unauthenticated clients, and budgets."""
 
 from __future__ import annotations
 
@@ -138,7 +138,7 @@ class PortConnection(asyncio.BaseProtocol, ABC):
         self._receive(cleartext)
 
     def _limit_stranger(self, user: User, commands: int) -> None:
-        """Subclasses call this for a new connection, after commands from a client without a login, and when the user changes."""
+        """Subclasses call this for a new connection, after commands from an unauthenticated client, and when the user changes."""
         self.account.limit_stranger(user, self._tunnel, commands, len(self._clients.connections) >= self._clients.most)
 
     def _pause(self, pause: bool) -> None:

@@ -169,7 +169,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         self.signs = LifeSigns(server.loop, server.runtime, self._send_sign)
         self._loading_users = False  # whether ACL LOAD is under way
         self.user = gate.first_user()
-        self._digest = b""  # the hash of the password with which the client has logged in
+        self._digest = b""  # the hash of the password with which the client has authenticated
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -219,10 +219,10 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
 
     # -- the user
 
-    def log_in(self, name: bytes, password: bytes) -> bool:
-        """Switches to this user. If the login fails, returns False and keeps the current user."""
+    def authenticate(self, name: bytes, password: bytes) -> bool:
+        """Switches to this user. If authentication fails, returns False and keeps the current user."""
         digest = digest_of(password)
-        if (user := self.gate.log_in(name, digest)) is None:
+        if (user := self.gate.authenticate(name, digest)) is None:
             # Do not log the name, because people sometimes type their password there.
             self.server.warn(f"{self.address} has sent a wrong user name or password")
             return False
@@ -458,7 +458,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         """Starts a command other than CALL. The connection's next command or call starts only after the reply."""
         name = args[0].upper()
         if name == b"AUTH" and 2 <= len(args) <= 3:
-            known = self.log_in(args[1] if len(args) == 3 else DEFAULT, args[-1])
+            known = self.authenticate(args[1] if len(args) == 3 else DEFAULT, args[-1])
             self.outbox.answer(
                 b"+OK\r\n" if known else b"-WRONGPASS invalid username-password pair or user is disabled.\r\n", 0
             )
@@ -816,7 +816,7 @@ def _ping(client: _Connection, group: GroupRuntime, reply: Completion, timeout: 
 def _auth(
     client: _Connection, group: GroupRuntime, reply: Completion, timeout: float, name: bytes, password: bytes
 ) -> None:
-    if not client.log_in(name, password):
+    if not client.authenticate(name, password):
         raise AccessDenied("the user name or the password is wrong, or the user is disabled")
     reply.set_result(None)
 

@@ -1,6 +1,6 @@
 """Limits for strangers. A stranger is a client that has not finished its TLS handshake, or has not authenticated.
 
-The port of the option ``metrics`` has no login, so all its clients are strangers.
+The port of the option ``metrics`` has no authentication, so all its clients are strangers.
 """
 
 from __future__ import annotations

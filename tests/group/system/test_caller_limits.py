@@ -109,7 +109,7 @@ async def test_a_refusal_after_an_attempt_in_doubt_is_not_definite(world: SimClu
     assert await late.execute(Bank.deposit(1)) == 65
 
 
-def test_the_login_decides_whose_place_a_client_takes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_user_decides_whose_place_a_client_takes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(callers, "MOST_CALLERS", 8)
     acl, address = tmp_path / "acl", f"127.0.0.1:{free_port()}"
     acl.write_text("user a on >a ~* +@write\nuser b on >b ~* +@write\nuser admin on >admin ~* +@all\n")
@@ -134,7 +134,7 @@ def test_the_login_decides_whose_place_a_client_takes(tmp_path: Path, monkeypatc
         assert node.execute(Bank.deposit(1), timeout=DEADLINE) == 10
 
 
-def test_the_login_decides_whose_keys_a_client_takes(tmp_path: Path) -> None:
+def test_the_user_decides_whose_keys_a_client_takes(tmp_path: Path) -> None:
     acl, address = tmp_path / "acl", f"127.0.0.1:{free_port()}"
     rights = {"a": "~* +@write", "b": "~* +@write", "tenant": "~shop +@all", "admin": "~* +@all"}
     acl.write_text("".join(f"user {user} on >{user} {each}\n" for user, each in rights.items()))

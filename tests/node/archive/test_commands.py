@@ -148,7 +148,7 @@ def test_verify_builds_each_group_and_finds_corruption(tool: Tool) -> None:
 
 
 def refuse(*_: object) -> None:
-    raise paxos.StorageError("the login has expired")
+    raise paxos.StorageError("the credentials have expired")
 
 
 @pytest.mark.long

@@ -47,7 +47,7 @@ def opened(url: str | Path) -> ClusterArchive:
         (Path("a/b"), ("a/b", 7, None)),
         ("file:///a?days=.0001", ("/a", 0.0001, None)),
         ("s3://my.bucket-1/a/b?key=/k&days=30", ("s3://my.bucket-1/a/b", 30, "/k")),
-        ("s3://b?login=a.env&key=k", ("s3://b", 7, "k", "a.env")),
+        ("s3://b?credentials=a.env&key=k", ("s3://b", 7, "k", "a.env")),
         ("gs://b", ("gs://b", 7, None)),
         ("az://c/?key=k", ("az://c/", 7, "k")),
     ],
@@ -59,7 +59,7 @@ def test_a_url_names_the_place_the_days_and_the_key(url: str, parts: tuple) -> N
 @pytest.mark.parametrize(
     "url",
     ["", 7, "?days=1", "s3://", Path("s3://b"), "file://host/a", "a?days=0", "a?days=nan", "a?key=", "a?key=" + "5ec" * 21 + "0",
-     "a?login=f", "s3://b?login=", "s3://b?login=me:5ec", "s3://b?login=AWS_SECRET_ACCESS_KEY=5ec",
+     "a?credentials=f", "s3://b?credentials=", "s3://b?credentials=me:5ec", "s3://b?credentials=AWS_SECRET_ACCESS_KEY=5ec",
      "s3://me:5ec@b/a", "az://c?sig=5ec", "https://5ec@host/b", "s3+https://me:5ec@b/a", " s3://me:5ec@b/a"],
 )  # fmt: skip
 def test_a_wrong_url_is_refused_and_not_shown(url: object) -> None:

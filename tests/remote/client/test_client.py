@@ -480,7 +480,7 @@ def test_a_wrong_address_is_named_in_the_error(address: Any, error: type[Excepti
 
 
 def test_a_client_reaches_a_node_that_is_far_away(monkeypatch: pytest.MonkeyPatch) -> None:
-    """On the clock of the loop, each answer of the login takes more than half of the time that one step may take."""
+    """On the clock of the loop, each answer during authentication takes more than half of the time that one step may take."""
     monkeypatch.setattr("paxos.remote.client.link._DIAL_SECONDS", 100)
     asked: list[bytes] = []
 

@@ -84,15 +84,15 @@ def pair(tmp_path: Path) -> Iterator[Pair]:
 @pytest.mark.parametrize("secure", [False, True])
 def test_usual_calls_need_no_other_thread(tmp_path: Path, secure: bool) -> None:
     options: dict[str, Any] = {"serve": f"unix:{tmp_path}/s"}
-    login: dict[str, Any] = {}
+    credentials: dict[str, Any] = {}
     if secure:
         (tmp_path / "acl").write_text("user default off\nuser u on >p ~* +@all\n")
-        login = {"tls_ca": certificate(tmp_path / "tls")[0], "user": "u", "password": "p"}
+        credentials = {"tls_ca": certificate(tmp_path / "tls")[0], "user": "u", "password": "p"}
         access = paxos.Access(tls=tmp_path / "tls", acl_file=tmp_path / "acl")
         options = {"serve": f"127.0.0.1:{free_port()}", "access": access}
     with (
         paxos.SyncNode.open(tmp_path / "data", node_id=1, cluster=book(1), state_machine=Counter, **options) as node,
-        paxos.connect_sync(options["serve"], timeout=DEADLINE, **login) as client,
+        paxos.connect_sync(options["serve"], timeout=DEADLINE, **credentials) as client,
     ):
         line = with_line(client, lambda: client.execute(Counter.add("b", 1)))
         with pytest.MonkeyPatch.context() as patch:

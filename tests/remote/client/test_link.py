@@ -50,7 +50,7 @@ def test_the_pauses_between_rounds_grow_and_each_call_has_its_own_limit(net: Net
     assert (outcome(long), net.idle(), link.all_reasons()[-17:]) == (b"ok", True, "no connection yet")
 
 
-def test_each_step_of_a_login_gets_a_second_at_each_connection(net: Net) -> None:
+def test_each_step_of_authentication_gets_a_second_at_each_connection(net: Net) -> None:
     link = net.connect("ab", user="ada", password="secret")
     begin(link)
     silent = net.request()
@@ -58,10 +58,10 @@ def test_each_step_of_a_login_gets_a_second_at_each_connection(net: Net) -> None
         ping = net.request(1 if node == "b" else 0)
         assert (ping.name, ping.args, ping.socket.node, net.requests(0.9)) == ("PING", [], node, [])
         ping.answer(None)
-        login = net.request()
-        assert login.args == [b"ada", b"secret"]
+        auth = net.request()
+        assert auth.args == [b"ada", b"secret"]
         net.advance(0.9)
-        login.answer(None)
+        auth.answer(None)
         assert ("a:1: no answer" in link.all_reasons(), silent.socket.open) == (node == "b", False)
         net.request().socket.abort()
     net.request().socket.abort()
@@ -73,7 +73,7 @@ def test_each_step_of_a_login_gets_a_second_at_each_connection(net: Net) -> None
 def test_the_time_for_tls_follows_the_distance(
     net: Net, monkeypatch: pytest.MonkeyPatch, round_trip: float, left_at: int
 ) -> None:
-    monkeypatch.setattr("paxos.remote.rpc.login.Login.context", Mock())
+    monkeypatch.setattr("paxos.remote.rpc.user_credentials.UserCredentials.context", Mock())
     begin(net.connect("ab"))
     net.nodes["a"], net.handshake = None, round_trip
     assert [sent.socket.node for sent in net.requests(5)] == ["b"]

@@ -288,7 +288,7 @@ async def test_only_the_expected_node_gets_the_password(tmp_path: Path) -> None:
     try:
         first, second = await two_nodes(cluster)
         wrong = first.replace("127.0.0.1", "localhost")
-        for named, why in ((wrong, "another node answers"), (f"unix:{tmp_path}/s", "has no login")):
+        for named, why in ((wrong, "another node answers"), (f"unix:{tmp_path}/s", "has no authentication")):
             cluster.nodes[2]._runtime.cluster.locator.serve_at(named)
             async with paxos.connect(first, password="secret", timeout=DEADLINE) as client, asyncio.timeout(DEADLINE):
                 error = ""
@@ -338,7 +338,7 @@ def scripted_link(given: str, place: Place, *connected: int) -> Any:
     """Returns a link that was given the address of node 1, and can make no further connection."""
     wires = {node: Mock(node_id=node, address=given, left=False) for node in (1, *connected)}
     link = Mock(loop=asyncio.get_running_loop(), wire=wires[1], wires=wires.copy, addresses=[given], closed=False)
-    link.locate, link.reach, link.login.tls_ca = AsyncMock(return_value=place), AsyncMock(return_value=None), None
+    link.locate, link.reach, link.credentials.tls_ca = AsyncMock(return_value=place), AsyncMock(return_value=None), None
     return link
 
 

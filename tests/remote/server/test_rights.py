@@ -129,7 +129,7 @@ def test_each_call_and_command_needs_its_right() -> None:
                     assert str(ask(sock, "acl", "load")).startswith("NOPERM" if user else "NOAUTH")
 
 
-def test_clients_log_in_and_get_typed_errors() -> None:
+def test_clients_authenticate_and_get_typed_errors() -> None:
     with serving(access=paxos.Access(acl_file="acl")) as port:
         with connect(port, "writer") as writer, connect(port, "reader") as reader:
             writer.execute(Dict.set("k", 1))
@@ -138,10 +138,10 @@ def test_clients_log_in_and_get_typed_errors() -> None:
             with pytest.raises(paxos.AccessDenied, match=r"the user writer lacks the right \+read"):
                 writer.read(Dict.get("k"))
             assert reader.read(Dict.get("k")) == 1
-        logins: list[Any] = [{}, {"password": "hunter2"}, {"user": "hunter2-app", "password": "app"}]
-        for login in [*logins, {"user": "gone", "password": "hunter2-gone"}]:
+        attempts: list[Any] = [{}, {"password": "hunter2"}, {"user": "hunter2-app", "password": "app"}]
+        for credentials in [*attempts, {"user": "gone", "password": "hunter2-gone"}]:
             with pytest.raises(paxos.AccessDenied, match=f"127.0.0.1:{port}: .*password") as caught:
-                paxos.connect_sync(f"127.0.0.1:{port}", timeout=DEADLINE, **login)
+                paxos.connect_sync(f"127.0.0.1:{port}", timeout=DEADLINE, **credentials)
             assert "hunter2" not in str(caught.value)
 
 
@@ -191,16 +191,16 @@ def test_options_that_would_protect_nothing_are_refused() -> None:
     for serve in (None, "unix:socket"):
         with pytest.raises(paxos.ConfigError, match="access= needs a TCP address"):
             paxos.Options(serve=serve, access=paxos.Access(acl_file="acl"))
-    logins: list[Any] = [
+    attempts: list[Any] = [
         {"password": ["hunter2"]},
         {"password": ""},
         {"tls_cert": "a"},
         {"tls_key": "a"},
         {"tls_ca": "a"},
     ]
-    for login in logins:
+    for credentials in attempts:
         with pytest.raises(paxos.ConfigError) as caught:
-            paxos.connect_sync("127.0.0.1:1", **login)
+            paxos.connect_sync("127.0.0.1:1", **credentials)
         assert "hunter2" not in str(caught.value)
 
 
@@ -242,7 +242,9 @@ def test_a_client_that_has_forgotten_tls_does_not_send_its_password(monkeypatch:
     assert b"hunter2" not in sent
 
 
-def test_operators_log_in_and_leave_a_line(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_operators_authenticate_and_leave_a_line(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     authority, _ = certificate(Path("tls"))
     with serving("0.0.0.0", access=paxos.Access(tls="tls", acl_file="acl")) as port:
 
@@ -258,9 +260,9 @@ def test_operators_log_in_and_leave_a_line(caplog: pytest.LogCaptureFixture, mon
         with connect(port, "admin", tls_ca=authority) as client:
             client.execute(Dict.set("k", 1))
             assert backup("operator") == 0
-            login = ["--at", f"127.0.0.1:{port}", "--tls-ca", authority, "--user", "operator"]
-            assert main(["status", *login]) in (0, 3)
-            assert main(["admin", "upgrade", *login]) == 0, "an operator needs no right to read"
+            credentials = ["--at", f"127.0.0.1:{port}", "--tls-ca", authority, "--user", "operator"]
+            assert main(["status", *credentials]) in (0, 3)
+            assert main(["admin", "upgrade", *credentials]) == 0, "an operator needs no right to read"
             client.admin.reset_time(timeout=DEADLINE)
             client.admin.backup(io.BytesIO(), timeout=DEADLINE)
             with pytest.raises(paxos.UnknownGroup):

@@ -1,4 +1,4 @@
-"""The commands log in and use TLS, and say what is missing if they cannot."""
+"""The commands authenticate and use TLS, and say what is missing if they cannot."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def test_mistakes_do_not_reveal_the_password(
     assert "hunter2" not in capsys.readouterr().err
 
 
-def test_each_command_with_at_can_log_in() -> None:
+def test_each_command_with_at_can_authenticate() -> None:
     context = click.Context(cli)
     for top in [cli.get_command(context, name) for name in cli.list_commands(context)]:
         for command in top.commands.values() if isinstance(top, click.Group) else [top]:

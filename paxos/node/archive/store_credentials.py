@@ -1,4 +1,4 @@
-"""The variables that lead to a bucket. They come from the file in ``login=``, and from the environment."""
+"""The variables that lead to a bucket. They come from the file in ``credentials=``, and from the environment."""
 
 from __future__ import annotations
 
@@ -20,27 +20,27 @@ CLIENT_OPTIONS: Final = (
 )
 
 
-def read_login(location: str, file: str | None) -> dict[str, str]:
+def read_store_credentials(location: str, file: str | None) -> dict[str, str]:
     """Returns the variables in the file. Raises ConfigError, which quotes nothing from the file."""
     if file is None:
         return {}
     prefix, found = _prefix(location), {}
-    for number, line in enumerate(map(str.strip, _read(file, "the login of the archive").splitlines()), 1):
+    for number, line in enumerate(map(str.strip, _read(file, "the credentials of the archive").splitlines()), 1):
         if pair := re.fullmatch(rf"""(?:export )?({prefix}[A-Z0-9_]+)=(?:"(.+)"|'(.+)'|([!#-&(-~]+))""", line):
             found[pair[1]] = pair[2] or pair[3] or pair[4]
         elif line and not line.startswith("#"):
             raise ConfigError(f"{file}, line {number}: write {prefix}NAME=VALUE, and no comment behind it")
     if (name := f"{prefix}CA_BUNDLE") in found:
         found[name] = os.path.join(os.path.dirname(file), found[name])
-    # obstore would send the token of one login with the key of the other.
+    # obstore would send the token of one set of credentials with the key of the other.
     if "AWS_ACCESS_KEY_ID" in found and "AWS_SESSION_TOKEN" in os.environ.keys() - found.keys():
         raise ConfigError(f"{file} has a key, but the environment has AWS_SESSION_TOKEN: unset that variable")
     return found
 
 
-def store_options(location: str, login: dict[str, str]) -> dict[str, Any]:
+def store_options(location: str, credentials: dict[str, str]) -> dict[str, Any]:
     """Returns the arguments for a store of obstore, which takes the missing ones from the environment. Raises ConfigError."""
-    prefix, rest = _prefix(location), dict(login)
+    prefix, rest = _prefix(location), dict(credentials)
     client = {"timeout": "5m"}  # an object may take this long on a slow link
     # Once obstore is given one option of the client, it no longer reads the others in the environment.
     for name in CLIENT_OPTIONS:

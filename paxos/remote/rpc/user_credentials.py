@@ -15,7 +15,7 @@ File: TypeAlias = str | os.PathLike[str] | None
 
 
 @dataclass(frozen=True, slots=True)
-class Login:
+class UserCredentials:
     """The arguments of :func:`paxos.connect` with the same names. Raises ConfigError if they are not usable."""
 
     user: str | None = None
@@ -43,7 +43,7 @@ class Login:
         return given.encode("utf-8", "surrogateescape") if isinstance(given, str) else given
 
     def args(self) -> tuple[str | bytes, ...]:
-        """Returns the arguments of AUTH, or none if the client does not log in."""
+        """Returns the arguments of AUTH, or none if the client does not authenticate."""
         return () if self.user is None and self.password is None else (self.user or "default", self._password())
 
     def context(self) -> ssl.SSLContext | None:

@@ -1,4 +1,4 @@
-"""The file in ``login=`` gives a node and all commands their way into a bucket."""
+"""The file in ``credentials=`` gives a node and all commands their way into a bucket."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from nodes import book
 from paxos.cli import main
 from paxos.errors import ConfigError, StorageError
 from paxos.node.archive.archive_format import Archive
-from paxos.node.archive.login import read_login
+from paxos.node.archive.store_credentials import read_store_credentials
 from paxos.node.archive.stores import Bucket
 from paxos.recipes import Counter
 
@@ -35,18 +35,20 @@ def proxy() -> Iterator[Proxy]:
         yield proxy
 
 
-def login(folder: Path, variables: dict[str, str]) -> str:
+def credentials_file(folder: Path, variables: dict[str, str]) -> str:
     (file := folder / "archive.env").write_text("".join(f"{name}={value}\n" for name, value in variables.items()))
     return str(file)
 
 
 @pytest.mark.parametrize("command", ["backup list", "inspect verify --trial", "backup restore --copy --to new"])
-def test_a_command_finds_the_login_beside_the_settings(
+def test_a_command_finds_the_credentials_beside_the_settings(
     tmp_path: Path, proxy: Proxy, monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:
     (folder := tmp_path / "etc").mkdir()
-    login(folder, proxy.environment)
-    settings = f'node_id = 1\ncluster.1 = "{book(1)[1]}"\npath = "data"\narchive = "s3://backups/a?login=archive.env"'
+    credentials_file(folder, proxy.environment)
+    settings = (
+        f'node_id = 1\ncluster.1 = "{book(1)[1]}"\npath = "data"\narchive = "s3://backups/a?credentials=archive.env"'
+    )
     (folder / "node.toml").write_text(settings)
     monkeypatch.chdir(tmp_path)
     main([*command.split(), "-c", "etc/node.toml"])
@@ -59,20 +61,24 @@ def test_the_file_wins_over_the_environment_and_does_not_change_it(
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:1")
     monkeypatch.setenv("AWS_ALLOW_HTTP", "false")
     before = dict(os.environ)
-    Archive.at(f"s3://backups?login={login(tmp_path, proxy.environment)}", patient=False).store.put("a", b"1")
+    Archive.at(f"s3://backups?credentials={credentials_file(tmp_path, proxy.environment)}", patient=False).store.put(
+        "a", b"1"
+    )
     assert proxy.objects["/backups/a"] == b"1"
     assert os.environ == before
 
 
-def test_a_key_is_not_mixed_with_the_token_of_another_login(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_key_is_not_mixed_with_the_token_of_other_credentials(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("AWS_SESSION_TOKEN", "other")
     with pytest.raises(ConfigError, match="unset that variable"):
-        Bucket("s3://backups", login(tmp_path, {"AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b"}))
+        Bucket("s3://backups", credentials_file(tmp_path, {"AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b"}))
 
 
-def test_a_login_may_have_comments_and_quotes(tmp_path: Path) -> None:
+def test_credentials_may_have_comments_and_quotes(tmp_path: Path) -> None:
     (file := tmp_path / "f").write_bytes(b'\xef\xbb\xbf# ours\r\n\r\nexport AWS_A=a/+=#\r\n AWS_B=\'b "\' \nAWS_C="c"')
-    assert read_login("s3://b", str(file)) == {"AWS_A": "a/+=#", "AWS_B": 'b "', "AWS_C": "c"}
+    assert read_store_credentials("s3://b", str(file)) == {"AWS_A": "a/+=#", "AWS_B": 'b "', "AWS_C": "c"}
 
 
 @pytest.mark.parametrize(
@@ -86,25 +92,25 @@ def test_a_login_may_have_comments_and_quotes(tmp_path: Path) -> None:
         (f"AWS_SECRET_ACESS_KEY={HIDDEN}", "aws_secret_acess_key"),
         (f"AWS_BUCKET={HIDDEN}\nAWS_BUCKET_NAME={HIDDEN}", "cannot be used"),
         ("AWS_CA_BUNDLE=missing.crt", "AWS_CA_BUNDLE cannot be read"),
-        (None, "the login of the archive cannot be read"),
+        (None, "the credentials of the archive cannot be read"),
     ],
 )
 @pytest.mark.parametrize("more", [{}, {"join": "127.0.0.1:1"}], ids=["member", "joining"])
-def test_a_wrong_login_stops_the_start_and_is_not_shown(
+def test_wrong_credentials_stop_the_start_and_are_not_shown(
     tmp_path: Path, text: str | None, message: str, more: dict[str, str]
 ) -> None:
     if text is not None:
         (tmp_path / "f").write_text(text)
-    url = f"s3://backups?login={tmp_path}/f"
+    url = f"s3://backups?credentials={tmp_path}/f"
     with pytest.raises(ConfigError, match=message) as raised:
         paxos.SyncNode.open(tmp_path / "data", node_id=1, cluster=book(1), kinds={"c": Counter}, archive=url, **more)
     assert HIDDEN not in "".join(traceback.format_exception(raised.value))
 
 
-def test_a_store_that_repeats_the_login_is_not_quoted(tmp_path: Path, proxy: Proxy) -> None:
+def test_a_store_that_repeats_the_credentials_is_not_quoted(tmp_path: Path, proxy: Proxy) -> None:
     proxy.fault, proxy.refusal = lambda method: 403, f"<Code>No</Code><Message>{HIDDEN}Id and {HIDDEN}Key</Message>"
     with pytest.raises(StorageError, match=r"No: \$AWS_ACCESS_KEY_ID and \$"):
-        Bucket("s3://backups", login(tmp_path, proxy.environment)).names("")
+        Bucket("s3://backups", credentials_file(tmp_path, proxy.environment)).names("")
 
 
 @pytest.mark.parametrize(
@@ -119,7 +125,9 @@ def test_the_other_clouds_take_the_variables_of_the_page(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     Path("account.json").write_text('{"private_key":"", "private_key_id":"", "client_email":"", "disable_oauth":true}')
-    assert set(variables.values()) <= set(Bucket(location, login(tmp_path, variables))._store.config.values())
+    assert set(variables.values()) <= set(
+        Bucket(location, credentials_file(tmp_path, variables))._store.config.values()
+    )
 
 
 @pytest.mark.long
@@ -130,5 +138,8 @@ def test_a_store_may_have_a_private_authority(tmp_path: Path, proxy: Proxy) -> N
     proxy.socket = context.wrap_socket(proxy.socket, server_side=True)
     variables = proxy.environment | {"AWS_ENDPOINT_URL": f"https://127.0.0.1:{proxy.server_port}"}
     with pytest.raises(StorageError, match=r"unknown authority.*AWS_CA_BUNDLE"):
-        Bucket("s3://backups", login(tmp_path, variables), patient=True).names("")
-    assert Bucket("s3://backups", login(tmp_path, variables | {"AWS_CA_BUNDLE": "certs/ca.crt"})).names("") == []
+        Bucket("s3://backups", credentials_file(tmp_path, variables), patient=True).names("")
+    assert (
+        Bucket("s3://backups", credentials_file(tmp_path, variables | {"AWS_CA_BUNDLE": "certs/ca.crt"})).names("")
+        == []
+    )
