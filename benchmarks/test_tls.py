@@ -1,4 +1,4 @@
-"""The cost of TLS, and of a stranger at the port of the leader."""
+"""The cost of TLS, and of an attacker at the port of the leader."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-import stranger
+import attacker
 from harness.nodes import NODES, Nodes
 from harness.report import Report
 from paxos.group.tasks.children import environment
@@ -45,10 +45,10 @@ def test_cost(report: Report, tmp_path: Path, tiny: bool) -> None:
 
 
 @pytest.mark.parametrize("source", ["127.0.0.2", "127.0.0.1"], ids=["elsewhere", "at_the_address_of_a_member"])
-def test_stranger(report: Report, tmp_path: Path, tiny: bool, source: str) -> None:
-    """Both cases together take ten minutes of attack. The stranger has a valid certificate for a node that is not a member.
+def test_attacker(report: Report, tmp_path: Path, tiny: bool, source: str) -> None:
+    """Both cases together take ten minutes of attack. The attacker has a valid certificate for a node that is not a member.
 
-    The stranger pauses for every third window. He gets only the processor time that the nodes leave over, as if he had a
+    The attacker pauses for every third window. He gets only the processor time that the nodes leave over, as if he had a
     machine of his own. The reported time is that of one value during the attack.
     """
     authority = Authority(tmp_path / "certs")
@@ -58,7 +58,7 @@ def test_stranger(report: Report, tmp_path: Path, tiny: bool, source: str) -> No
         leader = nodes.members[nodes.leader()]
         before = leader.status(*unchanged)
         port = nodes.cluster[leader.node_id].rpartition(":")[2]
-        command = ["chrt", "--idle", "0", sys.executable, stranger.__file__, port, source, str(authority.issue(9, 1))]
+        command = ["chrt", "--idle", "0", sys.executable, attacker.__file__, port, source, str(authority.issue(9, 1))]
         with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment(), start_new_session=True) as him:
             try:
                 # Most kernels first share the processor between sessions, and each node has a session of its own.
@@ -74,7 +74,7 @@ def test_stranger(report: Report, tmp_path: Path, tiny: bool, source: str) -> No
                 him.kill()
         assert leader.status(*unchanged) == before
         figures = {
-            "values/s with the stranger": statistics.median(rates[True]),
+            "values/s with the attacker": statistics.median(rates[True]),
             "values/s without": statistics.median(rates[False]),
             "refused connections": sum(leader.status("frames_refused")["frames_refused"].values()),
         }

@@ -177,7 +177,7 @@ HELP: Final[dict[str, Help]] = {
         "Add a node, or change the voters of the group with `paxos member voters`",
     ),
     "insecure": Help(
-        "Strangers can act as a member, or use `serve=` without a password",
+        "Unauthenticated peers can act as a member, or use `serve=` without a password",
         "Use TLS and passwords, and no auto_init; see `paxos help security`",
     ),
     "log-lost": Help(

@@ -107,7 +107,7 @@ class KvConnection(PortConnection, asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         self.session = Session(self._server, next(self._clients.ids), self.address)
-        self._limit_stranger(self.session.user, 0)
+        self._limit_unauthenticated(self.session.user, 0)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._queue.clear()
@@ -136,7 +136,7 @@ class KvConnection(PortConnection, asyncio.Protocol):
         if (
             self._idle
             and not self._batch
-            and self.account.stranger is None
+            and self.account.unauthenticated is None
             and not self.account.share.left_behind
             and (most := self.account.time_slice(BATCH_VALUES) if paced else BATCH_VALUES)
             and (fast_path := fast_path_commands(data, self.session.user.unchecked, most, self._batch_limit))
@@ -165,9 +165,15 @@ class KvConnection(PortConnection, asyncio.Protocol):
         session = self.session
         max_value = self._server.max_value
         queue = self._queue
-        account, stranger = self.account, self.account.stranger
-        paced = (self._clients.budgets.alone is not account.share or account.heavy) and stranger is None
-        most = account.time_slice(_PAUSE_COMMANDS) if paced else stranger.commands_left if stranger else _PAUSE_COMMANDS
+        account, unauthenticated = self.account, self.account.unauthenticated
+        paced = (self._clients.budgets.alone is not account.share or account.heavy) and unauthenticated is None
+        most = (
+            account.time_slice(_PAUSE_COMMANDS)
+            if paced
+            else unauthenticated.commands_left
+            if unauthenticated
+            else _PAUSE_COMMANDS
+        )
         try:
             commands = self._reader.commands(most) if most else []
         except ProtocolError as error:
@@ -198,8 +204,8 @@ class KvConnection(PortConnection, asyncio.Protocol):
             account.spend(len(commands))
         elif len(commands) > MANY_COMMANDS:
             self._clients.budgets.begin_rounds()
-        if stranger is not None or session.user is not account.user or session.user is NOBODY:
-            self._limit_stranger(session.user, len(commands))
+        if unauthenticated is not None or session.user is not account.user or session.user is NOBODY:
+            self._limit_unauthenticated(session.user, len(commands))
             if not self._closing:
                 self._send_and_start()  # charges the buffered bytes to the new user
         if self._tunnel is not None and self._tunnel.ended and not (self._reader.more or account.waits):

@@ -452,15 +452,15 @@ cdef class SimEngine(NodeEngine):
         """
         cdef uint8_t hello[HELLO_FRAME_BYTES]
         cdef Bootstrap *f = &self.host.bootstrap
-        cdef bint stranger
+        cdef bint non_member
         cdef CWorld *w = self.world.w
         cdef SimNode *other
         cdef uint32_t i, which
         if self.host.restart_count == 1:
             return
         for i in range(w.node_count):
-            stranger = membership_index(&f.members, i + 1) == NO_ROW
-            if stranger and (f.state != STATE_BOOTSTRAPPED or not membership_alone(self.host.groups[0].replica)
+            non_member = membership_index(&f.members, i + 1) == NO_ROW
+            if non_member and (f.state != STATE_BOOTSTRAPPED or not membership_alone(self.host.groups[0].replica)
                              or i + 1 not in self.world.configured):
                 continue
             for which in range(2):
@@ -472,7 +472,7 @@ cdef class SimEngine(NodeEngine):
                         &self.host.bootstrap, <const Frame *>hello) != REFUSE_NONE:
                     continue                # another node answers at this address, or a release without a common version
                 copies_answer(self.host, <const Frame *>hello)
-                if not stranger and (other.book[0][n.id - 1] == n.index or other.book[1][n.id - 1] == n.index):
+                if not non_member and (other.book[0][n.id - 1] == n.index or other.book[1][n.id - 1] == n.index):
                     copies_hello(self.host, <const Frame *>hello)
 
     def __dealloc__(self):

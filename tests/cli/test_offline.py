@@ -531,7 +531,7 @@ def test_skip_skips_a_value_that_the_service_cannot_apply(tmp_path: Path, capsys
 
 
 @pytest.fixture
-def stranger() -> Iterator[tuple[int, list[bytes]]]:
+def other_server() -> Iterator[tuple[int, list[bytes]]]:
     """A server that sends the given bytes to the first client."""
     says: list[bytes] = []
     with socket.create_server(("127.0.0.1", 0)) as server:
@@ -551,8 +551,8 @@ def stranger() -> Iterator[tuple[int, list[bytes]]]:
 @pytest.mark.parametrize(
     "answer", [b"HTTP/1.1 400 Bad Request\r\n\r\n", b"-ERR unknown command\r\n", b"$8\r\n# Server\r\n", b":1\r\n", b""]
 )
-def test_checkpoint_refuses_an_address_that_is_no_node(stranger: tuple[int, list[bytes]], answer: bytes) -> None:
-    port, says = stranger
+def test_checkpoint_refuses_an_address_that_is_no_node(other_server: tuple[int, list[bytes]], answer: bytes) -> None:
+    port, says = other_server
     says.append(answer)
     assert "Name the address that a running node has as serve" in complaint(
         1, "admin", "checkpoint", "--at", f"127.0.0.1:{port}"

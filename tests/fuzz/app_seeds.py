@@ -312,8 +312,8 @@ def peers() -> list[bytes]:
     ]
     whole = f.frame(f.LEARNED, 2)
     frames.append(_from_node_2(f.frame(f.PIECE, 2, lane=1, total=len(whole), data=whole)))
-    strangers = [f.frame(f.HELLO, 3, oldest=11, newest=11, address=address) for address in (b"init/", b"127.0.0.1:1")]
-    return [_hello() + CUT + each for each in frames] + [each[:8] + bytes(4) + each[12:] for each in strangers]
+    non_members = [f.frame(f.HELLO, 3, oldest=11, newest=11, address=address) for address in (b"init/", b"127.0.0.1:1")]
+    return [_hello() + CUT + each for each in frames] + [each[:8] + bytes(4) + each[12:] for each in non_members]
 
 
 def large_peers() -> list[bytes]:

@@ -186,7 +186,7 @@ class Metrics(Port):
 
 
 class Peers(Port):
-    """The fuzzer plays a stranger, or node 2. That is an observer which has stopped."""
+    """The fuzzer plays an unauthenticated peer, or node 2. That is an observer which has stopped."""
 
     async def start(self, address: str) -> None:
         cluster = {1: address, 2: f"127.0.0.1:{free_port()}"}

@@ -1,4 +1,4 @@
-"""Passwords, rights, the limits for strangers, and protected mode."""
+"""Passwords, rights, the limits for unauthenticated clients, and protected mode."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from paxos.kv.access import RedisGate
 from paxos.kv.client_state import Session
 from paxos.kv.command_table import COMMANDS, RIGHTS
 from paxos.kv.resp_replies import ErrorReply
-from paxos.remote.server import strangers
+from paxos.remote.server import unauthenticated
 
 USERS = """
 # a comment
@@ -190,9 +190,12 @@ def test_acl_load_discards_waiting_commands_and_does_not_deny_a_write_under_way(
     with_server(body, access=Access(acl_file=acl))
 
 
-def test_a_stranger_may_send_little_but_a_user_much(acl: Path) -> None:
+def test_an_unauthenticated_client_may_send_little_but_a_user_much(acl: Path) -> None:
     async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
-        for data in (b"*1\r\n$999999\r\n".ljust(strangers.MOST_BYTES), b"AUTH app guess\n" * 32 + b"AUTH app secret\n"):
+        for data in (
+            b"*1\r\n$999999\r\n".ljust(unauthenticated.MOST_BYTES),
+            b"AUTH app guess\n" * 32 + b"AUTH app secret\n",
+        ):
             wire = await connect()
             wire.writer.write(data)
             assert "within its first 32 commands" in await last_reply(wire)
@@ -200,20 +203,20 @@ def test_a_stranger_may_send_little_but_a_user_much(acl: Path) -> None:
             wire = await connect()
             wire.send("AUTH app secret", *pipeline)
             assert set(await wire.replies(1 + len(pipeline))) == {b"OK"}
-        assert not kv.clients.budgets.strangers
+        assert not kv.clients.budgets.unauthenticated
 
     with_server(body, access=Access(acl_file=acl))
 
 
-def test_a_stranger_has_little_time_also_after_reset(acl: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unauthenticated_client_has_little_time_also_after_reset(acl: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
         user = await connect()
-        await until(lambda: bool(kv.clients.budgets.strangers))
-        (limits,) = kv.clients.budgets.strangers
+        await until(lambda: bool(kv.clients.budgets.unauthenticated))
+        (limits,) = kv.clients.budgets.unauthenticated
         user.send("AUTH app secret")
         assert await user.reply() == b"OK"
         assert limits._timer.cancelled()
-        monkeypatch.setattr(strangers, "MOST_SECONDS", 0.01)
+        monkeypatch.setattr(unauthenticated, "MOST_SECONDS", 0.01)
         user.send("RESET")
         for wire in (user, await connect()):
             assert "within 0.01 s" in await last_reply(wire)
@@ -222,8 +225,10 @@ def test_a_stranger_has_little_time_also_after_reset(acl: Path, monkeypatch: pyt
 
 
 @pytest.mark.parametrize(("most", "max_clients"), [(3, 100), (100, 4)])
-def test_strangers_make_room(acl: Path, monkeypatch: pytest.MonkeyPatch, most: int, max_clients: int) -> None:
-    monkeypatch.setattr(strangers, "MOST_STRANGERS", most)
+def test_unauthenticated_clients_make_room(
+    acl: Path, monkeypatch: pytest.MonkeyPatch, most: int, max_clients: int
+) -> None:
+    monkeypatch.setattr(unauthenticated, "MOST_CLIENTS", most)
 
     async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
         for _ in range(8):

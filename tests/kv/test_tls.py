@@ -22,7 +22,7 @@ from paxos import Access, ConfigError
 from paxos.kv import KvServer
 from paxos.kv.access import RedisGate
 from paxos.node import certificate_expiry_and_renewal as renewal
-from paxos.remote.server import strangers
+from paxos.remote.server import unauthenticated
 
 
 def client(kv: KvServer, authority: str) -> redis.Redis:
@@ -83,11 +83,15 @@ def test_a_bad_or_slow_handshake_ends_the_connection(tmp_path: Path, monkeypatch
             (b"\x16\x03\x01\x00\x04\xff\x00\x00\x00", b"\x15", 60),  # the answer is an alert
             (b"", b"", 0.01),
         ):
-            monkeypatch.setattr(strangers, "MOST_SECONDS", seconds)
+            monkeypatch.setattr(unauthenticated, "MOST_SECONDS", seconds)
             wire = await connect()
             wire.writer.write(sent)
             assert (await wire.reader.read()).startswith(start)
-        assert (kv.clients.count_commands(), kv.clients.connections, kv.clients.budgets.strangers) == (0, set(), {})
+        assert (kv.clients.count_commands(), kv.clients.connections, kv.clients.budgets.unauthenticated) == (
+            0,
+            set(),
+            {},
+        )
 
     with_server(body, access=Access(tls=tmp_path))
 

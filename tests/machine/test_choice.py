@@ -37,7 +37,7 @@ class Twin(paxos.Replicated):
     def touch(self) -> None: ...
 
 
-class Stranger(paxos.Replicated):
+class Unregistered(paxos.Replicated):
     @paxos.command
     def add(self, amount: int) -> None: ...
 
@@ -82,8 +82,8 @@ def test_a_call_goes_to_the_state_machine_of_its_class_and_nothing_is_guessed(na
             await write(group, b"x")
         with pytest.raises(paxos.ConfigError, match=r"\[3, 4\] of this group all take calls of Twin"):
             await write(group, Twin.touch())
-        with pytest.raises(TypeError, match="no state machine of this group takes calls of Stranger"):
-            await write(group, Stranger.add(1))
+        with pytest.raises(TypeError, match="no state machine of this group takes calls of Unregistered"):
+            await write(group, Unregistered.add(1))
         with pytest.raises(TypeError, match="takes calls of Tally and Twin"):
             await group.execute_many([Tally.add(1), Twin.touch()])
         assert await group.read(Tally.sum()) == 1

@@ -113,7 +113,9 @@ def test_any_member_answers_with_certificates_and_the_node_gets_the_groups(
 
 
 @pytest.mark.long
-def test_a_name_may_lead_to_the_node_itself_and_to_strangers(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_name_may_lead_to_the_node_itself_and_to_nodes_outside_the_cluster(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
     site.first()
     site.open(3, secret=b"x" * 32)
     site.open(4, cluster={4: site.at[4], 5: site.at[5]}, **SECRET)  # it belongs to no cluster
@@ -132,7 +134,7 @@ def test_a_name_may_lead_to_the_node_itself_and_to_strangers(site: Site, monkeyp
     asyncio.run(join())
 
 
-def test_a_stranger_cannot_join(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+def test_an_unauthenticated_peer_cannot_join(site: Site, caplog: pytest.LogCaptureFixture) -> None:
     first = site.first()
     with pytest.raises(paxos.ConfigError, match=r"compare tls= and secret=.*needs a port for nodes"):
         site.open(2, join=1, secret=b"x" * 32)

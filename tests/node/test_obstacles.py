@@ -205,7 +205,7 @@ def test_little_room(site: Site) -> None:
     site.heals()
 
 
-def test_a_stranger_cannot_forge_a_cause(site: Site) -> None:
+def test_an_unauthenticated_peer_cannot_forge_a_cause(site: Site) -> None:
     site.heals(1, cluster={1: site.cluster[1]})
     with socket.create_connection(parse_address(site.cluster[1]), DEADLINE) as sock:
         sock.sendall(frames.frame(frames.HELLO, 2, oldest=11, newest=11, to=1, state=2, token_lo=1))

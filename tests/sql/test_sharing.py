@@ -433,7 +433,7 @@ def test_a_container_with_its_own_boot_id_uses_the_database_and_the_node_sees_it
 
 
 @pytest.mark.mounts
-def test_a_store_of_a_stranger_beside_the_socket_is_ignored(site: Site) -> None:
+def test_a_store_of_another_user_beside_the_socket_is_ignored(site: Site) -> None:
     store = store_of(site)
     (forged := site.path / store.relative_to("/")).parent.mkdir(parents=True)
     forged.touch()

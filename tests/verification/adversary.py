@@ -491,10 +491,10 @@ class Adversary:
         dice = self._dice
         everybody = _text(each.id for each in self._nodes)
         voters, others = set(node.newest_voters), sorted(set(everybody) - set(node.newest_voters))
-        how = dice.choice(["any", "strangers", "add", "remove", "replace", "replace"])
+        how = dice.choice(["any", "unpromised", "add", "remove", "replace", "replace"])
         if how == "any":
             voters = set(dice.sample(everybody, dice.randint(1, len(everybody))))
-        if how == "strangers":  # all nodes that have not promised the leader's ballot
+        if how == "unpromised":  # all nodes that have not promised the leader's ballot
             voters = {str(each.id) for each in self._nodes if each is node or each.promised < node.ballot}
         if how in ("add", "replace") and others:
             voters.add(dice.choice(others))

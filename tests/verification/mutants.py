@@ -636,7 +636,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "    if False:\n",
     ),
     Mutant(
-        "settles-a-stranger-s-proposal",
+        "settles-another-proposal",
         "6: a caller gets the result of another proposal",
         "native/engine/_pending_proposals.pyx:decode",
         "settled.append((head.seq, len(runs)",

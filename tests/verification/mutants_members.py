@@ -59,7 +59,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         hunt="test native/engine/test_old_copies.py::test_a_node_that_is_added_again_does_not_wait_for_a_removed_one",
     ),
     Mutant(
-        "believes-strangers-too-soon",
+        "believes-a-copy-too-soon",
         "30: a node that has just reached a member again believes a copy before that member can name a leader",
         "native/engine/_member_gossip.pyx:members_met",
         "h.met_at = h.now",
@@ -95,8 +95,8 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "only-voter-asks-nobody",
         "31: a copy from before the cluster grew asks no other node, and takes writes alone",
         "native/network/_host.pyx:native_ask",
-        "strangers = _strangers(n)",
-        "strangers = 0",
+        "non_members = _dial_non_members(n)",
+        "non_members = 0",
         hunt="test native/engine/test_lost_logs.py::test_an_old_copy_from_before_the_cluster_grew_takes_no_writes",
     ),
     Mutant(
@@ -153,7 +153,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "            error = 0\n",
     ),
     Mutant(
-        "stranger-has-a-say",
+        "non-member-has-a-say",
         "10: messages of an incarnation that is not a member count like messages of the member",
         "_core.pyx:replica_receive",
         "    elif frame.type != FRAME_LEARN and frame.type != FRAME_LEARNED and frame.type != FRAME_LOG_TRUNCATED:\n",

@@ -9,17 +9,17 @@ from verification.mutant import Mutant
 __all__ = ["TLS"]
 
 _ACCEPTS: Final = "test native/network/test_tls.py::test_only_the_certificate_of_a_member_gets_an_answer"
-_FLOODS: Final = "test native/network/test_tls.py::test_strangers_use_up_only_their_own_budget"
-_DIALS: Final = "test native/network/test_tls.py::test_a_node_tells_nothing_to_a_stranger_at_the_address_of_a_member"
+_FLOODS: Final = "test native/network/test_tls.py::test_unauthenticated_peers_use_up_only_their_own_budget"
+_DIALS: Final = "test native/network/test_tls.py::test_a_node_tells_nothing_to_an_impostor_at_the_address_of_a_member"
 
 TLS: Final[tuple[Mutant, ...]] = (
     Mutant(
-        "stranger-names-cause",
-        "40: a stranger raises the alarm for another cluster",
+        "unauthenticated-peer-names-cause",
+        "40: an unauthenticated peer raises the alarm for another cluster",
         "native/network/_conn.pyx:note_obstacle",
         " and conn.tls != NULL and conn.tls.ready",
         "",
-        hunt="test node/test_obstacles.py::test_a_stranger_cannot_forge_a_cause",
+        hunt="test node/test_obstacles.py::test_an_unauthenticated_peer_cannot_forge_a_cause",
     ),
     Mutant(
         "any-authority",
@@ -55,7 +55,7 @@ TLS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "one-budget-for-handshakes",
-        "40: strangers use up the budget of the members",
+        "40: unauthenticated peers use up the budget of the members",
         "native/network/_gate.pyx:gate_admits",
         "net.paid_at[conn.familiar]",
         "net.paid_at[False]",
@@ -79,7 +79,7 @@ TLS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "plain-dialled",
-        "40: a stranger can make a node give up TLS",
+        "40: an unauthenticated peer can make a node give up TLS",
         "native/network/_conn.pyx:drop",
         "net.insecure and ",
         "",

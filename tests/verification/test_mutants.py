@@ -48,7 +48,7 @@ EXPLORED = {
     "two-changes-at-a-time": ("join", 70_000, "without a durable majority of promises"),
     "change-forgotten-on-restart": ("resume", 30_000, "no majority of them knows"),
     "votes-while-catching-up": ("catch-up", 10_000, "without a durable majority under one ballot"),
-    "stranger-has-a-say": ("catch-up", 100, "without a durable majority of promises"),
+    "non-member-has-a-say": ("catch-up", 100, "without a durable majority of promises"),
     "promise-kept-for-who-is-given-the-place": ("replace", 2_000, "without a durable majority of promises"),
 }
 

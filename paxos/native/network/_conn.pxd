@@ -167,7 +167,7 @@ cdef enum:
 cdef void note(Net *net, int reason, const Conn *conn) noexcept nogil
 # Like note, but logs `why` instead of the usual text for this reason.
 cdef void note_as(Net *net, int reason, const Conn *conn, const char *why) noexcept nogil
-# Records why a handshake failed, for the status report. Ignores connections that a stranger could have made (rule 40).
+# Records why a handshake failed, for the status report. Ignores connections that an unauthenticated peer could have made (rule 40).
 cdef void note_obstacle(Net *net, const Conn *conn, uint32_t node, uint32_t cause) noexcept nogil
 # Logs an error of a system call.
 cdef void complain(Net *net, const char *what, int error) noexcept nogil

@@ -2,7 +2,7 @@
 """Limits the time that the engine's thread spends on unauthenticated connections (rule 40).
 
 A TLS handshake costs as much as hundreds of values, and anybody can ask for one. So unauthenticated connections have a budget of
-processor time. Strangers must not use up the budget that a member needs after its restart. So there are two budgets:
+processor time. Unauthenticated peers must not use up the budget that a member needs after its restart. So there are two budgets:
 one for the IP addresses of members, and one for all other addresses.
 
 While a budget is exhausted, the node accepts new connections from that budget's addresses and closes them at once. This work is

@@ -30,7 +30,7 @@ from paxos.native.engine._queues cimport Status, clock_now, queues_alive, queues
 from paxos.native.engine._chosen_cache cimport frame_head
 from paxos.native.network._net cimport (
     net_connected, net_deadline, net_flush, net_frame, net_hello, net_members, net_more, net_opened, net_poll,
-    net_read, net_refuse, net_refused, net_same, net_send, net_stranger, net_sweep, net_tick,
+    net_read, net_refuse, net_refused, net_same, net_send, net_open_for_non_member, net_sweep, net_tick,
 )
 from paxos.native.protocol._membership cimport membership_alone, membership_index
 from paxos.native.network._obstacle cimport OBSTACLE_NONE, OBSTACLE_OLD_COPY, NOBODY_ID
@@ -186,7 +186,7 @@ cdef void refuse(Native *n, Conn *conn, int reason, const Frame *frame) noexcept
     body.size = <uint32_t>strlen(text)
     size = sizeof(Frame) + sizeof(Refuse) + body.size
     frame_head(h, &f, FRAME_REFUSE, size)
-    f.cluster_token = f.inc_hi = f.inc_lo = 0   # hide these numbers: a stranger could forge frames with them (rule 32)
+    f.cluster_token = f.inc_hi = f.inc_lo = 0   # hide these numbers: an attacker could forge frames with them (rule 32)
     memcpy(out, &f, sizeof(Frame))
     memcpy(out + sizeof(Frame), &body, sizeof(Refuse))
     memcpy(out + sizeof(Frame) + sizeof(Refuse), text, body.size)
@@ -271,7 +271,7 @@ cdef void asked_to_init(Native *n, Conn *conn, const Hello *hello) noexcept nogi
     memcpy(out, &f, sizeof(Frame))
     f.crc = crc32c(0, out + 12, size - 12)
     memcpy(out, &f, sizeof(Frame))
-    net_stranger(&n.net, conn, 0)
+    net_open_for_non_member(&n.net, conn, 0)
     net_hello(&n.net, conn, WIRE_VERSION, out, size)
 
 
@@ -294,7 +294,7 @@ cdef void asked_to_join(Native *n, Conn *conn, const Frame *frame) noexcept nogi
     elif hello.state == STATE_BOOTSTRAPPED and not bootstrap_kin(&n.host.bootstrap, frame):
         refuse(n, conn, REFUSE_OTHER_CLUSTER, frame)
     elif queues_room(&n.host.queues):
-        net_stranger(&n.net, conn, 0)
+        net_open_for_non_member(&n.net, conn, 0)
         message = value_new(0, 0, <uint32_t>(13 + size))
         memcpy(message.data, b"\222\251AskToJoin\331", 12)     # MessagePack: the name, and a text of up to 255 bytes
         message.data[12] = <uint8_t>size
@@ -321,7 +321,7 @@ cdef void receive(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
         if reason == HELLO_NEWER:
             if conn.state == CONN_HANDSHAKE:
                 if answer(n, conn, frame):
-                    net_stranger(net, conn, frame.sender)
+                    net_open_for_non_member(net, conn, frame.sender)
                 return
             reason = REFUSE_NOT_MEMBER          # the peer should have sent MEMBERS after its first HELLO
         index = member_of(n, frame.sender)
@@ -593,7 +593,7 @@ cdef bint _all_far(const Native *n) noexcept nogil:
     return False
 
 
-cdef uint32_t _strangers(Native *n) noexcept nogil:
+cdef uint32_t _dial_non_members(Native *n) noexcept nogil:
     """Also connects to the nodes that are in cluster= but not in the membership. Returns a bit mask of these peers.
 
     The directory may be a copy from a time when this node was the only voter. Then its table of members names no node with newer
@@ -627,11 +627,11 @@ cdef void native_ask(Native *n) noexcept nogil:
     cdef int64_t until = asked + h.options.election_min * (1 if net.tls == NULL else 2)
     cdef int64_t latest = until + FAR_ANSWER_SECONDS * <int64_t>SECOND
     cdef int64_t begun
-    cdef uint32_t i, strangers
+    cdef uint32_t i, non_members
     if h.restart_count == 1:
         return                          # a new log: no copy of it has made promises
-    strangers = _strangers(n)
-    while not h.old_copy_reason[0] and not h.outgrown and (strangers & ~net.came_up or not _heard_all(h)):
+    non_members = _dial_non_members(n)
+    while not h.old_copy_reason[0] and not h.outgrown and (non_members & ~net.came_up or not _heard_all(h)):
         net_poll(net, 0)
         h.now = net.now
         if _all_far(n):
@@ -665,7 +665,7 @@ cdef void native_ask(Native *n) noexcept nogil:
         net_flush(net, h.now)
         net_sweep(net)
         usleep(200)
-    if strangers:
+    if non_members:
         net_members(net, &h.bootstrap.members)
 
 

@@ -37,7 +37,7 @@ cdef void net_refused(Net *net, Conn *conn, const Refuse *refuse) noexcept nogil
 cdef void net_opened(Net *net, Conn *conn, uint32_t peer) noexcept nogil
 # Call this after a HELLO from an unknown node that has a newer list of members. The node must send this list before the handshake
 # times out.
-cdef void net_stranger(Net *net, Conn *conn, uint32_t node) noexcept nogil
+cdef void net_open_for_non_member(Net *net, Conn *conn, uint32_t node) noexcept nogil
 # Refuses a connection, and closes it. `reason` is one of REASON_…. If `frame` is not NULL, sends `frame` first.
 cdef void net_refuse(Net *net, Conn *conn, int reason, const uint8_t *frame, size_t size) noexcept nogil
 cdef void net_tick(Net *net) noexcept nogil                     # dials peers, and closes connections that took too long

@@ -69,7 +69,7 @@ cdef void admit(Net *net, Conn *conn) noexcept nogil:
     cdef int error
     conn.undecided = True
     if net.accepted_count == MAX_ACCEPTED_CONNECTIONS:
-        # Members must be able to connect even if strangers use up all connections. So close the oldest connection
+        # Members must be able to connect even if unauthenticated peers use up all connections. So close the oldest connection
         # without a finished handshake.
         for i in range(net.accepted_count):
             if net.accepted[i].state != CONN_OPEN and expendable(net.accepted[i], oldest):
@@ -120,7 +120,7 @@ cdef void take_connection(Net *net) noexcept nogil:
         conn = conn_new(fd, CONN_ACCEPTED, CONN_HANDSHAKE, net.now, net.now + HELLO_SECONDS * <int64_t>SECOND, &address)
         if not gate_admits(net, conn):
             note_as(net, REASON_TOO_MANY, conn, "too many connections arrive that prove nothing. Let a firewall keep "
-                    "strangers from this port")
+                    "unauthenticated peers from this port")
             drop(net, conn)
             continue
         begun = gate_clock()
@@ -282,7 +282,7 @@ cdef bint net_same(const Conn *a, const Conn *b) noexcept nogil:
     return a.inc_hi == b.inc_hi and a.inc_lo == b.inc_lo
 
 
-cdef void net_stranger(Net *net, Conn *conn, uint32_t node) noexcept nogil:
+cdef void net_open_for_non_member(Net *net, Conn *conn, uint32_t node) noexcept nogil:
     conn.node = node
     conn.state = CONN_OPEN
 

@@ -148,8 +148,8 @@ class Recovery:
         for survivor in self.survivors:
             if survivor.id == 0:
                 continue
-            stranger = survivor.system.cluster_token is None and (survivor.id, survivor.incarnation) not in known
-            if stranger and survivor.has_values:
+            unidentified = survivor.system.cluster_token is None and (survivor.id, survivor.incarnation) not in known
+            if unidentified and survivor.has_values:
                 raise RecoveryRefused(
                     f"{survivor.path}: the readable part of this log does not say which cluster it belongs to "
                     f"({survivor.why}). Leave it out (if it is in quarantine/: with --no-quarantine)"

@@ -25,7 +25,7 @@ from paxos.remote.metrics.health import Health
 from paxos.remote.metrics.page import PATHS, POLICY, REUSE_FACTOR, MetricsPage
 from paxos.remote.rpc.addresses import give_up
 from paxos.remote.server.listener import Listener, listen
-from paxos.remote.server.strangers import MOST_SECONDS, Stranger, takes_too_many_files
+from paxos.remote.server.unauthenticated import MOST_SECONDS, UnauthenticatedClient, takes_too_many_files
 from paxos.syscalls import defer_accept
 
 #: The maximum number of answers buffered for slow clients. One more aborts the connection with the oldest answer.
@@ -60,7 +60,7 @@ class MetricsServer:
         self._metrics_until = 0.0
         self.page = MetricsPage()
         self.connections: set[asyncio.Transport] = set()
-        self.strangers: dict[Stranger, None] = {}
+        self.unauthenticated: dict[UnauthenticatedClient, None] = {}
         self.unsent: dict[asyncio.Transport, None] = {}  # the oldest comes first
         try:
             self._thread = LoopThread(f"paxos-metrics-{node_id}")
@@ -127,14 +127,14 @@ class _Connection(asyncio.Protocol):
     def __init__(self, server: MetricsServer) -> None:
         self._server = server
         self._request = b""
-        self._stranger: Stranger | None = None
+        self._unauthenticated: UnauthenticatedClient | None = None
         self._answering: asyncio.Task[None] | None = None
 
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
         self._server.connections.add(transport)
-        crowd = self._server.strangers
-        self._stranger = Stranger(crowd, takes_too_many_files(crowd), self._drop)
+        crowd = self._server.unauthenticated
+        self._unauthenticated = UnauthenticatedClient(crowd, takes_too_many_files(crowd), self._drop)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._server.connections.discard(self._transport)
@@ -148,9 +148,9 @@ class _Connection(asyncio.Protocol):
         self._transport.abort()
 
     def _leave(self) -> None:
-        if self._stranger is not None:
-            self._stranger.leave()
-            self._stranger = None
+        if self._unauthenticated is not None:
+            self._unauthenticated.leave()
+            self._unauthenticated = None
 
     def data_received(self, data: bytes) -> None:
         if self._answering is not None:

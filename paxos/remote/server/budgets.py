@@ -22,8 +22,8 @@ from weakref import WeakKeyDictionary
 
 from paxos.errors import Overloaded
 from paxos.node.node_runtime import RUNTIMES
-from paxos.remote.server.strangers import Stranger
 from paxos.remote.server.tls_transport import Tunnel
+from paxos.remote.server.unauthenticated import UnauthenticatedClient
 from paxos.remote.server.users import NOBODY, User
 from paxos.syscalls import available_memory
 
@@ -127,7 +127,7 @@ class Budgets:
         self.connections = connections_for(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
         self.subscriptions = Budget("subscriptions", MOST_SUBSCRIPTIONS)
         self.bytes = Budget("bytes of requests, replies and events", MOST_BYTES)
-        self.strangers: dict[Stranger, None] = {}
+        self.unauthenticated: dict[UnauthenticatedClient, None] = {}
         #: The only active user, unless it is short of bytes or sends a lot. Its connections need not ask for a time slice.
         self.alone: Share | None = None
         self._lock = threading.Lock()  # for `bytes`
@@ -141,7 +141,7 @@ class Budgets:
         self._served = 0.0  # the seconds of all users in this round
 
     def crowded(self) -> bool:
-        """Whether a new stranger (a client that has not authenticated) displaces the oldest one."""
+        """Whether a new unauthenticated client displaces the oldest one."""
         return len(self._accounts) > self.connections.total
 
     def full(self, starting: int) -> bool:
@@ -269,22 +269,26 @@ class Account:
         self._begun = self._owed = 0.0
         self._left: tuple[Share, int] | None = None
         #: The limits of a client that has not authenticated.
-        self.stranger: Stranger | None = None
+        self.unauthenticated: UnauthenticatedClient | None = None
         budgets._accounts[self] = None
 
-    def limit_stranger(self, user: User, tunnel: Tunnel | None, commands: int, port_is_full: bool = False) -> None:
+    def limit_unauthenticated(
+        self, user: User, tunnel: Tunnel | None, commands: int, port_is_full: bool = False
+    ) -> None:
         """Begins, enforces or ends the limits for an unauthenticated client. ``commands``: how many it has just sent."""
-        budgets, stranger = self._budgets, self.stranger
+        budgets, unauthenticated = self._budgets, self.unauthenticated
         known = user is not NOBODY and (tunnel is None or tunnel.open)
         # If the user is at its connection limit, keep these limits: the client may still authenticate as another user.
         if (known and not self.enter(user)) or self not in budgets._accounts:
-            if stranger is not None:
-                stranger.leave()
-                self.stranger = None
-        elif stranger is None:
-            self.stranger = Stranger(budgets.strangers, port_is_full or budgets.crowded(), self._drop)
+            if unauthenticated is not None:
+                unauthenticated.leave()
+                self.unauthenticated = None
+        elif unauthenticated is None:
+            self.unauthenticated = UnauthenticatedClient(
+                budgets.unauthenticated, port_is_full or budgets.crowded(), self._drop
+            )
         else:
-            stranger.count_commands(commands)
+            unauthenticated.count_commands(commands)
 
     def enter(self, user: User) -> Overloaded | None:
         """Charges the connection to a user, or returns why that user has no room for it."""

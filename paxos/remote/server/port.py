@@ -113,7 +113,7 @@ class PortConnection(asyncio.BaseProtocol, ABC):
         self.account.close()
         self._clients.connections.discard(self)
         self._clients.handshakes.discard(self)
-        self._limit_stranger(NOBODY, 0)
+        self._limit_unauthenticated(NOBODY, 0)
 
     def data_received(self, data: bytes, shaken: bool = False) -> None:
         """Passes bytes on to ``_receive``. ``shaken``: the TLS handshake worker has already processed them."""
@@ -124,12 +124,14 @@ class PortConnection(asyncio.BaseProtocol, ABC):
             self._clients.handshakes.add(self, lambda: tunnel.shake(data), lambda: self.data_received(data, True))
             self.account.hold(len(data), 0, 0)
             return
-        if (stranger := self.account.stranger) is not None:
-            if len(data) > (left := stranger.bytes_left):  # the rest is taken only if the first part authenticates
+        if (unauthenticated := self.account.unauthenticated) is not None:
+            if len(data) > (
+                left := unauthenticated.bytes_left
+            ):  # the rest is taken only if the first part authenticates
                 self.data_received(data[:left], shaken)
                 self.data_received(data[left:], shaken)
                 return
-            stranger.count_bytes(len(data))
+            unauthenticated.count_bytes(len(data))
         try:
             cleartext = data if tunnel is None else tunnel.receive(data)
         except OSError as error:
@@ -137,9 +139,11 @@ class PortConnection(asyncio.BaseProtocol, ABC):
             return
         self._receive(cleartext)
 
-    def _limit_stranger(self, user: User, commands: int) -> None:
+    def _limit_unauthenticated(self, user: User, commands: int) -> None:
         """Subclasses call this for a new connection, after commands from an unauthenticated client, and when the user changes."""
-        self.account.limit_stranger(user, self._tunnel, commands, len(self._clients.connections) >= self._clients.most)
+        self.account.limit_unauthenticated(
+            user, self._tunnel, commands, len(self._clients.connections) >= self._clients.most
+        )
 
     def _pause(self, pause: bool) -> None:
         if pause is self._reading and not self.transport.is_closing():

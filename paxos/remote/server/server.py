@@ -180,7 +180,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         self.channels = Channels(
             server.runtime.tasks.background, server.here, server.budgets.subscriptions, self.account, self._count_soon
         )
-        self._limit_stranger(self.user, 0)
+        self._limit_unauthenticated(self.user, 0)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.backup.close()
@@ -195,11 +195,11 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         self.server.loop.call_soon(self.outbox.flush)  # not directly: the transport is still in its write callback
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        stranger = self.account.stranger
-        return self.server.buffer if stranger is None else self.server.buffer[: stranger.bytes_left]
+        unauthenticated = self.account.unauthenticated
+        return self.server.buffer if unauthenticated is None else self.server.buffer[: unauthenticated.bytes_left]
 
     def buffer_updated(self, nbytes: int) -> None:
-        known = self.account.stranger is None
+        known = self.account.unauthenticated is None
         if known and nbytes > FEW_BYTES:
             self.account.owe(nbytes * SECONDS_PER_BYTE)
         if known and self._tunnel is None:  # this fast path saves a copy and two calls
@@ -269,7 +269,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
 
     def authorize_built_in(self, right: bytes, group: GroupRuntime, classes: bytes) -> None:
         """Raises an error unless the user may make a call of ``tables`` (rule 65). Plain bytes come without ``classes``."""
-        if not classes:  # a program with all rights may pass on the bytes of a stranger
+        if not classes:  # a program with all rights may pass on the bytes of an untrusted caller
             raise InvalidValue(NOT_AS_BYTES)
         if (why := self._denial(right)) is not None:
             raise AccessDenied(why)
@@ -303,8 +303,8 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             if one is self:  # keep this connection open for the reply
                 if self.user is NOBODY:
                     self.channels.end_all()
-                self._limit_stranger(self.user, 0)
-            elif one.user is NOBODY and one.account.stranger is None:
+                self._limit_unauthenticated(self.user, 0)
+            elif one.user is NOBODY and one.account.unauthenticated is None:
                 one.drop("the password or the rights of this user have changed: connect again")
 
     # -- calls and commands
@@ -320,12 +320,14 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         todo, closing, account = self._todo, self.transport.is_closing, self.account
         self._taking = True
         arrived: list[list[bytes]] = []
-        paced = (self.server.budgets.alone is not account.share or account.heavy) and account.stranger is None
+        paced = (self.server.budgets.alone is not account.share or account.heavy) and account.unauthenticated is None
         most = account.time_slice(_CALLS_AT_ONCE) if paced else _CALLS_AT_ONCE
         partial = self._reader.held if todo or not most else 0
         try:
             if len(todo) < most:
-                arrived = self._reader.commands(account.stranger.commands_left if account.stranger else most)
+                arrived = self._reader.commands(
+                    account.unauthenticated.commands_left if account.unauthenticated else most
+                )
                 todo += arrived
                 partial = self._reader.held
                 if partial or not arrived:
@@ -340,8 +342,8 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
                 break
             self._run(todo.popleft())
         self._taking = False
-        if account.stranger is not None:
-            self._limit_stranger(self.user, len(arrived))
+        if account.unauthenticated is not None:
+            self._limit_unauthenticated(self.user, len(arrived))
         if paced:
             account.spend(len(arrived))
         elif count > MANY_COMMANDS:
@@ -427,7 +429,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
                 share.wave[args[2][:300]] = partial(_has_ended, ref(reply))
                 if len(share.wave) >= WAVE_GROUPS:
                     self.server.end_wave(share)
-            if args[2] and right != EVERYBODY:  # a stranger must not learn which groups exist
+            if args[2] and right != EVERYBODY:  # an unauthenticated client must not learn which groups exist
                 self._call_named(reply, args)
             else:
                 run(self, self.server.runtime.first, reply, timeout, *args[5:])

@@ -74,7 +74,7 @@ class Certificates(renewal.Renewal):
 class Handshakes:
     """Runs the steps of handshakes in one worker thread, oldest first. Call the methods in the event loop.
 
-    A stranger can send certificates that take seconds to decode. ``ssl`` releases the GIL meanwhile, so the loop keeps running.
+    An attacker can send certificates that take seconds to decode. ``ssl`` releases the GIL meanwhile, so the loop keeps running.
     """
 
     def __init__(self) -> None:
@@ -125,7 +125,7 @@ class Handshakes:
                 with self._lock:
                     if self._steps.pop(connection, None):  # otherwise the loop may be closed
                         loop.call_soon_threadsafe(self._done, connection)
-            except Exception:  # the time limit for strangers ends this connection
+            except Exception:  # the time limit for unauthenticated clients ends this connection
                 logger.exception("a TLS handshake failed in an unexpected way")
                 with self._lock:
                     self._steps.pop(connection, None)

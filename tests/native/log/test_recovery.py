@@ -385,8 +385,8 @@ def test_row_6_segments_of_different_logs_are_corruption() -> None:
     assert recover_files(put(files, 2, 0, files[3][:BLOCK])).row == 6
     assert recover_files({**files, 3: files[3][:-BLOCK]}).row == 6
     assert recover_files({**files, 3: files[3] + bytes(BLOCK)}).row == 6
-    stranger = Writer().begin().write((ACCEPT, 0, 9, b"z")).rotate().run({})
-    assert recover_files({1: files[1], 2: stranger[2]}).row == 6
+    other_log = Writer().begin().write((ACCEPT, 0, 9, b"z")).rotate().run({})
+    assert recover_files({1: files[1], 2: other_log[2]}).row == 6
 
 
 def test_row_7_a_missing_newest_segment_is_corruption() -> None:

@@ -87,8 +87,8 @@ def test_garbage_after_a_good_handshake_ends_the_connection_too(cluster: Engines
 @pytest.mark.parametrize("kind", ["hello", "piece", "heartbeat"])
 def test_a_node_takes_only_a_membership_from_an_unknown_node(cluster: Engines, kind: str) -> None:
     """The unknown node says that it knows a newer membership. The node keeps nothing of a large frame from it."""
-    stranger = {"sender": 9, "inc": (1, 2)}
-    first = hello(cluster, **stranger, config=7)  # type: ignore[arg-type]
+    unknown = {"sender": 9, "inc": (1, 2)}
+    first = hello(cluster, **unknown, config=7)  # type: ignore[arg-type]
     head = struct.pack("<III", 0x31465850, 1 << 20, 0) + struct.pack("<BBHII", 11, ACCEPT, 0, 0, 9) + bytes(40)
     data = {
         "hello": first,

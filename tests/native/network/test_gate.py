@@ -11,7 +11,7 @@ IPV4 = "::ffff:127.0.0.1"
 NEAR = ["1::1", "0:0:1::1", "::1:0:0:1", "::2"]
 
 
-@pytest.mark.parametrize(("busy", "other"), [("::1", "::2"), ("::2", "::1")], ids=["member", "stranger"])
+@pytest.mark.parametrize(("busy", "other"), [("::1", "::2"), ("::2", "::1")], ids=["member", "non-member"])
 def test_past_work_keeps_connections_out_for_only_two_seconds(busy: str, other: str) -> None:
     gate = BareGate(["::1"])
     for _ in range(3):

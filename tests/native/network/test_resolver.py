@@ -301,8 +301,8 @@ def test_a_copy_that_names_its_own_address_is_not_dialled(c: Engines) -> None:
             elsewhere.accept()
 
 
-@pytest.mark.parametrize("stranger", ["silent", "of another cluster", "for another node"])
-def test_only_a_hello_is_sent_before_the_right_answer(c: Engines, stranger: str) -> None:
+@pytest.mark.parametrize("impostor", ["silent", "of another cluster", "for another node"])
+def test_only_a_hello_is_sent_before_the_right_answer(c: Engines, impostor: str) -> None:
     """Rule 29. Another process has taken over the address of node 2."""
     c.start()
     c.wait_leader()
@@ -317,9 +317,9 @@ def test_only_a_hello_is_sent_before_the_right_answer(c: Engines, stranger: str)
             s.settimeout(PATIENCE_SECONDS)
             got = s.recv(ANSWER_BYTES, socket.MSG_WAITALL)
             to = int.from_bytes(got[20:24], "little")
-            if stranger == "of another cluster":
+            if impostor == "of another cluster":
                 s.sendall(answering(to=to, token=cluster_token + 1, state=2))
-            elif stranger == "for another node":
+            elif impostor == "for another node":
                 s.sendall(answering(to=to + 1, token=cluster_token, state=2))
             assert (got[13], s.recv(1)) == (HELLO, b""), "the node ends the connection and sends nothing more"
     assert not c.running[1].group(0).status().peers[2]
@@ -386,7 +386,7 @@ def test_a_node_refused_before_it_was_added_becomes_a_member(c: Engines) -> None
     assert not c.running[4].group(0).status().replaced
 
 
-def test_refusals_by_strangers_do_not_prove_a_removal(c: Engines) -> None:
+def test_refusals_by_another_cluster_do_not_prove_a_removal(c: Engines) -> None:
     """Rule 30. Node 3 may have the last copy of the data, and processes of another cluster answer at the addresses of
     the other nodes."""
     c.start()

@@ -1,4 +1,4 @@
-"""With TLS, only a node that has proved itself gets or sends a frame (rule 40). Python's own TLS plays the stranger."""
+"""With TLS, only a node that has proved itself gets or sends a frame (rule 40). Python's own TLS plays the attacker."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
+from attacker import client_context, client_hello
 from engines import HOUR_NS, PATIENCE_SECONDS, Engines
 from marks import long_cases
 from paxos import Options
@@ -33,7 +34,6 @@ from raw_peer import (
     still_works,
     until_closed,
 )
-from stranger import client_context, client_hello
 
 OLD, NEW = b"o" * 32, b"n" * 32
 
@@ -80,13 +80,13 @@ def answer(c: Engines, context: ssl.SSLContext, said: bytes) -> bytes:
 
 def test_only_the_certificate_of_a_member_gets_an_answer(c: Engines, authority: Authority, tmp_path: Path) -> None:
     bootstrap(c, authority)
-    perfect = hello(c)  # the stranger even knows the cluster token, and the incarnation of node 2
+    perfect = hello(c)  # the attacker even knows the cluster token, and the incarnation of node 2
     c.stop(2)
     elsewhere = Authority(tmp_path / "certs")
     elsewhere.cluster = "cluster2"
     old_tls = client_context(authority.issue(2, 1))
     old_tls.maximum_version = ssl.TLSVersion.TLSv1_2
-    strangers = {
+    attackers = {
         "no certificate": client_context(None),
         "another authority": client_context(Authority(tmp_path / "other").issue(2, 1)),
         "another cluster": client_context(elsewhere.issue(2, 1)),
@@ -97,12 +97,12 @@ def test_only_the_certificate_of_a_member_gets_an_answer(c: Engines, authority: 
         "expired": client_context(authority.issue(2, -0.01)),
         "TLS 1.2": old_tls,
     }
-    for who, context in strangers.items():
+    for who, context in attackers.items():
         assert answer(c, context, perfect) == b"", who
     with connect(c) as plain, contextlib.suppress(ConnectionResetError):
         plain.sendall(perfect)
         assert plain.makefile("rb").read() == bytes.fromhex("1503030002020a")  # only an alert of TLS
-    c.until(lambda: refused(c, "tls") == len(strangers) + 1)
+    c.until(lambda: refused(c, "tls") == len(attackers) + 1)
     assert answer(c, client_context(authority.issue(2, 1)), perfect)[13] == HELLO
 
 
@@ -115,7 +115,7 @@ def test_a_certificate_does_not_make_a_member(c: Engines, authority: Authority) 
 
 
 @pytest.mark.parametrize("secret", [False, True])
-def test_a_node_tells_nothing_to_a_stranger_at_the_address_of_a_member(
+def test_a_node_tells_nothing_to_an_impostor_at_the_address_of_a_member(
     c: Engines, authority: Authority, secret: bool
 ) -> None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -247,7 +247,7 @@ def test_a_handshake_byte_by_byte_is_ended(c: Engines) -> None:
     assert refused(c, "tls") == 0, "the node has read the whole record"
 
 
-def test_strangers_use_up_only_their_own_budget(c: Engines, authority: Authority) -> None:
+def test_unauthenticated_peers_use_up_only_their_own_budget(c: Engines, authority: Authority) -> None:
     bootstrap(c, authority)
     costly = client_hello()
 
@@ -267,17 +267,17 @@ def test_strangers_use_up_only_their_own_budget(c: Engines, authority: Authority
                     answered[i] = s.recv(1) != b""
         return answered
 
-    strangers = ["127.0.0.2"] * 25
-    c.until(lambda: not any(served(*strangers)))  # they are closed, and do not wait in front of a member
+    attackers = ["127.0.0.2"] * 25
+    c.until(lambda: not any(served(*attackers)))  # they are closed, and do not wait in front of a member
     for _ in range(5):
-        assert served(*strangers, "127.0.0.1", *strangers)[len(strangers)]
+        assert served(*attackers, "127.0.0.1", *attackers)[len(attackers)]
     c.until(lambda: "too many connections arrive that prove nothing" in c.logs(1))
     c.until(lambda: all(served("127.0.0.2")))
     still_works(c)
 
 
 @pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls"])
-def test_silent_strangers_do_not_push_out_a_far_member(c: Engines, authority: Authority, tls: bool) -> None:
+def test_silent_connections_do_not_push_out_a_far_member(c: Engines, authority: Authority, tls: bool) -> None:
     for node in c.addresses:
         c.start(node, credentials=certified(authority.issue(node, 1)) if tls else None)
     c.wait_leader()

@@ -175,10 +175,10 @@ def test_a_node_cannot_join_under_the_incarnation_of_a_member() -> None:
 
 def test_an_unrequested_welcome_is_ignored() -> None:
     world = bootstrapped()
-    stranger = Node(world, 1, 777)
-    stranger.core.receive(world.now, world.members[2].core.hello(0))
+    newcomer = Node(world, 1, 777)
+    newcomer.core.receive(world.now, world.members[2].core.hello(0))
     world.now += 1000 * MS
-    (asking,) = stranger.core.tick(world.now)
+    (asking,) = newcomer.core.tick(world.now)
     (welcome,) = world.members[2].core.receive(world.now, asking[3])[1]
     fresh = Node(world, 1, 778)  # has not met any node
     assert fresh.core.receive(world.now, welcome[3]) == (0, [])

@@ -126,7 +126,7 @@ def test_learners_take_turns_and_a_permission_ends_with_the_promotion() -> None:
     group.engine.promote_only.assert_called_with(NO_NODE_ID)
 
 
-def test_a_request_for_an_absent_group_or_from_a_stranger_is_ignored() -> None:
+def test_a_request_for_an_absent_group_or_from_a_non_member_is_ignored() -> None:
     _, _, group, learners = scripted(1)
     learners._grant(2, AskPromotion(9, True, False))
     group.members.now.get.return_value = None

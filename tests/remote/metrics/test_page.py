@@ -35,7 +35,7 @@ class Quoting(paxos.StateMachine):
 
 @pytest.fixture(autouse=True)
 def patient_port(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.remote.server.strangers.MOST_SECONDS", 1000)
+    monkeypatch.setattr("paxos.remote.server.unauthenticated.MOST_SECONDS", 1000)
 
 
 def facts(at: str) -> Any:

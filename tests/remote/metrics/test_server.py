@@ -92,7 +92,7 @@ def test_an_open_that_fails_leaves_nothing(tmp_path: Path, at: str) -> None:
 def server(at: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[MetricsServer]:
     """A port whose limits of time do not run out."""
     monkeypatch.setattr("paxos.remote.metrics.server.MOST_SECONDS", 1000)
-    monkeypatch.setattr("paxos.remote.server.strangers.MOST_SECONDS", 1000)
+    monkeypatch.setattr("paxos.remote.server.unauthenticated.MOST_SECONDS", 1000)
     with closing(MetricsServer(at, 1)) as server:
         yield server
 
@@ -110,7 +110,7 @@ def connect(at: str) -> Iterator[Callable[[bytes], socket.socket]]:
 
 
 @pytest.mark.parametrize("first", [b"", b"G"])
-def test_a_slow_health_check_outlasts_many_strangers(
+def test_a_slow_health_check_outlasts_many_other_connections(
     server: MetricsServer, at: str, connect: Any, first: bytes
 ) -> None:
     check = connect(b"GET /healthz")
@@ -118,13 +118,14 @@ def test_a_slow_health_check_outlasts_many_strangers(
         connect(first)
     assert get(at, "/healthz") == OK
     wait_until(
-        lambda: len(server.strangers) == (101 if first or PORTABLE else 1), "only connections that have spoken count"
+        lambda: len(server.unauthenticated) == (101 if first or PORTABLE else 1),
+        "only connections that have spoken count",
     )
     check.sendall(b" HTTP/1.1\r\n\r\n")
     assert check.recv(1000).split()[1] == b"200"
 
 
-def test_strangers_get_a_sixteenth_of_the_descriptors(
+def test_unauthenticated_clients_get_a_sixteenth_of_the_descriptors(
     server: MetricsServer, at: str, connect: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(resource, "getrlimit", lambda what: (128, 128))

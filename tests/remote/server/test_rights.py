@@ -22,7 +22,7 @@ from paxos.cli import main
 from paxos.kv import KvStateMachine
 from paxos.recipes import Dict
 from paxos.remote.rpc import rights
-from paxos.remote.server import budgets, endpoint, server, strangers, tls_transport
+from paxos.remote.server import budgets, endpoint, server, tls_transport, unauthenticated
 from ports import free_port
 
 USERS = """
@@ -116,7 +116,10 @@ def test_each_call_and_command_needs_its_right() -> None:
         for user, names in allowed.items():
             for group in ("", "some"):
                 replies = {}
-                for some in sorted(calls)[::2], sorted(calls)[1::2]:  # a stranger may send only 32 commands
+                for some in (
+                    sorted(calls)[::2],
+                    sorted(calls)[1::2],
+                ):  # an unauthenticated client may send only 32 commands
                     with socket.create_connection(("127.0.0.1", port), DEADLINE) as sock:
                         assert not user or ask(sock, "AUTH", user, f"hunter2-{user}") == b"OK"
                         replies |= {name: ask(sock, "CALL", 1, group, name, 5)[1] for name in some}
@@ -296,7 +299,7 @@ def test_new_users_end_the_connections_that_have_lost_a_right() -> None:
         assert reader.read(Dict.get("k")) is None
 
 
-def test_strangers_have_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unauthenticated_clients_have_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(budgets, "MOST_CONNECTIONS", 12)
     with serving(access=paxos.Access(acl_file="acl")) as port, ExitStack() as stack:
 
@@ -304,7 +307,7 @@ def test_strangers_have_limits(monkeypatch: pytest.MonkeyPatch) -> None:
             return stack.enter_context(socket.create_connection(("127.0.0.1", port), DEADLINE))
 
         for data in (
-            b"*1\r\n$999999\r\n".ljust(strangers.MOST_BYTES),
+            b"*1\r\n$999999\r\n".ljust(unauthenticated.MOST_BYTES),
             b"AUTH app guess\n" * 32 + b"AUTH app hunter2-app\n",
         ):
             (sock := dial()).sendall(data)
@@ -317,7 +320,7 @@ def test_strangers_have_limits(monkeypatch: pytest.MonkeyPatch) -> None:
             (sock := dial()).sendall(b"PING\n")
             assert sock.recv(100).startswith(b"-NOAUTH")
         assert b"has waited longest" in until_closed(oldest)
-        monkeypatch.setattr(strangers, "MOST_SECONDS", 0.01)
+        monkeypatch.setattr(unauthenticated, "MOST_SECONDS", 0.01)
         assert b"must authenticate within" in until_closed(dial())
 
 

@@ -1,4 +1,4 @@
-"""A stranger at the port of a test node on this machine: ``python stranger.py PORT SOURCE [FOLDER]`` runs until it is killed.
+"""An attacker at the port of a test node on this machine: ``python attacker.py PORT SOURCE [FOLDER]`` runs until it is killed.
 
 SOURCE is the loopback address that he connects from. FOLDER has the certificate that he presents.
 """

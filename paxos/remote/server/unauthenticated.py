@@ -1,6 +1,6 @@
-"""Limits for strangers. A stranger is a client that has not finished its TLS handshake, or has not authenticated.
+"""Limits for unauthenticated clients. These include the clients that have not finished their TLS handshake.
 
-The port of the option ``metrics`` has no authentication, so all its clients are strangers.
+The port of the option ``metrics`` has no authentication, so these limits apply to all its clients.
 """
 
 from __future__ import annotations
@@ -10,29 +10,29 @@ import resource
 from collections.abc import Callable
 from typing import Final
 
-#: The limits for a stranger. The bytes suffice for a handshake with a chain of certificates, and one full TLS record.
+#: The limits for each client. The bytes suffice for a handshake with a chain of certificates, and one full TLS record.
 MOST_SECONDS: Final = 10.0
 MOST_BYTES: Final = 32 * 1024
 MOST_COMMANDS: Final = 32
-#: Largest number of strangers at the same time.
-MOST_STRANGERS: Final = 1000
+#: Largest number of unauthenticated clients at the same time.
+MOST_CLIENTS: Final = 1000
 
 
-def takes_too_many_files(crowd: dict[Stranger, None]) -> bool:
-    """Whether the strangers of the port ``metrics`` have used up their share of the descriptors; see
+def takes_too_many_files(crowd: dict[UnauthenticatedClient, None]) -> bool:
+    """Whether the clients of the port ``metrics`` have used up their share of the descriptors; see
     :mod:`paxos.remote.server.budgets`."""
     return 0 < resource.getrlimit(resource.RLIMIT_NOFILE)[0] <= 16 * len(crowd)
 
 
-class Stranger:
-    """The remaining allowance of a stranger. ``drop`` disconnects the client with a reason, and must call :meth:`leave`.
+class UnauthenticatedClient:
+    """The remaining allowance of a client. ``drop`` disconnects it with a reason, and must call :meth:`leave`.
 
-    ``crowd`` has all strangers of the server, oldest first. If there are too many, or if the server is ``full``, the oldest
-    stranger is disconnected. So silent connections cannot lock out a client that has a password.
+    ``crowd`` has all unauthenticated clients of the server, oldest first. If there are too many, or if the server is ``full``,
+    the oldest is disconnected. So silent connections cannot lock out a client that has a password.
     """
 
-    def __init__(self, crowd: dict[Stranger, None], full: bool, drop: Callable[[str], None]) -> None:
-        if crowd and (full or len(crowd) >= MOST_STRANGERS):
+    def __init__(self, crowd: dict[UnauthenticatedClient, None], full: bool, drop: Callable[[str], None]) -> None:
+        if crowd and (full or len(crowd) >= MOST_CLIENTS):
             next(iter(crowd))._drop("too many clients have not authenticated, and this one has waited longest")
         crowd[self] = None
         self._crowd = crowd
