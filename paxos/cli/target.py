@@ -29,7 +29,7 @@ from paxos.remote.client.link_thread import LinkThread
 from paxos.remote.client.routes import Routes
 from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import ClusterIdentity
-from paxos.remote.rpc.missing_rights import obstacle_to_socket
+from paxos.remote.rpc.missing_rights import socket_advice
 from paxos.remote.rpc.rpcs import RPCS
 from paxos.remote.rpc.user_credentials import UserCredentials
 from paxos.remote.server.acl_file import read_password
@@ -144,7 +144,7 @@ class Target:
             why = made.all_reasons().partition(": give connect()")[0].partition(". Check tls_ca=")[0].rstrip(".")
             usual = _TLS_ADVICE if self.credentials.tls_ca else _WHICH_ADDRESS
             if why.endswith(os.strerror(errno.EACCES)):
-                usual = obstacle_to_socket(self.address)
+                usual = socket_advice(self.address)
             advice = next((text for phrase, text in _ADVICE.items() if phrase in why.removeprefix(self.address)), usual)
             raise RequestFailed(f"{why}. {advice}") from error
 

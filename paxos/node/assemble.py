@@ -126,7 +126,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         CertificateAlarms(first.alarms),
         platform.wall_clock,
         free_space,
-        platform.obstacles,
+        platform.connect_failures,
         platform.policy,
         lambda: None if backlog is None else backlog.age(),
         lambda: None if archiver is None else archiver.archive_id(),

@@ -141,7 +141,7 @@ def open_node(
         call_clock=shared_call_clock,
         new_maker=new_maker, policy=CheckpointPolicy.of(options), directory=directory,
         addresses={node: address_text(*address) for node, address in book.items()},
-        free_space=lambda: shutil.disk_usage(directory).free, obstacles=engine.obstacles, shared=shared,
+        free_space=lambda: shutil.disk_usage(directory).free, connect_failures=engine.connect_failures, shared=shared,
         salt=os.urandom(16), archive=None if archive is None else (archive, _request_threads(threads)),
         call_slots=mapped_slots(directory), on_loopback=local,
     )  # fmt: skip

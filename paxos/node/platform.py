@@ -65,8 +65,8 @@ class Platform:
     """Returns the clock for the time limits of typed calls."""
     free_space: Callable[[], int] = lambda: 0
     """Returns the free bytes on the volume of the data directory."""
-    obstacles: Callable[[], dict[int, int]] = dict
-    """Returns, by node, why a connection fails although the node answers; see :mod:`paxos.native.network.obstacles`."""
+    connect_failures: Callable[[], dict[int, int]] = dict
+    """Returns, by node, why a connection fails although the node answers; see :mod:`paxos.native.network.connect_failures`."""
     shared: Mapping[str, SharedFolder] = field(default_factory=dict)
     """The folders of the option ``share``, by the name of the group."""
     salt: bytes = b""

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, ClassVar, Final, NamedTuple
 
 from paxos.errors import AccessDenied, NotAvailable, PaxosError, UnknownGroup
-from paxos.remote.rpc.missing_rights import obstacle_to_socket
+from paxos.remote.rpc.missing_rights import socket_advice
 from paxos.sql._tree import Trees
 from paxos.sql._vfs import ConnectionGate, Pages, describe
 from paxos.sql.commit_chain import CommitChain
@@ -80,7 +80,7 @@ def _sql_error(what: str, error: Exception, address: str = "") -> sqlite3.Databa
     if isinstance(error, UnknownGroup):
         message += ". `paxos sql list` names the databases, and `paxos sql create` makes one"
     elif address.startswith("unix:") and any(os.strerror(code) in message for code in (errno.EACCES, errno.ENOENT)):
-        message += f". {obstacle_to_socket(address)}"
+        message += f". {socket_advice(address)}"
     elif isinstance(error, NotAvailable) and _get_running_loop() is not None:
         message += ". This call has blocked an event loop. If the node runs on it, use a thread"
     return Unavailable(message)

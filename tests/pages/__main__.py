@@ -40,7 +40,7 @@ def own_cgroups() -> list[Path]:
     return [Path(f"{mount}{paths[name]}") for name, mount in mounts.items() if name in paths and mount.exists()]
 
 
-def obstacle(cache: Path) -> str | None:
+def why_impossible(cache: Path) -> str | None:
     """Returns why this machine does not allow the run."""
     if sys.platform != "linux" or os.geteuid() != 0:
         return "it needs root on Linux"
@@ -95,7 +95,7 @@ def main() -> int:
     parser.add_argument("--wheels", type=Path, help="a folder with the wheels of the library and of its requirements")
     arguments = parser.parse_args()
     cache = arguments.cache.absolute()
-    if why := obstacle(cache):
+    if why := why_impossible(cache):
         print(line := f"NOT RUN: the pages for production, because {why}")
         with open(os.environ.get("NOT_RUN", os.devnull), "a") as summary:  # see .ci/run
             print(line, file=summary)

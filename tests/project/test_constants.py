@@ -49,7 +49,7 @@ WITHOUT_UNIT = {
     "native/engine/_running.pyx": "EXIT_BLOCKED",
     "native/network/_conn.pxd": r"(REASON|ENDPOINT)_\w+",
     "native/network/_host.pyx": "EXIT_INVARIANT|EXIT_LOG",
-    "native/network/_obstacle.pxd": r"OBSTACLE_\w+",
+    "native/network/_connect_failure.pxd": r"FAILURE_\w+",
     "native/protocol/_types.pxd": "WIRE_OLDEST",
     "node/archive/archive_format.py": "GONE",
     "offline/doctor.py": "_RECORD_ACCEPT",

@@ -395,7 +395,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "failing-snapshot-holds-the-log-back",
         "liveness: a group whose snapshot fails keeps the log of all groups from getting shorter",
         "group/checkpoints/checkpoint_manager.py:_free_log_without_checkpoint",
-        "self.obstacle() is not None):",
+        "self.why_impossible() is not None):",
         "state.stopped):",
         hunt="test node/checkpoints/test_log_budget.py::test_a_failing_snapshot_costs_only_its_group",
     ),
@@ -435,7 +435,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "stalled-mirror-holds-the-log",
         "liveness: a mirror that makes no progress keeps the log from being deleted",
-        "group/checkpoints/checkpoint_manager.py:obstacle",
+        "group/checkpoints/checkpoint_manager.py:why_impossible",
         "if self.stalls:",
         "if False:",
         hunt="test node/checkpoints/test_log_budget.py::test_a_mirror_that_hangs_costs_only_its_group[1]",

@@ -16,10 +16,10 @@ TLS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "unauthenticated-peer-names-cause",
         "40: an unauthenticated peer raises the alarm for another cluster",
-        "native/network/_conn.pyx:note_obstacle",
+        "native/network/_conn.pyx:note_connect_failure",
         " and conn.tls != NULL and conn.tls.ready",
         "",
-        hunt="test node/test_obstacles.py::test_an_unauthenticated_peer_cannot_forge_a_cause",
+        hunt="test node/test_connect_failures.py::test_an_unauthenticated_peer_cannot_forge_a_cause",
     ),
     Mutant(
         "any-authority",
@@ -73,7 +73,7 @@ TLS: Final[tuple[Mutant, ...]] = (
         "plain-after-silence",
         "40: a flood makes a node with insecure=True give up TLS",
         "native/network/_conn.pyx:drop",
-        "conn.tls.obstacle == OBSTACLE_LACKS_TLS",
+        "conn.tls.failure == FAILURE_LACKS_TLS",
         "conn.tls.closed and not conn.tls.heard",
         hunt="test native/network/test_tls.py::test_an_insecure_node_gives_up_tls_only_if_the_peer_says_that_it_has_none",
     ),

@@ -191,7 +191,7 @@ class CheckpointManager:
         """Returns the instance of the oldest checkpoint on the disk, or 0."""
         return min([each.instance for each in CheckpointStore(self._engine.files()).list()], default=0)
 
-    def obstacle(self, *, retry: bool = False) -> str | None:
+    def why_impossible(self, *, retry: bool = False) -> str | None:
         """Returns why this group cannot make a checkpoint. None: it can, though it may have to wait for other groups.
 
         With ``retry``, an earlier failure counts only until the next attempt is allowed.
@@ -598,7 +598,7 @@ class CheckpointManager:
             self._schedule.note_freed()
         elif state.suspended and used * 4 < budget * 3:
             return  # the state machine's method may be slow rather than hung
-        elif state.hangs or (engine.node.oldest_log_user() is not None and self.obstacle() is not None):
+        elif state.hangs or (engine.node.oldest_log_user() is not None and self.why_impossible() is not None):
             # `oldest_log_user` is None if the node has only one group. That group delays no others, so it keeps its log. A hung
             # group is the exception: it still accepts values, so they must be limited to its share of the disk.
             applies = not (state.stopped or state.suspended)

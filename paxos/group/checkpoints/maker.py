@@ -18,7 +18,7 @@ from paxos.alarm import ends_process
 from paxos.errors import CheckpointFailed
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.manifest import Manifest
-from paxos.group.checkpoints.mirror import Mirror, MirrorDiffers, MirrorJob, OtherCode, obstacle
+from paxos.group.checkpoints.mirror import Mirror, MirrorDiffers, MirrorJob, OtherCode, why_no_mirror
 from paxos.group.checkpoints.progress import CopyMonitor
 from paxos.group.checkpoints.same_code import CodeFiles
 from paxos.group.checkpoints.snapshot import Cut, HeldSnapshot, Writing, hold
@@ -138,7 +138,7 @@ class Maker:
         self._closing = threading.Lock()  # ensures that no work is submitted to the workers after `close`
         if applied.machines.is_typed or any(stores_state(machine) for machine in applied.by_id.values()):
             factory = None
-        elif factory is not None and (why := obstacle(factory)) is not None:
+        elif factory is not None and (why := why_no_mirror(factory)) is not None:
             factory = None
             logger.log(
                 logging.DEBUG if engine.id else logging.WARNING,  # there may be thousands of groups

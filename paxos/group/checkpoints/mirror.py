@@ -118,10 +118,12 @@ class MirrorJob(Struct, frozen=True):
 # -- whether a mirror is possible
 
 
-def obstacle(factory: StateMachineFactory) -> str | None:
+def why_no_mirror(factory: StateMachineFactory) -> str | None:
     """Returns why another process cannot create these state machines, or None if it can."""
     if isinstance(factory, Mapping):
-        found = ((f"{why} (state machine {id_})" if (why := obstacle(make)) else None) for id_, make in factory.items())
+        found = (
+            (f"{why} (state machine {id_})" if (why := why_no_mirror(make)) else None) for id_, make in factory.items()
+        )
         return next((why for why in found if why), None)
     bare: Any = factory
     while isinstance(bare, partial):
@@ -171,7 +173,7 @@ def _main_module() -> tuple[str, str] | None:
 
 class Mirror:
     """Makes one checkpoint in a child process. ``run()`` blocks, so call it on its own thread. Any thread may call
-    ``cancel()``. :func:`obstacle` must return None for the factory of the job."""
+    ``cancel()``. :func:`why_no_mirror` must return None for the factory of the job."""
 
     def __init__(self, job: MirrorJob) -> None:
         self._job = job

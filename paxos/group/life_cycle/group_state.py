@@ -150,7 +150,7 @@ class GroupState:
         self.outside: str | None = None
         #: A message that the group can never elect a leader again. None: no loss of the majority is known.
         self.lost_majority: str | None = None
-        #: A message that says what the group needs before it applies more values. None: no obstacle is known.
+        #: A message that says what the group needs before it applies more values. None: no such need is known.
         self.waits_for: str | None = None
         #: The chosen watermark after the tombstone, and its chain checksum. None: the engine has delivered no tombstone.
         self.log_end: tuple[int, int] | None = None

@@ -10,7 +10,7 @@ from paxos.native._syscalls cimport TcpLimits, poller_remove, tcp_limit
 from paxos.native.engine._histogram cimport shared_set
 from paxos.native.engine._queues cimport queues_log
 from paxos.native.log._reserve cimport reserve_returned
-from paxos.native.network._obstacle cimport OBSTACLE_LACKS_TLS
+from paxos.native.network._connect_failure cimport FAILURE_LACKS_TLS
 from paxos.native.network._outqueue cimport out_reset
 from paxos.native.network._pieces cimport transfer_free
 from paxos.native.network._sockets cimport address_text, close
@@ -74,12 +74,12 @@ cdef void note_as(Net *net, int reason, const Conn *conn, const char *why) noexc
     queues_log(net.queues, 30, text)
 
 
-cdef void note_obstacle(Net *net, const Conn *conn, uint32_t node, uint32_t cause) noexcept nogil:
-    cdef Obstacle *obstacle = &net.obstacles[conn.peer if conn.kind == CONN_DIALLED else <uint32_t>VISITOR_INDEX]
+cdef void note_connect_failure(Net *net, const Conn *conn, uint32_t node, uint32_t cause) noexcept nogil:
+    cdef ConnectFailure *failure = &net.connect_failures[conn.peer if conn.kind == CONN_DIALLED else <uint32_t>VISITOR_INDEX]
     if conn.kind == CONN_DIALLED or (cause == REFUSE_OTHER_CLUSTER and conn.tls != NULL and conn.tls.ready):
-        shared_set(&obstacle.node, node)
-        shared_set(&obstacle.cause, cause)
-        shared_set(&obstacle.at, net.now)
+        shared_set(&failure.node, node)
+        shared_set(&failure.cause, cause)
+        shared_set(&failure.at, net.now)
 
 
 cdef void complain(Net *net, const char *what, int error) noexcept nogil:
@@ -155,7 +155,7 @@ cdef void drop(Net *net, Conn *conn) noexcept nogil:
         if not p.try_next:
             p.backoff = BACKOFF_LOW_MS * MILLISECOND
         # Retry this address without TLS only if the peer said that it has no TLS. A flooded peer may also close silently.
-        p.cleartext = net.insecure and conn.tls != NULL and conn.tls.obstacle == OBSTACLE_LACKS_TLS
+        p.cleartext = net.insecure and conn.tls != NULL and conn.tls.failure == FAILURE_LACKS_TLS
         if p.cleartext:
             p.try_next = False
             p.next_dial = net.now

@@ -14,11 +14,11 @@ from libc.string cimport memcpy, memset, strcmp, strerror, strlen
 from paxos.native._syscalls cimport READABLE, WRITABLE, poller_add, poller_change, tcp_open
 from paxos.native.network._conn cimport (
     BACKOFF_LOW_MS, CONN_CONNECTING, CONN_DIALLED, CONN_HANDSHAKE, CONN_OPEN, HELLO_SECONDS, PEER_ENDPOINTS, ENDPOINT_CLUSTER,
-    ENDPOINT_HELLO, ENDPOINT_MEMBERS, Conn, Net, Peer, PeerEndpoint, back_off, conn_new, drop, note_obstacle, options,
+    ENDPOINT_HELLO, ENDPOINT_MEMBERS, Conn, Net, Peer, PeerEndpoint, back_off, conn_new, drop, note_connect_failure, options,
 )
 from paxos.native.engine._queues cimport queues_log
 from paxos.native.log._reserve cimport LOG_DESCRIPTORS, reserve_lend, reserve_refill
-from paxos.native.network._obstacle cimport OBSTACLE_NONE, OBSTACLE_ONE_WAY
+from paxos.native.network._connect_failure cimport FAILURE_NONE, FAILURE_ONE_WAY
 from paxos.native.network._resolver cimport lookup_answered, lookup_drop, lookup_start
 from paxos.native.network._sockets cimport (
     SOL_SOCKET, SO_ERROR, Address, address_equal, address_family, address_pointer, address_set, address_size,
@@ -91,9 +91,9 @@ cdef void dial_failed(Net *net, uint32_t index, const char *why) noexcept nogil:
     cdef Peer *p = &net.peers[index]
     cdef PeerEndpoint *endpoint = &p.endpoints[p.at]
     if p.accepted != NULL and p.dialled != NULL:
-        note_obstacle(net, p.dialled, p.node, OBSTACLE_ONE_WAY)
-    elif p.dialled != NULL and net.obstacles[index].cause == OBSTACLE_ONE_WAY:
-        note_obstacle(net, p.dialled, p.node, OBSTACLE_NONE)
+        note_connect_failure(net, p.dialled, p.node, FAILURE_ONE_WAY)
+    elif p.dialled != NULL and net.connect_failures[index].cause == FAILURE_ONE_WAY:
+        note_connect_failure(net, p.dialled, p.node, FAILURE_NONE)
     if not endpoint.failing:
         endpoint.failing = True
         endpoint.complained = net.now - (COMPLAIN_EVERY_SECONDS - COMPLAIN_AFTER_SECONDS) * <int64_t>SECOND
@@ -250,7 +250,7 @@ cdef void dial_proved(Net *net, Conn *conn) noexcept nogil:
     conn.opened = net.now
     conn.deadline = INT64_MAX
     net.came_up |= bit(conn.peer)
-    note_obstacle(net, conn, p.node, OBSTACLE_NONE)
+    note_connect_failure(net, conn, p.node, FAILURE_NONE)
     for i in range(PEER_ENDPOINTS):
         p.endpoints[i].failing = False
     if p.at == ENDPOINT_MEMBERS or named.text[0] == 0 or (

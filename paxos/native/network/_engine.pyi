@@ -52,8 +52,8 @@ class Engine(NodeEngine):
         """Replaces the credentials within a second. Raises ConfigError if the new ones cannot be used."""
     def watch_calls(self, slots: CallSlots) -> None:
         """Lets the native thread name a call that holds the GIL. Call this before ``start``."""
-    def obstacles(self) -> dict[int, int]:
-        """Maps each node that answers but is not connected to the cause, a code from ``_obstacle.pxd``."""
+    def connect_failures(self) -> dict[int, int]:
+        """Maps each node that answers but is not connected to the cause, a code from ``_connect_failure.pxd``."""
     def start(self, applied: int) -> int:
         """Starts the native thread. May be called only once. Raises NodeClosed after stop().
 

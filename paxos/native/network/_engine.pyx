@@ -12,7 +12,7 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
 from libc.stdlib cimport free
 from paxos.native.network._conn cimport VISITOR_INDEX, Net
-from paxos.native.network._obstacle cimport OBSTACLE_OLD_COPY, Obstacle
+from paxos.native.network._connect_failure cimport FAILURE_OLD_COPY, ConnectFailure
 from paxos.native.engine._histogram cimport shared_get
 from paxos.native.engine._queues cimport ORDER_STEP_LOG, queues_free, queues_init, queues_log, queues_order, queues_stop
 from paxos.native.engine._node_engine cimport NodeEngine
@@ -34,7 +34,7 @@ logger = logging.getLogger("paxos")
 
 cdef enum:
     MAX_OUT_BYTES = 67108864        # maximum bytes in the queue for one peer; higher if values may be very large
-    OBSTACLE_LASTS_SECONDS = 10     # seconds for which an obstacle is reported; enough to cycle through all addresses of a peer
+    FAILURE_LASTS_SECONDS = 10     # seconds for which a failure is reported; enough to cycle through all addresses of a peer
     FRAME_ROOM_BYTES = 1114112      # a frame may exceed its largest value by this much
 
 
@@ -166,14 +166,14 @@ cdef class Engine(NodeEngine):
     def watch_calls(self, CallSlots slots not None):
         self.slots, self.native.calls = slots, &slots.watch
 
-    def obstacles(self):
-        cdef Obstacle *each
+    def connect_failures(self):
+        cdef ConnectFailure *each
         cdef int i
-        found, connected, since = {}, self.peers(), self.now() - OBSTACLE_LASTS_SECONDS * <int64_t>1_000_000_000
+        found, connected, since = {}, self.peers(), self.now() - FAILURE_LASTS_SECONDS * <int64_t>1_000_000_000
         for i in range(VISITOR_INDEX + 1):
-            each = &self.native.net.obstacles[i]
+            each = &self.native.net.connect_failures[i]
             node, cause = shared_get(&each.node), shared_get(&each.cause)
-            if cause and shared_get(&each.at) > since and (cause == OBSTACLE_OLD_COPY or not connected.get(node, i != VISITOR_INDEX)):
+            if cause and shared_get(&each.at) > since and (cause == FAILURE_OLD_COPY or not connected.get(node, i != VISITOR_INDEX)):
                 found.setdefault(node, cause)
         return found
 

@@ -18,7 +18,7 @@ from paxos.native.protocol._codec cimport crc32c
 from paxos.native.network._conn cimport (
     BACKOFF_LOW_MS, CONN_HANDSHAKE, CONN_OPEN, NO_PEER_INDEX, REASON_NOT_MEMBER, REASON_DIRECTION, REASON_GROUP, REASON_LENGTH,
     REASON_NOT_ADMITTED, REASON_NOT_FOR_ME, REASON_NO_HELLO, REASON_SENDER, Conn, Net, Peer, conn_held, drop,
-    note_obstacle,
+    note_connect_failure,
 )
 from paxos.native.network._dial_peers cimport dial_named, dial_proved
 from paxos.native.network._gate cimport gate_charge, gate_clock
@@ -33,7 +33,7 @@ from paxos.native.network._net cimport (
     net_read, net_refuse, net_refused, net_same, net_send, net_open_for_non_member, net_sweep, net_tick,
 )
 from paxos.native.protocol._membership cimport membership_alone, membership_index
-from paxos.native.network._obstacle cimport OBSTACLE_NONE, OBSTACLE_OLD_COPY, NOBODY_ID
+from paxos.native.network._connect_failure cimport FAILURE_NONE, FAILURE_OLD_COPY, NOBODY_ID
 from paxos.native.network._outqueue cimport out_fill, out_open
 from paxos.native.engine._init_request cimport INIT_ANSWER_BYTES, init_asked
 from paxos.native.engine._member_gossip cimport members_told
@@ -239,10 +239,10 @@ cdef void dial_back(Native *n, uint32_t index) noexcept nogil:
 
 
 cdef void note_old_copy(Net *net, Conn *conn, uint32_t index, uint32_t cause) noexcept nogil:
-    """Sets or clears OBSTACLE_OLD_COPY, unless the sender is only a second process that runs alongside the real member."""
+    """Sets or clears FAILURE_OLD_COPY, unless the sender is only a second process that runs alongside the real member."""
     cdef Peer *p = &net.peers[index]
     if p.accepted == NULL and p.dialled != NULL and p.dialled.state == CONN_OPEN and net_same(p.dialled, conn):
-        note_obstacle(net, p.dialled, p.node, cause)
+        note_connect_failure(net, p.dialled, p.node, cause)
 
 
 cdef bint may_introduce(const Native *n, const Conn *conn) noexcept nogil:
@@ -328,19 +328,19 @@ cdef void receive(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
         if reason == REFUSE_NONE and (index < 0 or <uint32_t>index == h.bootstrap.self):
             reason = REFUSE_NOT_MEMBER
         if reason != REFUSE_NONE:
-            note_obstacle(net, conn, frame.sender, <uint32_t>reason)
+            note_connect_failure(net, conn, frame.sender, <uint32_t>reason)
             if reason == REFUSE_OLD_COPY and conn.state == CONN_HANDSHAKE and not answer(n, conn, frame):
                 return
             if reason == REFUSE_NOT_MEMBER or reason == REFUSE_OTHER_INCARNATION:
                 prove(n, conn, frame)
             refuse(n, conn, reason, frame)
             if reason == REFUSE_OLD_COPY and index >= 0:
-                note_old_copy(net, conn, <uint32_t>index, OBSTACLE_OLD_COPY)
+                note_old_copy(net, conn, <uint32_t>index, FAILURE_OLD_COPY)
                 dial_back(n, <uint32_t>index)
         elif conn.state == CONN_OPEN and conn.node != frame.sender:
             net_refuse(net, conn, REASON_SENDER, NULL, 0)
         elif conn.state == CONN_HANDSHAKE and answer(n, conn, frame):
-            note_old_copy(net, conn, <uint32_t>index, OBSTACLE_NONE)
+            note_old_copy(net, conn, <uint32_t>index, FAILURE_NONE)
             net_opened(net, conn, <uint32_t>index)
             dial_named(net, <uint32_t>index, (<const Hello *>(frame + 1)).address)
         return
@@ -448,7 +448,7 @@ cdef void read_answer(Native *n, Conn *conn, bint only_hello) noexcept nogil:
                 dial_proved(net, conn)
                 copies_answer(&n.host, frame)
             else:
-                note_obstacle(net, conn, conn.node, <uint32_t>reason)
+                note_connect_failure(net, conn, conn.node, <uint32_t>reason)
                 net_refuse(net, conn, reason - REFUSE_NOT_FOR_ME + REASON_NOT_FOR_ME, NULL, 0)
         elif frame.type == FRAME_MEMBERS and conn.state == CONN_OPEN:
             members_told(&n.host, frame, True)
@@ -550,7 +550,7 @@ cdef void tell_missing(Native *n) noexcept nogil:
     if f.state == STATE_BOOTSTRAPPED:
         return
     for i in range(f.members.count):
-        counted |= net.obstacles[i].cause in (REFUSE_OTHER_INCARNATION, REFUSE_OLD_COPY)
+        counted |= net.connect_failures[i].cause in (REFUSE_OTHER_INCARNATION, REFUSE_OLD_COPY)
     shared_set(&n.knows_cluster, f.state != STATE_BOOTSTRAPPING and (counted or f.met_bootstrapped != 0))
     if f.met_bootstrapped:
         return

@@ -5,7 +5,7 @@ import time
 
 from libc.stdint cimport uint8_t, uint32_t
 from libc.string cimport memcpy, memset
-from paxos.native.network._obstacle cimport OBSTACLE_LACKS_TLS, TLS_ALERT_CODE, NOBODY_ID
+from paxos.native.network._connect_failure cimport FAILURE_LACKS_TLS, TLS_ALERT_CODE, NOBODY_ID
 from paxos.native.network._sockets cimport iovec
 from paxos.native.network._tls cimport Tls, TlsContext, context_free, context_new, tls_flush, tls_free, tls_new, tls_read, tls_write
 from paxos.native.protocol._bootstrap cimport STATE_BOOTSTRAPPED, STATE_LOST
@@ -51,7 +51,7 @@ cdef bytes _decrypt(Tls *t, object sock, bytes hello):
     cdef ssize_t n = tls_read(t, out, sizeof(out), sizeof(out))
     if n < 0 and t.why[0]:
         raise ConfigError(t.why.decode("utf-8", "replace"))
-    if t.obstacle == OBSTACLE_LACKS_TLS:
+    if t.failure == FAILURE_LACKS_TLS:
         raise EOFError("it uses no TLS, but this node does")
     if n < 0:
         raise EOFError

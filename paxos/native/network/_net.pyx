@@ -26,13 +26,13 @@ from paxos.native.network._conn cimport (
     BACKOFF_HIGH_MS, BACKOFF_LOW_MS, CONN_ACCEPTED, CONN_CLOSED, CONN_CONNECTING, CONN_DIALLED, CONN_HANDSHAKE, CONN_LINGER,
     CONN_OPEN, HELLO_SECONDS, MAX_ACCEPTED_CONNECTIONS, NO_PEER_INDEX, PEER_ENDPOINTS, ENDPOINT_HELLO, ENDPOINT_MEMBERS, REASON_LENGTH,
     REASON_MAGIC, REASON_NO_HELLO, REASON_PIECE, REASON_TLS, REASON_TOO_MANY, Address, Peer, complain, conn_free,
-    conn_new, drop, note, note_as, note_obstacle, options,
+    conn_new, drop, note, note_as, note_connect_failure, options,
 )
 from paxos.native.engine._queues cimport Queues, queues_log
 from paxos.native.log._reserve cimport LOG_DESCRIPTORS, reserve_lend, reserve_refill
 from paxos.native.network._dial_peers cimport connected, dial_due, dial_failed, dial_named, dial_to
 from paxos.native.network._gate cimport gate_admits, gate_charge, gate_clock, gate_pause, gate_tick
-from paxos.native.network._obstacle cimport OBSTACLE_NO_NODE, OBSTACLE_SILENT
+from paxos.native.network._connect_failure cimport FAILURE_NO_NODE, FAILURE_SILENT
 from paxos.native.network._outqueue cimport out_deadline, out_drop, out_heard, out_init, out_lane, out_push
 from paxos.native.network._pieces cimport TRANSFER_MORE, TRANSFER_WHOLE, Transfer, piece_lane, transfer_done, transfer_take
 from paxos.native.network._resolver cimport lookup_drop
@@ -206,7 +206,7 @@ cdef const Frame *next_frame(Net *net, Conn *conn) noexcept nogil:
         return NULL
     if code != FRAME_OK:
         if code == FRAME_BAD_MAGIC:
-            note_obstacle(net, conn, conn.node, OBSTACLE_NO_NODE)
+            note_connect_failure(net, conn, conn.node, FAILURE_NO_NODE)
         note(net, REASON_LENGTH if code == FRAME_SHORT else code - FRAME_BAD_MAGIC + REASON_MAGIC, conn)
         drop(net, conn)
         return NULL
@@ -309,7 +309,7 @@ cdef void net_refused(Net *net, Conn *conn, const Refuse *refuse) noexcept nogil
     """Logs a refusal when its reason is new, and then every minute. Sets the longest back-off for the peer."""
     cdef char text[1400]
     cdef Peer *p = &net.peers[conn.peer]
-    note_obstacle(net, conn, p.node, refuse.reason)
+    note_connect_failure(net, conn, p.node, refuse.reason)
     p.backoff = BACKOFF_HIGH_MS * <int64_t>MILLISECOND
     if (p.refused_at == 0 or p.refused_reason != refuse.reason
             or net.now - p.refused_at >= COMPLAIN_EVERY_SECONDS * <int64_t>SECOND):
@@ -505,7 +505,7 @@ cdef void net_tick(Net *net) noexcept nogil:
                 dial_failed(net, i, strerror(ETIMEDOUT))
             else:
                 dial_failed(net, i, "it accepts connections, but does not answer the HELLO")
-                note_obstacle(net, p.dialled, p.node, OBSTACLE_SILENT)
+                note_connect_failure(net, p.dialled, p.node, FAILURE_SILENT)
             drop(net, p.dialled)
     i = 0
     while i < net.accepted_count:

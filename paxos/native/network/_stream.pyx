@@ -6,10 +6,10 @@ from libc.string cimport memset
 from paxos.native._syscalls cimport READABLE, WRITABLE, poller_change
 from paxos.native.network._conn cimport (
     CONN_DIALLED, CONN_HANDSHAKE, NO_PEER_INDEX, REASON_MAGIC, REASON_NO_HELLO, REASON_TLS, Conn, Net, Peer, complain, drop, note,
-    note_as, note_obstacle,
+    note_as, note_connect_failure,
 )
 from paxos.native.network._dial_peers cimport dial_failed
-from paxos.native.network._obstacle cimport OBSTACLE_LACKS_TLS, OBSTACLE_WANTS_TLS, TLS_ALERT_CODE, TLS_BEGINS_CODE
+from paxos.native.network._connect_failure cimport FAILURE_LACKS_TLS, FAILURE_WANTS_TLS, TLS_ALERT_CODE, TLS_BEGINS_CODE
 from paxos.native.network._outqueue cimport out_consume, out_fill, out_iovecs, out_ready
 from paxos.native.network._sockets cimport MSG_NOSIGNAL, MSG_PEEK, iovec, msghdr, recv, send, sendmsg
 from paxos.native.network._tls cimport Tls, TlsContext, context_free, tls_flush, tls_new, tls_read, tls_trusted, tls_write
@@ -56,13 +56,13 @@ cdef size_t _read_tls(Net *net, Conn *conn, uint8_t *out, size_t room) noexcept 
             dial_failed(net, conn.peer, t.why)
         elif t.heard:
             dial_failed(net, conn.peer, "it closes the connection after the TLS handshake has begun; its log says why")
-        elif t.obstacle != OBSTACLE_LACKS_TLS:
+        elif t.failure != FAILURE_LACKS_TLS:
             dial_failed(net, conn.peer, "the connection ends without an answer, as in a flood, or at a proxy whose node is down")
         elif not net.insecure:
             dial_failed(net, conn.peer, "it does not answer with TLS. Give it tls= or secret=, too. While a running "
                         "cluster changes to TLS, the nodes with TLS need insecure=True")
-        if t.obstacle and not (net.insecure and t.obstacle == OBSTACLE_LACKS_TLS):
-            note_obstacle(net, conn, conn.node, t.obstacle)
+        if t.failure and not (net.insecure and t.failure == FAILURE_LACKS_TLS):
+            note_connect_failure(net, conn, conn.node, t.failure)
     drop(net, conn)
     return 0
 
@@ -90,7 +90,7 @@ cdef size_t stream_read(Net *net, Conn *conn, uint8_t *out, size_t room) noexcep
         if conn.kind == CONN_DIALLED:
             if out[0] == TLS_ALERT_CODE:
                 dial_failed(net, conn.peer, "it demands TLS. Give this node tls= or secret=, too")
-                note_obstacle(net, conn, conn.node, OBSTACLE_WANTS_TLS)
+                note_connect_failure(net, conn, conn.node, FAILURE_WANTS_TLS)
                 drop(net, conn)
                 return 0
         elif out[0] == TLS_BEGINS_CODE and net.tls != NULL:

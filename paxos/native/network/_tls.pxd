@@ -30,7 +30,7 @@ cdef struct Tls:                    # the session of one connection
     bint closed                     # true after end of file or an error on the socket
     bint failed                     # true if the session cannot be used any more
     char why[320]                   # why the session failed; "": the socket was simply closed
-    uint32_t obstacle               # the same reason, as a cause from _obstacle.pxd
+    uint32_t failure                # the same reason, as a cause from _connect_failure.pxd
     uint32_t records                # number of records that were sent with the present key
     uint8_t *out                    # encrypted bytes; out[sent:size] still wait for the socket
     size_t sent

@@ -18,21 +18,21 @@ from libc.stdlib cimport free
 from libc.string cimport memcmp, memcpy, memset, strcmp, strdup, strstr
 from libc.time cimport time_t, tm
 from paxos.native.network cimport _openssl as o
-from paxos.native.network._obstacle cimport (
-    OBSTACLE_EXPIRED, OBSTACLE_ITS_CERTIFICATE, OBSTACLE_LACKS_TLS, OBSTACLE_NO_NODE, OBSTACLE_NOT_YET_VALID,
-    OBSTACLE_OWN_CERTIFICATE, OBSTACLE_OWN_EXPIRED, OBSTACLE_SECRET, TLS_ALERT_CODE, TLS_BEGINS_CODE,
+from paxos.native.network._connect_failure cimport (
+    FAILURE_EXPIRED, FAILURE_ITS_CERTIFICATE, FAILURE_LACKS_TLS, FAILURE_NO_NODE, FAILURE_NOT_YET_VALID,
+    FAILURE_OWN_CERTIFICATE, FAILURE_OWN_EXPIRED, FAILURE_SECRET, TLS_ALERT_CODE, TLS_BEGINS_CODE,
 )
 from paxos.native.network._sockets cimport MSG_NOSIGNAL, iovec, recv, send
 from paxos.native.protocol._bootstrap cimport REFUSE_NOT_FOR_ME
 from paxos.native.protocol._types cimport FRAME_MAGIC, xrealloc, xzalloc
 
 from paxos.errors import ConfigError
-from paxos.native.network.obstacles import explain
+from paxos.native.network.connect_failures import explain
 
 # Log messages use the same texts as the status. The texts are copied, because the engine's thread may outlive Python.
-cdef const char *SENTENCES[OBSTACLE_OWN_EXPIRED + 1]
+cdef const char *SENTENCES[FAILURE_OWN_EXPIRED + 1]
 cdef int cause
-for cause in (OBSTACLE_EXPIRED, OBSTACLE_NOT_YET_VALID, OBSTACLE_OWN_EXPIRED):
+for cause in (FAILURE_EXPIRED, FAILURE_NOT_YET_VALID, FAILURE_OWN_EXPIRED):
     SENTENCES[cause] = strdup(". ".join(explain("this node", cause)).encode())
 
 cdef extern from "<time.h>" nogil:
@@ -159,7 +159,7 @@ cdef void _screen(int sent, int version, int type, const void *data, size_t size
         snprintf(t.why, sizeof(t.why), "it uses certificates, but this node has only a secret; compare tls= and secret=")
     elif not _cheap(message, size):
         snprintf(t.why, sizeof(t.why), "it presents more than %d certificates, or a curve without a name", <int>CHAIN_CERTIFICATES)
-        t.obstacle = OBSTACLE_ITS_CERTIFICATE
+        t.failure = FAILURE_ITS_CERTIFICATE
     else:
         return
     t.failed = True
@@ -176,19 +176,19 @@ cdef int _check_peer(o.X509_STORE_CTX *check, void *unused) noexcept nogil:
     if o.X509_verify_cert(check) != 1:
         error = o.X509_STORE_CTX_get_error(check)
         if error in (o.X509_V_ERR_CERT_HAS_EXPIRED, o.X509_V_ERR_CERT_NOT_YET_VALID):
-            t.obstacle = OBSTACLE_EXPIRED if error == o.X509_V_ERR_CERT_HAS_EXPIRED else OBSTACLE_NOT_YET_VALID
+            t.failure = FAILURE_EXPIRED if error == o.X509_V_ERR_CERT_HAS_EXPIRED else FAILURE_NOT_YET_VALID
             return 0
         snprintf(t.why, sizeof(t.why), "its certificate is not trusted (%s); compare ca.crt of both nodes",
                  o.X509_verify_cert_error_string(error))
-        t.obstacle = OBSTACLE_ITS_CERTIFICATE
+        t.failure = FAILURE_ITS_CERTIFICATE
         return 0
     node = _named(o.X509_STORE_CTX_get0_cert(check), cluster)
     if node == 0 or strcmp(cluster, t.context.cluster) != 0:
         snprintf(t.why, sizeof(t.why), "its certificate names no node of this cluster, as in %sID", t.context.cluster)
-        t.obstacle = OBSTACLE_ITS_CERTIFICATE
+        t.failure = FAILURE_ITS_CERTIFICATE
     elif t.dialled and node != t.dialled:
         snprintf(t.why, sizeof(t.why), "the certificate of node %u answers there; compare the cluster= settings", node)
-        t.obstacle = REFUSE_NOT_FOR_ME
+        t.failure = REFUSE_NOT_FOR_ME
     else:
         t.node = node
         return 1
@@ -479,8 +479,8 @@ cdef int _receive(o.BIO *bio, char *out, int room) noexcept nogil:
         t.may_receive = 0
         n = recv(t.fd, out, <size_t>room, 0)
         if n > 0 and not t.heard and out[0] != TLS_BEGINS_CODE and out[0] != TLS_ALERT_CODE:
-            t.obstacle = OBSTACLE_LACKS_TLS if <uint8_t>out[0] == <uint8_t>FRAME_MAGIC else OBSTACLE_NO_NODE
-        if t.obstacle == OBSTACLE_LACKS_TLS:
+            t.failure = FAILURE_LACKS_TLS if <uint8_t>out[0] == <uint8_t>FRAME_MAGIC else FAILURE_NO_NODE
+        if t.failure == FAILURE_LACKS_TLS:
             n = 0                   # see _turn_away in _stream
         if n > 0:
             t.heard = True
@@ -523,12 +523,12 @@ cdef int tls_flush(Tls *t) noexcept nogil:
 cdef void _fail(Tls *t) noexcept nogil:
     cdef const char *reason = _reason()
     t.failed = True
-    if not t.obstacle and not t.closed:
-        t.obstacle = OBSTACLE_OWN_CERTIFICATE if t.context.cluster[0] else OBSTACLE_SECRET
+    if not t.failure and not t.closed:
+        t.failure = FAILURE_OWN_CERTIFICATE if t.context.cluster[0] else FAILURE_SECRET
         if strstr(reason, "alert certificate expired") != NULL:
-            t.obstacle = OBSTACLE_OWN_EXPIRED
-    if OBSTACLE_EXPIRED <= t.obstacle <= OBSTACLE_OWN_EXPIRED:
-        snprintf(t.why, sizeof(t.why), "%s", SENTENCES[t.obstacle])
+            t.failure = FAILURE_OWN_EXPIRED
+    if FAILURE_EXPIRED <= t.failure <= FAILURE_OWN_EXPIRED:
+        snprintf(t.why, sizeof(t.why), "%s", SENTENCES[t.failure])
     if not t.why[0] and not t.closed:
         snprintf(t.why, sizeof(t.why), "TLS has failed (%s); compare tls= and secret= of both nodes, and read both logs",
                  reason)

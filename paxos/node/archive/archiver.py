@@ -120,7 +120,7 @@ class Archiver:
             id_, oldest = min(self.backlog.pending.items(), key=lambda each: each[1].waiting[0][1])
             why = next(iter(self._requests.failing.values()), "the uploads are too slow, or they hang")
             if not self._requests.failing and (has := self.backlog.of(id_)).first > has.checkpoint:
-                why = "it needs a checkpoint: " + self._checkpoints.obstacles.get(id_, ["none has arrived yet"])[0]
+                why = "it needs a checkpoint: " + self._checkpoints.failed_uploads.get(id_, ["none has arrived yet"])[0]
             if self.backlog.is_foreign(oldest):
                 why = "it has instances that this cluster lacks. If the disks were copied or set back, name a new location"
             text = "writes of %s have waited for the archive for more than %.0f s, because %s"
@@ -304,7 +304,8 @@ class Archiver:
         if ids and set(ids) != set(self._unrenewed):
             groups = [self.backlog.groups[id_].group for id_ in ids]
             why = (
-                groups[0].checkpoints.obstacle() or self._checkpoints.obstacles.get(ids[0], ["none has arrived yet"])[0]
+                groups[0].checkpoints.why_impossible()
+                or self._checkpoints.failed_uploads.get(ids[0], ["none has arrived yet"])[0]
             )
             self._alarms.sound(
                 "archive-unrenewed",

@@ -66,7 +66,7 @@ class CheckpointUploads:
         self._demanded: dict[int, int] = {}  # by group: the minimum instance of the requested checkpoint
         self._old: dict[int, int] = {}  # by group: the instance of the checkpoint that needs a renewal
         #: By group: why the last upload failed, and the time of the retry.
-        self.obstacles: dict[int, tuple[str, int]] = {}
+        self.failed_uploads: dict[int, tuple[str, int]] = {}
 
     def demand(self, id_: int) -> None:
         """Asks for a new checkpoint, because the archive lacks data that the recorded coverage includes."""
@@ -102,7 +102,7 @@ class CheckpointUploads:
             del self._queue[id_]
             if (tracked := self._backlog.groups.get(id_)) is None or tracked.group.closed:
                 self._demanded.pop(id_, None)
-                self.obstacles.pop(id_, None)
+                self.failed_uploads.pop(id_, None)
             elif id_ not in self._under_way and (least := self._needed(tracked.group)):
                 self._under_way[id_] = self._tasks.start(self._attempt(tracked, least)), least
 
@@ -116,7 +116,7 @@ class CheckpointUploads:
 
     def _needed(self, group: GroupRuntime) -> int:
         """Returns the least instance of the checkpoint that this node should upload now, or 0."""
-        if self._tasks.now() < self.obstacles.get(group.id, ("", 0))[1]:
+        if self._tasks.now() < self.failed_uploads.get(group.id, ("", 0))[1]:
             return 0
         if group.id in self._demanded or not self._uploaders.uploads(group.id):
             return self._demanded.get(group.id, 0)
@@ -145,7 +145,7 @@ class CheckpointUploads:
             if renews or (
                 group.checks.enabled and not (group.applier.machines.results.unrecorded or group.engine.alone)
             ):
-                if group.checkpoints.obstacle() is not None:
+                if group.checkpoints.why_impossible() is not None:
                     await self._make(group)  # otherwise each attempt would add its request to the log in vain
                 await self._await_checks(group, group.applied + 2, ask=True)  # the request takes an instance
                 least = max(least, group.applied + 1)
@@ -155,10 +155,10 @@ class CheckpointUploads:
                 await self._await_checks(group, manifest.instance, ask=busy)
                 await self._upload(tracked, manifest)
         except (PaxosError, OSError) as error:
-            self.obstacles[group.id] = str(error), self._tasks.now() + DECLINED_NS
+            self.failed_uploads[group.id] = str(error), self._tasks.now() + DECLINED_NS
             self._uploaders.decline(group.id)
         else:
-            self.obstacles.pop(group.id, None)
+            self.failed_uploads.pop(group.id, None)
             if self._demanded.get(group.id, 0) <= manifest.instance:
                 self._demanded.pop(group.id, None)
 
@@ -171,7 +171,7 @@ class CheckpointUploads:
         raise StorageError(f"this node has not applied instance {least - 1}")
 
     async def _make(self, group: GroupRuntime) -> None:
-        if (why := group.checkpoints.obstacle(retry=True)) is not None:
+        if (why := group.checkpoints.why_impossible(retry=True)) is not None:
             raise StorageError(why)
         group.checkpoint(made := self._tasks.future(), for_backup=True)
         if (error := await made.error()) is not None:  # snapshot() may raise any exception

@@ -112,7 +112,7 @@ class LogBudget:
             why = "it does not run on this node; an earlier alarm says why"
         else:
             title = group_title(group.name)
-            why = group.checkpoints.obstacle() or (
+            why = group.checkpoints.why_impossible() or (
                 HUNG
                 if group.applier.applying
                 else "its checkpoints do not keep up with the writes; raise log_budget, or write less"

@@ -269,10 +269,10 @@ class ClusterRuntime:
         repeat_until = deadline - min(LAST_ATTEMPT_NS, (deadline - self._tasks.now()) // 2)
         pinned = voters is not None or self.placer.needs_all_nodes(kind)
         with _about_group(name), ExitStack() as reservation:
-            obstacle: PaxosError
+            last_error: PaxosError
             async for _ in self._tasks.attempts(deadline, first=0.02):
                 if not first.members.present().voters:
-                    obstacle = self._not_bootstrapped()
+                    last_error = self._not_bootstrapped()
                     continue
                 seen = first.applier.table_applied
                 early = table.newest == 0 and first.leadership.leader_id not in table.kinds
@@ -285,14 +285,14 @@ class ClusterRuntime:
                     members = [member for member in members if member[0] in hosts]
                 removed = {*first.members.present().leaving, *(n for n, new in table.leaving.items() if not new)}
                 if not members or removed.intersection(voters or ()):
-                    obstacle = ChangeRefused(f"group {name!r}: the nodes {leaving} are leaving the cluster")
+                    last_error = ChangeRefused(f"group {name!r}: the nodes {leaving} are leaving the cluster")
                 elif early:
                     # Until the leader has reported its kinds, it may begin a membership change that ignores groups.
-                    obstacle = NotAvailable("no leader has answered in time")
+                    last_error = NotAvailable("no leader has answered in time")
                 elif replicas and table.find(name) is None and (silent := self.placer.unreported()):
-                    obstacle = NotAvailable(f"the nodes {silent} have not reported their zones in time")
+                    last_error = NotAvailable(f"the nodes {silent} have not reported their zones in time")
                 elif (hindrance := self._check_first_of_kind(name, kind)) is not None:
-                    obstacle = hindrance
+                    last_error = hindrance
                 else:
                     epoch = epoch_at(await self._confirmed_wall(deadline))
                     record = make(
@@ -310,10 +310,10 @@ class ClusterRuntime:
                     answer = await self._commit(record.encode(), deadline)
                     if not answer.refusal:
                         return answer.group
-                    obstacle = ChangeRefused(f"group {name!r}: {answer.refusal}")
+                    last_error = ChangeRefused(f"group {name!r}: {answer.refusal}")
                     if not answer.missing or self._tasks.now() > repeat_until:
                         break
-            raise obstacle
+            raise last_error
 
     def _check_first_of_kind(self, name: str, kind: str) -> PaxosError | None:
         """Returns why a kind cannot get its first group yet, or None. A kind with groups but no class takes bytes (rule 84)."""

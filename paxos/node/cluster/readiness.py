@@ -29,20 +29,20 @@ OPEN_NS: Final = 60 * 10**9
 PAUSE_SECONDS: Final = 0.001, 0.05
 
 
-class Obstacle(NamedTuple):
+class UnreadyReason(NamedTuple):
     text: str
     """It has no stored data, so anybody may read it."""
     refusal: str = ""
     """The whole reason, if the class is refused."""
 
 
-def obstacle_in(group: GroupRuntime) -> Obstacle | None:
+def why_group_unready(group: GroupRuntime) -> UnreadyReason | None:
     """Returns why the class of this node is not ready in a group that serves."""
     write_set_maker, state = group.write_set_maker, group.state
     if write_set_maker is None or state.stopped or state.outside is not None or not (text := write_set_maker.unready):
         return None
     name, refusal = f"group {group.name!r}: " if group.name else "", write_set_maker.refusal
-    return Obstacle(name + text, refusal and name + refusal)
+    return UnreadyReason(name + text, refusal and name + refusal)
 
 
 def _known_chosen(group: GroupRuntime) -> int:
@@ -65,19 +65,19 @@ class Readiness:
         self._groups, self._first, self._versions, self._tasks = groups, groups.first, versions, tasks
         self._was_ready = self._groups_caught_up = False
         self._opened_at = tasks.now()
-        self._found: Obstacle | None = None
+        self._found: UnreadyReason | None = None
         self._search_at = self._elected_at = self._opened_at
         self._fewest_leaderless = sys.maxsize
 
-    def obstacle(self, group: GroupRuntime) -> Obstacle | None:
-        """Like :func:`obstacle_in`, but the first group stands for the node."""
-        found = obstacle_in(group)
+    def why_unready(self, group: GroupRuntime) -> UnreadyReason | None:
+        """Like :func:`why_group_unready`, but the first group stands for the node."""
+        found = why_group_unready(group)
         if found is None and group is self._first and not self._was_ready:
-            found = self._obstacle_of_node()
+            found = self._why_node_unready()
             self._was_ready = found is None
         return found
 
-    def _obstacle_of_node(self) -> Obstacle | None:
+    def _why_node_unready(self) -> UnreadyReason | None:
         classes, state = self._versions.classes, self._first.state
         checksums = {kind: own.checksum for kind, own in classes.own.items() if own is not None}
         if not checksums or state.stopped or state.outside is not None:
@@ -87,25 +87,25 @@ class Readiness:
             listed = classes.of(kind).members.get(self._first.node_id, checksum)
             if classes.is_new(kind) or listed != checksum:
                 text = f"the first group has not recorded the class of {kind_title(kind)}"
-                return Obstacle(text, str(classes.refusals.get(kind, "")))
+                return UnreadyReason(text, str(classes.refusals.get(kind, "")))
         if not any(checksums):  # only the first group is typed
             return None
         if self._versions.starting or self._groups.starting:
-            return Obstacle("this node is catching up with the list of groups")
+            return UnreadyReason("this node is catching up with the list of groups")
         if (now := self._tasks.now()) >= self._search_at:
             self._found = self._search(now)
             self._search_at = now + SEARCH_NS * len(self._groups.running)
         return self._found
 
-    def _search(self, now: int) -> Obstacle | None:
-        led: list[Obstacle] = []
-        leaderless: list[Obstacle] = []
+    def _search(self, now: int) -> UnreadyReason | None:
+        led: list[UnreadyReason] = []
+        leaderless: list[UnreadyReason] = []
         for group in self._groups.snapshot().values():
-            if (obstacle := obstacle_in(group)) is None:
+            if (unready := why_group_unready(group)) is None:
                 continue
-            if obstacle.refusal:
-                return obstacle
-            (led if group.leadership.leader_id else leaderless).append(obstacle)
+            if unready.refusal:
+                return unready
+            (led if group.leadership.leader_id else leaderless).append(unready)
         if len(leaderless) < self._fewest_leaderless:
             self._fewest_leaderless, self._elected_at = len(leaderless), now
         awaited = led + leaderless if now - self._elected_at < ELECTION_NS else led
@@ -124,16 +124,16 @@ class Readiness:
         async for _ in self._tasks.attempts(FOREVER_NS, *PAUSE_SECONDS):
             await group.await_leader()
             chosen = min(chosen, _known_chosen(group))  # a busy group would never reach a goal that moves
-            obstacle = self.obstacle(group)
-            if obstacle is not None and obstacle.refusal:
-                raise SchemaDiffers(obstacle.refusal)
-            if obstacle is None and not _is_behind(group, chosen):
+            unready = self.why_unready(group)
+            if unready is not None and unready.refusal:
+                raise SchemaDiffers(unready.refusal)
+            if unready is None and not _is_behind(group, chosen):
                 break
         if self._awaits_groups(group):
             await self._catch_up_groups()
 
     async def _catch_up_groups(self) -> None:
-        """Waits for the named groups of bytes. ``obstacle`` has covered the typed ones."""
+        """Waits for the named groups of bytes. ``why_unready`` has covered the typed ones."""
         async for _ in self._tasks.attempts(FOREVER_NS, *PAUSE_SECONDS):
             if not self._awaits_groups(self._first):
                 return
@@ -163,8 +163,8 @@ class Readiness:
         """Returns the error of ``wait_ready`` after its timeout."""
         if not group.leadership.settled:
             return no_leader(timeout, group.engine.node)
-        obstacle = self.obstacle(group) or Obstacle("this node is catching up")
-        return NotAvailable(f"not ready within {timeout} s: {obstacle.text}")
+        unready = self.why_unready(group) or UnreadyReason("this node is catching up")
+        return NotAvailable(f"not ready within {timeout} s: {unready.text}")
 
     def is_opening(self) -> bool:
         """Whether ``open`` must wait. Raises SchemaDiffers if the node is alone, and the stored data refuse its class."""
@@ -172,8 +172,8 @@ class Readiness:
         has_changed = any(len(known.classes) > 1 or classes.is_new(kind) for kind, known in classes.heard.items())
         if not has_changed or len(self._first.members.present().members) > 1:
             return False
-        if (obstacle := self.obstacle(self._first)) is not None and obstacle.refusal:
+        if (unready := self.why_unready(self._first)) is not None and unready.refusal:
             command = "paxos admin drop-data TABLE --path DATA_DIRECTORY"
-            raise SchemaDiffers(f"{obstacle.refusal}.\nWhile you develop, you can DELETE all rows instead: {command}")
+            raise SchemaDiffers(f"{unready.refusal}.\nWhile you develop, you can DELETE all rows instead: {command}")
         limit = OPEN_NS if self._first.leadership.settled else ELECTION_NS
-        return obstacle is not None and self._tasks.now() - self._opened_at < limit
+        return unready is not None and self._tasks.now() - self._opened_at < limit

@@ -24,7 +24,7 @@ from paxos.group.members.wait_reasons import waits_for
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.timers import how_to_resume
 from paxos.group.tasks.messages import MOST_FACTS, Facts, LinkFact
-from paxos.native.network.obstacles import explain
+from paxos.native.network.connect_failures import explain
 from paxos.native.protocol.cluster_tokens import age_of, id_of
 from paxos.node.cluster.groups import Groups
 from paxos.node.node_runtime import NodeRuntime
@@ -155,7 +155,7 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool, fresh_ns: int) -
     answers = runtime.survey.ask(0 if native or python else wait)
     status, members, now = runtime.first.engine.status(), runtime.first.members.now, engine.now()
     mine = runtime.survey.own_facts(now)
-    reached = {own, *(node for node, up in status.peers.items() if up and node not in mine.obstacles)}
+    reached = {own, *(node for node, up in status.peers.items() if up and node not in mine.connect_failures)}
     facts = {node: told for node, told in answers.items() if node in reached and now - told.asked < fresh_ns}
     facts = {node: told for node, told in facts.items() if runtime.survey.delay_ns[node] < FRESH_NS}
     facts = dict(sorted({**facts, own: mine}.items()))
@@ -282,7 +282,7 @@ def _outages(
         yield Problem(
             f"node {own} reaches no majority of the voters",
             "Fix the problems below"
-            if facts[own].obstacles.keys() & lost
+            if facts[own].connect_failures.keys() & lost
             else f"Ask another node. If it answers, node {own} is cut off: check its network. "
             f"Otherwise start {node_names(lost)}. {IF_MAJORITY_LOST}",
         )
@@ -319,8 +319,8 @@ def _problems(
     slow_disk = max(SLOW_DISK_SECONDS / 5, min([SLOW_DISK_SECONDS, *writes]))
     hindered: defaultdict[tuple[int, int], list[int]] = defaultdict(list)
     for node, its in facts.items():
-        for obstacle in its.obstacles.items():
-            hindered[obstacle].append(node)
+        for failure in its.connect_failures.items():
+            hindered[failure].append(node)
     for (peer, cause), nodes in sorted(hindered.items()):
         why, advice = explain(node_names(nodes), cause)
         yield Problem(f"{node_names(nodes)} cannot connect to node {peer}: {why}", advice)
@@ -329,7 +329,7 @@ def _problems(
     for member in members:
         node, told = member.node_id, facts.get(member.node_id)
         if not member.connected and node in alive:
-            if node not in facts[own].obstacles:
+            if node not in facts[own].connect_failures:
                 yield Problem(f"node {own} cannot reach node {node}, but another node can", _CHECK_NETWORK)
         elif not member.connected:
             also = [other for other, its in facts.items() if node in its.unreached]
@@ -363,7 +363,7 @@ def _unarchived(rows: Collection[GroupRow], members: list[MemberView]) -> Iterat
 
 
 def _problems_of(node: int, facts: Facts, answering: Collection[int], slow_disk: float) -> Iterator[Problem]:
-    if apart := [other for other in facts.unreached if other in answering and other not in facts.obstacles]:
+    if apart := [other for other in facts.unreached if other in answering and other not in facts.connect_failures]:
         yield Problem(f"node {node} cannot reach {node_names(apart)}", _CHECK_NETWORK)
     if facts.disk_free < LITTLE_ROOM_BYTES and not facts.disk_full:  # a full disk has its own alarm
         yield Problem(f"the disk of node {node} has only {facts.disk_free >> 20} MiB free", HELP["disk-full"].advice)

@@ -18,7 +18,7 @@ from paxos.group.group_runtime import GroupRuntime
 from paxos.group.members.member_table import node_names
 from paxos.group.system.timers import awaits_resume
 from paxos.group.tasks.messages import MOST_FACTS, AlarmFact, AskFacts, Facts, LinkFact
-from paxos.native.network.obstacles import OTHER_CLUSTER_CODE
+from paxos.native.network.connect_failures import OTHER_CLUSTER_CODE
 from paxos.node.certificate_expiry_and_renewal import CertificateAlarms
 from paxos.node.cluster.groups import Groups
 from paxos.node.cluster.missing_voters import MissingVoters
@@ -69,7 +69,7 @@ class Survey:
         certificates: CertificateAlarms,
         wall: Callable[[], int],
         free_space: Callable[[], int],
-        obstacles: Callable[[], dict[int, int]],
+        connect_failures: Callable[[], dict[int, int]],
         policy: CheckpointPolicy,
         archive_lag: Callable[[], float | None],
         archive_id: Callable[[], int | None],
@@ -81,7 +81,7 @@ class Survey:
         self._engine = groups.first.engine.node
         self._free_space = free_space
         self.room = RoomToGrow(groups.running, policy, self.disk_free)
-        self._obstacles = obstacles
+        self._connect_failures = connect_failures
         self._foreign: set[int] = set()  # the members of other clusters that the alarm has named
         self._wall = wall
         self.certificates = certificates
@@ -131,7 +131,7 @@ class Survey:
 
     def check_other_clusters(self) -> None:
         """Raises or ends the alarm ``other-cluster``. Call this once a second, on the thread that applies values."""
-        foreign = {node for node, cause in self._obstacles().items() if cause == OTHER_CLUSTER_CODE}
+        foreign = {node for node, cause in self._connect_failures().items() if cause == OTHER_CLUSTER_CODE}
         if foreign - self._foreign:
             text = "this node has met %s of another cluster. Both sides keep their data, and may take different writes"
             self._first.alarms.sound("other-cluster", text, node_names(sorted(foreign)))
@@ -189,7 +189,7 @@ class Survey:
             sorted(node for node, up in engine.peers().items() if not up), self._alarms(troubles),
             {id_: troubles[id_] for id_ in worst}, len(troubles), self._slow(),
             [LinkFact(to, link.round_trip / 1e9 or None, link.queued) for to, link in links if link.connected],
-            self._obstacles(), sorted(paused)[:MOST_FACTS], self.archive_lag(), self._archive_id(), self._comparison_lag(),
+            self._connect_failures(), sorted(paused)[:MOST_FACTS], self.archive_lag(), self._archive_id(), self._comparison_lag(),
             limits=fullest(self._groups.snapshot().values()), zone=self._zone,
         )  # fmt: skip
 

@@ -52,8 +52,8 @@ def health_in(snapshot: NodeSnapshot | None, runtime: NodeRuntime) -> Health:
     if (stop := STOPS.get(runtime)) is not None and stop.begun:
         return Health(True, False, "the node is stopping")
     reason = _why_not_ready(snapshot.groups[0])
-    if not reason and (obstacle := runtime.cluster.readiness.obstacle(runtime.first)) is not None:
-        reason = obstacle.text
+    if not reason and (unready := runtime.cluster.readiness.why_unready(runtime.first)) is not None:
+        reason = unready.text
     if not reason and snapshot.has_kinds:
         reason = _starts.setdefault(runtime, _Start()).why_not_over(snapshot)
     if not reason and (name := _required.get(runtime)):

@@ -38,7 +38,7 @@ def _group(gid: int) -> str:
         return str(gid)
 
 
-def obstacle_to_socket(address: str) -> str:
+def socket_advice(address: str) -> str:
     """Returns the advice for a ``unix:PATH`` that is missing or forbidden."""
     path = address.removeprefix("unix:")
     if missing := missing_right(path, os.W_OK):

@@ -30,7 +30,7 @@ from nodes import Cluster, cluster, until
 from paxos.errors import CheckpointFailed, ConfigError, StorageError
 from paxos.group.checkpoints import chosen, mirror
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
-from paxos.group.checkpoints.mirror import Mirror, MirrorJob, obstacle
+from paxos.group.checkpoints.mirror import Mirror, MirrorJob, why_no_mirror
 from paxos.group.checkpoints.snapshot import Cut, Writing, has_checkpoints, restore_machines
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.machines import Machines
@@ -696,7 +696,7 @@ def test_factories_that_cannot_be_mirrored_are_refused() -> None:
         paxos.StateMachine,
     ]
     for factory in good:
-        assert obstacle(factory) is None
+        assert why_no_mirror(factory) is None
     bad: list[tuple[Any, str]] = [
         (local, "neither a class nor a function at the top of a module"),
         (lambda: machines.Journal(), "neither a class nor a function"),
@@ -706,7 +706,7 @@ def test_factories_that_cannot_be_mirrored_are_refused() -> None:
         ({0: machines.Journal, 5: local}, r"neither a class nor a function.*state machine 5"),
     ]
     for factory, message in bad:
-        assert re.search(message, obstacle(factory) or "")
+        assert re.search(message, why_no_mirror(factory) or "")
 
 
 def test_a_main_module_without_a_file_cannot_be_mirrored(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -715,7 +715,7 @@ def test_a_main_module_without_a_file_cannot_be_mirrored(monkeypatch: pytest.Mon
     main = types.ModuleType("__main__")
     exec("import mirror_machines\nclass Mine(mirror_machines.Journal): pass", main.__dict__)
     monkeypatch.setitem(sys.modules, "__main__", main)
-    why = obstacle(main.__dict__["Mine"])
+    why = why_no_mirror(main.__dict__["Mine"])
     assert why is not None
     assert "has no file" in why
 

@@ -20,7 +20,7 @@ from marks import long_cases
 from paxos.alarm import HELP
 from paxos.group.tasks.messages import AlarmFact, AskFacts, LinkFact
 from paxos.metrics import Collector
-from paxos.native.network.obstacles import OTHER_CLUSTER_CODE
+from paxos.native.network.connect_failures import OTHER_CLUSTER_CODE
 from paxos.node.node_runtime import NodeRuntime
 from paxos.node.status import overview
 from paxos.node.status.survey import FAILED, MAX_LAG_INSTANCES, NO_VOTE
@@ -152,7 +152,7 @@ REASONS: dict[str, Callable[[Watched], object]] = {
     "no voter applies": lambda w: w.forge(1, 2, 3, troubles={0: FAILED}),
     "main state machine has failed on node 3": lambda w: w.forge(3, troubles={0: FAILED}),
     "has failed on node 2": lambda w: w.forge(2, troubles={1: FAILED}),
-    "node 3 cannot connect to node 2": lambda w: w.forge(3, obstacles={2: OTHER_CLUSTER_CODE}),
+    "node 3 cannot connect to node 2": lambda w: w.forge(3, connect_failures={2: OTHER_CLUSTER_CODE}),
     "node 3 cannot reach node 2": lambda w: w.forge(3, unreached=[2]),
     "has only 1 MiB free": lambda w: w.forge(3, disk_free=1 << 20),
     "the disk of node 3 is slow": lambda w: w.forge(3, log_write=1.0),

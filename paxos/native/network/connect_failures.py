@@ -1,4 +1,4 @@
-"""Explains why a node has no connection to a peer that answers. The keys are the causes of ``_obstacle.pxd``.
+"""Explains why a node has no connection to a peer that answers. The keys are the causes of ``_connect_failure.pxd``.
 
 All texts are constants, so a remote process cannot inject advice into the status.
 """
