@@ -232,7 +232,7 @@ class ArchiveUrl:
         ):
             raise ConfigError(
                 "an archive is a folder, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH, and only "
-                "?days=N&key=FILE&credentials=FILE may follow. Write credentials and endpoints into the last file"
+                "?days=N&key=FILE&credentials=FILE may follow. Write credentials and endpoints into the file of credentials="
             )
         # With these characters, the value may be the credentials, which the error about a missing file would show.
         if "credentials" in given and not (is_url and re.fullmatch("[^:=]+", given["credentials"])):
@@ -372,8 +372,8 @@ class Options:
     archive: str | os.PathLike[str] | None = None
     """Location of a continuous backup, from which you can restore any moment of the last 7 days. It is a folder,
     ``s3://BUCKET/PATH``, ``gs://BUCKET/PATH`` or ``az://CONTAINER/PATH``. The suffix ``?days=30&key=FILE`` keeps more days, and
-    encrypts the files. ``credentials=FILE`` names the credentials of a bucket. Buckets and keys need the extra ``cypaxos[archive]``.
-    See ``paxos help backup``."""
+    encrypts the files. ``credentials=FILE`` names the credentials of a bucket. Buckets and keys need the extra
+    ``cypaxos[archive]``. See ``paxos help backup``."""
     tuning: Tuning = field(default_factory=Tuning)
     """The options that few clusters need, as in ``tuning=paxos.Tuning(window=16)``."""
     on_alarm: Callable[[Alarm], object] | None = None

@@ -128,7 +128,7 @@ _FLAGS: Final = {
 }
 #: Maps common wrong guesses to the intended key, where fuzzy matching would not find it.
 _MEANT: Final = {"id": "node_id", "data": "path", "data_dir": "path", "app": "state_machine"}
-#: PAXOS_* variables that are not settings: the authentication options of other commands, and variables of the build and the tests.
+#: PAXOS_* variables that are not settings: the authentication options of other commands, and those of the build and the tests.
 _OTHER_VARIABLES: Final = re.compile(
     r"PAXOS_(USER|PASSWORD|PASSWORD_FILE|TLS_(CA|CERT|KEY)|PORTABLE|DEBUG|OPENSSL|OTHER_PYTHONS|REDIRECTED_FILES"
     r"|(BENCH|BUILD|MUTANT|TESTING)_\w+|\w+_(ROUNDS|SEEDS?))"

@@ -167,13 +167,10 @@ class KvConnection(PortConnection, asyncio.Protocol):
         queue = self._queue
         account, unauthenticated = self.account, self.account.unauthenticated
         paced = (self._clients.budgets.alone is not account.share or account.heavy) and unauthenticated is None
-        most = (
-            account.time_slice(_PAUSE_COMMANDS)
-            if paced
-            else unauthenticated.commands_left
-            if unauthenticated
-            else _PAUSE_COMMANDS
-        )
+        if paced:
+            most = account.time_slice(_PAUSE_COMMANDS)
+        else:
+            most = unauthenticated.commands_left if unauthenticated else _PAUSE_COMMANDS
         try:
             commands = self._reader.commands(most) if most else []
         except ProtocolError as error:

@@ -353,9 +353,8 @@ class Facts(Message, frozen=True):
     #: The sender's slowest commands and latest slow calls. Each entry has the longest phase ("" if unknown) and a description.
     slow: Annotated[list[tuple[Text, Text]], Meta(max_length=MOST_FACTS)]
     links: Annotated[list[LinkFact], Meta(max_length=1 << 8)]  # to the connected members
-    connect_failures: Annotated[
-        dict[U32, U32], Meta(max_length=1 << 8)
-    ]  # by node; see paxos.native.network.connect_failures
+    #: By node; see paxos.native.network.connect_failures.
+    connect_failures: Annotated[dict[U32, U32], Meta(max_length=1 << 8)]
     paused: Annotated[list[U64], Meta(max_length=MOST_FACTS)] = []  # the ids of paused groups, truncated to MOST_FACTS
     archive_lag: Seconds | None = None  # see `NodeStatus.archive_lag`
     archive_id: U64 | None = None  # see `Uploaders.archive`

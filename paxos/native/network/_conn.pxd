@@ -130,7 +130,8 @@ cdef struct Net:
     int64_t told_missing            # time of the last log message about nodes that are missing for the bootstrap
     uint32_t peer_count
     Peer peers[31]                  # one entry for each member, in the order of the membership
-    ConnectFailure connect_failures[32]          # by the index of the peer, and then VISITOR_INDEX
+    # By the index of the peer, and then VISITOR_INDEX.
+    ConnectFailure connect_failures[32]
     uint32_t configured_count       # number of nodes in the configuration of this node
     Configured configured[31]
     Conn *accepted[64]
@@ -167,7 +168,7 @@ cdef enum:
 cdef void note(Net *net, int reason, const Conn *conn) noexcept nogil
 # Like note, but logs `why` instead of the usual text for this reason.
 cdef void note_as(Net *net, int reason, const Conn *conn, const char *why) noexcept nogil
-# Records why a handshake failed, for the status report. Ignores connections that an unauthenticated peer could have made (rule 40).
+# Records why a handshake failed, for the status. Ignores connections that an unauthenticated peer could have made (rule 40).
 cdef void note_connect_failure(Net *net, const Conn *conn, uint32_t node, uint32_t cause) noexcept nogil
 # Logs an error of a system call.
 cdef void complain(Net *net, const char *what, int error) noexcept nogil

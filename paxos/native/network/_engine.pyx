@@ -34,7 +34,7 @@ logger = logging.getLogger("paxos")
 
 cdef enum:
     MAX_OUT_BYTES = 67108864        # maximum bytes in the queue for one peer; higher if values may be very large
-    FAILURE_LASTS_SECONDS = 10     # seconds for which a failure is reported; enough to cycle through all addresses of a peer
+    FAILURE_LASTS_SECONDS = 10      # seconds for which a failure is reported; enough to cycle through all addresses of a peer
     FRAME_ROOM_BYTES = 1114112      # a frame may exceed its largest value by this much
 
 
@@ -173,7 +173,8 @@ cdef class Engine(NodeEngine):
         for i in range(VISITOR_INDEX + 1):
             each = &self.native.net.connect_failures[i]
             node, cause = shared_get(&each.node), shared_get(&each.cause)
-            if cause and shared_get(&each.at) > since and (cause == FAILURE_OLD_COPY or not connected.get(node, i != VISITOR_INDEX)):
+            if cause and shared_get(&each.at) > since and (
+                    cause == FAILURE_OLD_COPY or not connected.get(node, i != VISITOR_INDEX)):
                 found.setdefault(node, cause)
         return found
 

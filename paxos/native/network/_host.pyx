@@ -29,8 +29,8 @@ from paxos.native.protocol._replica cimport ROLE_PRE_CANDIDATE, Replica
 from paxos.native.engine._queues cimport Status, clock_now, queues_alive, queues_log, queues_peer_message, queues_room, queues_sleep
 from paxos.native.engine._chosen_cache cimport frame_head
 from paxos.native.network._net cimport (
-    net_connected, net_deadline, net_flush, net_frame, net_hello, net_members, net_more, net_opened, net_poll,
-    net_read, net_refuse, net_refused, net_same, net_send, net_open_for_non_member, net_sweep, net_tick,
+    net_connected, net_deadline, net_flush, net_frame, net_hello, net_members, net_more, net_open_for_non_member,
+    net_opened, net_poll, net_read, net_refuse, net_refused, net_same, net_send, net_sweep, net_tick,
 )
 from paxos.native.protocol._membership cimport membership_alone, membership_index
 from paxos.native.network._connect_failure cimport FAILURE_NONE, FAILURE_OLD_COPY, NOBODY_ID

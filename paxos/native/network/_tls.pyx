@@ -394,7 +394,7 @@ cdef int _begin() except -1:
 
 
 cdef int _configure(o.SSL_CTX *ssl) except -1:
-    # Both ciphers use SHA-256, which shared secrets require. Other key exchanges would let an unauthenticated peer cause much more work.
+    # Both ciphers use SHA-256, which shared secrets require. Other key exchanges would let an attacker cause much more work.
     if (ssl == NULL or not o.SSL_CTX_set_min_proto_version(ssl, o.TLS1_3_VERSION)
             or not o.SSL_CTX_set_ciphersuites(ssl, "TLS_AES_128_GCM_SHA256:TLS_CHACHA20_POLY1305_SHA256")
             or not o.SSL_CTX_set1_groups_list(ssl, "X25519:P-256")

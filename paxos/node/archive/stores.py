@@ -173,8 +173,8 @@ class Bucket:
             text = _explained(str(error), self._credentials)
             if not self._has_read and _NO_CREDENTIALS.search(text):
                 raise StorageError(
-                    f"{self.location}: the credentials are missing. Give this machine a role, or add ?credentials=FILE to the archive; "
-                    f"see `paxos help backup`. The search for them has ended with: {text}"
+                    f"{self.location}: the credentials are missing. Give this machine a role, or add ?credentials=FILE to the "
+                    f"archive; see `paxos help backup`. The search for them has ended with: {text}"
                 ) from None
             raise (_Away if _TRANSIENT.search(str(error)) else StorageError)(f"{self.location}: {text}") from None
         except BaseException as error:

@@ -13,7 +13,7 @@ from paxos.logger import logger
 
 
 def node_tag(cluster_token: str, node_id: int) -> bytes:
-    """Returns the bytes by which a client recognizes a node before authentication. They reveal nothing (rule 82)."""
+    """Returns the bytes by which a client recognizes a node before authentication. They tell others nothing (rule 82)."""
     return hashlib.sha256(f"node {node_id} of {cluster_token}".encode()).digest()
 
 

@@ -123,7 +123,7 @@ class Endpoint:
             os.close(folder)
 
     def turn_away(self, why: str, stop: threading.Event) -> None:
-        """Answers each client with ``why``, one at a time, until ``stop`` is set. Nobody authenticates, so name no secret."""
+        """Answers each client with ``why``, one at a time, until ``stop`` is set. Anybody may connect, so name no secret."""
         self.socket.settimeout(_ACCEPT_SECONDS)
         while not stop.wait(_ACCEPT_SECONDS):
             with suppress(OSError), self.socket.accept()[0] as plain:  # no client has come, or it has failed

@@ -125,9 +125,8 @@ class PortConnection(asyncio.BaseProtocol, ABC):
             self.account.hold(len(data), 0, 0)
             return
         if (unauthenticated := self.account.unauthenticated) is not None:
-            if len(data) > (
-                left := unauthenticated.bytes_left
-            ):  # the rest is taken only if the first part authenticates
+            # The rest is taken only if the first part authenticates.
+            if len(data) > (left := unauthenticated.bytes_left):
                 self.data_received(data[:left], shaken)
                 self.data_received(data[left:], shaken)
                 return

@@ -1,8 +1,8 @@
 """TLS at the ports for clients, with the module ``ssl``.
 
 The TLS transport of asyncio does not suit this server. It allocates a buffer of 256 KiB for each connection, even before
-authentication, and it hides a connection from the server's limits until the handshake has ended. So :class:`Tunnel` passes the bytes of a
-plain transport through ``ssl``.
+authentication, and it hides a connection from the server's limits until the handshake has ended. So :class:`Tunnel` passes the
+bytes of a plain transport through ``ssl``.
 """
 
 from __future__ import annotations

@@ -116,10 +116,8 @@ def test_each_call_and_command_needs_its_right() -> None:
         for user, names in allowed.items():
             for group in ("", "some"):
                 replies = {}
-                for some in (
-                    sorted(calls)[::2],
-                    sorted(calls)[1::2],
-                ):  # an unauthenticated client may send only 32 commands
+                # An unauthenticated client may send only 32 commands.
+                for some in sorted(calls)[::2], sorted(calls)[1::2]:
                     with socket.create_connection(("127.0.0.1", port), DEADLINE) as sock:
                         assert not user or ask(sock, "AUTH", user, f"hunter2-{user}") == b"OK"
                         replies |= {name: ask(sock, "CALL", 1, group, name, 5)[1] for name in some}
