@@ -125,9 +125,8 @@ class Target:
     def explain_refused_credentials(self, error: Exception) -> None:
         """If refused credentials caused this :mod:`paxos.sql` error, raises RequestFailed with advice for the command line."""
         if isinstance(error.__cause__, AccessDenied):
-            self.run(
-                Operator.cluster_token
-            )  # authenticates again; does not raise if the user merely lacks a permission
+            # Authenticate again. This does not raise if the user merely lacks a permission.
+            self.run(Operator.cluster_token)
 
     def _denied(self, error: AccessDenied) -> RequestFailed:
         local = self.address.startswith("unix:")  # of the Unix sockets, only those of the option `share` deny calls
