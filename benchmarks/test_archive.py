@@ -127,7 +127,7 @@ def test_requests(report: Report, folder: Path, tiny: bool, count: int) -> None:
 
 @pytest.mark.parametrize("load", ["execute", "sql"])
 def test_cost(report: Report, folder: Path, tiny: bool, load: str) -> None:
-    """``execute`` has 100 calls under way, and SQL has one writer. The reported time is that of a call with an archive.
+    """``execute`` has 100 calls in flight, and SQL has one writer. The reported time is that of a call with an archive.
 
     Both clusters rest equally long after a window. The processor time includes this rest, and so the last uploads.
     """

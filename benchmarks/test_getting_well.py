@@ -73,17 +73,17 @@ class Cluster:
     async def fill(self, values: int, size: int = 100) -> None:
         """Proposes ``values`` values of ``size`` bytes, in large batches."""
         batch = [bytes(size)] * 4000
-        under_way: set[asyncio.Future[Any]] = set()
-        while values > 0 or under_way:
-            while values > 0 and len(under_way) < 8:
+        in_flight: set[asyncio.Future[Any]] = set()
+        while values > 0 or in_flight:
+            while values > 0 and len(in_flight) < 8:
                 node = self.nodes[self.leader() or min(self.nodes)]
                 try:
-                    under_way.add(node.propose_many(batch[:values], timeout=60))
+                    in_flight.add(node.propose_many(batch[:values], timeout=60))
                 except paxos.Overloaded as error:
                     await asyncio.sleep(error.expected_wait or 0.01)
                     continue
                 values -= len(batch)
-            done, under_way = await asyncio.wait(under_way, return_when=asyncio.FIRST_COMPLETED)
+            done, in_flight = await asyncio.wait(in_flight, return_when=asyncio.FIRST_COMPLETED)
             for future in done:
                 error = future.exception()
                 if isinstance(error, paxos.PaxosError):

@@ -1,4 +1,4 @@
-"""The cost of a new handle for each call: ``node.group(name).execute(...)`` against a stored handle, with 200 calls under way.
+"""The cost of a new handle for each call: ``node.group(name).execute(...)`` against a stored handle, with 200 calls in flight.
 
 One node and its client share an event loop, so no other work hides the cost. The two loads take turns in short rounds.
 """
@@ -19,7 +19,7 @@ from harness.report import Report
 from harness.store import Store
 from nodes import DEADLINE, book
 
-UNDER_WAY = 200
+IN_FLIGHT = 200
 VALUE = b"v" * 100
 KEYS = map(str, itertools.count())
 
@@ -38,8 +38,8 @@ async def load(at: paxos.Node | paxos.Client, stored: paxos.Group | None, call: 
         for _ in range(each):
             await call(stored or at.group("a"), number)
 
-    wall, processor, calls = time.perf_counter(), time.process_time(), each * UNDER_WAY
-    await asyncio.gather(*map(caller, range(UNDER_WAY)))
+    wall, processor, calls = time.perf_counter(), time.process_time(), each * IN_FLIGHT
+    await asyncio.gather(*map(caller, range(IN_FLIGHT)))
     return (time.perf_counter() - wall) / calls, (time.process_time() - processor) / calls
 
 

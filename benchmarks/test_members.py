@@ -84,7 +84,7 @@ class Fleet:
                 self.written.append(value)
 
     async def idle(self, i: int) -> None:
-        """Ends the load on a node, after the writes under way."""
+        """Ends the load on a node, after the writes in flight."""
         await asyncio.gather(*self.loads.pop(i, []))
 
     async def voters(self, *voters: int) -> None:

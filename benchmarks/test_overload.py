@@ -90,7 +90,7 @@ class Turns:
             loads = self.nodes.call_at(
                 at, overload.offer, **self.calls, rate=TIMES * peak / len(at), seconds=self.seconds
             )
-            # If the leader changes, calls under way may end with an unknown outcome. Such a turn does not count.
+            # If the leader changes, calls in flight may end with an unknown outcome. Such a turn does not count.
             if self._elections() == before and not refused:
                 self.found.append(self._checked(peak, list(loads.values())))
                 return
@@ -104,13 +104,13 @@ class Turns:
         for load in loads:
             assert not load["ended"], f"accepted calls were not completed: {load['ended']}"
             assert load["pending"] == 0
-            # However slow the node is, no more calls are under way than arrive, or can be done, in twice max_wait.
+            # However slow the node is, no more calls are in flight than arrive, or can be done, in twice max_wait.
             rate = max(load["offered"] / load["seconds"], peak / case.batch / len(loads))
             bound = 2 * case.max_wait * rate
-            assert load["most"] <= bound, f"{load['most']} calls under way, above the bound of 2 max_wait: {bound:.0f}"
+            assert load["most"] <= bound, f"{load['most']} calls in flight, above the bound of 2 max_wait: {bound:.0f}"
             least = load["least_expected"]
             if least is not None:
-                assert least > case.max_wait, f"refused for a wait of {least} s, with up to {load['most']} under way"
+                assert least > case.max_wait, f"refused for a wait of {least} s, with up to {load['most']} in flight"
         offered = sum(load["offered"] for load in loads)
         waits = sorted(wait for load in loads for wait in load["waits"])
         return {
@@ -149,7 +149,7 @@ def test_ten_times_the_peak(report: Report, tmp_path: Path, tiny: bool, name: st
         p99_over_max_wait=statistics.median(one["p99"] for one in found),
         p99_over_max_wait_worst=max(one["p99"] for one in found),
         refused_share=statistics.median(one["refused"] for one in found),
-        most_calls_under_way=max(one["most"] for one in found),
+        most_calls_in_flight=max(one["most"] for one in found),
         turns=len(found),
     )
     # On a very busy machine, no call may end within the short overload of a tiny run.

@@ -99,14 +99,14 @@ class Clients:
         self.outcomes: Counter[str] = Counter()
         self._idle: dict[int, list[RespClient]] = {node: [] for node in nodes}
         self._all: list[RespClient] = []
-        self._under_way: set[asyncio.Task[None]] = set()
+        self._in_flight: set[asyncio.Task[None]] = set()
 
     async def run(self) -> None:
         while True:
             for node in self.nodes:
                 task = asyncio.create_task(self._write(node))
-                self._under_way.add(task)
-                task.add_done_callback(self._under_way.discard)
+                self._in_flight.add(task)
+                task.add_done_callback(self._in_flight.discard)
             await asyncio.sleep(EVERY)
 
     async def _write(self, node: int) -> None:
@@ -160,9 +160,9 @@ class Clients:
         return found
 
     async def check(self) -> None:
-        """Waits for the writes under way, and checks that each acknowledged write was done exactly once."""
-        if self._under_way:
-            await asyncio.wait(self._under_way)
+        """Waits for the writes in flight, and checks that each acknowledged write was done exactly once."""
+        if self._in_flight:
+            await asyncio.wait(self._in_flight)
         client = await self.client(min(self.nodes))
         count = int(await client.call("GET", self.key))
         client.close()
@@ -172,9 +172,9 @@ class Clients:
         assert done <= count <= done + unknown, f"counted {count} of {dict(self.outcomes)}"
 
     async def close(self) -> None:
-        for task in self._under_way:
+        for task in self._in_flight:
             task.cancel()
-        await asyncio.gather(*self._under_way, return_exceptions=True)
+        await asyncio.gather(*self._in_flight, return_exceptions=True)
         for client in self._all:
             client.close()
         await asyncio.sleep(0)  # the loop closes the connections in its next turn

@@ -83,7 +83,7 @@ async def service_window(service: Service, at: int, command: bytes, seconds: flo
 
 @pytest.mark.parametrize("where", ["leader", "follower"])
 def test_get_beside_set(report: Report, service: Service, tiny: bool, where: str) -> None:
-    """50 connections, each with one command under way. The reported time is that of one GET."""
+    """50 connections, each with one command in flight. The reported time is that of one GET."""
     seconds, warmup, turns = (0.1, 0.3, 1) if tiny else (2.0, 0.5, 5)
     at = asyncio.run(service.leader() if where == "leader" else service.follower())
     commands = {

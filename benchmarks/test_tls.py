@@ -39,9 +39,9 @@ def test_cost(report: Report, tmp_path: Path, tiny: bool) -> None:
             for clients, figure in ((1, "p50 µs"), (1000, "values/s")):
                 for name, nodes in (("plain", plain), ("TLS", tls)):
                     result = window(nodes, clients, 0.03 if tiny else 1)
-                    found[f"{figure}, {clients} under way, {name}"].append(result[figure])
+                    found[f"{figure}, {clients} in flight, {name}"].append(result[figure])
     figures = {name: statistics.median(each) for name, each in found.items()}
-    report.times("TLS", (1 / rate for rate in found["values/s, 1000 under way, TLS"]), figures)
+    report.times("TLS", (1 / rate for rate in found["values/s, 1000 in flight, TLS"]), figures)
 
 
 @pytest.mark.parametrize("source", ["127.0.0.2", "127.0.0.1"], ids=["elsewhere", "at_the_address_of_a_member"])

@@ -75,7 +75,7 @@ LIMITS: Final = {
     "keys": "the group refuses new keys of execute(). Raise the limit with admin.set_key_limit(); a key takes 76 bytes "
     "on each node. Later writes free the keys whose lifetime is over",
     "memory-bytes": "commands that add data are refused. Delete keys, or raise the limit with CONFIG SET maxmemory",
-    "open-calls": f"each client can have only one batch of calls under way. {_FEWER_CLIENTS}",
+    "open-calls": f"each client can have only one batch of calls in flight. {_FEWER_CLIENTS}",
     "quota-bytes": "the database cannot grow. Raise the quota with `paxos sql quota`, or delete rows and run VACUUM",
     "user-groups": "the user with the most groups gets no new one. Let an operator make groups, or drop unused ones",
 }

@@ -151,7 +151,7 @@ class NodeStatus:
     """Provisional. Number of message rounds that this node has sent as the leader to confirm reads. One round confirms all reads
     that are waiting on any node."""
     pending: int
-    """Provisional. Number of proposals of this node that are under way. If ``propose_many`` puts several values into the same
+    """Provisional. Number of proposals of this node that are in flight. If ``propose_many`` puts several values into the same
     instance, they count as one proposal."""
     peers: dict[int, bool]
     """For the id of each other node: whether the connection to that node is up."""

@@ -214,7 +214,7 @@ class Nodes:
         """Runs a load at the node ``at``, or at the leader. ``arguments`` are those of :func:`load.run`.
 
         Returns the figures of the load, and its costs for each value. A cost is the growth of the nodes' own counters,
-        divided by the number of values that the clients have got an answer for. No call is under way while the counters
+        divided by the number of values that the clients have got an answer for. No call is in flight while the counters
         are read. ``counts`` has the growth by node. ``steady`` says that there was no election and no error.
         """
         reads = call.startswith("read")

@@ -23,21 +23,21 @@ async def offer(node: paxos.Node, call: str, size: int, batch: int, rate: float,
     clock = time.perf_counter
     waits: list[float] = []
     expected: list[float] = []
-    full = 0  # calls refused because too much was under way, not because of their expected wait
+    full = 0  # calls refused because too much was in flight, not because of their expected wait
     ended: Counter[str] = Counter()
-    done = under_way = most = offered = 0
+    done = in_flight = most = offered = 0
     nothing = asyncio.Event()
 
     def settled(at: float, future: asyncio.Future[Any]) -> None:
-        nonlocal done, under_way
-        under_way -= 1
+        nonlocal done, in_flight
+        in_flight -= 1
         now = clock()
         if (error := future.exception()) is not None:
             ended[type(error).__name__] += 1
         else:
             waits.append(now - at)
             done += now < end
-        if not under_way:
+        if not in_flight:
             nothing.set()
 
     calls_a_second = rate / batch
@@ -56,12 +56,12 @@ async def offer(node: paxos.Node, call: str, size: int, batch: int, rate: float,
                 else:
                     expected.append(error.expected_wait)
             else:
-                under_way += 1
+                in_flight += 1
                 future.add_done_callback(functools.partial(settled, at))
-        most = max(most, under_way)
+        most = max(most, in_flight)
         await asyncio.sleep(TICK_SECONDS)
     spent = clock() - begun
-    if under_way:
+    if in_flight:
         nothing.clear()
         async with asyncio.timeout(TIMEOUT_SECONDS):
             await nothing.wait()

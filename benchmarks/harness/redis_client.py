@@ -57,5 +57,5 @@ class RespClient:
         return {name: value for name, _, value in pairs}
 
     def close(self) -> None:
-        """Closes the connection at once, even if a call is under way."""
+        """Closes the connection at once, even if a call is in flight."""
         self._writer.transport.abort()

@@ -35,7 +35,7 @@ PLOTS = {
     "latency": (
         "Milliseconds for a call with 100 bytes (less is better)",
         [
-            [Panel(f"{int(load):,} under way, {name}", load, f"{name}_ms") for name in ("p50", "p95", "p99")]
+            [Panel(f"{int(load):,} in flight, {name}", load, f"{name}_ms") for name in ("p50", "p95", "p99")]
             for load in ("1", "1000")
         ],
     ),

@@ -14,10 +14,10 @@ from .results import Measured, Results, median
 TIMES = "\N{MULTIPLICATION SIGN}"
 #: The calls that programs make. Each has a title, a system with its load, and the same for the yardstick.
 CALL_RATIOS = (
-    ("`execute`, 100 under way", ("execute", "100"), ("asyncio", "100")),
-    ("`execute`, 1,000 under way", ("execute", "1000"), ("asyncio", "1000")),
-    ("`execute`, 100 under way", ("execute", "100"), ("dragonboat", "100")),
-    ("`execute`, 1,000 under way", ("execute", "1000"), ("dragonboat", "1000")),
+    ("`execute`, 100 in flight", ("execute", "100"), ("asyncio", "100")),
+    ("`execute`, 1,000 in flight", ("execute", "1000"), ("asyncio", "1000")),
+    ("`execute`, 100 in flight", ("execute", "100"), ("dragonboat", "100")),
+    ("`execute`, 1,000 in flight", ("execute", "1000"), ("dragonboat", "1000")),
     ("`execute` with keys", ("execute", "key"), ("execute", "1000")),
     ("`execute` at a client", ("execute", "client"), ("execute", "1000")),
     ("`execute` from 16 threads", ("threads-execute", "threads"), ("threads", "threads")),
@@ -150,7 +150,7 @@ def workers(results: Results) -> str:
 def floor(results: Results) -> str:
     ours, theirs = (1e6 / measured(results, system, "1000") for system in ("execute", "dragonboat"))
     return (
-        f"With 1,000 calls under way, `execute` ends a call every {number(ours)} µs, and dragonboat every {number(theirs)} µs.\n"
+        f"With 1,000 calls in flight, `execute` ends a call every {number(ours)} µs, and dragonboat every {number(theirs)} µs.\n"
         f"A call that only awaits a plain future takes **{number(median(results.task_us))} µs in asyncio alone**."
     )
 

@@ -236,7 +236,7 @@ def summarise(
 Examples:
   paxos bench --clients 1 --value-size 100 --seconds 5
   paxos bench --clients 1000 --value-size 100 --seconds 5 --loop uvloop --json
-  paxos bench --clients 10 --batch 100 --value-size 100     # 1,000 values under way at any time
+  paxos bench --clients 10 --batch 100 --value-size 100     # 1,000 values in flight at any time
 """,
 )
 @click.option(
@@ -247,7 +247,7 @@ Examples:
     help="Number of nodes, each in a process of its own.",
 )
 @click.option("--clients", type=click.IntRange(1, 100_000), default=1, show_default=True,
-              help="Number of clients. Each has one call under way.")  # fmt: skip
+              help="Number of clients. Each has one call in flight.")  # fmt: skip
 @click.option("--value-size", type=click.IntRange(0, DEFAULTS.max_value), default=100, show_default=True,
               help="Size of a value in bytes.")  # fmt: skip
 @click.option("--seconds", type=click.FloatRange(0.1, 3600), default=5.0, show_default=True,

@@ -490,7 +490,7 @@ class GroupRuntime:
             self.proposals.end_all(self.state.failure)
             self._readiness.notify()
         if change is StateChange.DROP:
-            self.proposals.end_all(lambda: OutcomeUnknown(f"{dropped(self.name)} while the proposal was under way"))
+            self.proposals.end_all(lambda: OutcomeUnknown(f"{dropped(self.name)} while the proposal was in flight"))
         if failed or change in (StateChange.LEAVE, StateChange.DROP):
             self.reads.end()
             self.publisher.end()

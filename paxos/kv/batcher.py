@@ -136,7 +136,7 @@ class _Calls:
         self._reads = reads
         self._repeat = repeat
         self._waiting: list[tuple[Submitter, list[Any], int]] = []
-        self.under_way: set[asyncio.Future[Any]] = set()
+        self.in_flight: set[asyncio.Future[Any]] = set()
 
     def submit(self, caller: Submitter, values: list[Any], size: int) -> None:
         """Queues a connection's batch of ``size`` bytes."""
@@ -165,11 +165,11 @@ class _Calls:
         except Exception as error:  # the node may also raise an error at once
             call = asyncio.get_running_loop().create_future()
             call.set_exception(error)
-        self.under_way.add(call)
+        self.in_flight.add(call)
         call.add_done_callback(lambda done: self._done(group, values, done))
 
     def _done(self, group: list[tuple[Submitter, int]], values: list[Any], done: asyncio.Future[Any]) -> None:
-        self.under_way.discard(done)
+        self.in_flight.discard(done)
         count = len(values)
         outcomes: Sequence[object]
         try:

@@ -251,7 +251,7 @@ class KvConnection(PortConnection, asyncio.Protocol):
         self._send_and_start()
 
     def _last_reply(self, why: str | PaxosError) -> bytes:
-        code = "UNKNOWN" if self._batch else "ERR"  # the node may still execute a batch that is under way
+        code = "UNKNOWN" if self._batch else "ERR"  # the node may still execute a batch that is in flight
         return f"-{code} {why}\r\n".encode()
 
     def _send_and_start(self) -> None:

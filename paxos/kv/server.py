@@ -108,13 +108,13 @@ class KvServer:
             connection.finish()
         self.clients.handshakes.close()
         batcher = self.batcher
-        under_way: list[asyncio.Future[Any]] = [
+        in_flight: list[asyncio.Future[Any]] = [
             *self.clients.working,
-            *batcher.proposer.under_way,
-            *batcher.reader.under_way,
+            *batcher.proposer.in_flight,
+            *batcher.reader.in_flight,
         ]
-        if under_way:
-            await asyncio.wait(under_way, timeout=grace)
+        if in_flight:
+            await asyncio.wait(in_flight, timeout=grace)
             # Callbacks write the replies, and they may run after this task. So this task waits for one more iteration
             # of the event loop.
             await asyncio.sleep(0)

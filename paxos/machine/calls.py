@@ -159,7 +159,7 @@ def label_of(owner: type | None, query: object) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The final outcome of a key, as ``abandon`` returns it. Attempts that are still under way cannot change it.
+    """The final outcome of a key, as ``abandon`` returns it. Attempts that are still in flight cannot change it.
 
     To get the result of a value that was applied, repeat ``execute`` with the key.
     """

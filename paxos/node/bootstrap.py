@@ -108,12 +108,12 @@ def bootstrap_cluster(
     )
 
 
-def _checked(data: bytes, node: int, nodes: list[int], under_way: bool) -> _Answer:
+def _checked(data: bytes, node: int, nodes: list[int], in_progress: bool) -> _Answer:
     try:
         answer = msgspec.json.decode(data, type=_Answer)
     except msgspec.DecodeError:
         raise ConfigError(f"node {node} refuses init: {text_of_peer(data)}") from None
-    if answer.state == BOOTSTRAPPED and not under_way:
+    if answer.state == BOOTSTRAPPED and not in_progress:
         raise ChangeRefused(f"node {node} belongs to the cluster {answer.cluster_id!r} already. Nothing was changed")
     if answer.state == LOST:
         raise ChangeRefused(

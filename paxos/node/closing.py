@@ -1,4 +1,4 @@
-"""Lets the calls that are under way end before a node closes, so that their outcomes are known."""
+"""Lets the calls that are in flight end before a node closes, so that their outcomes are known."""
 
 from __future__ import annotations
 

@@ -273,7 +273,7 @@ class NodeRuntime:
                 if group.handle(() if events is None else events, notice, until):
                     # New events stay with the engine, which limits their memory.
                     self._unhandled.appendleft((id_, REST))
-                if events is None and group.checkpoints.under_way:
+                if events is None and group.checkpoints.in_progress:
                     group.guard(group.checkpoints.start_if_due)
             if self._unhandled:
                 engine.report_alive()
@@ -301,7 +301,7 @@ class NodeRuntime:
         late: list[tuple[int, None]] = [
             (id_, None)
             for id_, group in self.groups.running.items()
-            if group.waits() or (group.checkpoints.under_way and id_ not in self._scheduler.waiting)
+            if group.waits() or (group.checkpoints.in_progress and id_ not in self._scheduler.waiting)
         ]
         if not any([events is None for _, events in self._unhandled]):
             self._unhandled += late or [(0, None)]

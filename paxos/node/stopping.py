@@ -45,7 +45,7 @@ class Stop:
         if self._answers_until is None:
             self._answers_until = monotonic() + runtime.first.peers.stretch(GRACE_SECONDS)
         idle = not runtime.tasks.awaited() and not any(
-            group.proposals.under_way() or group.reads.waiting for group in runtime.groups.snapshot().values()
+            group.proposals.any_in_flight() or group.reads.waiting for group in runtime.groups.snapshot().values()
         )
         # Require two idle checks in a row. One check could miss a call between two steps, for example in an unsent batch.
         done, self._was_idle = idle and self._was_idle, idle

@@ -230,7 +230,7 @@ class _LogCheck:
     def _report_torn(self, cut: tuple[int, int], drop: list[int]) -> None:
         number, offset = cut
         self.find(self.node.name_of(number), offset, "torn",
-                  "the write here is not complete: it was under way when the process ended",
+                  "the write here is not complete: it was in progress when the process ended",
                   "The next start cuts it off and overwrites its bytes with zeros. If another node knows that this write "
                   "was durable, it is corrupt: then the node sets its log aside, and gets all from the others.")  # fmt: skip
         for other in drop:

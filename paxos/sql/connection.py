@@ -220,8 +220,8 @@ class Connection(sqlite3.Connection):
 
     Its methods block, so do not call them on the event loop of the node. Threads and greenlets may share the connection as with a
     plain file; their calls run one after the other. A signal handler cannot use it during its commit. In a forked child, the
-    connection reconnects automatically, but a transaction of the parent can only be rolled back. If one of its calls was under
-    way during the fork, it raises ``sqlite3.ProgrammingError`` in the child.
+    connection reconnects automatically, but a transaction of the parent can only be rolled back. If one of its calls was in
+    flight during the fork, it raises ``sqlite3.ProgrammingError`` in the child.
 
     A failed commit closes the open blobs. A cursor that had rows left raises ``sqlite3.OperationalError`` until its next
     ``execute``, because these rows may be from the lost transaction.

@@ -468,7 +468,7 @@ class SimReplica:
             self.runtime.do_regular_work()
 
     def ended(self) -> None:
-        """Cleans up after the process has ended. Calls that were under way at this node get no answer."""
+        """Cleans up after the process has ended. Calls that were in flight at this node get no answer."""
         self.folder.process_ended()
         group, self.group, self.handle = self.group, None, None
         if group is not None:

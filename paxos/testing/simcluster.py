@@ -658,7 +658,7 @@ class SimCluster:
     async def crash(self, node: int, *, power: bool = False) -> None:
         """Ends the process of a node like kill -9. The node stays down until :meth:`start` or :meth:`settle`.
 
-        Calls under way at this node end with OutcomeUnknown. With ``power``, all data that was not synced may be lost,
+        Calls in flight at this node end with OutcomeUnknown. With ``power``, all data that was not synced may be lost,
         in whole or in part. Without ``power``, all written data stays.
         """
         replica = self._replica(node)

@@ -256,7 +256,7 @@ def test_pending_proposals_are_unknown_when_the_leader_loses_its_quorum(tmp_path
                 if node is not leader:
                     await node.close()
             with pytest.raises(paxos.OutcomeUnknown):
-                await leader.propose(b"under way", timeout=0.1)
+                await leader.propose(b"in flight", timeout=0.1)
 
     asyncio.run(main())
 
@@ -290,11 +290,11 @@ def test_a_cancelled_proposal_is_still_applied(tmp_path: Path) -> None:
             cancelled = node.propose(b"cancelled", timeout=DEADLINE)
             cancelled.cancel()
             assert await node.propose(b"next", timeout=DEADLINE) == 1, "a cancelled proposal is still applied"
-            under_way = node.propose(b"under way", timeout=DEADLINE)
+            in_flight = node.propose(b"in flight", timeout=DEADLINE)
             closing = asyncio.ensure_future(node.close())
-            await asyncio.wait([under_way], timeout=DEADLINE)
-            assert under_way.done()
-            assert under_way.exception() is None or isinstance(under_way.exception(), paxos.OutcomeUnknown)
+            await asyncio.wait([in_flight], timeout=DEADLINE)
+            assert in_flight.done()
+            assert in_flight.exception() is None or isinstance(in_flight.exception(), paxos.OutcomeUnknown)
             await closing
 
     asyncio.run(main())

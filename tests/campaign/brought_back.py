@@ -75,7 +75,7 @@ async def bring_back(
 
 async def _restore(sim: ServiceCluster, node: int, name: str, hits: Counter[str]) -> None:
     old = sim.ledger(sim.node(node), name)
-    await asyncio.wait_for(old.admin.checkpoint(), 2)  # this one may have been under way already
+    await asyncio.wait_for(old.admin.checkpoint(), 2)  # this one may have been in progress already
     least = await old.read(AnyLedger.length(), timeout=1)
     await asyncio.wait_for(old.admin.checkpoint(), 2)
     with newest_checkpoint(sim, node, name) as source:

@@ -592,7 +592,7 @@ class ClientCalls:
             await self._write(other, group, "execute", [request], self._dice.choice(TIMEOUT_SECONDS))
 
     async def _give_up(self, caller: Caller, group: str, timeout: float) -> None:
-        """Abandons a key while its call may be under way. Then tries the call again."""
+        """Abandons a key while its call may be in flight. Then tries the call again."""
         if (found := await self._beside(caller, group, timeout)) is not None:
             other, request = found
             await self._abandon(other, group, request, self._dice.choice(TIMEOUT_SECONDS))

@@ -44,7 +44,7 @@ class KeyClient(Client):
         self.dice = dice
         self.register = b"t%d" % number
         self.machine = self.register[-1] % workload.machines
-        self.key: bytes | None = None  # of the operation that is under way
+        self.key: bytes | None = None  # of the operation that is in progress
         self.value = b""
         self.abandoning = False  # whether this client has begun to abandon the key
 

@@ -474,7 +474,7 @@ class Service:
                 self.hits["unknown"] += 1
 
     async def _give_up(self, group: str) -> None:
-        """Abandons a key while its call may be under way. ``check`` finds it if the answer is wrong."""
+        """Abandons a key while its call may be in flight. ``check`` finds it if the answer is wrong."""
         request, payload = self._new_request()
 
         async def call() -> None:

@@ -110,7 +110,7 @@ class Client:
         self.workload = workload
         self.to: SimReplica | None = None  # the node of the newest call
         self.call = Callback()
-        self.call.give_up()  # no call is under way yet
+        self.call.give_up()  # no call is in flight yet
 
     def later(self, delay: int, call: Callable[[], None] | None = None) -> None:
         """Waits for ``delay`` ns. Then begins the next operation, or calls ``call``."""
@@ -122,7 +122,7 @@ class Client:
         raise NotImplementedError
 
     def process_ended(self, replica: SimReplica) -> None:
-        """Handles the end of a node's process. If a call was under way at this node, it gets no answer."""
+        """Handles the end of a node's process. If a call was in flight at this node, it gets no answer."""
         if self.to is replica and not self.call.settled:
             self.call.give_up()
             self.interrupted()
@@ -132,7 +132,7 @@ class Client:
         raise NotImplementedError
 
     def finish(self) -> None:
-        """If an operation is still under way, records that its outcome is unknown."""
+        """If an operation is still in progress, records that its outcome is unknown."""
         raise NotImplementedError
 
 
@@ -329,11 +329,11 @@ class Workload:
             client.later(self.pause())
 
     def stop(self) -> None:
-        """Makes the clients begin no more operations. Operations under way may still get answers."""
+        """Makes the clients begin no more operations. Operations in progress may still get answers."""
         self.over = True
 
     def finish(self) -> None:
-        """For each operation that is still under way, records that its outcome is unknown."""
+        """For each operation that is still in progress, records that its outcome is unknown."""
         for client in self.clients:
             client.finish()
 

@@ -110,7 +110,7 @@ def test_torn_writes_and_leftovers_are_not_corruption() -> None:
           log/members                            good                     4 bytes  a copy of the members: needed if the log is ...
           log/spare-1.tmp                        good                     4 bytes  a spare segment: not part of the log
 
-        TORN log/0000000000000001.seg, offset 16384: the write here is not complete: it was under way when the process ended
+        TORN log/0000000000000001.seg, offset 16384: the write here is not complete: it was in progress when the process ended
           at the next start: The next start cuts it off and overwrites its bytes with zeros. If another node knows that this ...
 
         good: 66,~ bytes, 10 records, 1 checkpoints that verify

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""The frames that are under way between three nodes. The input loses, repeats, reorders and forges them.
+"""The frames that are in flight between three nodes. The input loses, repeats, reorders and forges them.
 
 A fuzzer needs long to guess a frame that fits the state of a node. It gets much deeper if it changes real frames.
 """
@@ -13,14 +13,14 @@ from paxos.native.protocol._types cimport Effect, Frame, Membership, Outbox, bit
 
 cdef enum:
     NODES = 3                       # they have the ids 1 to 3, and the indexes 0 to 2
-    UNDER_WAY = 160                 # further frames are lost
+    IN_FLIGHT = 160                 # further frames are lost
 
 cdef struct Parcel:
     Frame *frame
     uint32_t to                     # index of the receiver
 
 cdef struct Wire:
-    Parcel parcels[UNDER_WAY]
+    Parcel parcels[IN_FLIGHT]
     size_t count
     bint forged                     # true after a forgery. Then only memory errors and broken invariants count
 
@@ -42,7 +42,7 @@ cdef inline uint8_t *effect_bytes(const Outbox *out, const Effect *e, uint32_t *
     return data
 
 cdef inline void wire_put(Wire *w, uint32_t to, const Frame *frame) noexcept nogil:
-    if to < NODES and w.count < UNDER_WAY:
+    if to < NODES and w.count < IN_FLIGHT:
         w.parcels[w.count] = Parcel(<Frame *>memcpy(xalloc(frame.length), frame, frame.length), to)
         w.count += 1
 

@@ -149,7 +149,7 @@ def count(tree: Path, *, moved: bool = False) -> dict[str, Row]:
     for part, (load, side, modules) in ROWS.items():
         for run in [run for run in RUNS if (run.load, run.side) == (load, side)]:
             name, profile, values = (
-                f"{part}, {run.callers} under way",
+                f"{part}, {run.callers} in flight",
                 profiles[str(run)],
                 CALLS_BY_CALLERS[run.callers],
             )

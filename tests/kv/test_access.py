@@ -174,7 +174,7 @@ def test_acl_load_ends_connections_that_lose_something(acl: Path, new: str) -> N
     with_server(body, access=Access(acl_file=acl))
 
 
-def test_acl_load_discards_waiting_commands_and_does_not_deny_a_write_under_way(acl: Path) -> None:
+def test_acl_load_discards_waiting_commands_and_does_not_deny_a_write_in_flight(acl: Path) -> None:
     async def body(node: FakeNode, kv: KvServer, connect: Connect) -> None:
         admin, app = await connect(), await connect()
         node.hold = True

@@ -116,7 +116,7 @@ async def test_the_next_batch_waits_until_the_client_takes_its_answers(
 
 
 @served
-async def test_reading_pauses_while_a_batch_is_under_way(node: FakeNode, kv: KvServer, wire: Wire) -> None:
+async def test_reading_pauses_while_a_batch_is_in_flight(node: FakeNode, kv: KvServer, wire: Wire) -> None:
     node.hold = True
     wire.send("INCR k")
     await until(lambda: bool(node.held))

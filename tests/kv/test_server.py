@@ -264,7 +264,7 @@ async def test_an_action_of_the_node_keeps_the_order_of_commands(node: FakeNode,
     await until(lambda: bool(node.held))
     assert len(node.calls) == 1
     node.held.pop().set_result(None)
-    await until(lambda: bool(node.held))  # the action is under way
+    await until(lambda: bool(node.held))  # the action is in flight
     assert len(node.calls) == 1, "later commands wait"
     node.release()
     assert await wire.replies(6) == [b"OK", 1, 2, b"PONG", 2, b"end"]

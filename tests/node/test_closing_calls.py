@@ -49,7 +49,7 @@ def play(story: Callable[[Failing], Awaitable[None]], code: Any = Till, nodes: i
 @pytest.mark.parametrize("seed", [0, *long_cases(*range(1, 10))])
 @pytest.mark.parametrize(("name", "code"), [("", Till), ("a", Till)])
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_the_calls_that_were_under_way_get_their_outcomes(nodes: int, name: str, code: Any, seed: int) -> None:
+def test_the_calls_that_were_in_flight_get_their_outcomes(nodes: int, name: str, code: Any, seed: int) -> None:
     async def write(group: Any, pause: float) -> None:
         await asyncio.sleep(pause)
         with contextlib.suppress(paxos.NodeClosed):  # no outcome is unknown

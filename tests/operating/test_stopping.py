@@ -1,4 +1,4 @@
-"""A node stops in steps: it is not ready, it serves for ``stop_delay``, it answers the calls under way, and it hands over.
+"""A node stops in steps: it is not ready, it serves for ``stop_delay``, it answers the calls in flight, and it hands over.
 
 The delay is an hour here. So only a second signal, or its equivalent, ends it.
 """
@@ -66,7 +66,7 @@ def test_ctrl_c_ends_the_delay_and_the_node_still_closes(tmp_path: Path, monkeyp
 
 
 @pytest.mark.parametrize("kind", ["propose", "execute", "read"])
-def test_calls_under_way_are_answered(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
+def test_calls_in_flight_are_answered(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
     """The call waits for a majority, which comes only after the delay has ended."""
     monkeypatch.setattr("paxos.node.stopping.GRACE_SECONDS", HOUR)
     given = arguments(cluster=book(2), state_machine=Counter)

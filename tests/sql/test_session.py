@@ -67,7 +67,7 @@ def test_a_lone_writer_needs_one_instance_for_each_commit(site: Site) -> None:
     assert [thread.name for thread in threading.enumerate()].count("paxos-client") == 1
 
 
-def test_a_turn_is_refused_only_while_another_transaction_is_under_way(site: Site) -> None:
+def test_a_turn_is_refused_only_while_another_transaction_is_in_progress(site: Site) -> None:
     for one, other in ((site.session(0), site.session(1)), (site.session(2), site.session(2))):
         for _ in range(3):
             base, _pages = view(one)

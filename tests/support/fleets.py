@@ -34,7 +34,7 @@ class Fleet(Cluster):
     def __init__(self, path: Path, count: int = 3, **options: Any) -> None:
         super().__init__(path, Kept, count, limits={}, **options)
         self.usable = set(self.addresses)
-        self.under_way: dict[int, int] = {}
+        self.in_flight: dict[int, int] = {}
         self.results: list[int] = []
         self.going = True
         self.clients: list[asyncio.Task[None]] = []
@@ -52,7 +52,7 @@ class Fleet(Cluster):
     async def leave(self, node_id: int) -> None:
         """Makes the clients stop writing at this node."""
         self.usable.discard(node_id)
-        await until(lambda: not self.under_way.get(node_id), f"node {node_id} has no pending proposals")
+        await until(lambda: not self.in_flight.get(node_id), f"node {node_id} has no pending proposals")
 
     async def remove(self, node_id: int) -> paxos.Members:
         await self.leave(node_id)
@@ -64,13 +64,13 @@ class Fleet(Cluster):
         while self.going:
             number += 1
             node_id = sorted(self.usable)[number % len(self.usable)]
-            self.under_way[node_id] = self.under_way.get(node_id, 0) + 1
+            self.in_flight[node_id] = self.in_flight.get(node_id, 0) + 1
             try:
                 self.results.append(await self.nodes[node_id].propose(b"%b%d" % (name, number), timeout=DEADLINE))
             except paxos.Overloaded:
                 await asyncio.sleep(0)
             finally:
-                self.under_way[node_id] -= 1
+                self.in_flight[node_id] -= 1
 
     @contextlib.asynccontextmanager
     async def written(self, clients: int = 4) -> AsyncIterator[None]:

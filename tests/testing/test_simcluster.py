@@ -59,10 +59,10 @@ def test_a_crashed_node_can_be_started_again(sim_cluster: MakeSimCluster) -> Non
         first = cluster.node(1)
         machine = cluster.machine(1)
         assert await first.propose(b"1") == 1
-        under_way, reading = first.propose(b"1"), first.read(None)
+        in_flight, reading = first.propose(b"1"), first.read(None)
         await cluster.crash(1, power=True)
         with pytest.raises(OutcomeUnknown):
-            await under_way
+            await in_flight
         with pytest.raises(NodeClosed):
             await reading
         with pytest.raises(NodeClosed):
@@ -114,14 +114,14 @@ def test_closing_a_node_takes_simulated_time(sim_cluster: MakeSimCluster) -> Non
     async def story() -> None:
         node = cluster.node(2)
         cluster.cluster.world.disk(1, low=50_000_000, high=60_000_000)
-        under_way = node.propose(b"1")
+        in_flight = node.propose(b"1")
         await cluster.sleep(0.01)
         before = cluster.now
         async with node:
             pass
         assert 0 < cluster.now - before < 1
         with pytest.raises(OutcomeUnknown):
-            await under_way
+            await in_flight
         with pytest.raises(NodeClosed):
             await node.wait_ready()
         await node.close()

@@ -208,7 +208,7 @@ class Scene:
         self.level()
         self.wait(lambda: is_sealed(cluster.world, victim.index), "the log is sealed")
         cluster.run(1)
-        cluster.world.spare(victim.index)  # no write is under way now
+        cluster.world.spare(victim.index)  # no write is in progress now
         cluster.crash(victim)
 
     # -- after the corruption
@@ -247,7 +247,7 @@ class Scene:
         anew = self.cluster.world.incarnation(self.victim.index) != incarnation
         passed = [message for message in heard.messages if "does not verify" in message]
         noticed = aside or anew or bool(passed) or bool(installed)
-        # A corrupt last write looks like one that was under way. Only the other nodes know better (rule 31).
+        # A corrupt last write looks like one that was in progress. Only the other nodes know better (rule 31).
         if noticed == report.good and not (torn and not self.alone):
             return "verify disagrees", "; ".join(f"{f.path}: {f.what}" for f in report.findings)
         if aside:

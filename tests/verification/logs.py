@@ -240,7 +240,7 @@ class _Life:
         """
         position, entry = self.append(self.dice.randrange(self.largest))
         if log.read(position) != entry:
-            raise _Wrong("a record reads back differently from the write under way")
+            raise _Wrong("a record reads back differently from the write in progress")
         log.flush()
         self.durable += self.pending
         self.pending = []

@@ -119,7 +119,7 @@ ARCHIVE: Final[tuple[Mutant, ...]] = (
         "node/archive/pruning.py:prune",
         "min(GRACE_SECONDS, archive.window)",
         "0",
-        hunt="test node/archive/test_pruning.py::test_a_restore_under_way_keeps_its_files",
+        hunt="test node/archive/test_pruning.py::test_a_restore_in_progress_keeps_its_files",
     ),
     Mutant(
         "archive-forgets-dropped-groups",

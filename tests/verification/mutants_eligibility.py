@@ -77,7 +77,7 @@ ELIGIBILITY: Final = (
     ),
     Mutant(
         "old-class-begins-a-group",
-        "89: a new group gets a first state that refuses the release under way",
+        "89: a new group gets a first state that refuses the release in progress",
         "typed/releases/eligibility.py:_is_eligible",
         " and not self._awaits_deployed_class()",
         "",

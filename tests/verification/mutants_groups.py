@@ -136,7 +136,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "remote/client/link.py",
         "call.moves != moves",
         "False",
-        hunt="test remote/client/test_cluster_identity.py::test_calls_under_way_are_not_repeated_in_a_restored_cluster",
+        hunt="test remote/client/test_cluster_identity.py::test_calls_in_flight_are_not_repeated_in_a_restored_cluster",
     ),
     Mutant(
         "operator-follows-a-move",
@@ -268,7 +268,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "closed-node-leaves-reads-waiting",
-        "liveness: a read that is under way while its node closes never ends",
+        "liveness: a read that is in flight while its node closes never ends",
         "group/group_runtime.py:close",
         "self.reads.end()",
         "pass",

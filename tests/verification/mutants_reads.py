@@ -18,7 +18,7 @@ READING: Final[tuple[Mutant, ...]] = (
         hunt="explore read-deposed",
     ),
     Mutant(
-        "read-inherits-a-round-under-way",
+        "read-inherits-a-round-in-flight",
         "20: a question uses the round of the question before it, which was sent before it arrived",
         "native/protocol/_read_index.pyx:_renew",
         "    asked.round = 0\n",
@@ -27,11 +27,11 @@ READING: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "read-takes-an-earlier-answer",
-        "20: the answer to one question also confirms the later questions under way",
+        "20: the answer to one question also confirms the later questions in flight",
         "group/calls/reads.py:readable",
         " and self._asked[0][1] <= token:",
         ":",
-        hunt="test group/calls/test_reads.py::test_far_from_the_leader_several_questions_are_under_way",
+        hunt="test group/calls/test_reads.py::test_far_from_the_leader_several_questions_are_in_flight",
     ),
     Mutant(
         "read-before-the-take-over",
@@ -116,7 +116,7 @@ READING: Final[tuple[Mutant, ...]] = (
         "        while self._ready:\n",
     ),
     Mutant(
-        "read-joins-a-question-under-way",
+        "read-joins-a-question-in-flight",
         "20: a read is answered together with a question that was sent before the read arrived",
         "group/calls/_reads.pyx:add",
         "            self._new.append(read)\n",

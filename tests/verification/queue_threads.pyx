@@ -52,7 +52,7 @@ cdef enum:
     SUBMITTERS = 2
     CHUNKS = 10000                  # number of chunks from each submitter
     CHUNK_BYTES = 100000            # so large that the queue to Python is sometimes full
-    PENDING = 2000                  # limit of the chunks under way
+    PENDING = 2000                  # limit of the chunks in flight
     WAIT_MS = 20000                 # a thread that sleeps longer has missed its wake-up
 
 cdef Queues queues

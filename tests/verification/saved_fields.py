@@ -81,7 +81,7 @@ LEFT_OUT: Final[dict[str, str]] = {
     "Replica.admitted": "only an engine sets it, and it only delays a change",
     "Replica.links": "no scope measures its links; they only decide when frames are sent",
     "Replica.link_indexes": "no scope measures its links",
-    "Slot.under_way": "no scope measures its links",
+    "Slot.in_flight": "no scope measures its links",
     "Slot.arrived": "no scope measures its links",
     "Replica.asleep": "the first group never sleeps",
     "Replica.slept_at": "the first group never sleeps",

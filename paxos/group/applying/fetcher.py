@@ -78,7 +78,7 @@ class Fetcher:
         checkpoints.when_unable(self._replace_making)
 
     def close(self) -> None:
-        """Ends the fetch that is under way. Close the manager first, so that no new fetch begins."""
+        """Ends the fetch that is in progress. Close the manager first, so that no new fetch begins."""
         if self._catching_up is not None:
             self._catching_up.cancel()
 

@@ -94,7 +94,7 @@ class Together:
     """The calls of ``execute`` that share a batch, and the completion of this batch."""
 
     is_sent: bool
-    """Whether an attempt is under way. Even cancelled calls need its answer, because the leader may not have run them."""
+    """Whether an attempt is in flight. Even cancelled calls need its answer, because the leader may not have run them."""
 
     @property
     def values(self) -> list[bytes]: ...

@@ -84,7 +84,7 @@ class WaitingReads:
     _lock: threading.Lock
     #: The reads that wait for the next question to the leader.
     _new: list[Read]
-    #: The questions under way, the oldest first. Each entry is (time of the question, token, reads).
+    #: The questions in flight, the oldest first. Each entry is (time of the question, token, reads).
     _asked: list[tuple[int, int, list[Read]]]
     #: The reads that wait until this node has applied all instances below their read index. Each entry is (time of the
     #: question, read index, reads). Groups share one object while it is empty, so replace an empty queue before you add to it.

@@ -19,7 +19,7 @@ POLL_SECONDS: Final = 0.02
 BURST_BATCHES: Final = 64
 
 
-def under_way() -> PaxosError:
+def timed_out_in_flight() -> PaxosError:
     """Returns the error of a write whose batch goes on without it."""
     return OutcomeUnknown("the time limit passed during the call; it may have been applied, or may be applied later")
 
@@ -58,7 +58,9 @@ class Deadlines:
         self._now, self._later, self._looking = now, later, False
         self._batches: deque[tuple[Any, float, float, Callable[[], PaxosError]]] = deque()
 
-    def watch(self, batch: Any, first: float, last: float, error: Callable[[], PaxosError] = under_way) -> None:
+    def watch(
+        self, batch: Any, first: float, last: float, error: Callable[[], PaxosError] = timed_out_in_flight
+    ) -> None:
         """Ends the calls that are due from ``first`` on, and before ``last``. May be called on any thread."""
         if first < last:
             self._batches.append((batch, first, last, error))

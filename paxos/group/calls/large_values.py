@@ -161,7 +161,7 @@ class _Large:
     left: deque[int]  # the indexes of the parts that must still be proposed
     at_once: int
     quickest: int = 1 << 63  # the latency of the fastest part so far, in ns
-    under_way: int = 0  # the number of records in flight
+    in_flight: int = 0  # a number of records
     joins: bool = False  # whether the JOIN record was proposed
 
     def may_miss(self, now: int, took: int) -> bool:
@@ -253,19 +253,19 @@ class LargeValues:
             with self._lock:
                 if not self._queue or self._queue[0] is not large or large.joins:
                     return
-                if large.under_way >= (large.at_once if large.left else 1):
+                if large.in_flight >= (large.at_once if large.left else 1):
                     return
                 if large.left:
                     index = large.left.popleft()
                 else:
                     large.joins = True
                     joining, large.joining = large.joining, None
-                large.under_way += 1
+                large.in_flight += 1
             try:
                 self._propose(large, index)
             except BaseException as error:
                 with self._lock:
-                    large.under_way -= 1
+                    large.in_flight -= 1
                     if index is None:
                         large.joins, large.joining = False, joining
                 if isinstance(error, Overloaded) and index != 0 and self._again(large, index):
@@ -327,7 +327,7 @@ class LargeValues:
             now = self._engine.now()
             took = now - begun
             with self._lock:
-                large.under_way -= 1
+                large.in_flight -= 1
                 large.quickest = min(large.quickest, took)
                 if took > large.quickest + QUEUED_NS:
                     large.at_once = max(large.at_once - 1, 1)
@@ -343,7 +343,7 @@ class LargeValues:
         """Handles the error of a record."""
         if isinstance(error, Overloaded) and (index is not None or not large.ordered):
             with self._lock:
-                large.under_way -= 1
+                large.in_flight -= 1
                 large.joins = False
             if self._again(large, index):
                 return

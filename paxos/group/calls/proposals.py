@@ -159,7 +159,7 @@ class Proposals(Callers):
         """The maximum size of a value in bytes."""
         return self._options.max_value
 
-    def under_way(self) -> bool:
+    def any_in_flight(self) -> bool:
         """Returns whether a proposal waits for its outcome. May be called on any thread."""
         return bool(self.waiting) or self.queue is not None
 
@@ -438,7 +438,7 @@ class Proposals(Callers):
             await answer.wait()
         except PaxosError as closing:
             if not answer.done():
-                raise OutcomeUnknown(f"{closing}, while a call was under way") from closing
+                raise OutcomeUnknown(f"{closing}, while a call was in flight") from closing
         return answer.result()
 
     def _too_large(self, value: bytes) -> ValueTooLarge:
@@ -498,7 +498,7 @@ class Proposals(Callers):
 
     def close(self) -> None:
         """Ends all waiting proposals, because the group was closed."""
-        self.end_all(lambda: OutcomeUnknown(f"{self._state.gone()} while the call was under way"))
+        self.end_all(lambda: OutcomeUnknown(f"{self._state.gone()} while the call was in flight"))
         self.large.close(self._state.gone)
         self.collector.close()
         self.keyed.close()

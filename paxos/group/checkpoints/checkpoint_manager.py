@@ -127,7 +127,7 @@ class CheckpointManager:
         return self._progress.running
 
     @property
-    def under_way(self) -> bool:
+    def in_progress(self) -> bool:
         """Whether ``start_if_due`` must be called, because a checkpoint is being made or has to wait."""
         return self._progress.running or self._postponed is not None
 
@@ -323,7 +323,7 @@ class CheckpointManager:
         )
 
     def make(self, done: Made, *, here: bool = False) -> None:
-        """Makes a checkpoint of the present state, or waits for the one that is under way.
+        """Makes a checkpoint of the present state, or waits for the one that is in progress.
 
         When the checkpoint is durable, ``done`` is called with the manifest. If the checkpoint cannot be made, ``done``
         is called with the error. Set ``here`` if the log on the disk is corrupt. The checkpoint is then made from the

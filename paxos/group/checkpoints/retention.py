@@ -65,7 +65,7 @@ class Retention:
         self._tasks = tasks
         self._schedule = schedule
         self._alarms = alarms
-        self._removals = 0  # how many removals of old checkpoints are under way
+        self._removals = 0  # how many removals of old checkpoints are in progress
         self._archived: int | None = None  # the archive needs the log from this instance on
         self._held = 0  # the instance of a trim that is deferred for the archive. 0: no trim is deferred
         self.newest: Manifest | None = None
@@ -170,7 +170,7 @@ class Retention:
                 self._remove_surplus(newest, [], large)
 
     def _remove_surplus(self, manifest: Manifest, corrupt: list[int], unwanted: Container[int] = ()) -> None:
-        fetched = self.server.under_way(self._engine.now())
+        fetched = self.server.in_progress(self._engine.now())
         gone: list[int] = []
 
         def remove() -> None:
@@ -194,7 +194,7 @@ class Retention:
         """Lets the engine delete the log below ``instance``. Verified files must contain all earlier instances (rule 26)."""
         # Another node may be fetching an older checkpoint. That node will also need the instances after the older
         # checkpoint. So these instances stay in the log while the log is smaller than its budget.
-        fetched = self.server.under_way(self._engine.now())
+        fetched = self.server.in_progress(self._engine.now())
         if fetched and self._engine.node.log_used() < self._schedule.budget():
             instance = min(*fetched, instance)
         self._held = max(self._held, instance)

@@ -94,7 +94,7 @@ class CheckpointSender:
         self._manifests.pop(instance, None)
         self._encoded.pop(instance, None)
 
-    def under_way(self, now: int) -> list[int]:
+    def in_progress(self, now: int) -> list[int]:
         """Returns the instances of the checkpoints that other nodes are fetching now."""
         for (instance, node), at in list(self._asked_for.items()):
             waits = (link := self._peers.link(node)) is not None and link.queued > TRICKLE_BYTES

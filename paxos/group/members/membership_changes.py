@@ -189,7 +189,9 @@ class MembershipChanges:
             # Purge finished requests: a task that is cancelled before its first step never removes its own request.
             self._own = {number: each for number, each in self._own.items() if not each.completion.done()}
             if len(self._own) >= MAX_CHANGES:
-                raise Overloaded(f"{MAX_CHANGES} changes of the members are under way at this node, which is the limit")
+                raise Overloaded(
+                    f"{MAX_CHANGES} changes of the members are in progress at this node, which is the limit"
+                )
             number = next(self._numbers)
             self._own[number] = request
         self._node_tasks.start(self._change(number, request), completion)

@@ -11,7 +11,7 @@ from paxos.status import GroupInfo
 
 
 def waits_for(members: Members, groups: Sequence[GroupInfo], reached: Collection[int]) -> list[str]:
-    """Returns a sentence for each change that is under way. ``reached``: this node, and the nodes connected to it."""
+    """Returns a sentence for each change that is in progress. ``reached``: this node, and the nodes connected to it."""
     return [*_cluster(members, reached), *_groups(members, groups, reached)]
 
 

@@ -420,7 +420,7 @@ class GroupTable:
         return GroupAnswer(row)
 
     def _note_joining(self, group: int, version: int, node: int) -> GroupAnswer:
-        if self.leaving.get(node) == 0:  # the removal of the node may be under way, and would not wait for this group
+        if self.leaving.get(node) == 0:  # the removal of the node may be in progress, and would not wait for this group
             return GroupAnswer(refusal=f"node {node} is leaving the cluster")
         known = self.joining.get(group, {})
         if group in self.rows and version >= max(self.versions.get(group, 0), known.get(node, 0)):

@@ -11,7 +11,7 @@ _T = TypeVar("_T")
 
 @final
 class Pending(asyncio.Future[_T], Coroutine[Any, Any, _T]):
-    """A call that is under way. It is a future, and also a coroutine for ``create_task`` and ``TaskGroup``.
+    """A call that is in flight. It is a future, and also a coroutine for ``create_task`` and ``TaskGroup``.
 
     After it was put into a set, or used as a key, it is only a future. ``asyncio.wait`` needs that.
     """

@@ -25,7 +25,7 @@ class Meter:
     def call_begins(self, now: int) -> int:
         """Notes that a call begins now, so that ``log_time_at`` knows this time later. Returns ``now``, or up to 10 µs less."""
     def log_time(self, now: int) -> int:
-        """Returns the total duration of all log writes so far, including the one that is under way."""
+        """Returns the total duration of all log writes so far, including the one that is in progress."""
     def log_time_at(self, at: int) -> int | None:
         """Returns what ``log_time`` was at the beginning of a call. None: it is not known any more."""
     def busy_at(self, at: int) -> int | None:

@@ -53,7 +53,7 @@ class NodeEngine:
     def drop_group(self, id: int) -> None:
         """Drops this node's replica of a group. The node never makes a group with this id again.
 
-        The caller must end the proposals that are under way. No event reports their outcome.
+        The caller must end the proposals that are in flight. No event reports their outcome.
         """
     def dropped_up_to(self) -> int:
         """Returns the id up to which the log says that all groups were dropped, or 0. Call it only before the start."""

@@ -6,7 +6,7 @@ cimport cython
 cdef class TaskFuture:
     cdef object loop
     cdef object outcome             # the result, the exception, or the message of the cancellation
-    cdef object callback, context   # these wake the task. None: it does not wait yet, or its wake-up is under way
+    cdef object callback, context   # these wake the task. None: it does not wait yet, or its wake-up is in progress
     cdef list others                # further callbacks with their contexts, such as those of a tracer; or None
     cdef int state
     cdef public bint _asyncio_future_blocking

@@ -41,7 +41,7 @@ class Files:
     def rename(self, old: str, new: str) -> None:
         """Renames a file. If a file with the name ``new`` exists, it is replaced."""
     hurried: bool
-    """If this is True for the whole directory, :meth:`remove_in_steps` frees files at once, also in calls under way."""
+    """If this is True for the whole directory, :meth:`remove_in_steps` frees files at once, also in calls in progress."""
     def hurry(self) -> None:
         """Sets ``hurried``. May be called on any thread."""
     def remove_in_steps(self, name: str) -> None:

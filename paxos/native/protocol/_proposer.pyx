@@ -420,16 +420,16 @@ cdef inline int64_t _pause(const Replica *r, uint32_t index, const Value *value,
 cdef uint32_t _overdue(Replica *r, Slot *s, uint32_t missing) noexcept nogil:
     """Returns the members in `missing` to which the Accept should be retransmitted now. A member may ignore a frame, for example
     while its disk is full. The delay doubles with each retransmission."""
-    cdef uint32_t i, under_way = 0
+    cdef uint32_t i, in_flight = 0
     cdef uint32_t doublings = min(s.rounds - 1, <uint32_t>MOST_DOUBLINGS)
     for i in range(r.members.count):
         if missing & bit(i) and link_sending(link_to(r, i), s.sent):
-            under_way |= bit(i)
-    if s.under_way & ~under_way:
+            in_flight |= bit(i)
+    if s.in_flight & ~in_flight:
         s.arrived = r.now
-    s.under_way = under_way
+    s.in_flight = in_flight
     # A disconnected member gets the Accept again when it reconnects.
-    missing &= ~under_way & ~(r.down if under_way else 0)
+    missing &= ~in_flight & ~(r.down if in_flight else 0)
     # Wait until all members in `missing` are overdue. They share one timer, so early resends to the nearest would starve the
     # others.
     for i in range(r.members.count):

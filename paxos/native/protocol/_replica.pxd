@@ -48,8 +48,8 @@ cdef struct Slot:                   # what this node knows about one instance ab
     uint32_t acks                   # if `own`: bits of the members that have durably accepted `value`
     uint32_t rounds                 # if `own`: number of times that the Accept was sent
     int64_t sent                    # if `own`: time when the Accept was last sent
-    uint32_t under_way              # if `own`: bits of the members to which the Accept was in flight at the last check
-    int64_t arrived                 # if `own`: when this node last saw that the Accept had reached a member in `under_way`
+    uint32_t in_flight              # if `own`: bits of the members to which the Accept was in flight at the last check
+    int64_t arrived                 # if `own`: when this node last saw that the Accept had reached a member in `in_flight`
     Ballot report_ballot            # ballot of `report_value`
     Value *report_value             # the value with the highest ballot among all values that promises have reported
     uint32_t reported               # bits of the members that have reported a value in the current attempt

@@ -2,7 +2,7 @@
 """Sleep: a group without work sends no messages and has no timeouts.
 
     leader                                                                    another member
-    sleep_due: nothing is under way,    |-- SLEEP ------------------------->| sleep_asked: this node knows the same
+    sleep_due: nothing is in flight,    |-- SLEEP ------------------------->| sleep_asked: this node knows the same
     and all members know everything     |                                   | instances, and nothing waits here
                                         |                                   |
     any frame ends the sleep            |<-------------- FORWARD, for example | its first proposal ends the sleep

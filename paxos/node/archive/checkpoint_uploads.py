@@ -62,7 +62,9 @@ class CheckpointUploads:
         self._backlog, self._uploaders, self._requests, self._tasks = backlog, uploaders, requests, tasks
         self._free = free
         self._queue: dict[int, None] = {}
-        self._under_way: dict[int, tuple[Task, int]] = {}  # by group: the task, and the least instance that it uploads
+        self._in_progress: dict[
+            int, tuple[Task, int]
+        ] = {}  # by group: the task, and the least instance that it uploads
         self._demanded: dict[int, int] = {}  # by group: the minimum instance of the requested checkpoint
         self._old: dict[int, int] = {}  # by group: the instance of the checkpoint that needs a renewal
         #: By group: why the last upload failed, and the time of the retry.
@@ -85,26 +87,26 @@ class CheckpointUploads:
         return id_ in self._backlog.groups and self._old.get(id_) == self._backlog.of(id_).checkpoint
 
     def cancel(self) -> None:
-        """Ends the uploads that are under way."""
-        for task, _ in self._under_way.values():
+        """Ends the uploads that are in progress."""
+        for task, _ in self._in_progress.values():
             task.cancel()
 
     def consider(self, ids: Iterable[int]) -> None:
         """Begins the uploads that these groups need, now or in a later call. Call this once a second."""
-        for id_, (task, least) in list(self._under_way.items()):
+        for id_, (task, least) in list(self._in_progress.items()):
             if task.done() or self._takes_room(id_, least):
                 task.cancel()
-                del self._under_way[id_]
+                del self._in_progress[id_]
         self._queue |= dict.fromkeys([*ids, *self._demanded])
         for id_ in list(self._queue):
-            if len(self._under_way) >= UPLOADS_AT_ONCE or self._requests.failing:
+            if len(self._in_progress) >= UPLOADS_AT_ONCE or self._requests.failing:
                 return
             del self._queue[id_]
             if (tracked := self._backlog.groups.get(id_)) is None or tracked.group.closed:
                 self._demanded.pop(id_, None)
                 self.failed_uploads.pop(id_, None)
-            elif id_ not in self._under_way and (least := self._needed(tracked.group)):
-                self._under_way[id_] = self._tasks.start(self._attempt(tracked, least)), least
+            elif id_ not in self._in_progress and (least := self._needed(tracked.group)):
+                self._in_progress[id_] = self._tasks.start(self._attempt(tracked, least)), least
 
     def _takes_room(self, id_: int, least: int) -> bool:
         """Whether an upload pins an old checkpoint that the node would otherwise delete, while disk space is short."""

@@ -1,7 +1,7 @@
 """Deletes the objects of an archive that are older than its retention window (rule 76).
 
 A notice first names the expired objects, and new restores ignore them. The deletion follows a day later. So a restore that is
-under way keeps its files, and needs no write permission.
+in progress keeps its files, and needs no write permission.
 """
 
 from __future__ import annotations

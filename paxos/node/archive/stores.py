@@ -293,16 +293,16 @@ def _in_thread(work: Callable[..., R], *arguments: object) -> Future[R]:
 
 def in_parallel(store: ObjectStore, request: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
     """Like ``map``, with up to ``store.parallel`` requests in flight."""
-    under_way: deque[Future[R]] = deque()
+    in_flight: deque[Future[R]] = deque()
     for item in items:
         if store.parallel == 1:
             yield request(item)
             continue
-        under_way.append(_in_thread(request, item))
-        if len(under_way) == store.parallel:
-            yield under_way.popleft().result()
-    while under_way:
-        yield under_way.popleft().result()
+        in_flight.append(_in_thread(request, item))
+        if len(in_flight) == store.parallel:
+            yield in_flight.popleft().result()
+    while in_flight:
+        yield in_flight.popleft().result()
 
 
 class RequestThreads:

@@ -203,7 +203,7 @@ class _Taking:
         self._catch_up(group)
         store, needed, instance = group.checkpoints.store, group.applied + 1, -1
         with store.pinned(range(needed, 1 << 64)):
-            while instance < needed:  # a checkpoint that was already under way may be too old
+            while instance < needed:  # a checkpoint that was already in progress may be too old
                 self.awaited = group
                 try:
                     instance = self._ask(partial(group.checkpoint, for_backup=True))

@@ -23,7 +23,7 @@ from paxos.errors import (
 )
 from paxos.group.calls._batches import FastSender, Together
 from paxos.group.calls._caller import Ticket, deliver
-from paxos.group.calls.deadlines import Deadlines, batches_of_rest, not_run_in_time, still_wanted, under_way
+from paxos.group.calls.deadlines import Deadlines, batches_of_rest, not_run_in_time, still_wanted, timed_out_in_flight
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.answers import Answer, AnswerCode
 from paxos.group.system.caller_table import MARGIN_NS, MAX_EXPIRY_NS, MOST_BYTES, MOST_VALUES, NODES
@@ -131,7 +131,7 @@ async def send_batch(
     while answer is None:
         if batch is not None:
             if batch.done():
-                raise under_way()  # cancelled calls need no retry
+                raise timed_out_in_flight()  # cancelled calls need no retry
             indexes = still_wanted(batch.deadlines, call.group.engine.now() / 1e9)
             sent, shorter[len(indexes)] = [values[index] for index in indexes], indexes
         if len(sent) == 1:
@@ -142,7 +142,7 @@ async def send_batch(
     results = outcomes_of(call, answer)
     if is_short := len(results) < len(values) and len(results) in shorter:
         found = dict(zip(shorter[len(results)], results, strict=True))
-        results = [found.get(index, under_way()) for index in range(len(values))]
+        results = [found.get(index, timed_out_in_flight()) for index in range(len(values))]
     if answer.code is not AnswerCode.DONE or is_short:
         outcomes = [_MISSING[each][0](_MISSING[each][1]) if type(each) is AnswerCode else each for each in results]
         raise PartialOutcome("some values have no result; see .outcomes", outcomes)

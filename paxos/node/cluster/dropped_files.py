@@ -80,7 +80,7 @@ class DroppedFiles:
                 logger.warning("the files of a dropped or moved group could not be removed: %s", error)
                 self._requested, pause = True, RETRY_SECONDS
                 continue
-            self._requested |= bool(deleting.result())  # work that was under way may have written more files
+            self._requested |= bool(deleting.result())  # work that was in progress may have written more files
             for id_ in sorted(freeing.keys() & self._engine.group_ids()):
                 self._engine.group(id_).trim_log_below(sys.maxsize)  # the engine keeps the records of rule 15
             for id_ in freeing.keys() - deleting.result():
@@ -104,7 +104,7 @@ class DroppedFiles:
             files.sync_directory()  # after a crash, the node must know that it lacks these states (rule 80)
         names = [name for name in files.names() if gone(group_of_file(name)) or is_freed(name)]
         for name in sorted(names, key=lambda name: MANIFEST not in name):
-            with contextlib.suppress(FileNotFoundError):  # a checkpoint that was under way removes its own files
+            with contextlib.suppress(FileNotFoundError):  # a checkpoint that was in progress removes its own files
                 files.remove_in_steps(name)
         found = set(map(group_of_file, names))
         for folder in self._directory.glob("group-*"):

@@ -102,7 +102,7 @@ class HeardClasses:
                 nodes.setdefault(known.number(checksum), []).append(node)
             if len(nodes) > 1:
                 parts = [f"class {number} on {node_names(nodes[number])}" for number in sorted(nodes)]
-                yield f"a deployment of {kind_title(kind)} is under way: {'; '.join(parts)}"
+                yield f"a deployment of {kind_title(kind)} is in progress: {'; '.join(parts)}"
 
     # -- drops
 

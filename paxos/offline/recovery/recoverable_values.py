@@ -31,7 +31,7 @@ that instance. This leads to the following rules:
 The voters come from the newest membership in the logs and checkpoints here. Learners and observers do not vote. Their
 values and watermarks are used, but they count in no majority.
 
-If a change of the voters was under way, several sets of voters are possible (``Electorate``). The lost nodes may have
+If a change of the voters was in progress, several sets of voters are possible (``Electorate``). The lost nodes may have
 continued with any of these sets:
 
 - The voters of the newest membership.

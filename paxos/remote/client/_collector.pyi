@@ -29,7 +29,7 @@ class CallList:
     keys: list[bytes]
     values: list[bytes]
     is_sent: bool
-    """Whether an attempt is under way. Even cancelled calls need its answer, because the leader may not have run them."""
+    """Whether an attempt is in flight. Even cancelled calls need its answer, because the leader may not have run them."""
 
     def __init__(self, group: Any, name: str) -> None: ...
     def has_cancelled(self) -> bool: ...

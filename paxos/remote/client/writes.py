@@ -26,7 +26,7 @@ from paxos.errors import (
     ValueTooLarge,
     VersionRefused,
 )
-from paxos.group.calls.deadlines import batch_length, batches_of_rest, still_wanted, under_way
+from paxos.group.calls.deadlines import batch_length, batches_of_rest, still_wanted, timed_out_in_flight
 from paxos.group.system.caller_table import MOST_BYTES, MOST_VALUES
 from paxos.group.tasks.completion import (
     ENDED,
@@ -146,7 +146,9 @@ class _Callers(CallList):
     def fail_overdue(self, attempts: Attempts) -> list[int]:
         """Like ``fail``, for the calls that a retry must leave out."""
         wanted = set(still_wanted(self.deadlines, attempts.link.loop.time()))
-        return self.fail([None if at in wanted else under_way() for at in range(len(self.values))], attempts.retry)
+        return self.fail(
+            [None if at in wanted else timed_out_in_flight() for at in range(len(self.values))], attempts.retry
+        )
 
     def set_exception(self, error: BaseException, /) -> None:
         for completion in self.completions:
@@ -197,8 +199,10 @@ def _send_batch(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]) ->
     attempts.span(callers.deadlines)
     if attempts.mixed:
         first, last = min(callers.deadlines), max(callers.deadlines)
-        # Without an expiry nothing is under way, and `_prepare` will leave out the calls that have ended.
-        attempts.link.deadlines.watch(callers, first, last, lambda: under_way() if attempts.expiry else _unanswered())
+        # Without an expiry nothing is in flight, and `_prepare` will leave out the calls that have ended.
+        attempts.link.deadlines.watch(
+            callers, first, last, lambda: timed_out_in_flight() if attempts.expiry else _unanswered()
+        )
         call = _apart_if_refused(call, attempts, callers, args)
     run_call(_follow_name(call, attempts, callers, args) if callers.name else call, callers)
 

@@ -15,8 +15,8 @@ OF_NODE: Final = {
     "proposals_total": "Proposals at this node that have ended, by `outcome`: applied, overloaded, unavailable, disk_full, "
     "unknown, failed or refused.",
     "applied_values_total": "Values that this node has applied, wherever they were proposed.",
-    "pending_proposals": "Proposals at this node that are under way.",
-    "pending_bytes": "Size of the proposals at this node that are under way.",
+    "pending_proposals": "Proposals at this node that are in flight.",
+    "pending_bytes": "Size of the proposals at this node that are in flight.",
     "proposal_duration_seconds": "Time from a proposal at this node to its result. Proposals with errors are left out.",
     "round_trip_duration_seconds": "Time from an ACCEPT of this leader until a majority has the instance on disk. Each "
     "group times one instance at a time.",

@@ -138,7 +138,7 @@ class Outcomes(list[Any]):
                 if (size := size_of(outcome)) > max(room, _SHORT_RESULT_BYTES):
                     outcome = Applied(
                         f"the node has a result of {size} bytes, but does not send it: too many bytes wait for this client. "
-                        "Have fewer such calls under way, or let them return less"
+                        "Have fewer such calls in flight, or let them return less"
                     )
                 parts.append(encode(shown(outcome) if isinstance(outcome, BaseException) else outcome))
             except (Applied, RecursionError) as error:

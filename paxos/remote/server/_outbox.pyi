@@ -23,7 +23,7 @@ class ReplyOutbox:
     """Writes replies to ``writer``, which is the transport or its tunnel. Use it in ``loop``, except for ``answer``."""
 
     asked: Final[int]
-    """The bytes of the calls under way."""
+    """The bytes of the calls in flight."""
     held: Final[int]
     """The bytes of the replies that the transport has not sent."""
     buffered: Final[int]

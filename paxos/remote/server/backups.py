@@ -44,7 +44,7 @@ class BackupSender:
     def __init__(self, begin: Callable[[bool, float], BackupStream]) -> None:
         self._begin = begin
         # A read may wait minutes for a checkpoint, so it does not take one of the shared threads of the event loop.
-        self._under_way: tuple[BackupStream, ThreadPoolExecutor] | None = None
+        self._in_progress: tuple[BackupStream, ThreadPoolExecutor] | None = None
         self._part: asyncio.Future[bytes] | None = None  # the part that the client has not received yet
         self._idle: asyncio.TimerHandle | None = None
         self._size, self._replied_at = PART_BYTES, -math.inf
@@ -60,18 +60,21 @@ class BackupSender:
             raise PaxosError("wait for the reply to BACKUP before you send it again")
         if list(args) != [b"NEXT"]:
             self._end()
-            self._under_way = self._open(args, timeout), ThreadPoolExecutor(1, "paxos-backup", initializer=name_thread)
+            self._in_progress = (
+                self._open(args, timeout),
+                ThreadPoolExecutor(1, "paxos-backup", initializer=name_thread),
+            )
         elif self._stalled:
             raise PaxosError(
                 f"the node has ended the backup, because the client asked for no data for {IDLE_SECONDS:g} s. Check the disk or "
                 "the program that takes the backup, and begin another one"
             )
-        elif self._under_way is None:
+        elif self._in_progress is None:
             raise ConfigError("no backup has begun: send BEGIN before NEXT")
         self._stop_timer()
         self._replying = True
         try:
-            return await self._next(*self._under_way)
+            return await self._next(*self._in_progress)
         finally:
             self._replying = False
             if not self._closed:
@@ -120,7 +123,7 @@ class BackupSender:
     def _end(self, stalled: bool = False) -> None:
         self._stalled, self._part = stalled, None
         self._stop_timer()
-        if self._under_way is not None:
-            (stream, thread), self._under_way = self._under_way, None
+        if self._in_progress is not None:
+            (stream, thread), self._in_progress = self._in_progress, None
             stream.close()
             thread.shutdown(wait=False)

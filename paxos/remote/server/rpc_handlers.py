@@ -103,11 +103,11 @@ def problems_of(node: object) -> list[Problem]:
 def _overview(calls: LocalNode, done: Completion, every_group: bool, timeout: float) -> None:
     # Use a worker: the event loop may be the applying thread, which must receive the other members' answers. Callers
     # share one worker, because it may wait for a silent member, and the application needs the same small pool.
-    under_way = _overviews.setdefault(calls, {})
-    if every_group not in under_way:
+    in_progress = _overviews.setdefault(calls, {})
+    if every_group not in in_progress:
         take = partial(take_overview, calls.runtime, every_group=every_group)
-        under_way[every_group] = asyncio.get_running_loop().run_in_executor(None, take)
-        under_way[every_group].add_done_callback(lambda _: under_way.pop(every_group))
+        in_progress[every_group] = asyncio.get_running_loop().run_in_executor(None, take)
+        in_progress[every_group].add_done_callback(lambda _: in_progress.pop(every_group))
 
     def answer(made: asyncio.Future[Any]) -> None:
         if made.exception() or made.result() is None:
@@ -115,7 +115,7 @@ def _overview(calls: LocalNode, done: Completion, every_group: bool, timeout: fl
         else:
             complete(done, made.result())
 
-    under_way[every_group].add_done_callback(answer)
+    in_progress[every_group].add_done_callback(answer)
 
 
 def _restore_step(step: str, calls: LocalNode, done: Completion, timeout: float, **arguments: Any) -> None:

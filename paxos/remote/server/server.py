@@ -82,7 +82,7 @@ from paxos.remote.server.waves import FEW_GROUPS, WAVE_GROUPS, pause_after
 
 _RECEIVE_BYTES: Final = 1 << 18  # bytes that a connection receives at once
 _CALLS_AT_ONCE: Final = 1024  # the most calls that one connection starts before it yields to the event loop
-#: The budgets of one connection, in bytes: for its calls under way, and for replies that wait for the client.
+#: The budgets of one connection, in bytes: for its calls in flight, and for replies that wait for the client.
 _CALL_BYTES: Final = 64 << 20
 _REPLY_BYTES: Final = 4 << 20
 #: The most bytes in one reply, and in all waiting results of the writes of one connection.
@@ -128,7 +128,7 @@ class Server(PortClients["_Connection"]):
             )
 
     async def stop(self) -> None:
-        """Accepts no more clients. Calls under way still get their results."""
+        """Accepts no more clients. Calls in flight still get their results."""
         for endpoint in self._endpoints:
             endpoint.remove()  # first, because another process may replace a socket that does not listen
         self.stop_listening()
@@ -167,7 +167,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         self._todo: deque[list[bytes]] = deque()  # new or deferred calls that wait to start
         self.backup = BackupSender(server.calls.open_backup)
         self.signs = LifeSigns(server.loop, server.runtime, self._send_sign)
-        self._loading_users = False  # whether ACL LOAD is under way
+        self._loading_users = False  # whether ACL LOAD is in progress
         self.user = gate.first_user()
         self._digest = b""  # the hash of the password with which the client has authenticated
 
@@ -554,7 +554,7 @@ class _Reply:
     def _too_large(self, size: int) -> PaxosError:
         return Applied(
             f"the node has a result of {size} bytes, but does not send it: at most {_RESULT_BYTES} bytes may wait for one "
-            "client. Have fewer such calls under way, or let them return less"
+            "client. Have fewer such calls in flight, or let them return less"
         )
 
     def set_exception(self, error: BaseException, /) -> None:

@@ -14,7 +14,7 @@ from typing import Final
 
 from paxos.group.tasks.completion import complete
 
-#: A wave has this many groups. No pause follows if at most ``FEW_GROUPS`` of them still have a write under way.
+#: A wave has this many groups. No pause follows if at most ``FEW_GROUPS`` of them still have a write in flight.
 WAVE_GROUPS, FEW_GROUPS = 16, 4
 _PAUSE_FACTOR: Final = 3  # the pause is this multiple of the duration of the wave
 #: In seconds: the polling interval, the idle time that ends a wave, and the longest wave or pause.

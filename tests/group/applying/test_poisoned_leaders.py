@@ -141,7 +141,7 @@ def test_a_poison_command_ends_with_its_timeout_and_its_neighbour_succeeds(remot
         await sim.restart(1, 2, 3)
         assert await sim.count_after_a_while() == 6
         assert len(sim.deaths) > 6, "no node holds a command against its class"
-        assert sim.deaths[-2] < until, "only the attempt that was under way goes on"
+        assert sim.deaths[-2] < until, "only the attempt that was in flight goes on"
         assert not sim.alarms
 
     sim.play(story)

@@ -298,11 +298,11 @@ def test_a_node_with_groups_proposes_one_part_at_a_time(
     """The values of other groups wait for the log write of these parts."""
     monkeypatch.setattr("paxos.group.calls.large_values.SLOW_PART_NS", 10**18)
     monkeypatch.setattr("paxos.group.calls.large_values._Large.may_miss", lambda *_: False)
-    under_way = []
+    in_flight = []
     propose = LargeValues._propose
 
     def counting(self: LargeValues, large: Any, index: int | None) -> None:
-        under_way.append(large.under_way)
+        in_flight.append(large.in_flight)
         propose(self, large, index)
 
     async def main() -> None:
@@ -313,7 +313,7 @@ def test_a_node_with_groups_proposes_one_part_at_a_time(
 
     monkeypatch.setattr(LargeValues, "_propose", counting)
     asyncio.run(main())
-    assert max(under_way) == at_once
+    assert max(in_flight) == at_once
 
 
 @pytest.mark.parametrize(("timeout", "trips"), [(0.5, range(12)), (60, [34])])

@@ -176,7 +176,7 @@ def far_world() -> World:
     return world
 
 
-def test_far_from_the_leader_several_questions_are_under_way() -> None:
+def test_far_from_the_leader_several_questions_are_in_flight() -> None:
     world = far_world()
     calls = [world.read("a"), world.read("b"), world.read("c")]
     world.sleep(0.009)

@@ -151,7 +151,7 @@ def test_values_are_applied_while_a_function_writes_the_pinned_state(tmp_path: P
 
 @pytest.mark.parametrize("writes", [0, 1])
 @pytest.mark.parametrize("machine", [Pinning, OnThread])
-def test_a_requested_checkpoint_has_all_values_although_another_is_under_way(
+def test_a_requested_checkpoint_has_all_values_although_another_is_in_progress(
     tmp_path: Path, machine: Any, writes: int
 ) -> None:
     async def story(c: Cluster, gate: Gate) -> None:

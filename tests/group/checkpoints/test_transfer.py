@@ -212,7 +212,7 @@ def test_a_source_keeps_a_checkpoint_while_its_pieces_wait(
     net = Net(tmp_path, {1: 70})
     net.links[9] = Mock(queued=queued)
     ask_part(net)
-    assert net.sources[1].under_way(net.time.now + seconds * SECOND) == kept
+    assert net.sources[1].in_progress(net.time.now + seconds * SECOND) == kept
 
 
 def test_a_fetch_leaves_a_source_that_falls_silent(tmp_path: Path) -> None:

@@ -235,12 +235,12 @@ def test_it_stands_for_its_future() -> None:
     async def story() -> None:
         call = pending(asyncio.Future[int]())
         assert isinstance(call, asyncio.Future)
-        under_way: set[asyncio.Future[int]] = {call}
-        call.add_done_callback(under_way.remove)
+        in_flight: set[asyncio.Future[int]] = {call}
+        call.add_done_callback(in_flight.remove)
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(call, 0.001)
         assert call.cancelled()
-        assert not under_way
+        assert not in_flight
 
         cycle = [pending(asyncio.Future[int]())]
         cycle[0].add_done_callback(cycle.append)  # type: ignore[arg-type]

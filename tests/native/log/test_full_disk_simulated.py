@@ -438,7 +438,7 @@ def test_a_leader_whose_disk_hung_steps_down_before_it_serves(make: MakeCluster,
     others = [each for each in cluster.replicas if each is not old]
     ids = {each.id for each in others}
     cluster.world.disk(old.index, hang=8 * SECOND)
-    under_way = Call(old, b"set:k:under way:", 60)
+    in_flight = Call(old, b"set:k:in flight:", 60)
     cluster.run(0.2)
     roles: list[str] = []
     late = Call(old, b"set:k:late:", 60, lambda: roles.append(old.status().role))
@@ -451,9 +451,9 @@ def test_a_leader_whose_disk_hung_steps_down_before_it_serves(make: MakeCluster,
     call = Call(others[0], b"set:k:goes on:")
     assert cluster.run_until(call.done, 3)
     assert call.error is None
-    assert not under_way.done()
-    assert cluster.run_until(lambda: under_way.done() and late.done(), 30)
-    assert under_way.error is None or isinstance(under_way.error, OutcomeUnknown)
+    assert not in_flight.done()
+    assert cluster.run_until(lambda: in_flight.done() and late.done(), 30)
+    assert in_flight.error is None or isinstance(in_flight.error, OutcomeUnknown)
     assert late.error is None, "the first proposal had no effect there, and the new leader takes it"
     assert roles == ["follower"]
     assert cluster.run_until(cluster.level, 10)

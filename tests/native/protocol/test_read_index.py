@@ -208,7 +208,7 @@ def test_the_read_index_is_the_watermark_when_the_round_began() -> None:
     assert short(core.receive(AT, answer(3, AT + 1))) == [told(2, 70, 2, chosen=2)]
 
 
-def test_each_question_under_way_waits_for_its_own_round() -> None:
+def test_each_question_in_flight_waits_for_its_own_round() -> None:
     core = leader()
     for k in range(3):
         core.read(AT, 7 + k)

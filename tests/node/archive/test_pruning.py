@@ -50,7 +50,7 @@ async def test_an_expired_checkpoint_is_not_offered_while_it_waits_for_its_delet
 
 
 @scene(window=WINDOW, nodes=1)
-async def test_a_restore_under_way_keeps_its_files(sim: Archiving) -> None:
+async def test_a_restore_in_progress_keeps_its_files(sim: Archiving) -> None:
     await sim.add(*range(10), pause=3)
     catalog = Catalog(sim.archive, None, silent)
     await sim.sleep(WINDOW - 1)

@@ -171,7 +171,7 @@ async def test_calls_that_share_batches_count_once_under_faults(world: SimCluste
 
 
 @simulate(Bank, seeds=1, faults="none", tuning=paxos.Tuning(batch_bytes=1 << 16))
-async def test_many_tasks_keep_several_batches_under_way(world: SimCluster) -> None:
+async def test_many_tasks_keep_several_batches_in_flight(world: SimCluster) -> None:
     node = world.node(1)
     await asyncio.gather(*[node.execute(Bank.deposit(0)) for _ in range(3)])
     assert sorted(await asyncio.gather(*[node.execute(Bank.deposit(1)) for _ in range(1000)])) == [*range(1, 1001)]

@@ -52,7 +52,7 @@ async def outcomes(*calls: Awaitable[object]) -> list[object]:
 
 
 async def begun(node: paxos.Node, *calls: tuple[Any, str]) -> list[asyncio.Task[Any]]:
-    """Returns calls that are under way in one batch."""
+    """Returns calls that are in flight in one batch."""
     node._calls.group.proposals.keyed.alone = False
     tasks = [asyncio.create_task(node.execute(value, key=key)) for value, key in calls]
     await asyncio.sleep(0)

@@ -108,7 +108,7 @@ async def test_the_limit_is_replicated_and_an_alarm_comes_before_it(world: SimCl
 
 
 @simulate(Bank, seeds=1, faults="none")
-async def test_abandon_settles_a_call_that_is_under_way(world: SimCluster) -> None:
+async def test_abandon_settles_a_call_that_is_in_flight(world: SimCluster) -> None:
     one, two, _ = world.nodes
     await one.execute(Bank.deposit(1), key="done")
     world.partition([1], [2, 3])

@@ -29,7 +29,7 @@ def test_only_the_files_of_dropped_groups_go_also_after_errors_and_late_writes(t
         engine.group(0).files.side_effect = [OSError("the disk fails once"), files, files, files]
         DroppedFiles(engine, table, time.tasks(), tmp_path).erase()
         time.until(lambda: "g1-data" not in files.names(), 2 * DELETE_AFTER_SECONDS + RETRY_SECONDS)
-        files.create("g1-late").close()  # a checkpoint was under way
+        files.create("g1-late").close()  # a checkpoint was in progress
         time.advance(10 * DELETE_AFTER_SECONDS)
         assert sorted(files.names()) == kept
     assert sorted(path.name for path in tmp_path.glob("group-*")) == ["group-2", "group-3"]

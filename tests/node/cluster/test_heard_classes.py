@@ -393,7 +393,7 @@ def test_a_new_class_needs_the_names_of_the_class_that_most_members_run(kind: st
         assert numbers(world, kind) == [1, 2, 2]
         overview = take_overview(world.node(1)._runtime, 0)
         assert overview is not None
-        assert overview.waiting[-1].endswith("is under way: class 1 on node 1; class 2 on nodes 2, 3")
+        assert overview.waiting[-1].endswith("is in progress: class 1 on node 1; class 2 on nodes 2, 3")
         await deploy(Shop, 3)  # a known class always starts
         await deploy(OtherSecond, 2)  # a corrected build replaces the canary
         assert numbers(world, kind) == [1, 3, 1]

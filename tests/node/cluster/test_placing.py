@@ -267,7 +267,7 @@ async def test_a_rebalancing_waits_for_the_end_of_a_deployment(sim: Zoned) -> No
     await sim.make(1)
     await sim.deploy(3, kinds=KINDS | {"account": Newer})
     await asyncio.sleep(2)
-    with pytest.raises(paxos.ChangeRefused, match=r"a deployment of .* is under way"):
+    with pytest.raises(paxos.ChangeRefused, match=r"a deployment of .* is in progress"):
         await sim.admin.rebalance()
 
 

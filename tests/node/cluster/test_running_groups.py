@@ -60,7 +60,7 @@ def mock_group(row: GroupRow) -> Any:
     side.applier.when_idle = lambda call: call()
     side.applier.machines.machines = {}
     side.checkpoints.start_if_due.return_value = True
-    side.checkpoints.under_way = False
+    side.checkpoints.in_progress = False
     side.checkpoints.unapplied.size = 0
     side.members.now.members = side.members.now.learners = ()
     side.agreed.keys = KeyTable()

@@ -282,7 +282,7 @@ async def test_a_waiting_backup_ends_with_its_task_or_its_node(tmp_path: Path, e
         assert os.listdir(tmp_path) == ["1"]
 
 
-def test_a_large_value_under_way_is_restored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_large_value_in_flight_is_restored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     options: dict[str, Any] = {"max_value": 2 << 20, "tuning": paxos.Tuning(segment_bytes=4 << 20)}
     whole, half, later = (os.urandom(1_200_000) for _ in range(3))
     with running(tmp_path / "old", **options) as (node,):

@@ -592,10 +592,10 @@ def test_threads_share_a_client(tmp_path: Path) -> None:
 
 def test_calls_of_a_closed_client_end_at_once(tmp_path: Path) -> None:
     async def body(client: paxos.Client, node: paxos.Node) -> None:
-        under_way = client.propose(b"a")
+        in_flight = client.propose(b"a")
         await client.close()
         with pytest.raises(paxos.OutcomeUnknown):
-            await under_way
+            await in_flight
         with pytest.raises(paxos.NodeClosed, match="this client was closed"):
             await client.propose(b"a")
         async with paxos.connect(f"unix:{tmp_path}/node.sock") as other:

@@ -150,7 +150,7 @@ def test_a_client_waits_until_a_node_shows_where_it_comes_from(identity: Any, wo
 
 
 @pytest.mark.parametrize("group", ["", "named"])
-def test_calls_under_way_are_not_repeated_in_a_restored_cluster(group: str, tmp_path: Path) -> None:
+def test_calls_in_flight_are_not_repeated_in_a_restored_cluster(group: str, tmp_path: Path) -> None:
     def only_limits(words: list[bytes]) -> bytes | None:
         return told() if words[3] == b"LIMITS" else None
 
