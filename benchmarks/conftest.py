@@ -102,7 +102,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
         note = " (tiny run: the times mean nothing)" if _tiny(config) else ""
         results = config.stash[FIGURES]
         for title, lines in (
-            ("figures", other_figures(results, 120)),
+            ("results", other_figures(results, 120)),
             ("distance and thin links", links_table(results.values())),
             ("three nodes under load", table(results)),
         ):

@@ -28,7 +28,7 @@ WARMUP = 0.2  # seconds
 
 @pytest.mark.parametrize("rate", [0, 50 * MIB, 10 * MIB, 2 * MIB], ids=["loopback", "50_mib_s", "10_mib_s", "2_mib_s"])
 def test_large_beside_small(report: Report, tmp_path: Path, rate: int, tiny: bool) -> None:
-    """The listener reads ``rate`` bytes a second; 0 means no limit. The reported time is that of one small value."""
+    """The listener reads ``rate`` bytes per second; 0 means no limit. The reported time is that of one small value."""
     seconds = 0.5 if tiny else 4.0
     with Nodes(tmp_path) as nodes:
         gone = nodes.members.pop(nodes.follower())

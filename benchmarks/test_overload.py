@@ -47,7 +47,7 @@ class Case:
     options: dict[str, Any] = field(default_factory=dict)
 
 
-# 20 values an instance and two instances in flight: a few thousand values a second. One process can offer 10 times
+# 20 values an instance and two instances in flight: a few thousand values per second. One process can offer 10 times
 # that.
 SMALL = {"tuning": {"window": 2, "batch_values": 20}}
 CASES = {
@@ -75,7 +75,7 @@ class Turns:
         return list(self.nodes.members) if self.case.everywhere else [self.nodes.leader()]
 
     def peak(self, clients: int) -> tuple[float, int]:
-        """Values a second, and the number of refused calls."""
+        """Values per second, and the number of refused calls."""
         found = self.nodes.call_at(
             self.at(), run, **self.calls, clients=clients, seconds=self.peak_seconds, warmup=self.peak_seconds / 4,
             timeout=overload.TIMEOUT_SECONDS,

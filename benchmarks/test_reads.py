@@ -25,7 +25,7 @@ from paxos import Options
 
 CONNECTIONS = 50
 SIZE = 100
-# Three times the frames a second of three idle nodes: heartbeats to two followers every 50 ms, and their answers.
+# Three times the frames per second of three idle nodes: heartbeats to two followers every 50 ms, and their answers.
 BACKGROUND = 3 * 2 * 2 / Options().tuning.heartbeat
 LEASE = 5.0  # seconds; a shorter pause of the whole machine does not end the lease
 
@@ -56,7 +56,7 @@ class Client(asyncio.Protocol):
 
 
 async def service_window(service: Service, at: int, command: bytes, seconds: float, warmup: float) -> dict[str, float]:
-    """Runs CONNECTIONS clients at a node. Returns replies a second, and the growth of the counters of all nodes."""
+    """Runs CONNECTIONS clients at a node. Returns replies per second, and the growth of the counters of all nodes."""
     loop, port = asyncio.get_running_loop(), service.ports[at]
     clients = [
         (await loop.create_connection(lambda: Client(command), "127.0.0.1", port))[1] for _ in range(CONNECTIONS)
@@ -168,7 +168,7 @@ class Table(paxos.StateMachine):
 
 
 async def _leased_reads(leader: paxos.Node, nodes: list[paxos.Node], batch: int, seconds: float) -> dict[str, float]:
-    """One client that reads again and again. Returns reads a second, and the growth of the counters of all nodes."""
+    """One client that reads again and again. Returns reads per second, and the growth of the counters of all nodes."""
     queries = [b"k"] * batch
     before = [await node.status() for node in nodes]
     calls = 0

@@ -44,7 +44,7 @@ def window(clusters: Sequence[Nodes], function: Callable[..., object], **argumen
 
 
 def test_quiet_tenants(report: Report, start_nodes: Callable[..., Nodes], tiny: bool) -> None:
-    """Each tenant is a group with 1,000 rows. All of them together get 10 writes a second. The idle cost counts.
+    """Each tenant is a group with 1,000 rows. All of them together get 10 writes per second. The idle cost counts.
 
     Goals: a write costs at most 1.5 times as much as in one group, or 2.5 times with 1,000 tenants. 60 take 4 % of a loop.
     The longest turn leaves out the garbage collector.

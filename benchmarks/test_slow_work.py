@@ -183,7 +183,7 @@ def test_burst(report: Report, start: Start, seconds: float, call: str, work: fl
 def test_other_tenant(report: Report, start: Start, seconds: float, timeout: float, call: str, place: str) -> None:
     """One group gets ten times its capacity in calls of 10 ms. The reported time is the p99 of a write to another group.
 
-    The writer is a client of a flooded node, and makes 20 calls a second.
+    The writer is a client of a flooded node, and makes 20 calls per second.
     """
     cluster = start(Slow, 2)
     flooded, other = cluster.nodes.groups

@@ -57,7 +57,7 @@ class GroupInfo:
 class NodeStatus:
     """The state of a node at one moment, and its counters since it was opened.
 
-    The counters and some figures are provisional: any release may change or remove them. The description of each such field
+    The counters and some other fields are provisional: any release may change or remove them. The description of each such field
     says so. For monitoring, use the metrics.
     """
 

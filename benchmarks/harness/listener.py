@@ -47,7 +47,7 @@ def answer(hello: bytes) -> bytes:
 
 
 class Listener:
-    """Accepts connections at an address, reads ``rate`` bytes a second (0: no limit), and notes times of heartbeats."""
+    """Accepts connections at an address, reads ``rate`` bytes per second (0: no limit), and notes times of heartbeats."""
 
     def __init__(self, address: tuple[str, int], rate: int) -> None:
         self._rate = rate

@@ -18,7 +18,7 @@ CATCH_UP_TICKS = 20  # ticks that a burst may make up for; more would keep the l
 
 
 async def offer(node: paxos.Node, call: str, size: int, batch: int, rate: float, seconds: float) -> dict[str, Any]:
-    """Offers ``rate`` values a second. Returns how many calls were offered, refused and completed, and their times."""
+    """Offers ``rate`` values per second. Returns how many calls were offered, refused and completed, and their times."""
     propose = caller(node, call, size, batch, {"timeout": TIMEOUT_SECONDS})
     clock = time.perf_counter
     waits: list[float] = []

@@ -108,7 +108,7 @@ def links_table(results: Iterable[Mapping[str, Any]]) -> list[str]:
     for figures in measured:
         for name, value in figures["rows"]:
             cells.setdefault((figures["situation"], name), dict(columns))[figures["column"]] = shown(value)
-    rows, last = [["situation", "figure", *columns]], ""
+    rows, last = [["situation", "result", *columns]], ""
     for (title, name), values in cells.items():
         rows.append(["" if title == last else title, name, *values.values()])
         last = title

@@ -103,7 +103,7 @@ def write_documents(results: Results) -> None:
     results.save(folder / "results.json")
     for page in (TOP / "README.md", folder.with_suffix(".md")):
         page.write_text(tables.fill(page.read_text(), results))
-    print(f"README.md and {folder}.md have the new figures.")
+    print(f"README.md and {folder}.md have the new results.")
 
 
 def refuse_options(names: Collection[str], reason: str) -> None:

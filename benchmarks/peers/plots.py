@@ -29,21 +29,21 @@ def panel(load: str, factor: float = 1) -> Panel:
 #: By file name: the title, and the rows of panels.
 PLOTS = {
     "throughput": (
-        "Values per second on three nodes (more is better)",
+        "Throughput: values per second on three nodes (more is better)",
         [[panel(load) for load in row] for row in (SMALL[:2], SMALL[2:])],
     ),
     "latency": (
-        "Milliseconds for a call with 100 bytes (less is better)",
+        "Latency: milliseconds for a call with 100 bytes (less is better)",
         [
             [Panel(f"{int(load):,} in flight, {name}", load, f"{name}_ms") for name in ("p50", "p95", "p99")]
             for load in ("1", "1000")
         ],
     ),
     "sizes": (
-        "MB of values per second on three nodes (more is better)",
+        "Throughput: MB of values per second on three nodes (more is better)",
         [[panel(load, LOADS[load].size / 1e6) for load in ("1k", "16k", "256k")]],
     ),
-    "service": ("SET commands per second (more is better)", [[panel(load) for load in SETS]]),
+    "service": ("Throughput: SET commands per second (more is better)", [[panel(load) for load in SETS]]),
 }
 
 

@@ -68,7 +68,7 @@ def measured(results: Results, system: str, load: str, figure: str = "values_per
 
 
 def calls(results: Results) -> str:
-    rows = [["load", "measured", "compared with", "ratio"]]
+    rows = [["load", "throughput", "compared with", "ratio"]]
     for title, own, (system, load) in CALL_RATIOS:
         ours, theirs = measured(results, *own), measured(results, system, load)
         yardstick = YARDSTICKS.get(system, system)
@@ -77,7 +77,7 @@ def calls(results: Results) -> str:
 
 
 def services(results: Results) -> str:
-    rows = [["load", "peer", "calls/s", "p50 ms", "p99 ms", "processor µs for a call", "ratio of calls/s"]]
+    rows = [["load", "peer", "calls/s", "p50 ms", "p99 ms", "processor µs for a call", "ratio of throughput"]]
     for load, own, peer in SERVICES:
         cells = [
             "; ".join(number(factor * measured(results, system, load, figure)) for system in (own, peer))
@@ -86,7 +86,7 @@ def services(results: Results) -> str:
         ours, theirs = measured(results, own, load), measured(results, peer, load)
         rows.append([LOADS[load].title, f"`{peer}`", *cells, ratio(ours, theirs)])
     busy = f"The load average of the machine was {number(median(results.load_average))}, with the benchmark itself."
-    return f"{table(rows, texts=2)}\n\nA cell has the figure of this library, and then that of the peer. {busy}"
+    return f"{table(rows, texts=2)}\n\nA cell has the result of this library, and then that of the peer. {busy}"
 
 
 def long(results: Results) -> str:
@@ -158,7 +158,7 @@ def floor(results: Results) -> str:
 def conditions(results: Results) -> str:
     return (
         f"The run was on {results.date}, with {results.machine}.\n"
-        f"Each figure is the median of {results.rounds} windows of {results.seconds:g} s.\n"
+        f"Each result is the median of {results.rounds} windows of {results.seconds:g} s.\n"
         f"A bare durable write took {number(median(results.write_ms))} ms, "
         f"and a bare round trip {number(median(results.round_trip_ms))} ms."
     )
@@ -172,7 +172,7 @@ def versions(results: Results) -> str:
 def tpcc(results: Results) -> str:
     if not (run := results.tpcc):
         return NO_TPCC
-    rows = [["TPC-C's mix: calls/s", "from a client", "PostgreSQL", "ratio", "in the leader's process"]]
+    rows = [["TPC-C's throughput: calls/s", "from a client", "PostgreSQL", "ratio", "in the leader's process"]]
     for warehouses in WAREHOUSES:
         rates = [[measured(run, name, f"{warehouses}x{n}") for n in counts] for name, counts in TPCC_CALLERS.items()]
         size = "1 warehouse" if warehouses == "1" else f"{warehouses} warehouses"

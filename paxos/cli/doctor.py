@@ -55,7 +55,7 @@ Examples:
 @settings_options("path")
 @json_option
 def command(settings: RunSettings, as_json: bool) -> int:
-    """Check this machine before it gets a node. The command also predicts the time of a write.
+    """Check this machine before it gets a node. The command also predicts the latency of a write.
 
     Run it as the user of the node, with the settings that `paxos run` will get. Without a cluster, it assumes three nodes on
     this machine. It measures the disk in a temporary folder, and removes that.

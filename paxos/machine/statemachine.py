@@ -273,9 +273,9 @@ class StateMachine:
         """
 
     def local_status(self) -> tuple[Mapping[str, float], str | None]:
-        """Returns figures and a warning about this copy of the state. Both may differ between nodes. This is optional.
+        """Returns statistics and a warning about this copy of the state. Both may differ between nodes. This is optional.
 
-        The figures appear by name in the metric ``paxos_state_figure``. They are summed over the state machines of a group.
+        The statistics appear by name in the metric ``paxos_state_statistic``. They are summed over the state machines of a group.
         The warning describes a problem and its remedy. It raises the alarm ``state-warning`` once; None resets the alarm.
 
         The node calls this method between two instances, about once a second while the group applies values, and otherwise every

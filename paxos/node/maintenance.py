@@ -1,4 +1,4 @@
-"""A shared time budget for background work: checks, balancing and figures."""
+"""A shared time budget for background work: checks, balancing and statistics."""
 
 from __future__ import annotations
 

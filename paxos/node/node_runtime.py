@@ -36,7 +36,7 @@ from paxos.node.hangs import Hangs
 from paxos.node.maintenance import Maintenance
 from paxos.node.platform import Platform
 from paxos.node.status.limit_watcher import LimitWatcher
-from paxos.node.status.state_machine_figures import Reports
+from paxos.node.status.state_machine_statistics import Reports
 from paxos.node.status.survey import Survey
 from paxos.status import NodeStatus
 

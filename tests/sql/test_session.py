@@ -158,8 +158,8 @@ def test_a_transaction_may_be_larger_than_a_value_and_have_holes(site: Site) -> 
 def test_the_size_of_the_store_is_a_metric(site: Site) -> None:
     collector = Collector(site.node)
     increase(site.session())
-    wait_until(lambda: any(each.name == "paxos_state_figure" for each in collector.collect()), "the figures")
-    assert figure(collector, "state_figure", group="shop", figure="store_bytes") > 0
+    wait_until(lambda: any(each.name == "paxos_state_statistic" for each in collector.collect()), "the figures")
+    assert figure(collector, "state_statistic", group="shop", statistic="store_bytes") > 0
 
 
 def test_a_failed_commit_says_what_is_known(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -27,7 +27,7 @@ from paxos.native.engine._round cimport host_free, host_restore, host_restore_fi
 from paxos.native.log._data_dir cimport DataDir
 from paxos.native.log._segments cimport LogStore
 from paxos.native.engine._receiver cimport Callers, receive_events
-from paxos.native.engine._state cimport LinkFigures, Host, HostedGroup
+from paxos.native.engine._state cimport LinkStatistics, Host, HostedGroup
 from paxos.native.log._log_writer cimport index_chain
 from paxos.native.protocol._starts cimport starts_own
 from paxos.native.engine._pending_proposals cimport (
@@ -529,7 +529,7 @@ cdef class NodeEngine:
 
     def links(self):
         cdef Status s
-        cdef LinkFigures *link
+        cdef LinkStatistics *link
         cdef uint32_t i
         self.read_status(&s)
         links = {}

@@ -58,7 +58,7 @@ from paxos.native.engine._old_copies cimport copies_hello, copies_log, copies_re
 from paxos.native.engine._prune cimport prune_full, prune_idle_groups, prune_next, prune_rotates
 from paxos.native.engine._stalls cimport stalls_host_is_busy
 from paxos.native.engine._state cimport (
-    PEER_BACKLOG_BYTES, Host, HostedGroup, LinkFigures, arrays_ahead, busy_ahead, group_ahead, group_of, shows_life,
+    PEER_BACKLOG_BYTES, Host, HostedGroup, LinkStatistics, arrays_ahead, busy_ahead, group_ahead, group_of, shows_life,
 )
 from paxos.native.protocol._links cimport LANE_BULK, LinkState
 from paxos.native.protocol._replica cimport ROLE_LEADER, Replica, slack_of_voters
@@ -383,15 +383,15 @@ cdef void tell_groups(Host *h) noexcept nogil:
 
 cdef void tell_links(Host *h) noexcept nogil:
     cdef const LinkState *link
-    cdef LinkFigures *figures
+    cdef LinkStatistics *statistics
     cdef uint32_t i
     for i in range(h.bootstrap.members.count):
-        link, figures = &h.links[i], &h.timings.links[i]
-        shared_set(&figures.round_trip, link.round_trip)
-        shared_set(&figures.queued, link.waiting[0] + link.waiting[1] + link.in_flight)
-        shared_set(&figures.bulk_received, link.bulk_received)
-        shared_set(&figures.bulk_arriving, link.backlog[<int>LANE_BULK])
-        shared_set(&figures.log_write, link.log_write)
+        link, statistics = &h.links[i], &h.timings.links[i]
+        shared_set(&statistics.round_trip, link.round_trip)
+        shared_set(&statistics.queued, link.waiting[0] + link.waiting[1] + link.in_flight)
+        shared_set(&statistics.bulk_received, link.bulk_received)
+        shared_set(&statistics.bulk_arriving, link.backlog[<int>LANE_BULK])
+        shared_set(&statistics.log_write, link.log_write)
 
 
 cdef void publish_restored(Host *h) noexcept nogil:

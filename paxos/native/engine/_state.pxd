@@ -124,7 +124,7 @@ cdef struct LogBacklog:
     size_t count
     size_t capacity
 
-cdef struct LinkFigures:            # the fields of a LinkState that Python may read; see EngineLink
+cdef struct LinkStatistics:         # the fields of a LinkState that Python may read; see EngineLink
     int64_t round_trip
     int64_t queued
     int64_t bulk_received
@@ -136,7 +136,7 @@ cdef struct Timings:                # for metrics and health checks. Any thread 
     Histogram round_trip
     int64_t round_at                # time when the last round ended
     int64_t stuck_since             # Host.stuck_since at that time
-    LinkFigures links[32]
+    LinkStatistics links[32]
 
 cdef struct PeerClock:                   # the wall clock of another node; see _peer_clocks
     uint32_t node                   # 0: the entry is empty

@@ -25,7 +25,7 @@ OF_NODE: Final = {
     "commands_total": "Commands that this node has run as the leader of any group, by `command`, such as Bank.deposit. "
     "After 256 names, further ones count as other.",
     "command_seconds_total": "Time in which this node has run each `command`. Divide its rate by that of "
-    "paxos_commands_total to get the time of one call.",
+    "paxos_commands_total to get the mean duration of a call.",
     "log_written_bytes_total": "Bytes written to the log.",
     "log_size_bytes": "Size of the log, without its spare segments.",
     "disk_free_bytes": "Free room on the volume of the data directory.",
@@ -67,7 +67,7 @@ OF_GROUP: Final = {
     "subscribers": "Subscriptions that wait for the next event at this node, with those of its clients.",
     "limit_used": "The use of a `limit`, such as keys. The first group also has the limits of the whole node.",
     "limit_allowed": "The use at which that `limit` refuses writes.",
-    "state_figure": "A `figure` from `local_status` of the state machine, such as store_bytes of a database.",
+    "state_statistic": "A `statistic` from `local_status` of the state machine, such as store_bytes of a database.",
     "checkpoint_instances": "Instances in the newest checkpoint on this node.",
     "checkpoint_size_bytes": "Size of the newest checkpoint on this node.",
     "checkpoint_failed": "1 if the last checkpoint could not be made.",

@@ -11,7 +11,7 @@ from prometheus_client.utils import floatToGoString
 from paxos.alarm import Kind
 from paxos.errors import ConfigError, DiskFull, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, StateMachineFailed
 from paxos.node.node_runtime import RUNTIMES, NodeRuntime
-from paxos.node.status.figures import GroupSnapshot, NodeSnapshot, take_snapshot
+from paxos.node.status.node_statistics import GroupSnapshot, NodeSnapshot, take_snapshot
 from paxos.node.status.overview import FRESH_NS, take_overview
 from paxos.remote.metrics.catalog import OF_GROUP, OF_NODE, type_of
 from paxos.remote.metrics.health import MAX_LAG_INSTANCES, health_in
@@ -190,8 +190,8 @@ def _add_group(samples: _Samples, group: GroupSnapshot, missing_voters: int) -> 
         return  # another thread has just dropped the group
     for role in _ROLES:
         samples.where(role=role).add(role=status.role == role)
-    for name, value in group.figures().items():
-        samples.where(figure=name).add(state_figure=value)
+    for name, value in group.statistics().items():
+        samples.where(statistic=name).add(state_statistic=value)
     for limit in group.limits:
         samples.where(limit=limit.name).add(limit_used=limit.used, limit_allowed=limit.allowed)
     samples.add(

@@ -10,7 +10,7 @@ from weakref import WeakKeyDictionary
 
 from paxos.errors import NodeClosed
 from paxos.node.node_runtime import RUNTIMES, NodeRuntime
-from paxos.node.status.figures import GroupSnapshot, NodeSnapshot, take_snapshot
+from paxos.node.status.node_statistics import GroupSnapshot, NodeSnapshot, take_snapshot
 from paxos.node.status.survey import MAX_LAG_INSTANCES
 from paxos.node.stopping import STOPS
 

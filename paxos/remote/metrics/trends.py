@@ -1,4 +1,4 @@
-"""Keeps the last minutes of figures for the status page's plots, so that the plots are filled when somebody opens the page."""
+"""Keeps the last minutes of statistics for the status page's plots, so that the plots are filled when somebody opens the page."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ GROUPS_PER_POINT: Final = 100
 
 
 class Point(NamedTuple):
-    """The figures of a node since the previous point."""
+    """The statistics of a node since the previous point."""
 
     at: float
     """The time in seconds, by ``time.monotonic``."""

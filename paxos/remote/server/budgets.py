@@ -48,7 +48,7 @@ SECONDS_PER_BYTE, SUBSCRIPTION_SECONDS, _HEAVY_SECONDS = 4e-9, 20e-6, 200e-6
 _REST_FACTOR: Final = 6  # after a heavy step, a user pauses for this multiple of the step's cost
 #: Seconds for which a user counts as active, and between two checks of a tight user.
 _ACTIVE_SECONDS: Final = 0.05
-#: After a user's request, other users yield for this many seconds. So a user with a few calls a second barely slows them down.
+#: After a user's request, other users yield for this many seconds. So a user with a few calls per second barely slows them down.
 _RECENT_SECONDS: Final = 0.005
 
 

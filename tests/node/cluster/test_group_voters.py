@@ -15,7 +15,7 @@ from failing import Sum
 from paxos.config import NodeOptions
 from paxos.group.system.part_table import PartTable
 from paxos.group.system.records import JoinParts
-from paxos.node.status.figures import take_snapshot
+from paxos.node.status.node_statistics import take_snapshot
 from paxos.testing import SimCluster
 from user_machines import Account
 

@@ -142,7 +142,7 @@ async def test_three_nodes_share_a_registry(tmp_path: Path) -> None:
         assert [name for name in OF_NODE | OF_GROUP if f"# TYPE paxos_{name} " not in page] == [
             "commands_total",
             "command_seconds_total",
-            "state_figure",
+            "state_statistic",
         ]
 
         await until(lambda: all(Health.of(node).ready for node in nodes.values()), "all nodes are ready")

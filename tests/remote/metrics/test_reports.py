@@ -30,7 +30,7 @@ def test_figures_are_kept_and_a_warning_becomes_one_alarm(apart: bool) -> None:
         for level in (1, 6, 7, 2, 8, 13, 13):
             await group.execute(b"%d" % level)
             await asyncio.sleep(2.5)
-            assert runtime.reports.figures(runtime.groups.running[max(runtime.groups.running)])["level"] == min(
+            assert runtime.reports.statistics(runtime.groups.running[max(runtime.groups.running)])["level"] == min(
                 level, 8
             )
 
@@ -56,7 +56,7 @@ def test_the_figures_of_an_idle_group_follow_its_files() -> None:
         await asyncio.sleep(6)
         figures["level"] = 1
         await asyncio.sleep(12)
-        assert runtime.reports.figures(runtime.groups.get("g")) == {"level": 1}
+        assert runtime.reports.statistics(runtime.groups.get("g")) == {"level": 1}
 
     with SimCluster(kinds={"tank": Tank}, nodes=1) as cluster:
         cluster.run(story())

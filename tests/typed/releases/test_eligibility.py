@@ -19,7 +19,7 @@ from paxos.group.calls.proposals import Proposals
 from paxos.group.system.records import ASK_TIME, NewEpoch, SchemaStep
 from paxos.node.cluster.heard_classes import HeardClasses
 from paxos.node.cluster.versions import Versions
-from paxos.node.status.figures import take_snapshot
+from paxos.node.status.node_statistics import take_snapshot
 from paxos.remote.metrics.health import Health, health_in
 from paxos.testing import SimCluster
 from paxos.typed.releases import eligibility, row_scan

@@ -1,4 +1,4 @@
-"""Asks state machines for their own figures and warnings."""
+"""Asks state machines for their own statistics and warnings."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class _Report:
     """The latest reports of the state machines of one group."""
 
     def __init__(self) -> None:
-        self.figures: dict[str, float] = {}
+        self.statistics: dict[str, float] = {}
         self.warned: set[int] = set()
 
     def renew(self, group: GroupRuntime) -> None:
@@ -36,11 +36,11 @@ class _Report:
                     )  # fmt: skip
 
     def _ask(self, group: GroupRuntime) -> None:
-        figures: dict[str, float] = {}
+        statistics: dict[str, float] = {}
         for id_, machine in group.applier.machines.machines.items():
             own, text = machine.local_status()
             for name, value in own.items():
-                figures[str(name)] = figures.get(str(name), 0.0) + float(value)
+                statistics[str(name)] = statistics.get(str(name), 0.0) + float(value)
             if text is None:
                 self.warned.discard(id_)
                 if self.warned <= {-1}:
@@ -48,7 +48,7 @@ class _Report:
             elif id_ not in self.warned:
                 self.warned.add(id_)
                 group.alarms.sound("state-warning", "%s", text, level=logging.WARNING)
-        self.figures = figures
+        self.statistics = statistics
 
 
 def _has_report(group: GroupRuntime) -> bool:
@@ -80,7 +80,7 @@ class Reports:
             self._reporting.add(group.id)
             report.renew(group)
 
-    def figures(self, group: GroupRuntime) -> Mapping[str, float]:
-        """Returns the last figures of a group. Any thread may call this."""
+    def statistics(self, group: GroupRuntime) -> Mapping[str, float]:
+        """Returns the last statistics of a group. Any thread may call this."""
         report = self._reports.get(group)
-        return {} if report is None else report.figures
+        return {} if report is None else report.statistics

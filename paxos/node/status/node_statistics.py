@@ -1,6 +1,6 @@
-"""A copy of the figures of a running node, for its metrics and its health checks. Any thread may take a snapshot.
+"""A copy of the statistics of a running node, for its metrics and its health checks. Any thread may take a snapshot.
 
-The node does not pause for a snapshot. So two figures may be from slightly different moments.
+The node does not pause for a snapshot. So two values may be from slightly different moments.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from paxos.group.group_runtime import GroupRuntime
 from paxos.native.engine.engine_status import EngineLink, EngineStatus
 from paxos.node.node_runtime import NodeRuntime
-from paxos.node.status.state_machine_figures import Reports
+from paxos.node.status.state_machine_statistics import Reports
 from paxos.status import NodeStatus
 
 if TYPE_CHECKING:
@@ -21,12 +21,12 @@ if TYPE_CHECKING:
 
 
 class GroupSnapshot:
-    """The figures of a group that are cheap enough to copy for thousands of groups."""
+    """The statistics of a group that are cheap enough to copy for thousands of groups."""
 
     def __init__(self, group: GroupRuntime, reports: Reports) -> None:
         self.name = group.name
-        #: Returns the figures of the state machines.
-        self.figures: Callable[[], Mapping[str, float]] = partial(reports.figures, group)
+        #: Returns the statistics of the state machines.
+        self.statistics: Callable[[], Mapping[str, float]] = partial(reports.statistics, group)
         #: The number of applied instances.
         self.applied = group.applied + 1
         self.heard_chosen, self.pending, self.pending_bytes = group.engine.backlog()
@@ -44,13 +44,13 @@ class GroupSnapshot:
         self.installed = group.checkpoints.installed
         events = group.applier.machines.system.events
         self.event_bytes, self.event_limit, self.subscribers = events.size, events.limit, len(group.publisher.feeds)
-        #: Reads the remaining figures, which cost more. Raises NodeClosed if the group was dropped meanwhile.
+        #: Reads the remaining statistics, which cost more. Raises NodeClosed if the group was dropped meanwhile.
         self.engine_status: Callable[[], EngineStatus] = group.engine.status
 
 
 @dataclass(frozen=True, slots=True)
 class NodeSnapshot:
-    """The figures of a node and of its groups."""
+    """The statistics of a node and of its groups."""
 
     status: NodeStatus
     #: Whether the native thread and the applying thread, respectively, have been stalled for ``stuck_limit``.
@@ -73,7 +73,7 @@ class NodeSnapshot:
 
 
 def take_snapshot(runtime: NodeRuntime, *, named: bool = True) -> NodeSnapshot | None:
-    """Returns the present figures, or None if the node is closed. Without ``named``, copies only the first group."""
+    """Returns the present statistics, or None if the node is closed. Without ``named``, copies only the first group."""
     if runtime.first.closed:
         return None
     # Read in this order: a group that is missing in the copy is then still starting, or is newer than `applied`.
