@@ -24,12 +24,12 @@ class Echo(paxos.StateMachine):
 
     def __init__(self, me: int) -> None:
         self.me = me
-        self.heard: list[bytes] = []
+        self.lines: list[bytes] = []
 
     def apply(self, instance: int, value: bytes) -> int:
-        self.heard.append(value)
+        self.lines.append(value)
         print(f"node {self.me}: {value.decode(errors='replace')}", flush=True)
-        return len(self.heard)
+        return len(self.lines)
 
 
 async def talk(me: int, data: Path) -> None:
@@ -60,9 +60,9 @@ async def demo(data: Path) -> None:
         for me, node in nodes.items():
             await node.wait_ready(30)
             await node.execute(b"node %d was here" % me)
-        while any(len(machine.heard) < len(CLUSTER) for machine in machines.values()):
+        while any(len(machine.lines) < len(CLUSTER) for machine in machines.values()):
             await asyncio.sleep(0.01)
-    assert len({tuple(machine.heard) for machine in machines.values()}) == 1, "the same lines, in the same order"
+    assert len({tuple(machine.lines) for machine in machines.values()}) == 1, "the same lines, in the same order"
 
 
 async def main() -> None:

@@ -33,8 +33,8 @@ log write, because ACCEPT depends only on the ballot, which is already durable.
 because they may have been chosen.
 
     node 2                                                                    node 3
-    election_tick: no leader is heard   |-- PREVOTE ballot 8 -------------->|
-                                        |<--------- PREVOTE_REPLY: agreed --| election_prevote: no leader is heard
+    election_tick: the leader is silent |-- PREVOTE ballot 8 -------------->|
+                                        |<--------- PREVOTE_REPLY: agreed --| election_prevote: the leader is silent
     logs its own promise of ballot 8    |-- PREPARE ballot 8, from 42 on -->| acceptor_prepare logs a promise
                                         |<- PROMISE_VALUE 43: X, ballot 7 --| node 3 has accepted X at 43 before
                                         |<----- PROMISE: 1 value reported --|
@@ -45,7 +45,7 @@ because they may have been chosen.
 **How a node fetches missing values.** Every frame names the watermark of its sender, so node 3 notices what it misses.
 
     node 3 knows instances below 500                                          node 2
-    learner_heard                       |<--- any frame; chosen below 900 --|
+    learner_observe                     |<--- any frame; chosen below 900 --|
     learner_ask                         |-- LEARN from 500 on ------------->| learner_serve: reads the log
     learner_learned                     |<------------ LEARNED 500 to 780 --|
     learner_ask                         |-- LEARN from 781 on ------------->| and so on
@@ -69,12 +69,12 @@ from paxos.native.protocol._acceptor cimport acceptor_accept, acceptor_prepare
 from paxos.native.protocol._membership_changes cimport changes_ask, changes_join
 from paxos.native.protocol._codec cimport out_clear, out_free, value_check, value_copy, value_of_frame
 from paxos.native.protocol._election cimport (
-    election_collects, election_extend, election_give_up, election_has_quorum, election_leader_heard,
+    election_collects, election_extend, election_give_up, election_has_quorum, election_leader_contact,
     election_leader_lost, election_leaps, election_prevote, election_prevote_reply, election_promise,
     election_promise_value, election_should_transfer, election_start, election_tick, election_transferred, election_won,
 )
 from paxos.native.protocol._learner cimport (
-    learner_advance, learner_ask, learner_base, learner_heard, learner_install,
+    learner_advance, learner_ask, learner_base, learner_observe, learner_install,
     learner_log_truncated, learner_learned, learner_notice, learner_restore,
     learner_restore_base, learner_restore_value, learner_serve, learner_serve_expected, learner_tick, learner_watermark,
     learner_wonder,
@@ -210,7 +210,7 @@ cdef void _follow(Replica *r, const Ballot *ballot, bint settled) noexcept nogil
         r.settle_old = True
         r.leader_chosen = 0
     set_leader(r, ballot.node, ballot, settled or (r.leader_settled and not changed))
-    election_leader_heard(r, ballot)
+    election_leader_contact(r, ballot)
 
 
 cdef void _receive_prepare(Replica *r, uint32_t index, const Prepare *body) noexcept nogil:
@@ -380,14 +380,14 @@ cdef void replica_receive(Replica *r, int64_t now, const Frame *frame) noexcept 
         sleep_end(r)
     if (frame.inc_hi == r.members.members[index].inc_hi and frame.inc_lo == r.members.members[index].inc_lo
             and (frame.inc_hi != 0 or frame.inc_lo != 0)):
-        r.heard[index] = now
+        r.last_contact[index] = now
         r.down &= ~bit(index)
     elif frame.type != FRAME_LEARN and frame.type != FRAME_LEARNED and frame.type != FRAME_LOG_TRUNCATED:
         # The sender's incarnation is not in this node's table of members. So this node does not count its votes
         # (rule 10). This node still notes the sender's watermark, because chosen values may be learned from any node.
         # The sender may also be a new member that this node has not learned about yet.
         r.counters.refused_frames += 1
-        learner_heard(r, index, frame)
+        learner_observe(r, index, frame)
         _finish(r)
         return
     if frame.type in (FRAME_PREPARE, FRAME_ACCEPT, FRAME_HEARTBEAT, FRAME_SLEEP) and not _from_owner(frame):
@@ -418,7 +418,7 @@ cdef void replica_receive(Replica *r, int64_t now, const Frame *frame) noexcept 
     elif frame.type == FRAME_PREVOTE:
         election_prevote(r, index, frame, <const Prevote *>data)
         if r.role == ROLE_LEADER:
-            proposer_heartbeat(r, bit(index), False)        # the sender does not hear this leader
+            proposer_heartbeat(r, bit(index), False)        # the sender does not hear from this leader
     elif frame.type == FRAME_PREVOTE_REPLY:
         election_prevote_reply(r, index, <const PrevoteReply *>data)
     elif frame.type == FRAME_PREPARE:
@@ -448,7 +448,7 @@ cdef void replica_receive(Replica *r, int64_t now, const Frame *frame) noexcept 
     level = (r.known[index] < r.members.in_force <= frame.chosen
              or (frame.type == FRAME_HEARTBEAT_REPLY and (<const HeartbeatReply *>data).sent_at == 0
                  and r.known[index] + r.alpha < r.next_instance <= frame.chosen + r.alpha))
-    learner_heard(r, index, frame)
+    learner_observe(r, index, frame)
     _finish(r)
     if level and r.role == ROLE_LEADER:
         proposer_resend(r, bit(index), True)

@@ -121,17 +121,17 @@ class Embedded(Cluster):
             told = {"node_id": number, "cluster": cluster, "data": str(self.directory / str(number)), **self.options}
             self._workers[number] = BenchWorker(number, await self.spawn(json.dumps(told)))
         for worker in self._workers.values():
-            await worker.hear("open")
+            await worker.receive("open")
 
     async def window(self, load: Load, seconds: float, warmup: float) -> dict[str, float]:
         leader = self._workers[await find_leader(self._workers)]
         leader.tell(do="load", options=asdict(LoadOptions(load.clients, load.size, 1, seconds, warmup)))
-        await leader.hear("opened", warmup + STEP_SECONDS)
+        await leader.receive("opened", warmup + STEP_SECONDS)
         before, _ = self.usage()
         leader.tell(do="measure")
-        await leader.hear("closed", seconds + STEP_SECONDS)
+        await leader.receive("closed", seconds + STEP_SECONDS)
         after, memory = self.usage()
-        result = (await leader.hear("result"))["result"]
+        result = (await leader.receive("result"))["result"]
         figures = {"values_per_s": result["values"] / result["seconds"], "memory_mb": memory}
         # A window in which the system stood still has no latency and no cost per value.
         if result["values"]:

@@ -77,7 +77,7 @@ class BenchWorker:
         assert self._process.stdin is not None
         self._process.stdin.write(json.dumps(message).encode() + b"\n")
 
-    async def hear(self, event: str, timeout: float = STEP_SECONDS) -> dict[str, Any]:
+    async def receive(self, event: str, timeout: float = STEP_SECONDS) -> dict[str, Any]:
         """Waits for the next message of the process, and returns it. ``event`` is the expected kind of message.
 
         Raises :class:`BenchFailed` if a message of another kind arrives, if no message arrives in time, or if the
@@ -99,7 +99,7 @@ class BenchWorker:
     async def status(self) -> dict[str, Any]:
         """Returns the present status of the node."""
         self.tell(do="status")
-        status: dict[str, Any] = (await self.hear("status"))["status"]
+        status: dict[str, Any] = (await self.receive("status"))["status"]
         return status
 
     async def stop(self) -> None:
@@ -138,7 +138,7 @@ async def _measure(options: BenchOptions, directory: Path) -> dict[str, Any]:
                 number, cluster, directory, options.loop, tuning={"window": options.window}
             )
         for worker in workers.values():
-            await worker.hear("open")
+            await worker.receive("open")
         leader = await find_leader(workers)
         at = next((number for number in workers if number != leader), leader) if options.remote else leader
         if options.groups:
@@ -153,7 +153,7 @@ async def _measure(options: BenchOptions, directory: Path) -> dict[str, Any]:
 async def make_groups(workers: Mapping[int, BenchWorker], at: int, count: int) -> None:
     """Makes ``count`` groups at the node ``at``. Their leaders are spread over all nodes."""
     workers[at].tell(do="groups", count=count)
-    await workers[at].hear("groups", STEP_SECONDS + count)
+    await workers[at].receive("groups", STEP_SECONDS + count)
 
 
 async def find_leader(workers: Mapping[int, BenchWorker]) -> int:
@@ -182,14 +182,14 @@ async def run_window(
     loaded.tell(do="load", options=asdict(load))
     reports = []
     for event, seconds in (("opened", load.warmup), ("closed", load.seconds)):
-        report = {at: (await loaded.hear(event, seconds + STEP_SECONDS))["status"]}
+        report = {at: (await loaded.receive(event, seconds + STEP_SECONDS))["status"]}
         for number, worker in workers.items():
             if number != at:
                 report[number] = await worker.status()
         reports.append(report)
         if event == "opened":
             loaded.tell(do="measure")
-    return (await loaded.hear("result"))["result"], reports[0], reports[1]
+    return (await loaded.receive("result"))["result"], reports[0], reports[1]
 
 
 def summarise(

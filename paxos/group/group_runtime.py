@@ -446,7 +446,7 @@ class GroupRuntime:
     def _on_leader(self, leader_id: int, settled: bool) -> None:
         if leader_id != self.leadership.leader_id:
             self.alarms.log(logging.INFO, "%s", f"leader is node {leader_id}" if leader_id else "no leader is known")
-        self.leadership.heard(leader_id, settled)
+        self.leadership.observe(leader_id, settled)
         self.last_resort.follow_changes()
         if not settled:
             return
@@ -456,9 +456,9 @@ class GroupRuntime:
         # is the leader, its watermark can disprove a state machine's last applied instance. Another leader's watermark
         # proves nothing, because that leader may have been replaced in the meantime.
         if leader_id == self.node_id:
-            heard_chosen, _, _ = self.engine.backlog()
+            reported_chosen, _, _ = self.engine.backlog()
             # The instances of a checkpoint are chosen, too. The engine learns of a fetched checkpoint only in its next round.
-            self.applier.check_watermark(max(heard_chosen, self.checkpoints.newest))
+            self.applier.check_watermark(max(reported_chosen, self.checkpoints.newest))
         self._readiness.notify()
 
     def _do_due_work(self) -> None:
@@ -581,7 +581,7 @@ class GroupRuntime:
         self.reads.end()
         self.publisher.end()
         if gone is not node_closed:  # the node keeps running, so nothing else wakes callers that await a leader
-            self.leadership.heard(0, False)
+            self.leadership.observe(0, False)
             unfreeze()
         self.leadership.end()
         self.members.close()

@@ -86,7 +86,7 @@ class _Entry:
     """A claim in the state."""
 
     lease: float
-    heard: float  # the time of its last `acquire`
+    heard: float  # the time of its last `acquire`; states store this name, so it stays
     place: int = 0  # among the waiters
     number: int = 0  # the number of that `acquire`
     until: float | None = None  # when the claim expires; None: it waits, and need not confirm

@@ -213,7 +213,7 @@ class _Delivery:
         self._runner = runner_for(node)
         self._tenants: dict[int, _Tenant] = {}  # by the id of the group
         self._posted: deque[Callable[[], object]] = deque()
-        self._news, self._idle = self._runner.flag(), self._runner.flag()
+        self._wakeup, self._idle = self._runner.flag(), self._runner.flag()
         self._stopped = self._told_of_others = False
         self._due: deque[_Tenant] = deque()
         self._visits: dict[object, asyncio.Task[Any] | None] = {}
@@ -230,7 +230,7 @@ class _Delivery:
                 await self._runner.sleep(1)
         finally:
             self._stopped = True
-            self._news.set()
+            self._wakeup.set()
             await self._idle.wait_for(_TIMEOUT_SECONDS)  # meanwhile, the visits return their effects to the queues
 
     async def _follow_groups(self) -> bool:
@@ -264,7 +264,7 @@ class _Delivery:
 
     def _post(self, work: Callable[[], object]) -> None:
         self._posted.append(work)
-        self._news.set()
+        self._wakeup.set()
 
     def _later(self, seconds: float, work: Callable[[], object]) -> None:
         heapq.heappush(self._timers, (self._runner.now() + seconds, next(self._numbers), work))
@@ -272,7 +272,7 @@ class _Delivery:
     async def _dispatch(self) -> None:
         try:
             while not self._stopped:
-                self._news.clear()
+                self._wakeup.clear()
                 while self._posted:
                     self._posted.popleft()()
                 now = self._runner.now()
@@ -283,15 +283,15 @@ class _Delivery:
                     self._begin_visit(partial(self._look, self._due.popleft()))
                 until = min(self._young.values()) if self._due else math.inf
                 if not self._stopped:
-                    await self._news.wait_for(min(until, self._timers[0][0] if self._timers else until) - now)
+                    await self._wakeup.wait_for(min(until, self._timers[0][0] if self._timers else until) - now)
             self._follow({})
             for task in filter(None, self._visits.values()):
                 task.cancel()
             while self._visits or self._finished:
                 for worker, (_, jobs) in list(self._finished.items()):
                     self._flush(worker, jobs)
-                await self._news.wait_for()
-                self._news.clear()
+                await self._wakeup.wait_for()
+                self._wakeup.clear()
                 while self._posted:
                     self._posted.popleft()()
         finally:

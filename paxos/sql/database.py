@@ -195,7 +195,7 @@ class Database(paxos.StateMachine):
                 if not self._renew(owner, False) and len(state.line) <= MOST_WAITERS:
                     state.line.append(_Lease(owner, seconds, math.inf, limit, name))
                 state.busy = False  # nobody should be refused for a transaction that has just ended
-                self._hear(owner, False, site)
+                self._note_contact(owner, False, site)
                 self._renew(owner, False)
         return self._write_lock()
 
@@ -213,7 +213,7 @@ class Database(paxos.StateMachine):
             self._remove(lambda lease: lease.owner == owner and (serial is None or lease.serial <= serial))
         return self._write_lock()
 
-    def _hear(self, owner: int, lingers: bool, site: str = "") -> None:
+    def _note_contact(self, owner: int, lingers: bool, site: str = "") -> None:
         """Records that the owner itself, and not its node, has sent a command."""
         for lease in self._state.line:
             if lease.owner == owner:
@@ -364,7 +364,7 @@ class Database(paxos.StateMachine):
                     lease.overtaken = True
                 if not keep and len(state.line) > 1:
                     self._remove(lambda lease: lease.owner == owner)
-            self._hear(owner, keep)
+            self._note_contact(owner, keep)
             self._renew(owner, size is None)
         return outcome, self._write_lock()
 

@@ -132,7 +132,7 @@ class _Shared:
         try:
             try:
                 answer = self.group.read(query, consistency="stale")  # a stale reader needs no majority
-            except (UnknownGroup, NotAvailable):  # this node may not have heard of a new group yet
+            except (UnknownGroup, NotAvailable):  # this node may not know of a new group yet
                 answer = self.group.read(query)
         except (ConfigError, paxos.InvalidValue) as error:
             return str(error)

@@ -150,7 +150,7 @@ class World:
         """
     def restore(self, index: int, snapshot: tuple[int, list[tuple[str, bytes]], tuple[int, ...]]) -> None:
         """Replaces the disk of a node that does not run by a snapshot."""
-    def heard(self, index: int, members: Collection[int]) -> int:
+    def known_position(self, index: int, members: Collection[int]) -> int:
         """The highest log position of a node that some members know. Only members that the node could reach now count."""
     def folder(self, index: int) -> SimDataDir:
         """The data directory of a node that does not run."""

@@ -322,7 +322,7 @@ cdef class World:
         for name, data in snapshot[1]:
             simdisk_put(&self.node(index).disk, name.encode(), data, len(data))
 
-    def heard(self, index, members):
+    def known_position(self, index, members):
         cdef SimNode *n = self.node(index)
         cdef SimNode *other
         cdef const Start *row

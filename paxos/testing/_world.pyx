@@ -25,7 +25,7 @@ from paxos.native.engine._queues cimport GroupQueue, Status, queues_group, queue
 from paxos.native.engine._busy cimport busy_wake
 from paxos.native.engine._member_gossip cimport members_told
 from paxos.native.engine._old_copies cimport copies_answer
-from paxos.native.network._outqueue cimport OutQueue, out_drop, out_heard, out_init, out_push, out_reset
+from paxos.native.network._outqueue cimport OutQueue, out_drop, out_receive, out_init, out_push, out_reset
 from paxos.native.network._pieces cimport TRANSFER_MORE, TRANSFER_WHOLE
 from paxos.native.protocol._membership cimport membership_has, membership_index
 from paxos.native.protocol._replica cimport ROLE_PRE_CANDIDATE, ROLE_LEADER, Replica
@@ -496,7 +496,7 @@ cdef void arrived(SimNode *n, const Event *e) noexcept nogil:
             w.lost += 1             # the connection has ended, or its HELLO has not arrived yet
             return
         if n.wires != NULL and row_of(n, peer) != NO_ROW:
-            if out_heard(queue_for(n, peer), n.host.now, frame):
+            if out_receive(queue_for(n, peer), n.host.now, frame):
                 return
             if frame.type == FRAME_PIECE:
                 state = wire_join(&w.nodes[e.other].wires[n.id - 1], &frame, n.host.options.max_frame)

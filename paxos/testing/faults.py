@@ -315,7 +315,7 @@ class Faults:
         if replica.id not in self.older:
             return True
         snapshot, done, members = self.older[replica.id]
-        known = self.world.heard(replica.index, members) > snapshot[0]
+        known = self.world.known_position(replica.index, members) > snapshot[0]
         if done:
             return known  # already rolled back, but the last start failed
         del self.older[replica.id]
@@ -400,7 +400,7 @@ class Faults:
                     if a is not b and fault.number >> ((a.index * 5 + b.index) % 16) & 1:
                         self.world.reset(a.index, b.index)
         elif kind == "picky":
-            # Lose most frames of some types. For example, a node may not hear that it is no longer leader.
+            # Lose most frames of some types. For example, a node may not learn that it is no longer leader.
             share = (0.5, 0.8, 0.95)[fault.number % 3]
             self.world.picky({16 + bit: share for bit in range(14) if fault.number >> (bit + 2) & 1})
             self._after(fault, lambda: self.world.picky({}))

@@ -47,12 +47,12 @@ def test_a_hand_over_that_happens_during_the_call_is_not_missed() -> None:
         def membership(self) -> bytes:
             members = super().membership()
             if g.leadership.now == paxos.Leader(1, 1):  # another thread handles the events of the engine
-                g.leadership.heard(2, True)
+                g.leadership.observe(2, True)
                 g.leadership.chosen(paxos.Leader(2, 2), 0)
             return members
 
     g = group(Elected())
-    g.leadership.heard(1, True)
+    g.leadership.observe(1, True)
     g.leadership.chosen(paxos.Leader(1, 1), 0)
     new = future()
     hand_over(g, 2, new)
@@ -73,14 +73,14 @@ def test_a_call_at_the_leader_ends_when_another_leadership_begins(
     call: Callable[[GroupRuntime, Any], None], leader: int, error_type: type[paxos.PaxosError], words: str
 ) -> None:
     g = group(Script())
-    g.leadership.heard(1, True)
+    g.leadership.observe(1, True)
     g.leadership.chosen(paxos.Leader(1, 1), 0)
     result = future()
     call(g, result)
-    g.leadership.heard(0, False)
+    g.leadership.observe(0, False)
     assert not result.done()
     g.leadership.chosen(paxos.Leader(leader, 2), 0)
-    g.leadership.heard(leader, True)
+    g.leadership.observe(leader, True)
     with pytest.raises(error_type, match=words):
         result.result(0)
 
@@ -330,7 +330,7 @@ def test_the_status_is_never_older_than_the_events(make_engines: MakeEngines) ->
         while seen < 300:
             for event in engine.drain(1000):
                 if isinstance(event, Chosen):
-                    counted = engine.group(0).status().heard_chosen
+                    counted = engine.group(0).status().reported_chosen
                     if event.instance >= counted:
                         late.append((event.instance, counted))
                     seen += 1

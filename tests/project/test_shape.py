@@ -49,7 +49,7 @@ NO_PARTS = {
     "paxos.group.system.caller_table": {"batch"},  # the object that it is making
     "paxos.node.calls.execute": {"batch"},  # its native part
     "paxos.group.system.results": {"self.tally"},  # its native part
-    "paxos.remote.server.events": {"news"},  # the message that it is writing
+    "paxos.remote.server.events": {"update"},  # the message that it is writing
     "paxos.group.system.agreed": {"self._context"},  # plain data that the state machines read as `self.paxos`
 }
 #: The names of several classes, and the number of these classes. Each class is public, or its name is part of a message.

@@ -82,7 +82,7 @@ LAYOUTS: dict[int, list[tuple[str, str]]] = {
     TRANSFER: [("ballot", "B")],
     SLEEP: [("ballot", "B")],
     ALIVE: [("every", "Q"), ("wall", "q"), ("asks", "Q")],
-    ASK_TRANSFER: [("ballot", "B"), ("heard", "I"), ("busy", "I")],
+    ASK_TRANSFER: [("ballot", "B"), ("reachable", "I"), ("busy", "I")],
     READ_INDEX: [("token", "Q"), ("restart_count", "I"), ("incarnation_tag", "I")],
     READ_INDEX_REPLY: [("token", "Q"), ("restart_count", "I"), ("incarnation_tag", "I"), ("index", "Q")],
 }  # fmt: skip

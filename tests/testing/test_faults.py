@@ -50,7 +50,7 @@ EFFECTS = {
     "flip 0": "flip(1) |",
     "wipe 0": "crash(2) wipe(2) |",
     "contradict 0": "crash(2) folder(1) |",
-    "rollback 1": "snapshot(1) | crash(2) heard(1, (1, 2, 3))",  # nobody has heard more, so the disk stays
+    "rollback 1": "snapshot(1) | crash(2) known_position(1, (1, 2, 3))",  # nobody has heard more, so the disk stays
     "clone 1": "clone(?2, 1], together=False) | end_copies()",
     "clone 256": "clone(?2, 3], together=True) | end_copies()",
     "addresses 4": "addresses(1, {3: 0, 1: 2}, members=False) crash(2) | addresses(1) crash(2)",

@@ -23,7 +23,7 @@ from paxos.native.protocol._membership cimport (
     MEMBERSHIP_MAX_BYTES, membership_derive, membership_first, membership_read, membership_size, membership_write, votes,
 )
 from paxos.native.protocol._replica cimport Chunk, Options, Replica, Slot, slot_of
-from paxos.native.protocol._starts cimport Starts, starts_greeted, starts_heard, starts_learn, starts_met, starts_own
+from paxos.native.protocol._starts cimport Starts, starts_greeted, starts_observe, starts_learn, starts_met, starts_own
 from paxos.native.protocol._types cimport (
     ALPHA, Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_BOOTSTRAPPED, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED,
     EFFECT_LEADER, EFFECT_LEADERSHIP, EFFECT_LEADER_BUSY, EFFECT_LOG, EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_READ_INDEX,
@@ -510,7 +510,7 @@ cdef class KnownStarts:
         frame.sender = 2
         frame.position = position
         starts_greeted(&self.starts, NULL, &self.starts.entries[0])
-        starts_heard(&self.starts, NULL, &frame)
+        starts_observe(&self.starts, NULL, &frame)
 
     def known(self):
         """Returns the newest known start."""

@@ -6,7 +6,7 @@ from paxos.native.engine._alive cimport long_write_pause
 from paxos.native.engine._node_engine cimport NodeEngine
 from paxos.native.engine._queues cimport Clock
 from paxos.native.network._outqueue cimport (
-    OutItem, OutQueue, Waiting, out_consume, out_drop, out_fill, out_heard, out_init, out_iovecs, out_open, out_push,
+    OutItem, OutQueue, Waiting, out_consume, out_drop, out_fill, out_receive, out_init, out_iovecs, out_open, out_push,
     out_reset,
 )
 from paxos.native.network._pieces cimport (
@@ -49,7 +49,7 @@ cdef class SendQueue:
         cdef size_t need = 0
         if frame_check(<const uint8_t *><const char *>frame, len(frame), WIRE_VERSION, WHOLE_FRAME_BYTES, &need) != FRAME_OK:
             raise ValueError("not a frame")
-        return bool(out_heard(&self.queue, self.now, <const Frame *><const char *>frame))
+        return bool(out_receive(&self.queue, self.now, <const Frame *><const char *>frame))
 
     def __dealloc__(self):
         out_drop(&self.queue)
@@ -139,11 +139,11 @@ cdef int64_t _at(void *context) noexcept nogil:
 
 def deaf(NodeEngine node not None, list pauses):
     cdef Clock clock = node.host.queues.clock
-    cdef int64_t at, before = node.host.groups[0].replica.heard_leader
+    cdef int64_t at, before = node.host.groups[0].replica.leader_contact
     node.host.queues.clock.context = &at
     node.host.queues.clock.now = _at
     for pause in pauses:
         at = node.host.now + <int64_t>pause
         long_write_pause(node.host)
     node.host.queues.clock = clock
-    return node.host.groups[0].replica.heard_leader - before
+    return node.host.groups[0].replica.leader_contact - before

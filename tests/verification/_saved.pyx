@@ -281,9 +281,9 @@ cdef void get_core(Tape *t, Book *b, Replica *r) noexcept nogil:
     _clear_core(r)
     r.now, r.random = NOW_NS, 1
     r.durable = 0
-    r.heard_chosen, r.heard_from, r.learning, r.learn_deadline, r.learn_peer, r.diverged = 0, 0, False, 0, 0, False
+    r.reported_chosen, r.reported_by, r.learning, r.learn_deadline, r.learn_peer, r.diverged = 0, 0, False, 0, 0, False
     r.learn_end = 0
-    r.election_deadline, r.heard_leader, r.prepare_due, r.heartbeat_due = FAR_NS, NOW_NS, FAR_NS, FAR_NS
+    r.election_deadline, r.leader_contact, r.prepare_due, r.heartbeat_due = FAR_NS, NOW_NS, FAR_NS, FAR_NS
     r.accept_at, r.notice_wait, r.awaiting, r.notice_due, r.expire_due, r.forward_due, r.settle_due, r.down = 0, 0, 0, 0, FAR_NS, FAR_NS, FAR_NS, 0
     r.late, r.late_at = 0, 0
     _get_members(t, b, r)
@@ -305,7 +305,7 @@ cdef void get_core(Tape *t, Book *b, Replica *r) noexcept nogil:
     r.highest_round = get(t)
     for i in range(NODES):
         # Treat all nodes as caught up, so that the core sends nothing again. All sent messages can still be delivered.
-        r.heard[i], r.known[i], r.first_instances[i] = 0, DEEPEST, 0
+        r.last_contact[i], r.known[i], r.first_instances[i] = 0, DEEPEST, 0
         r.promise_wanted[i] = get(t)
         r.promise_got[i] = get(t)
     _get_origins(t, r)

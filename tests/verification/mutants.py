@@ -631,7 +631,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
             "    r.learning = False\n"
             "    r.shunned |= bit(r.learn_peer)\n"
             "    r.shunned_until = r.now + (r.options.election_max + slack_of_voters(r)) * 4\n"
-            "    if r.heard_chosen > r.chosen:\n"
+            "    if r.reported_chosen > r.chosen:\n"
         ),
         "    if False:\n",
     ),

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from verification.mutant import Mutant
 
-_TEST = "test node/cluster/test_heard_classes.py::test_"
+_TEST = "test node/cluster/test_known_classes.py::test_"
 
 DEPLOYMENTS = (
     Mutant(
         "other-schema-opens",
         "84: open takes a class that does not fit the log",
-        "node/cluster/heard_classes.py:follow",
+        "node/cluster/known_classes.py:follow",
         "self._write()",
         "pass",
         hunt=_TEST + "the_schema_survives_a_loss_of_power_after_the_first_write",
@@ -42,7 +42,7 @@ DEPLOYMENTS = (
     Mutant(
         "old-copy-refuses-for-ever",
         "84: a node that has missed a rollback cannot open with the next release",
-        "node/cluster/heard_classes.py:check_open",
+        "node/cluster/known_classes.py:check_open",
         "not self.of(kind).revision",
         "True",
         hunt=_TEST + "a_node_that_has_missed_a_rollback_opens_with_the_next_release",
@@ -50,7 +50,7 @@ DEPLOYMENTS = (
     Mutant(
         "refused-build-is-recorded",
         "84: a build that does not open records its other classes",
-        "node/cluster/heard_classes.py:_unrecorded",
+        "node/cluster/known_classes.py:_unrecorded",
         "self.may_fail_to_open or ",
         "",
         hunt=_TEST + "a_build_that_does_not_open_records_none_of_its_classes",

@@ -108,9 +108,9 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "checkpoint-hides-events",
         "49: a subscriber misses the events of a fetched checkpoint",
-        "group/events/event_log.py:withdraw_news",
-        "self._news = None",
-        "self._news = []",
+        "group/events/event_log.py:withdraw_unpublished",
+        "self._unpublished = None",
+        "self._unpublished = []",
         hunt="test group/events/test_history.py::test_a_fetched_checkpoint_leaves_no_gap",
     ),
     Mutant(

@@ -61,7 +61,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
     Mutant(
         "data-delays-elections-for-ever",
         "liveness: a leader with a dying link keeps its place",
-        "native/protocol/_replica.pyx:heard_within",
+        "native/protocol/_replica.pyx:contact_within",
         "overdue < DELAY_MAX_NS",
         "True",
         hunt="test native/protocol/test_slow_frames.py::test_distance_and_arriving_data_delay_an_election_for_a_limited_time",
@@ -94,7 +94,7 @@ FLOW: Final[tuple[Mutant, ...]] = (
         "waiting-data-not-announced",
         "liveness: a heartbeat overtakes data of which the peer knows nothing",
         "native/network/_outqueue.pyx:out_push",
-        "probe_news(q, now)",
+        "probe_if_due(q, now)",
         "pass",
         hunt="test native/network/test_outqueue_and_pieces.py::test_the_peer_knows_of_waiting_data_before_a_frame_overtakes_it",
     ),

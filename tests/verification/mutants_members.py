@@ -54,7 +54,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "removed-leader-keeps-a-node-out",
         "30: each lost connection to its last leader counts as news of it, although that node was removed",
         "native/protocol/_election.pyx:election_leader_lost",
-        "min(r.heard_leader, r.now - r.options.election_min - slack(r, index))",
+        "min(r.leader_contact, r.now - r.options.election_min - slack(r, index))",
         "r.now - r.options.election_min",
         hunt="test native/engine/test_old_copies.py::test_a_node_that_is_added_again_does_not_wait_for_a_removed_one",
     ),
@@ -189,7 +189,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "newcomer-knows-old-members-only",
         "liveness: a node that knows only old members does not learn from the present members",
         "_core.pyx:replica_receive",
-        "        learner_heard(r, index, frame)\n        _finish(r)\n",
+        "        learner_observe(r, index, frame)\n        _finish(r)\n",
         "",
         hunt="test native/protocol/test_membership_changes.py::test_a_joining_node_learns_from_members_it_does_not_know",
     ),
@@ -372,14 +372,14 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "chunks-forgotten-with-the-row",
         "6: a leader forgets the chunks of a node that leaves and returns, and takes one of them again",
         "native/protocol/_membership.pyx:_replaced",
-        "    r.heard[index] = 0\n",
+        "    r.last_contact[index] = 0\n",
         (
             "    cdef Origin *o = r.origins\n"
             "    while o != NULL:\n"
             "        if o.node == r.members.members[index].node:\n"
             "            o.restart_count = 0\n"
             "        o = o.next\n"
-            "    r.heard[index] = 0\n"
+            "    r.last_contact[index] = 0\n"
         ),
         3,
         hunt="search",
@@ -585,8 +585,8 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "dead-learner-is-promoted",
         "liveness: a learner becomes a voter although the present leader has never heard from it",
         "native/protocol/_membership_changes.pyx:changes_tick",
-        "r.heard[i] <= r.elected_at\n",
-        "r.heard[i] == 0\n",
+        "r.last_contact[i] <= r.elected_at\n",
+        "r.last_contact[i] == 0\n",
         hunt="moves",
     ),
     Mutant(

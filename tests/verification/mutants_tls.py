@@ -74,7 +74,7 @@ TLS: Final[tuple[Mutant, ...]] = (
         "40: a flood makes a node with insecure=True give up TLS",
         "native/network/_conn.pyx:drop",
         "conn.tls.failure == FAILURE_LACKS_TLS",
-        "conn.tls.closed and not conn.tls.heard",
+        "conn.tls.closed and not conn.tls.has_received",
         hunt="test native/network/test_tls.py::test_an_insecure_node_gives_up_tls_only_if_the_peer_says_that_it_has_none",
     ),
     Mutant(

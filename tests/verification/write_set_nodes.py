@@ -231,7 +231,7 @@ class Node:
         self.write_set_maker = WriteSetMaker(group, WriteSetSender(self, self, id_), self.unique().encode())
         self.write_set_maker.eligibility._rows.fit = True  # no release allows less
         self.write_set_maker._has_run_calls = True  # the checker expects each pause of a timer to last
-        self.write_set_maker.hear(_CLASSES, None)
+        self.write_set_maker.set_classes(_CLASSES, None)
         self.write_set_maker.eligibility.update()
 
     def hear(self) -> None:

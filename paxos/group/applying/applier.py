@@ -362,8 +362,8 @@ class Applier(Receiver):
             return True
         if (proof := self._proof) is None:
             return False
-        (own, heard, until), end = proof, self.applied + 1
-        if end < own or (end < heard and self._engine.now() < until and self.machines.results.unrecorded):
+        (own, reported, until), end = proof, self.applied + 1
+        if end < own or (end < reported and self._engine.now() < until and self.machines.results.unrecorded):
             return True
         self._proof = None
         return False

@@ -93,12 +93,12 @@ def _oldest_segment(directory: str) -> int:
 
 def _parts(log: LogReader, end: int) -> Iterator[Sequence[tuple[int, Runs]]]:
     """Yields the instances of the log, a few at a time. Waits for instances that the node has not written yet."""
-    heard = time.monotonic()
+    received_at = time.monotonic()
     while not log.done:
         if part := log.read():
             yield part
-            heard = time.monotonic()
-        elif time.monotonic() - heard > LOG_WAIT_SECONDS:
+            received_at = time.monotonic()
+        elif time.monotonic() - received_at > LOG_WAIT_SECONDS:
             segment, offset = log.location
             raise StorageError(
                 f"{log.directory}: after {LOG_WAIT_SECONDS:g} s there is no complete write at segment {segment}, offset "

@@ -187,16 +187,16 @@ class Schedule:
         if used * 2 < budget or used * 2 < budget * self.lateness():
             return False
         # Until a node hears from a peer, its log may be a stale copy, to which the node must not write on its own (rule 31).
-        heard = oldest is not None or self._engine.leader_id() != 0
+        has_contact = oldest is not None or self._engine.leader_id() != 0
         grown = node.log_written() - (self._log_bytes or 0) - extra
-        if self._log_bytes is None and heard:
+        if self._log_bytes is None and has_contact:
             grown = max(grown, used)
         if oldest not in (None, self._engine.id):
             return grown * 2 >= budget  # do not wait to become the oldest user: there may be thousands of groups
         # The log must have grown. Otherwise a large log that is kept for other nodes would cause one checkpoint after the
         # other. A log above its budget keeps nothing for other nodes.
         return grown * 8 >= budget or (
-            heard and used > self.policy.budget and self._engine.now() - self._freed_at >= TRIM_AGAIN_NS
+            has_contact and used > self.policy.budget and self._engine.now() - self._freed_at >= TRIM_AGAIN_NS
         )
 
     def timed_is_due(self, new: int) -> bool:

@@ -57,7 +57,7 @@ class _Round:
         #: The last applied instance, and the time at which the leader has noticed it.
         self.applied, self.moved = applied, now
         #: The newest checksums of each other node, by their keys.
-        self.heard: dict[int, dict[tuple[int, int, int], Checksums]] = {}
+        self.received: dict[int, dict[tuple[int, int, int], Checksums]] = {}
         #: The leader's pending request for checksums. It is cleared when the record is proposed.
         self.asked: AskResults | None = None
         #: The outcome of the proposal, once the leader has proposed the check record.
@@ -245,7 +245,7 @@ class ChecksumVote:
 
     def _on_question(self, node: int, question: AskResults) -> None:
         self.send_objection()
-        self._hear(node, question)
+        self._receive(node, question)
         self._compute(question, partial(self._answer, question))
 
     def _answer(self, question: AskResults) -> None:
@@ -267,16 +267,16 @@ class ChecksumVote:
         self._peers.tell(self._engine.node.peers(), message)
 
     def _on_answer(self, node: int, answer: ResultChecksums) -> None:
-        self._hear(node, answer)
+        self._receive(node, answer)
         self._check_round(self._present_round())
 
-    def _hear(self, node: int, message: ResultChecksums) -> None:
+    def _receive(self, node: int, message: ResultChecksums) -> None:
         if message.revision == self._results.revision:
-            self._present_round().heard[node] = {each[:3]: Checksums(*each) for each in message.checksums}
+            self._present_round().received[node] = {each[:3]: Checksums(*each) for each in message.checksums}
 
     @staticmethod
     def _answers(round_: _Round, own: Checksums) -> dict[int, Checksums]:
-        return {node: heard[own.key] for node, heard in round_.heard.items() if own.key in heard}
+        return {node: received[own.key] for node, received in round_.received.items() if own.key in received}
 
     def _check_round(self, round_: _Round, *, asked: bool = False) -> None:
         """Stops this node if it is wrong, or if no majority agrees. Otherwise the leader may propose the check record."""

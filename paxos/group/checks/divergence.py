@@ -53,7 +53,7 @@ class Agreement(enum.Enum):
     WRONG = "the majority has another checksum"
     OPEN = "no majority agrees yet, but the missing answers may lead to a majority"
     NOBODY = "no majority agrees, and the missing answers cannot change that"
-    UNHEARD = "no voter has answered"
+    UNANSWERED = "no voter has answered"
 
 
 def decide(own: int, answers: Mapping[int, int], voters: Voters) -> Agreement:
@@ -67,7 +67,7 @@ def decide(own: int, answers: Mapping[int, int], voters: Voters) -> Agreement:
         return Agreement.EQUAL
     counted = Counter(voters.votes(own, answers))
     if {own}.issuperset(counted):
-        return Agreement.RIGHT if counted else Agreement.UNHEARD
+        return Agreement.RIGHT if counted else Agreement.UNANSWERED
     value, count = counted.most_common(1)[0]
     if count >= voters.majority:
         return Agreement.RIGHT if value == own else Agreement.WRONG
@@ -104,7 +104,7 @@ class Divergence:
         self._own = 0  # this node's chain checksum at `_instance`; 0: not known
         self._answers: dict[int, int] = {}  # chain checksums of the other nodes, by node
         self._chosen: dict[int, int] = {}  # chosen watermarks from the answers to the previous comparison, by node
-        self._heard: dict[int, int] = {}  # chosen watermarks from the answers to the present comparison, by node
+        self._next_chosen: dict[int, int] = {}  # chosen watermarks from the answers to the present comparison, by node
         # By instance: the requests that wait for a chain checksum from this node's engine, with their senders.
         self._questions: dict[int, list[tuple[int, AskChain]]] = {}
         self._undecided = 0
@@ -162,7 +162,7 @@ class Divergence:
         self._number = (self._number + 1) & 0xFFFFFFFF
         self._instance = max(instance, 0)
         self._own = 0
-        self._answers, self._heard = {}, {}
+        self._answers, self._next_chosen = {}, {}
         self._answered_by = self._peers.deadline(0)
         for node in self._engine.node.peers():
             self._peers.send(node, AskChain(self._number, self._instance))
@@ -171,7 +171,7 @@ class Divergence:
     def _conclude(self) -> None:
         """Ends the present comparison, and acts on its answers."""
         instance, self._instance = self._instance, -1
-        self._chosen, answers = self._heard, self._answers
+        self._chosen, answers = self._next_chosen, self._answers
         if not self._own or not answers:
             return
         voters = electorate(self._engine)
@@ -246,7 +246,7 @@ class Divergence:
 
     def _on_answer(self, node: int, answer: Chain) -> None:
         if answer.number == self._number:
-            self._heard[node] = answer.chosen
+            self._next_chosen[node] = answer.chosen
             if answer.chain and answer.instance == self._instance:
                 self._answers[node] = answer.chain
 

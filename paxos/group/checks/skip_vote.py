@@ -253,7 +253,7 @@ class SkipVote:
             others = [node for node in sorted(voters.nodes) if node not in failed]
             if (now := self._engine.now()) >= deadline:
                 raise NotAvailable(
-                    f"a value is skipped only if a majority of the voters has failed at it. This was not heard from nodes "
+                    f"a value is skipped only if a majority of the voters has failed at it. No failure was reported by nodes "
                     f"{', '.join(map(str, others))}. Start them, and try again"
                 )
             if now < ask_at:  # all nodes have answered at once, but too few have failed

@@ -28,7 +28,16 @@ class EventLog:
     """
 
     __slots__ = (
-        "_context", "_entries", "_first", "_listener", "_news", "_size", "_tally", "dropped_at", "end", "limit",
+        "_context",
+        "_entries",
+        "_first",
+        "_listener",
+        "_size",
+        "_tally",
+        "_unpublished",
+        "dropped_at",
+        "end",
+        "limit",
     )  # fmt: skip
 
     def __init__(self, context: Context, tally: Tally) -> None:
@@ -44,7 +53,7 @@ class EventLog:
         self._entries: list[Entry] = []
         self._first = self._size = 0
         self._listener: Callable[[], object] | None = None
-        self._news: list[Entry] | None = []
+        self._unpublished: list[Entry] | None = []
 
     @property
     def begin(self) -> int:
@@ -70,10 +79,13 @@ class EventLog:
         self._size += len(topic) + len(data) + EVENT_OVERHEAD_BYTES
         if self._size > self.limit:
             self._drop_oldest()
-        listener, news = self._listener, self._news  # with own_thread, the last subscriber may leave at any moment
-        if listener is not None and news is not None:
-            news.append(entry)
-            if len(news) == 1:
+        listener, unpublished = (
+            self._listener,
+            self._unpublished,
+        )  # with own_thread, the last subscriber may leave at any moment
+        if listener is not None and unpublished is not None:
+            unpublished.append(entry)
+            if len(unpublished) == 1:
                 listener()
 
     def _drop_oldest(self) -> None:
@@ -103,12 +115,12 @@ class EventLog:
 
     def listen(self, listener: Callable[[], object] | None) -> None:
         """Collects the new events from now on, and calls ``listener`` after the first one. None: stops collecting."""
-        self._listener, self._news = listener, []
+        self._listener, self._unpublished = listener, []
 
-    def take_news(self) -> list[Entry] | None:
+    def take_unpublished(self) -> list[Entry] | None:
         """Returns the events since the last call, even those already dropped. None: a checkpoint has replaced the event log."""
-        news, self._news = self._news, []
-        return news
+        unpublished, self._unpublished = self._unpublished, []
+        return unpublished
 
     # -- checkpoints
 
@@ -140,11 +152,11 @@ class EventLog:
             raise ValueError(f"the events in the checkpoint do not have the {count} numbers up to {end}")
         self.limit, self.end, self.dropped_at = limit, end, dropped_at
         self._entries, self._first, self._size = entries, 0, size_of(entries)
-        self.withdraw_news()
+        self.withdraw_unpublished()
 
-    def withdraw_news(self) -> None:
+    def withdraw_unpublished(self) -> None:
         """Discards the events that are not published yet, and makes the subscribers reattach."""
-        self._news = None
+        self._unpublished = None
         if (listener := self._listener) is not None:
             listener()
 

@@ -131,8 +131,8 @@ class Publisher:
     def arrival(self) -> Arrival:
         """Returns the argument of ``attach`` for a subscription that arrives now."""
         submitted = self._engine.submitted()
-        heard, pending, _ = self._engine.backlog()
-        return Arrival(max(heard, self._applier.applied + 1), submitted - pending)
+        reported_chosen, pending, _ = self._engine.backlog()
+        return Arrival(max(reported_chosen, self._applier.applied + 1), submitted - pending)
 
     def attach(
         self, feed: Feed, done: Completion, timeout: float, arrival: Arrival, names: tuple[str, ...] = ()
@@ -287,17 +287,17 @@ class Publisher:
         """Gives the new events to the feeds of their topics. The work for an event does not depend on feeds of other topics."""
         if not self.feeds or not self._state.serves:  # after a failure, the event log may hold a half-applied instance
             return
-        news = self._log.take_news()
-        if news is None or next(iter(self.feeds)).origin != self.origin():
+        unpublished = self._log.take_unpublished()
+        if unpublished is None or next(iter(self.feeds)).origin != self.origin():
             for feed in list(self.feeds):  # each subscriber reattaches, which validates its cursor again
                 self._remove(feed)
             return
         matched: dict[bytes, list[Entry]] = {}
-        for length in self._useful_lengths(news):
-            for entry in news:
+        for length in self._useful_lengths(unpublished):
+            for entry in unpublished:
                 if (prefix := entry[3][:length]) in self._by_prefix and len(prefix) == length:
                     matched.setdefault(prefix, []).append(entry)
-        end = self.number + len(news)
+        end = self.number + len(unpublished)
         for prefix, entries in matched.items():
             size = size_of(entries)
             for feed, machine in list(self._by_prefix[prefix].items()):
@@ -311,11 +311,11 @@ class Publisher:
                     feed.wake()
         self.number = end
 
-    def _useful_lengths(self, news: list[Entry]) -> Iterable[int]:
-        """Returns the prefix lengths that can match ``news``. A client could subscribe to thousands of overlong prefixes."""
+    def _useful_lengths(self, unpublished: list[Entry]) -> Iterable[int]:
+        """Returns the prefix lengths that can match these entries. A client could subscribe to thousands of overlong prefixes."""
         if len(self._lengths) <= _FEW_LENGTHS:
             return self._lengths
-        return [n for n in range(max([len(entry[3]) for entry in news], default=0) + 1) if n in self._lengths]
+        return [n for n in range(max([len(entry[3]) for entry in unpublished], default=0) + 1) if n in self._lengths]
 
     # -- the end of feeds
 

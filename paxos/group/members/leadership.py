@@ -58,7 +58,7 @@ class Leadership:
         self.lease_ns = lease_ns
         self._update()
 
-    def heard(self, node_id: int, settled: bool) -> None:
+    def observe(self, node_id: int, settled: bool) -> None:
         """Sets the leader that sends heartbeats to this node, and whether it has taken over. ``node_id`` 0: none."""
         self.leader_id, self.settled = node_id, settled
         self._update()
@@ -66,8 +66,8 @@ class Leadership:
     def _update(self) -> None:
         # The chosen leadership and the heartbeats must name the same node. Otherwise the leadership version could belong to
         # another leader.
-        heard = self.leader_id if self.settled else 0
-        now = self._chosen if self._chosen is not None and self._chosen.node_id == heard != 0 else None
+        sender = self.leader_id if self.settled else 0
+        now = self._chosen if self._chosen is not None and self._chosen.node_id == sender != 0 else None
         changed = now != self.now
         self.now = now
         with self._lock:

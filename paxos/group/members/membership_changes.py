@@ -73,7 +73,7 @@ class _OwnRequest:
     timeout: float
     deadline: int
     answer: Members | ChangeRefused | None = None  # the first answer of a leader
-    news: Signal = field(default_factory=Signal)  # notified after an answer, new members, or a new leader
+    changed: Signal = field(default_factory=Signal)  # notified after an answer, new members, or a new leader
 
 
 @dataclass(slots=True)
@@ -153,7 +153,7 @@ class MembershipChanges:
         self._own: dict[int, _OwnRequest] = {}
         self._accepted: dict[tuple[int, int], _AcceptedRequest] = {}  # by node and number
         self._carrying_out: Task | None = None
-        self._news = Signal()  # notified after an accepted request, new members, or a new leader
+        self._changed = Signal()  # notified after an accepted request, new members, or a new leader
         self._ordered: tuple[bytes, int] | None = None  # newest change given to the engine, and when
         self._handing = 0  # time when this node last asked the engine to hand over the leadership
         members.after_each_read(self._wake_tasks)
@@ -165,8 +165,8 @@ class MembershipChanges:
     def _wake_tasks(self) -> None:
         with self._lock:
             for request in self._own.values():
-                request.news.notify()
-        self._news.notify()
+                request.changed.notify()
+        self._changed.notify()
 
     # -- requests made at this node
 
@@ -206,7 +206,7 @@ class MembershipChanges:
                 raise answer
             if answer is not None:
                 # Wait until `members()` on this node shows the change, so that the caller can read its own write.
-                await request.news.until(
+                await request.changed.until(
                     lambda: self._knows(change, answer) or own_membership.outside, request.deadline
                 )
                 if self._knows(change, answer) or own_membership.outside is None:
@@ -254,7 +254,7 @@ class MembershipChanges:
                         sorted(change.given_up),
                     )  # fmt: skip
                     self._peers.send(leader.node_id, message)
-            await request.news.wait(min(ask_at, request.deadline))
+            await request.changed.wait(min(ask_at, request.deadline))
 
     def _on_answer(self, node: int, answer: ChangeDone | ChangeDenied) -> None:
         request = self._own.get(answer.number)
@@ -267,7 +267,7 @@ class MembershipChanges:
                 request.answer = MembershipTable.decode(answer.table).members(answer.chosen)
             except ValueError as error:
                 logger.warning("an answer to %s cannot be read: %s", request.change, error)
-        request.news.notify()
+        request.changed.notify()
 
     def _knows(self, change: MembershipChange, answer: Members) -> bool:
         """Returns whether this node's member list has caught up with the leader's answer, including a requested removal."""
@@ -320,7 +320,7 @@ class MembershipChanges:
         self._accepted[node, number] = _AcceptedRequest(
             change, deadline, seen or (earlier is not None and earlier.seen)
         )
-        self._news.notify()
+        self._changed.notify()
         if self._carrying_out is None or self._carrying_out.done():
             self._carrying_out = self._tasks.start(self._carry_out_requests())
 
@@ -331,7 +331,7 @@ class MembershipChanges:
     async def _carry_out_requests(self) -> None:
         while self._accepted and self._leads():
             self._check_requests(self._engine.now())
-            await self._news.wait(self._engine.now() + nanoseconds(POLL_SECONDS))
+            await self._changed.wait(self._engine.now() + nanoseconds(POLL_SECONDS))
         self._accepted.clear()  # the nodes send their requests again, to the next leader
 
     def _check_requests(self, now: int) -> None:

@@ -119,8 +119,8 @@ class Agreed:
         #: The timers of typed state machines that pause after an exception.
         self.pauses: dict[int, TimerPauses] = {}
         self._last = last
-        #: Whether the state has changed since the last call of :meth:`clear_news`.
-        self.news = False
+        #: Whether the state has changed since the last call of :meth:`clear_changed`.
+        self.changed = False
         #: The earliest steady time in ns at which a state machine wants to be woken, or None.
         self.due: int | None = None
         #: The newest format that this build knows.
@@ -186,13 +186,13 @@ class Agreed:
         return ancestors if cluster == cluster_token else ()
 
     def return_to(self, times: bytes) -> None:
-        """Ends a failure. A failed first group has taken later timestamps, and its node has ignored all news."""
+        """Ends a failure. A failed first group has taken later timestamps, and its node has ignored all updates."""
         self.times.restore(times)
-        self.news = True
+        self.changed = True
 
-    def clear_news(self) -> None:
+    def clear_changed(self) -> None:
         """Call this when the node has noticed all changes so far."""
-        self.news = False
+        self.changed = False
 
     def _unknown(self, what: str) -> UnknownVersion:
         classes = [type(machine) for machine in self.machines.values()]
@@ -245,13 +245,13 @@ class Agreed:
         self.keys.forget(write_set.steady)
         self.pauses = write_set.pauses
         if write_set.due != self.due:
-            self.due, self.news = write_set.due, True
+            self.due, self.changed = write_set.due, True
         if write_set.seen is not None:
             self.classes_seen = write_set.seen
 
     def _put_in_force(self) -> None:
         """Raises the version of state machines of bytes to ``goal``."""
-        self.news = True
+        self.changed = True
         self.in_force = self._context.version = self.goal
         if self._context.version > self.known[1]:
             raise self._unknown(f"since instance {self._context.instance}, the cluster uses")
@@ -287,7 +287,7 @@ class Agreed:
 
     def change(self, change: Knows | Raise | Lifetime | KeyLimit | Quota | ResetTime | Resume) -> None:
         """Applies a record. Raises UnknownVersion if the record names a format that this build does not know."""
-        self.news = True
+        self.changed = True
         if isinstance(change, Knows):
             self.versions.add_entry(change)
         elif isinstance(change, Raise):
@@ -348,14 +348,14 @@ class Agreed:
                 first = at
             self.running.end()
         if (due := due_ns(first)) != self.due:
-            self.due, self.news = due, True
+            self.due, self.changed = due, True
 
     # -- the kinds in the first group
 
     def begin_kind(self, kind: str, voters: Sequence[Incarnation], others: Iterable[int]) -> None:
         """See :meth:`VersionTable.begin_kind`."""
         self.versions.begin_kind(kind, voters, others)
-        self.news = True
+        self.changed = True
 
     def change_classes(self, instance: int, record: AddClass | DropNames, *, has_groups: bool) -> None:
         """Applies a record. A kind gets no first class if it may have values of bytes, because no code would fit its log."""
@@ -364,7 +364,7 @@ class Agreed:
         )
         if is_unused or record.kind in self.versions.classes:
             self.versions.change_classes(record)
-            self.news = True
+            self.changed = True
             self._check_machines()
 
     def note_use(self) -> None:
@@ -432,4 +432,4 @@ class Agreed:
         self._context.rewind()
         self._resets_time = False
         self.keys = KeyTable.restored(take)
-        self.news = True
+        self.changed = True

@@ -49,7 +49,7 @@ class OwnClass(Protocol):
         first: GroupRuntime,
         running: Mapping[int, GroupRuntime],
         tasks: Tasks,
-        heard: Callable[[], Mapping[str, KindClasses]],
+        known_classes: Callable[[], Mapping[str, KindClasses]],
     ) -> TypedDrops: ...
 
 
@@ -107,7 +107,7 @@ class TypedLeader(Protocol):
     def run(self, until: int) -> None:
         """Works up to the time ``until`` in ns. The group calls this after each of its events."""
 
-    def hear(self, classes: KindClasses, refusal: SchemaDiffers | None) -> None:
+    def set_classes(self, classes: KindClasses, refusal: SchemaDiffers | None) -> None:
         """Takes the classes of the kind, and why they refuse that of this node. The node calls this after each change."""
 
     def follow_leader(self, leader: int, round_: int) -> None:

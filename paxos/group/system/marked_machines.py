@@ -586,7 +586,7 @@ class MarkedMachines(Machines):
     def note_broken_off(self, error: BaseException) -> None:
         """Sets ``corruption``, unless a repair is pending. After a full disk, a repair calls ``reopen`` and ``load_system``."""
         self.corruption = self.corruption or error
-        self.system.events.withdraw_news()  # the events may come from an instance that was not committed
+        self.system.events.withdraw_unpublished()  # the events may come from an instance that was not committed
         self.results.void()
 
     def empty_folders(self, error: CorruptState) -> None:

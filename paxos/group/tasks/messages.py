@@ -372,12 +372,12 @@ class RoomLeft(Message, frozen=True):
 
 # -- the archive: node/archive/uploaders.py
 
-#: The largest number of groups in each field of ``ArchiveNews``.
+#: The largest number of groups in each field of ``ArchiveUpdate``.
 MOST_ARCHIVED_GROUPS: Final = 8192
 _Groups = Annotated[frozenset[U32], Meta(max_length=MOST_ARCHIVED_GROUPS)]
 
 
-class ArchiveNews(Message, frozen=True):
+class ArchiveUpdate(Message, frozen=True, tag="ArchiveNews"):  # nodes send the tag, so it keeps its spelling
     """Each node with an archive sends this once a second."""
 
     archive: U64  # the id of the sender's archive; 0: the sender has not reached the archive yet
@@ -396,12 +396,12 @@ ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
     AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, Appointed, AskDelays, Delays,
-    RoomLeft, ArchiveNews, LatestChecksums, AskHosting, Hosting, LeadsElsewhere, AskPromotion, AskUnused, Unused,
+    RoomLeft, ArchiveUpdate, LatestChecksums, AskHosting, Hosting, LeadsElsewhere, AskPromotion, AskUnused, Unused,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them even while a method of its state machines hangs.
 WITHOUT_STATE: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskCopy, CopyPart, AskMembers, MemberTable, AskFacts, Facts,
-    ArchiveNews, LatestChecksums, AskHosting, Hosting, AskPromotion,
+    ArchiveUpdate, LatestChecksums, AskHosting, Hosting, AskPromotion,
 )  # fmt: skip
 _DECODER: Final = msgspec.msgpack.Decoder(functools.reduce(operator.or_, ALL))
 

@@ -5,7 +5,7 @@ from paxos.native.engine._state cimport Host
 from paxos.native.protocol._types cimport Frame
 
 # Handles a sign of life: see shows_life.
-cdef void alive_heard(Host *h, const Frame *frame) noexcept nogil
+cdef void alive_receive(Host *h, const Frame *frame) noexcept nogil
 # Call this in every round. Tells the other nodes that this node is alive, and finds silent nodes.
 cdef void alive_check(Host *h) noexcept nogil
 cdef int64_t alive_deadline(const Host *h) noexcept nogil

@@ -4,7 +4,7 @@
 The first group notices such a failure by itself, because its leader sends frequent heartbeats. The leaders of the other
 groups send few heartbeats, and none while their group sleeps (native/protocol/_sleep). Instead, each node with several groups
 sends ALIVE to all other nodes. If a node falls silent, the others treat this like a lost connection: each group that the silent
-node led elects a new leader. A sleeping leader that no longer hears a majority wakes, so that it steps down.
+node led elects a new leader. A sleeping leader that no longer hears from a majority wakes, so that it steps down.
 
 ALIVE only says that the process is running, not that it still leads a given group. If another node has taken over a
 group, that node sends heartbeats, and these heartbeats wake the group. But the heartbeats may be lost. So a sleeping leader also
@@ -106,7 +106,7 @@ cdef void _doubt(Host *h) noexcept nogil:
     """Wakes a few sleeping leaders that have a silent member. The other nodes may have elected that member as leader."""
     cdef uint32_t stride = max(DOUBT_PERIODS, h.group_count // DOUBTS_AT_ONCE)
     cdef uint32_t k = <uint32_t>(h.now // _period(h) % stride) + 1
-    cdef uint32_t i, heard
+    cdef uint32_t i, reachable
     cdef bint silent
     cdef HostedGroup *g
     while k < h.group_count:
@@ -114,18 +114,18 @@ cdef void _doubt(Host *h) noexcept nogil:
         k += stride
         if g.replica == NULL:
             continue
-        heard, silent = NO_ROW, False
+        reachable, silent = NO_ROW, False
         for i in range(g.replica.members.count):
             if i != g.replica.self and g.member_indexes[i] != NO_ROW:
                 if h.alive[g.member_indexes[i]] == 0:
                     silent = True
                 else:
-                    heard = i
+                    reachable = i
         if silent:
-            _rouse(h, g, heard)
+            _rouse(h, g, reachable)
 
 
-cdef void alive_heard(Host *h, const Frame *frame) noexcept nogil:
+cdef void alive_receive(Host *h, const Frame *frame) noexcept nogil:
     cdef Alive body
     cdef uint32_t i, member_index
     if not bootstrap_admits(&h.bootstrap, frame):

@@ -11,7 +11,7 @@ cdef void members_met(Host *h) noexcept nogil
 cdef void members_told(Host *h, const Frame *frame, bint answers) noexcept nogil
 # Returns whether another incarnation of the sending node is a member, and is still alive. The caller must then refuse
 # the sender. Otherwise the living member would lose its membership and its connections.
-cdef bint members_heard(const Host *h, const Frame *frame) noexcept nogil
+cdef bint members_rival_alive(const Host *h, const Frame *frame) noexcept nogil
 # Proposes the new table of members that Python has requested. If this node cannot propose the table, nothing changes,
 # and Python gets no answer. Python watches the membership to learn the outcome.
 cdef void members_change(Host *h, HostedGroup *g, const Value *value) noexcept nogil

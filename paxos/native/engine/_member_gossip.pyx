@@ -37,7 +37,7 @@ cdef bint _is_alone(const Host *h, const Replica *r) noexcept nogil:
 
     Always False for a sole voter: it chose its members itself, so it accepts no membership from another node.
     """
-    cdef int64_t since = max(h.awake, max(h.met_at, r.heard_leader))
+    cdef int64_t since = max(h.awake, max(h.met_at, r.leader_contact))
     cdef int64_t max_wait = max(LEADERLESS_SECONDS * <int64_t>1000000000, max(2 * h.options.election_max, 3 * r.leader_every))
     return r.role != ROLE_LEADER and not membership_alone(r) and h.now - since >= max_wait
 
@@ -91,7 +91,7 @@ cdef void members_told(Host *h, const Frame *frame, bint answers) noexcept nogil
         execute_effects(h, &g.replica.out, g)
 
 
-cdef bint members_heard(const Host *h, const Frame *frame) noexcept nogil:
+cdef bint members_rival_alive(const Host *h, const Frame *frame) noexcept nogil:
     cdef const Replica *r = h.groups[0].replica
     cdef const Member *m
     cdef uint32_t member_index
@@ -100,7 +100,7 @@ cdef bint members_heard(const Host *h, const Frame *frame) noexcept nogil:
     member_index = membership_index(&r.members, frame.sender)
     m = &r.members.members[member_index]
     return (member_index != NO_ROW and (m.inc_hi != frame.inc_hi or m.inc_lo != frame.inc_lo)
-            and r.heard[member_index] != 0 and h.now - r.heard[member_index] < h.options.election_max)
+            and r.last_contact[member_index] != 0 and h.now - r.last_contact[member_index] < h.options.election_max)
 
 
 cdef bint _keeps_majority(const Host *h, const Membership *next) noexcept nogil:

@@ -839,7 +839,7 @@ cdef class GroupEngine:
         queues_status(&self.host.queues, self.id, &s)
         chunks = q.pending_chunks
         size = q.pending_bytes
-        return s.group.heard_chosen, chunks, size
+        return s.group.reported_chosen, chunks, size
 
     def submitted(self):
         cdef const GroupQueue *q = queues_group(&self.host.queues, self.id)
@@ -858,7 +858,7 @@ cdef class GroupEngine:
         self.members(&m)
         return EngineStatus(
             group=self.id, role=ROLES[g.role], leader_id=g.leader, leader_round=g.leader_round,
-            established=bool(g.established), chosen=g.chosen, heard_chosen=g.heard_chosen, chain=g.chain,
+            established=bool(g.established), chosen=g.chosen, reported_chosen=g.reported_chosen, chain=g.chain,
             delivered=g.delivered, first_instance=g.first_instance, outsider=bool(g.outsider), votes=bool(g.votes),
             replaced=bool(g.replaced), membership_version=m.version, leadership=(m.leader, m.leadership),
             lease_ns=m.lease, commits=g.chosen_values, core_refused=g.core_refused, read_rounds=g.read_rounds,

@@ -67,7 +67,7 @@ cdef bint _lives(Host *h, const Start *next) noexcept nogil:
             or s.greeted[at] == 0 or s.greeted[at] != s.entries[at].number or r.down & bit(member_index)):
         return False
     if s.entries[at].inc_hi == next.inc_hi and s.entries[at].inc_lo == next.inc_lo:
-        return r.heard[member_index] != 0 and h.now - r.heard[member_index] < h.options.election_max
+        return r.last_contact[member_index] != 0 and h.now - r.last_contact[member_index] < h.options.election_max
     # The incarnations differ. If the sender answered at the member's address, it lost its log. Otherwise treat it as a copy.
     return s.met[at].number != next.number
 

@@ -23,12 +23,12 @@ cdef int64_t LATEST_NS = <int64_t>1 << 62  # later times could overflow
 cdef bint peer_clocks_note(Host *h, uint32_t node, int64_t wall) noexcept nogil:
     cdef PeerClock *known = &h.peer_clocks[membership_index(&h.bootstrap.members, node)]
     cdef int64_t now = clock_now(&h.queues.clock)      # h.now may be older than the frame
-    cdef bint new = known.node != node or now - known.heard >= FRESH_NS
+    cdef bint new = known.node != node or now - known.reported_at >= FRESH_NS
     if not 0 < wall < LATEST_NS:
         return False
     known.node = node
     known.offset = wall - now
-    known.heard = now
+    known.reported_at = now
     return new
 
 
@@ -43,7 +43,8 @@ cdef uint32_t _offsets(const Host *h, const HostedGroup *g, uint32_t voters, int
         member_index = i if g.id == 0 else g.member_indexes[i]
         if node == h.options.node:
             offset = h.wall_offset
-        elif member_index != NO_ROW and h.peer_clocks[member_index].node == node and h.now - h.peer_clocks[member_index].heard < FRESH_NS:
+        elif (member_index != NO_ROW and h.peer_clocks[member_index].node == node
+              and h.now - h.peer_clocks[member_index].reported_at < FRESH_NS):
             offset = h.peer_clocks[member_index].offset
         else:
             continue

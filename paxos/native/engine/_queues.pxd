@@ -126,7 +126,7 @@ cdef struct GroupStatus:            # the state of one group on this node
     bint established
     int64_t distance                # ns for the round trips to the leader and to a majority, excluding queueing delay
     uint64_t chosen
-    uint64_t heard_chosen           # the highest chosen watermark that any member has sent
+    uint64_t reported_chosen        # the highest chosen watermark that any member has sent
     uint32_t chain
     uint64_t delivered              # the next instance that will be queued for Python
     uint64_t first_instance             # first instance in the log; the log no longer holds earlier instances

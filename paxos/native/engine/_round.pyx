@@ -33,7 +33,7 @@ from paxos._core cimport (
     replica_deadline, replica_durable, replica_peer, replica_pump, replica_receive,
     replica_restore_base, replica_seal, replica_tick,
 )
-from paxos.native.engine._alive cimport alive_deadline, alive_heard, alive_check
+from paxos.native.engine._alive cimport alive_deadline, alive_receive, alive_check
 from paxos.native.engine._busy cimport busy_due, busy_rest, busy_delay_election, busy_unsealed
 from paxos.native.engine._queues cimport (
     ALARM_DISK_FULL, ALARM_LOG_LOST, ALARM_OLD_COPY, EVENT_CHOSEN, EVENT_READ_INDEX, Event, GroupStatus, Status,
@@ -52,7 +52,7 @@ from paxos.native.engine._histogram cimport histogram_add, shared_get, shared_se
 from paxos.native.engine._orders cimport handle_orders
 from paxos.native.engine._chosen_cache cimport cache_behind, cache_free, cache_refill, cache_serve
 from paxos.native.protocol._leadership cimport leadership_best
-from paxos.native.engine._member_gossip cimport members_heard, members_join, members_met, members_told
+from paxos.native.engine._member_gossip cimport members_rival_alive, members_join, members_met, members_told
 from paxos.native.protocol._proposer cimport proposer_crowded, proposer_distance
 from paxos.native.engine._old_copies cimport copies_hello, copies_log, copies_restore, copies_tell, copies_told
 from paxos.native.engine._prune cimport prune_full, prune_idle_groups, prune_next, prune_rotates
@@ -63,7 +63,7 @@ from paxos.native.engine._state cimport (
 from paxos.native.protocol._links cimport LANE_BULK, LinkState
 from paxos.native.protocol._replica cimport ROLE_LEADER, Replica, slack_of_voters
 from paxos.native.protocol._requests cimport requests_wait
-from paxos.native.protocol._starts cimport starts_heard, starts_newest
+from paxos.native.protocol._starts cimport starts_observe, starts_newest
 from paxos.native.log._log_writer cimport (
     STORE_NO_ROOM_CODE, store_flush, store_full, store_pending, store_recycle, store_rotate,
 )
@@ -165,7 +165,7 @@ cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
         return ROUND_TAKEN
     if frame.type == FRAME_ALIVE:
         if starts_newest(&h.bootstrap.starts, frame):
-            alive_heard(h, frame)
+            alive_receive(h, frame)
         return ROUND_TAKEN
     if frame.type == FRAME_STARTS:
         if bootstrap_admits(&h.bootstrap, frame):
@@ -190,9 +190,9 @@ cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
         return ROUND_TOO_LARGE
     if not starts_newest(&h.bootstrap.starts, frame):
         return ROUND_TAKEN          # ignore the frame until the sender's run answers at the address of the member (rule 31)
-    starts_heard(&h.bootstrap.starts, &h.bootstrap.members, frame)
+    starts_observe(&h.bootstrap.starts, &h.bootstrap.members, frame)
     if shows_life(frame):
-        alive_heard(h, frame)
+        alive_receive(h, frame)
     if frame.type == FRAME_PEER_MESSAGE:
         receive_peer_message(h, frame)
         return ROUND_TAKEN
@@ -217,7 +217,7 @@ cdef int round_hello(Host *h, const Frame *frame) noexcept nogil:
     execute_effects(h, &h.bootstrap.out, NULL)
     if reason == HELLO_NEWER:
         return reason
-    if reason == REFUSE_NONE and members_heard(h, frame):
+    if reason == REFUSE_NONE and members_rival_alive(h, frame):
         return REFUSE_OTHER_INCARNATION
     if reason == REFUSE_NONE:
         reason = copies_hello(h, frame)
@@ -332,7 +332,7 @@ cdef void fill_group(const Host *h, const HostedGroup *g, GroupStatus *s) noexce
         s.established = g.replica.leader_settled
         s.distance = proposer_distance(g.replica)
         s.chosen = g.replica.chosen
-        s.heard_chosen = max(g.replica.heard_chosen, g.replica.chosen)
+        s.reported_chosen = max(g.replica.reported_chosen, g.replica.chosen)
         s.chain = g.replica.chain
         s.chosen_values = g.replica.counters.chosen_values
         s.rounds = g.replica.counters.rounds

@@ -141,7 +141,7 @@ cdef struct Timings:                # for metrics and health checks. Any thread 
 cdef struct PeerClock:                   # the wall clock of another node; see _peer_clocks
     uint32_t node                   # 0: the entry is empty
     int64_t offset                  # Host.now plus this number is the time of that clock
-    int64_t heard                   # time when the node last reported its clock
+    int64_t reported_at             # time when the node last reported its clock
 
 cdef struct Host
 
@@ -271,7 +271,7 @@ cdef inline void group_ahead(const HostedGroup *g) noexcept nogil:
     prefetch(r, <size_t>&r.known[3] - <size_t>r)
     prefetch(&r.members, 192)
     prefetch(r.members.since, 1)
-    prefetch(r.heard, 1)
+    prefetch(r.last_contact, 1)
 
 cdef inline void arrays_ahead(const HostedGroup *g) noexcept nogil:
     """Prefetches the arrays that a group points to. Call this one step after group_ahead."""

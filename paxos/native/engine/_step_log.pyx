@@ -47,7 +47,7 @@ cdef enum What:
     FOLLOWER_NO_VOTE
     FOLLOWER_MAY_NOT_LEAD
     FOLLOWER_PROMISED
-    FOLLOWER_HEARS_LEADER
+    FOLLOWER_HAS_LEADER
     FOLLOWER_NO_QUORUM
     FOLLOWER_NO_LEASE
     FOLLOWER_REFUSED
@@ -69,20 +69,20 @@ cdef tuple TEXTS = (
     "promises ballot %(ballot)s to %(nodes)s",
     "refuses ballot %(ballot)s of %(nodes)s: ballot %(other)s is promised",
     "hands the leadership over to %(nodes)s",
-    "becomes a candidate: the leader, %(nodes)s, is not heard any more",
+    "becomes a candidate: the leader, %(nodes)s, has become silent",
     "becomes a candidate: the connection to the leader, %(nodes)s, is lost",
     "becomes a candidate: no leader is known",
     "becomes a candidate again: too few nodes promised in time",
     "stands for election: %(nodes)s agreed",
     "stands for election: the leader has handed over",
-    "stands for election: a majority answers, but it hears a leader that this node does not hear",
+    "stands for election: a majority answers, but it follows a leader that this node cannot reach",
     "becomes leader under ballot %(ballot)s: %(nodes)s promised",
     "becomes a follower: it has no vote",
     "becomes a follower: it must not lead (it is closing, its disk is full, its Python side is stuck, or its priority "
     "is 0)",
     "becomes a follower: it has promised the higher ballot %(ballot)s",
-    "becomes a follower: it hears %(nodes)s, the leader under ballot %(ballot)s",
-    "becomes a follower: it does not hear a majority",
+    "becomes a follower: it hears from %(nodes)s, the leader under ballot %(ballot)s",
+    "becomes a follower: it does not hear from a majority",
     "becomes a follower: it has given up its lease, and no other node took over",
     "becomes a follower: another node refused its ballot, because it has promised a higher one",
 )
@@ -149,7 +149,7 @@ cdef void tell_role(Host *h, HostedGroup *g) noexcept nogil:
     elif not r.may_lead or r.options.priority == 0:
         tell(h, g, FOLLOWER_MAY_NOT_LEAD, 0, NULL, NULL, 0)
     elif r.leader != 0:
-        tell(h, g, FOLLOWER_HEARS_LEADER, member_bit(r, r.leader), &r.leader_ballot, NULL, 0)
+        tell(h, g, FOLLOWER_HAS_LEADER, member_bit(r, r.leader), &r.leader_ballot, NULL, 0)
     elif ballot_compare(&r.promised, &g.told.promised) != 0:
         tell(h, g, FOLLOWER_PROMISED, 0, &r.promised, NULL, 0)
     elif sends(r, FRAME_ASK_TRANSFER):

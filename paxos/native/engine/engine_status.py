@@ -47,7 +47,7 @@ class EngineStatus(Struct, frozen=True, kw_only=True):
     established: bool
     chosen: int
     #: The highest chosen watermark that any member has reported.
-    heard_chosen: int
+    reported_chosen: int
     chain: int
     #: The next instance that the engine queues for Python.
     delivered: int

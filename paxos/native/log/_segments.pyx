@@ -283,7 +283,7 @@ cdef class LogStore:
         identity.inc_lo = self.incarnation_lo
         identity.node = self.store.node
         identity.restart_count = self.restart_count
-        # RECORD_STARTS shares a write with the identity record, so no peer hears of a run that this log lacks (rule 31).
+        # RECORD_STARTS shares a write with the identity record, so no peer learns of a run that this log lacks (rule 31).
         self.start.inc_hi = self.incarnation_hi
         self.start.inc_lo = self.incarnation_lo
         self.start.number = int.from_bytes(self._folder.entropy(8), "little")

@@ -170,7 +170,7 @@ cdef void refuse(Native *n, Conn *conn, int reason, const Frame *frame) noexcept
         snprintf(text, sizeof(text), "the cluster knows node %u in another incarnation: its data directory was "
                  "replaced, or two processes use this node id", frame.sender)
     elif reason == REFUSE_OLD_COPY:
-        snprintf(text, sizeof(text), "node %u has heard a newer process of node %u, or one whose log reached further: "
+        snprintf(text, sizeof(text), "node %u has seen a newer process of node %u, or one whose log reached further: "
                  "this data directory is an old copy, or another process uses a copy of it", h.options.node,
                  frame.sender)
     elif reason == REFUSE_OTHER_CONFIG:
@@ -580,7 +580,7 @@ cdef void tell_missing(Native *n) noexcept nogil:
 
 # ---- before the node takes part ----
 
-cdef bint _heard_all(const Host *h) noexcept nogil:
+cdef bint _greeted_by_all(const Host *h) noexcept nogil:
     return (h.bootstrap.members.present & ~bit(h.bootstrap.self) & ~h.greeted_by) == 0
 
 
@@ -631,7 +631,7 @@ cdef void native_ask(Native *n) noexcept nogil:
     if h.restart_count == 1:
         return                          # a new log: no copy of it has made promises
     non_members = _dial_non_members(n)
-    while not h.old_copy_reason[0] and not h.outgrown and (non_members & ~net.came_up or not _heard_all(h)):
+    while not h.old_copy_reason[0] and not h.outgrown and (non_members & ~net.came_up or not _greeted_by_all(h)):
         net_poll(net, 0)
         h.now = net.now
         if _all_far(n):

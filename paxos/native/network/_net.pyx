@@ -33,7 +33,7 @@ from paxos.native.log._reserve cimport LOG_DESCRIPTORS, reserve_lend, reserve_re
 from paxos.native.network._dial_peers cimport connected, dial_due, dial_failed, dial_named, dial_to
 from paxos.native.network._gate cimport gate_admits, gate_charge, gate_clock, gate_pause, gate_tick
 from paxos.native.network._connect_failure cimport FAILURE_NO_NODE, FAILURE_SILENT
-from paxos.native.network._outqueue cimport out_deadline, out_drop, out_heard, out_init, out_lane, out_push
+from paxos.native.network._outqueue cimport out_deadline, out_drop, out_receive, out_init, out_lane, out_push
 from paxos.native.network._pieces cimport TRANSFER_MORE, TRANSFER_WHOLE, Transfer, piece_lane, transfer_done, transfer_take
 from paxos.native.network._resolver cimport lookup_drop
 from paxos.native.network._sockets cimport SHUT_WR, address_pointer, address_room, close, shutdown
@@ -229,7 +229,7 @@ cdef const Frame *whole_frame(Net *net, Conn *conn) noexcept nogil:
             if member and conn.start != conn.end:
                 net.links[conn.peer].data_at = net.now      # a partial piece is progress too: the bandwidth may have dropped
             return NULL
-        if member and frame.sender == conn.node and out_heard(&net.peers[conn.peer].out, net.now, frame):
+        if member and frame.sender == conn.node and out_receive(&net.peers[conn.peer].out, net.now, frame):
             continue
         if frame.type != FRAME_PIECE or not member:
             net.frames_received += 1

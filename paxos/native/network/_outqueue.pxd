@@ -68,4 +68,4 @@ cdef int64_t out_deadline(const OutQueue *q) noexcept nogil
 cdef int out_iovecs(OutQueue *q, iovec *iov, int room) noexcept nogil
 cdef void out_consume(OutQueue *q, size_t size) noexcept nogil  # removes `size` bytes that were sent
 # Call this with each verified frame or piece from the peer. Returns True for a PROBE or RECEIPT, which needs no more work.
-cdef bint out_heard(OutQueue *q, int64_t now, const Frame *frame) noexcept nogil
+cdef bint out_receive(OutQueue *q, int64_t now, const Frame *frame) noexcept nogil

@@ -152,7 +152,7 @@ cdef void probe(OutQueue *q, int64_t now) noexcept nogil:
     append_probe(q, FRAME_PROBE, &out)
 
 
-cdef inline void probe_news(OutQueue *q, int64_t now) noexcept nogil:
+cdef inline void probe_if_due(OutQueue *q, int64_t now) noexcept nogil:
     """Sends a probe if a lane has become empty or non-empty, or if enough bytes were sent since the last probe."""
     if (q.lanes[0].announced != (q.lanes[0].first != NULL) or q.lanes[1].announced != (q.lanes[1].first != NULL)
             or q.flow.sent - q.flow.probed >= <uint64_t>flow_step(q.link)):
@@ -163,7 +163,7 @@ cdef int64_t out_deadline(const OutQueue *q) noexcept nogil:
     return flow_deadline(&q.flow, q.link) if q.bytes == 0 else INT64_MAX       # else the socket reports when it has room
 
 
-cdef bint out_heard(OutQueue *q, int64_t now, const Frame *frame) noexcept nogil:
+cdef bint out_receive(OutQueue *q, int64_t now, const Frame *frame) noexcept nogil:
     cdef ProbeFrame out
     cdef int lane
     if frame.type == FRAME_RECEIPT:
@@ -289,7 +289,7 @@ cdef void out_push(OutQueue *q, int64_t now, const uint8_t *head, size_t size, V
     memcpy(&frame, head, sizeof(Frame))
     cdef int lane = out_lane(frame.type, whole)
     if lane == LANE_CONTROL or goes_at_once(q, &q.lanes[lane], frame.group, whole):
-        probe_news(q, now)
+        probe_if_due(q, now)
         append(q, head, size, value, 0, size_of(value))
         if lane != LANE_CONTROL:
             flow_sent(&q.flow, q.link, now, whole)
@@ -301,7 +301,7 @@ cdef void out_push(OutQueue *q, int64_t now, const uint8_t *head, size_t size, V
 cdef void out_fill(OutQueue *q, int64_t now) noexcept nogil:
     if q.flow.opened == 0:
         return
-    probe_news(q, now)
+    probe_if_due(q, now)
     while (q.lanes[0].first != NULL or q.lanes[1].first != NULL) and q.bytes < READY_BYTES and q.link.in_flight < q.link.window:
         if q.lanes[0].first == NULL or q.lanes[1].first == NULL:
             advance(q, LANE_BULK if q.lanes[0].first == NULL else LANE_DATA, now)
@@ -309,7 +309,7 @@ cdef void out_fill(OutQueue *q, int64_t now) noexcept nogil:
             q.bulk_credit -= DATA_FACTOR * <int64_t>advance(q, LANE_BULK, now)
         else:
             q.bulk_credit += <int64_t>advance(q, LANE_DATA, now)
-        probe_news(q, now)
+        probe_if_due(q, now)
     if now >= flow_deadline(&q.flow, q.link):
         probe(q, now)
 

@@ -54,7 +54,7 @@ cdef size_t _read_tls(Net *net, Conn *conn, uint8_t *out, size_t room) noexcept 
     if conn.kind == CONN_DIALLED and conn.state == CONN_HANDSHAKE:
         if t.why[0]:
             dial_failed(net, conn.peer, t.why)
-        elif t.heard:
+        elif t.has_received:
             dial_failed(net, conn.peer, "it closes the connection after the TLS handshake has begun; its log says why")
         elif t.failure != FAILURE_LACKS_TLS:
             dial_failed(net, conn.peer, "the connection ends without an answer, as in a flood, or at a proxy whose node is down")

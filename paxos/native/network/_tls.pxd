@@ -26,7 +26,7 @@ cdef struct Tls:                    # the session of one connection
     const Secret *secret
     size_t may_receive              # maximum bytes for the next system call; 0 once tls_read has made its single call
     bint more                       # true if another tls_read may return more
-    bint heard                      # true after the first bytes have arrived, unless they show that the peer uses no TLS
+    bint has_received               # true after the first bytes have arrived, unless they show that the peer uses no TLS
     bint closed                     # true after end of file or an error on the socket
     bint failed                     # true if the session cannot be used any more
     char why[320]                   # why the session failed; "": the socket was simply closed

@@ -478,12 +478,12 @@ cdef int _receive(o.BIO *bio, char *out, int room) noexcept nogil:
         room = <int>min(<size_t>room, t.may_receive)
         t.may_receive = 0
         n = recv(t.fd, out, <size_t>room, 0)
-        if n > 0 and not t.heard and out[0] != TLS_BEGINS_CODE and out[0] != TLS_ALERT_CODE:
+        if n > 0 and not t.has_received and out[0] != TLS_BEGINS_CODE and out[0] != TLS_ALERT_CODE:
             t.failure = FAILURE_LACKS_TLS if <uint8_t>out[0] == <uint8_t>FRAME_MAGIC else FAILURE_NO_NODE
         if t.failure == FAILURE_LACKS_TLS:
             n = 0                   # see _turn_away in _stream
         if n > 0:
-            t.heard = True
+            t.has_received = True
             t.more = n == room
             return <int>n
         t.closed = n == 0 or (errno != EAGAIN and errno != EINTR)

@@ -22,13 +22,13 @@ cdef bint election_won(Replica *r) noexcept nogil
 # its ballot. Until a quorum of the new voters has promised, the leader proposes nothing at instances where the new
 # voters decide (rule 8).
 cdef void election_extend(Replica *r) noexcept nogil
-cdef void election_leader_heard(Replica *r, const Ballot *ballot) noexcept nogil
+cdef void election_leader_contact(Replica *r, const Ballot *ballot) noexcept nogil
 cdef void election_leader_lost(Replica *r, uint32_t index) noexcept nogil
 # Reports that this node was not listening for `time` ns. That time does not count towards the timeouts for other nodes.
 cdef void election_deaf(Replica *r, int64_t time) noexcept nogil
 # Returns the bits of this node and of all members that this node has heard from within the longest election timeout.
-cdef uint32_t election_heard(const Replica *r) noexcept nogil
-# Whether the members returned by election_heard are a quorum.
+cdef uint32_t election_reachable(const Replica *r) noexcept nogil
+# Whether the members returned by election_reachable are a quorum.
 cdef bint election_has_quorum(const Replica *r) noexcept nogil
 # Called by a leader that no longer hears from a quorum. Tells all members that this leader steps down.
 cdef void election_give_up(Replica *r) noexcept nogil

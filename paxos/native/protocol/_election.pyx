@@ -1,9 +1,9 @@
 # cython: language_level=3
 """Election: how a node becomes the leader (phase 1 of Paxos, for all instances at once).
 
-    FOLLOWER --no leader heard--> PRE_CANDIDATE --quorum agrees--> PREPARING --quorum promised--> LEADER
+    FOLLOWER --leader silent----> PRE_CANDIDATE --quorum agrees--> PREPARING --quorum promised--> LEADER
         ^                            |                          |                            |
-        +----- hears a leader, or is asked to promise a higher ballot -----------------------+
+        +----- finds a leader, or is asked to promise a higher ballot -----------------------+
 
 If a node has not won by the end of its election timeout, it starts again as PRE_CANDIDATE.
 
@@ -31,7 +31,7 @@ from paxos.native.protocol._links cimport DELAY_MAX_NS, LANE_DATA, link_crowded,
 from paxos.native.protocol._membership cimport electors, membership_index, remote_leader, votes
 from paxos.native.protocol._replica cimport (
     ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, ROLE_PRE_CANDIDATE, Replica, Slot, arriving, draw, frame_begin,
-    frame_end, heard_within, in_ring, link_to, moving, others, promise_here, set_leader, slack, slack_of_voters,
+    frame_end, contact_within, in_ring, link_to, moving, others, promise_here, set_leader, slack, slack_of_voters,
     slot_of, slot_take,
 )
 from paxos.native.protocol._types cimport (
@@ -58,8 +58,8 @@ cdef inline uint32_t _leader_index(const Replica *r) noexcept nogil:
     return membership_index(&r.members, r.leader)
 
 
-cdef bint _hears_leader(const Replica *r) noexcept nogil:
-    return r.leader != 0 and heard_within(r, _leader_index(r), r.heard_leader, _leader_timeout(r))
+cdef bint _has_live_leader(const Replica *r) noexcept nogil:
+    return r.leader != 0 and contact_within(r, _leader_index(r), r.leader_contact, _leader_timeout(r))
 
 
 cdef bint _reporting(const Replica *r) noexcept nogil:
@@ -93,14 +93,14 @@ cdef Ballot _own_ballot(const Replica *r, uint64_t round) noexcept nogil:
 
 
 cdef void _forget_leader(Replica *r) noexcept nogil:
-    """Begins the search for another leader. On a follower, `heard_leader` is set to the start time of the search."""
+    """Begins the search for another leader. On a follower, `leader_contact` is set to the start time of the search."""
     cdef Ballot none
     r.leader_every = 0
     if r.leader != 0:
         memset(&none, 0, sizeof(Ballot))
         set_leader(r, 0, &none, False)
     if r.role == ROLE_FOLLOWER:
-        r.heard_leader = r.now
+        r.leader_contact = r.now
 
 
 cdef bint _wants_leader(const Replica *r) noexcept nogil:
@@ -111,7 +111,7 @@ cdef bint _wants_leader(const Replica *r) noexcept nogil:
 cdef void _ask(Replica *r) noexcept nogil:
     cdef Prevote *body
     # True if a quorum has answered the last Prevote but refused, and this node has pending requests. In that case the other nodes
-    # hear a leader that this node does not hear.
+    # follow a leader that this node cannot reach.
     cdef bint cut_off = r.role == ROLE_PRE_CANDIDATE and is_quorum(&r.members, r.chosen, r.promises) and _wants_leader(r)
     _forget_leader(r)
     r.role = ROLE_PRE_CANDIDATE
@@ -211,12 +211,12 @@ cdef bint election_leaps(const Replica *r, const Frame *frame) noexcept nogil:
 
 cdef bint _held_up(const Replica *r) noexcept nogil:
     """Whether the heartbeats of the leader are late only because they wait behind its data."""
-    return _hears_leader(r) and link_crowded(link_to(r, _leader_index(r)), r.now, r.options.election_min)
+    return _has_live_leader(r) and link_crowded(link_to(r, _leader_index(r)), r.now, r.options.election_min)
 
 
 cdef bint _waking(const Replica *r) noexcept nogil:
     """Whether the leader may still be asleep, because the frame that should wake it is queued behind data."""
-    return (r.options.group != 0 and r.leader != 0 and r.now - r.heard_leader < DELAY_MAX_NS and moving(r, _leader_index(r))
+    return (r.options.group != 0 and r.leader != 0 and r.now - r.leader_contact < DELAY_MAX_NS and moving(r, _leader_index(r))
             and link_sending(link_to(r, _leader_index(r)), r.now - r.options.election_min // 2))
 
 
@@ -248,31 +248,31 @@ cdef void _probe(Replica *r) noexcept nogil:
 
 cdef void election_prevote(Replica *r, uint32_t index, const Frame *frame, const Prevote *body) noexcept nogil:
     cdef PrevoteReply *reply
-    cdef bint hears_leader = r.role == ROLE_LEADER or (
-        r.members.members[index].node != r.leader and _hears_leader(r)) or (
+    cdef bint has_live_leader = r.role == ROLE_LEADER or (
+        r.members.members[index].node != r.leader and _has_live_leader(r)) or (
         r.role == ROLE_PREPARING and r.now < r.report_until)
     cdef AskTransfer *ask
     if not votes(r) and frame.chosen >= r.chosen:
         # A node without a vote answers only to tell the sender about newer chosen instances.
         return
-    hears_leader = hears_leader or leadership_bound(r, &body.ballot, NULL)
+    has_live_leader = has_live_leader or leadership_bound(r, &body.ballot, NULL)
     reply = <PrevoteReply *>frame_begin(r, FRAME_PREVOTE_REPLY, bit(index), 0, sizeof(PrevoteReply))
     reply.ballot = body.ballot
     reply.promised = r.promised
     # This node refuses if the sender needs a checkpoint. As leader, the sender could not propose values before it has
     # fetched the checkpoint.
-    reply.granted = votes(r) and not hears_leader and frame.chosen >= r.first_instance
+    reply.granted = votes(r) and not has_live_leader and frame.chosen >= r.first_instance
     frame_end(r, NULL)
     if body.cut_off and votes(r) and r.role == ROLE_FOLLOWER and remote_leader(r) != NO_ROW:
         # Normally a follower gets messages only from the leader. The answers to this probe show which other members
-        # this node hears. This node uses the answers when the next Prevote with `cut_off` arrives.
+        # this node can reach. This node uses the answers when the next Prevote with `cut_off` arrives.
         _probe(r)
         # This node hears from both the leader and the sender, but the sender does not hear from the leader. So this node tells
         # the leader how many members it hears from. If that number exceeds the leader's own, the leader hands over to this node.
         # Then the leadership moves only once, and the sender need not keep starting elections.
         ask = <AskTransfer *>frame_begin(r, FRAME_ASK_TRANSFER, bit(remote_leader(r)), 0, sizeof(AskTransfer))
         ask.ballot = r.leader_ballot
-        ask.heard = election_heard(r)
+        ask.reachable = election_reachable(r)
         frame_end(r, NULL)
 
 
@@ -284,11 +284,11 @@ cdef void election_prevote_reply(Replica *r, uint32_t index, const PrevoteReply 
     if body.granted:
         r.granted |= bit(index)
     # This node starts an election in two cases. In the first case, a quorum agrees. In the second case, a quorum answers but
-    # refuses, because it hears a leader that this node does not hear. Then this node starts an election only if it has pending
+    # refuses, because it follows a leader that this node cannot reach. Then this node starts an election only if it has pending
     # proposals or reads, and only after a delay that doubles each time (rule 6).
     if is_quorum(&r.members, r.chosen, r.granted) or (
             is_quorum(&r.members, r.chosen, r.promises) and _wants_leader(r)
-            and r.now - r.heard_leader >= (r.options.election_max + slack_of_voters(r)) << (r.forced + 1)):
+            and r.now - r.leader_contact >= (r.options.election_max + slack_of_voters(r)) << (r.forced + 1)):
         if not _bound(r):
             if not is_quorum(&r.members, r.chosen, r.granted):
                 r.forced = min(r.forced + 1, <uint32_t>FORCED_DOUBLINGS)
@@ -389,8 +389,8 @@ cdef void election_extend(Replica *r) noexcept nogil:
     r.takeover_end = max(r.takeover_end, last)
 
 
-cdef void election_leader_heard(Replica *r, const Ballot *ballot) noexcept nogil:
-    r.heard_leader = r.now
+cdef void election_leader_contact(Replica *r, const Ballot *ballot) noexcept nogil:
+    r.leader_contact = r.now
     if r.forced and r.now - r.forced_at >= r.options.election_max << (FORCED_DOUBLINGS + 2):
         r.forced = 0
     r.highest_round = max(r.highest_round, ballot.round)
@@ -402,30 +402,30 @@ cdef void election_leader_lost(Replica *r, uint32_t index) noexcept nogil:
     leader, this node starts an election soon and does not wait for the election timeout."""
     if r.role == ROLE_FOLLOWER and r.leader != 0 and r.members.members[index].node == r.leader:
         r.leader_every = 0
-        r.heard_leader = min(r.heard_leader, r.now - r.options.election_min - slack(r, index))
+        r.leader_contact = min(r.leader_contact, r.now - r.options.election_min - slack(r, index))
         r.election_deadline = r.now + draw(r, r.options.heartbeat // 5, r.options.heartbeat)
 
 
 cdef void election_deaf(Replica *r, int64_t time) noexcept nogil:
-    """Shifts the election deadline and the last-heard times forward, because this node was not listening for `time` ns."""
+    """Shifts the election deadline and the times of last contact forward, because this node was not listening for `time` ns."""
     cdef uint32_t i
     r.election_deadline += time
-    r.heard_leader += time
+    r.leader_contact += time
     for i in range(r.members.count):
-        if r.heard[i] != 0:
-            r.heard[i] += time
+        if r.last_contact[i] != 0:
+            r.last_contact[i] += time
 
 
-cdef uint32_t election_heard(const Replica *r) noexcept nogil:
+cdef uint32_t election_reachable(const Replica *r) noexcept nogil:
     cdef uint32_t i, mask = bit(r.self)
     for i in range(r.members.count):
-        if i != r.self and r.heard[i] != 0 and heard_within(r, i, r.heard[i], r.options.election_max):
+        if i != r.self and r.last_contact[i] != 0 and contact_within(r, i, r.last_contact[i], r.options.election_max):
             mask |= bit(i)
     return mask
 
 
 cdef bint election_has_quorum(const Replica *r) noexcept nogil:
-    return is_quorum(&r.members, r.chosen, election_heard(r))
+    return is_quorum(&r.members, r.chosen, election_reachable(r))
 
 
 cdef void election_give_up(Replica *r) noexcept nogil:
@@ -438,12 +438,12 @@ cdef void election_give_up(Replica *r) noexcept nogil:
 
 cdef bint election_should_transfer(const Replica *r, uint32_t index, const AskTransfer *body) noexcept nogil:
     """Whether this leader should hand over to the member at `index`, which has sent an ASK_TRANSFER. The leader hands over if
-    the member hears more voters than the leader does. If both hear the same number of voters, the node with the higher
+    the member reaches more voters than the leader does. If both reach the same number of voters, the node with the higher
     index leads. So the leadership does not move back and forth."""
     cdef int his, mine
     if (r.role != ROLE_LEADER or not r.leader_settled or r.hand_to != 0 or ballot_compare(&body.ballot, &r.ballot) != 0
             or not leadership_fit(r, index)):
         return False
-    his = popcount(body.heard & r.members.voters)
-    mine = popcount(election_heard(r) & r.members.voters)
+    his = popcount(body.reachable & r.members.voters)
+    mine = popcount(election_reachable(r) & r.members.voters)
     return his > mine or (his == mine and index > r.self)

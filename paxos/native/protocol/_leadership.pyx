@@ -194,7 +194,7 @@ cdef void leadership_freed(Replica *r, const Ballot *released) noexcept nogil:
 cdef bint leadership_fit(const Replica *r, uint32_t index) noexcept nogil:
     """Whether a member can take over at once."""
     return (index != r.self and r.members.voters & bit(index) and r.priority[index] != 0 and not r.down & bit(index)
-            and r.heard[index] != 0 and r.now - r.heard[index] < r.options.election_min + slack(r, index)
+            and r.last_contact[index] != 0 and r.now - r.last_contact[index] < r.options.election_min + slack(r, index)
             and r.members.since[index] <= r.chosen
             and r.known[index] + MAX_LAG_INSTANCES >= r.chosen and r.known[index] >= r.first_instance)
 

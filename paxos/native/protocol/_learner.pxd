@@ -9,7 +9,7 @@ cdef void learner_notice(Replica *r, const Ballot *ballot, uint64_t own_from, ui
 cdef void learner_advance(Replica *r) noexcept nogil
 # Logs the watermark.
 cdef void learner_watermark(Replica *r) noexcept nogil
-cdef void learner_heard(Replica *r, uint32_t index, const Frame *frame) noexcept nogil
+cdef void learner_observe(Replica *r, uint32_t index, const Frame *frame) noexcept nogil
 cdef void learner_serve(Replica *r, uint32_t index, const Learn *body) noexcept nogil
 # Answers earlier Learn requests for instances that this node did not know at that time.
 cdef void learner_serve_expected(Replica *r) noexcept nogil
@@ -17,7 +17,7 @@ cdef void learner_log_truncated(Replica *r, uint32_t index, const LogTruncated *
 cdef void learner_learned(Replica *r, const Frame *frame) noexcept nogil
 # Sends a Learn if this node lacks chosen instances, unless it is still waiting for the answer to an earlier Learn.
 cdef void learner_ask(Replica *r) noexcept nogil
-# Called on a node without a vote that has heard no leader for a long time. Such a node cannot start an election. So it
+# Called on a node without a vote that has been without a leader for a long time. Such a node cannot start an election. So it
 # asks one member after another for chosen values.
 cdef void learner_wonder(Replica *r) noexcept nogil
 cdef void learner_tick(Replica *r) noexcept nogil

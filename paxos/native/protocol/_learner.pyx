@@ -170,13 +170,13 @@ cdef void learner_notice(Replica *r, const Ballot *ballot, uint64_t own_from, ui
         _choose(r, s)
 
 
-cdef void learner_heard(Replica *r, uint32_t index, const Frame *frame) noexcept nogil:
+cdef void learner_observe(Replica *r, uint32_t index, const Frame *frame) noexcept nogil:
     """Stores the sender's watermark. Notifies the host if both nodes have the same watermark but different chain checksums."""
     cdef Effect *e
     r.known[index] = frame.chosen
-    if frame.chosen > r.heard_chosen or (frame.chosen == r.heard_chosen and frame.chosen > r.chosen and not r.learning):
-        r.heard_chosen = frame.chosen
-        r.heard_from = index
+    if frame.chosen > r.reported_chosen or (frame.chosen == r.reported_chosen and frame.chosen > r.chosen and not r.learning):
+        r.reported_chosen = frame.chosen
+        r.reported_by = index
     if frame.chosen == r.chosen and frame.chain != r.chain and not r.diverged:
         r.diverged = True
         e = out_effect(&r.out, EFFECT_DIVERGED)
@@ -293,17 +293,17 @@ cdef uint32_t _source(const Replica *r) noexcept nogil:
         if eligible & bit(k) and r.first_instances[k] <= r.chosen:
             return k
     for i in range(r.members.count):
-        if (i != r.heard_from and eligible & bit(i) and r.first_instances[i] <= r.chosen
+        if (i != r.reported_by and eligible & bit(i) and r.first_instances[i] <= r.chosen
                 and (best == NO_ROW or r.known[i] > r.known[best])):
             best = i
     if best == NO_ROW:
-        return r.heard_from
-    if not eligible & bit(r.heard_from) or r.first_instances[r.heard_from] > r.chosen:
+        return r.reported_by
+    if not eligible & bit(r.reported_by) or r.first_instances[r.reported_by] > r.chosen:
         return best
-    if (r.heard_chosen > r.chosen + RING_INSTANCES and r.members.members[r.heard_from].node == r.leader
+    if (r.reported_chosen > r.chosen + RING_INSTANCES and r.members.members[r.reported_by].node == r.leader
             and r.known[best] > r.chosen + RING_INSTANCES):
         return best
-    return r.heard_from
+    return r.reported_by
 
 
 cdef void _send_learn(Replica *r, uint32_t index, uint64_t end) noexcept nogil:
@@ -335,7 +335,7 @@ cdef bint _awaits_accept(Replica *r) noexcept nogil:
     Accept arrives, this node also waits for the leader's next notice."""
     cdef uint32_t leader = membership_index(&r.members, r.leader)
     if r.chosen >= r.gap_end:
-        r.gap_end, r.gap_at = r.heard_chosen, r.now
+        r.gap_end, r.gap_at = r.reported_chosen, r.now
     if r.leader != 0 and votes(r) and arriving(r, leader, LANE_DATA, r.gap_at):
         r.accept_from = r.leader
         r.accept_until = r.now + r.options.resend + 2 * r.leader_every + slack(r, leader)
@@ -345,11 +345,11 @@ cdef bint _awaits_accept(Replica *r) noexcept nogil:
 cdef uint64_t _end_of_gap(Replica *r) noexcept nogil:
     """Returns where fetching can stop: at a long run of buffered values. Skipping a short run is not worth a round trip."""
     cdef uint64_t i, run = 0
-    for i in range(r.chosen + ALPHA, min(r.heard_chosen, r.chosen + r.slot_room)):
+    for i in range(r.chosen + ALPHA, min(r.reported_chosen, r.chosen + r.slot_room)):
         run = run + 1 if r.leader != 0 and _is_buffered(slot_of(r, i), &r.leader_ballot) else 0
         if run == ALPHA:
             return i + 1 - run
-    return r.heard_chosen
+    return r.reported_chosen
 
 
 cdef void learner_ask(Replica *r) noexcept nogil:
@@ -360,7 +360,7 @@ cdef void learner_ask(Replica *r) noexcept nogil:
     if r.learning:
         # Recompute the deadline: after a pause or a partition, the measured round trip is briefly far too long.
         r.learn_deadline = min(r.learn_deadline, r.now + answer_time(r, r.learn_peer) + r.options.resend // 4)
-    if r.learning or r.heard_chosen <= r.chosen or _awaits_accept(r):
+    if r.learning or r.reported_chosen <= r.chosen or _awaits_accept(r):
         return
     r.learning = True
     r.learn_end = _end_of_gap(r)
@@ -390,8 +390,8 @@ cdef void learner_tick(Replica *r) noexcept nogil:
     r.learning = False
     r.shunned |= bit(r.learn_peer)
     r.shunned_until = r.now + (r.options.election_max + slack_of_voters(r)) * 4
-    if r.heard_chosen > r.chosen:
-        r.heard_from = _after(r, r.learn_peer)
+    if r.reported_chosen > r.chosen:
+        r.reported_by = _after(r, r.learn_peer)
         learner_ask(r)
 
 

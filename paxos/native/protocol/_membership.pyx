@@ -175,7 +175,7 @@ cdef void _replaced(Replica *r, uint32_t index) noexcept nogil:
     """Forgets everything about the earlier member in a row. The votes and answers of the earlier member must not
     count for the new one."""
     cdef uint32_t others = ~bit(index)
-    r.heard[index] = 0
+    r.last_contact[index] = 0
     r.known[index] = 0
     r.first_instances[index] = 0
     r.promises &= others

@@ -39,9 +39,10 @@ cdef bint changes_ask(Replica *r, const Membership *next) noexcept nogil:
 
 
 cdef void changes_join(Replica *r, uint32_t index, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil:
-    cdef int64_t heard = r.heard[index]
+    cdef int64_t last_contact = r.last_contact[index]
     sleep_end(r)
-    r.heard[index] = heard          # undo sleep_end's shift: the group's sleep does not explain the old incarnation's silence
+    # Undo the shift by sleep_end: the group's sleep does not explain the old incarnation's silence.
+    r.last_contact[index] = last_contact
     if r.role == ROLE_LEADER:
         r.joiner = index + 1
         r.joiner_hi = inc_hi
@@ -50,12 +51,12 @@ cdef void changes_join(Replica *r, uint32_t index, uint64_t inc_hi, uint64_t inc
 
 
 cdef bint _joins(Replica *r, Membership *next) noexcept nogil:
-    """Prepares a membership in which the new incarnation replaces the old one. Returns False if the old incarnation was heard
+    """Prepares a membership in which the new incarnation replaces the old one. Returns False if the old incarnation was seen
     from recently. In that case two processes use the same node id, and the old incarnation stays the member."""
     cdef uint32_t index = r.joiner - 1
     cdef Member *m = &r.members.members[index]
     if (r.now >= r.joiner_until or index == r.self or (m.inc_hi == r.joiner_hi and m.inc_lo == r.joiner_lo)
-            or r.now - r.heard[index] < r.options.election_max + slack(r, index)):
+            or r.now - r.last_contact[index] < r.options.election_max + slack(r, index)):
         r.joiner = 0
         return False
     if not _free(r):
@@ -74,10 +75,10 @@ cdef void changes_tick(Replica *r) noexcept nogil:
     if not _free(r) or r.wanted != NULL or r.hand_to != 0:
         return
     for i in range(r.members.count):
-        # The election has set `heard` for all members, so only later times prove that a member answers. A learner that
+        # The election has set `last_contact` for all members, so only later times prove that a member answers. A learner that
         # still needs a checkpoint has not caught up.
-        if (r.members.members[i].node == 0 or r.members.members[i].role != MEMBER_LEARNER or r.heard[i] <= r.elected_at
-                or r.now - r.heard[i] >= r.options.election_min or r.known[i] + MAX_LAG_INSTANCES < r.chosen
+        if (r.members.members[i].node == 0 or r.members.members[i].role != MEMBER_LEARNER or r.last_contact[i] <= r.elected_at
+                or r.now - r.last_contact[i] >= r.options.election_min or r.known[i] + MAX_LAG_INSTANCES < r.chosen
                 or r.known[i] < r.first_instance):
             continue
         if r.admitted != 0 and r.admitted != r.members.members[i].node:

@@ -329,7 +329,7 @@ cdef void proposer_elected(Replica *r) noexcept nogil:
                 r.takeover_end = i + 1
     origins_free(r)
     for i in range(r.members.count):
-        r.heard[i] = r.now                      # each member gets one election timeout to answer
+        r.last_contact[i] = r.now               # each member gets one election timeout to answer
     r.heartbeat_due = r.now
     set_leader(r, r.options.node, &r.ballot, False)
     for i in range(r.pending_first, r.pending_end):
@@ -486,7 +486,7 @@ cdef bint _spared(const Replica *r) noexcept nogil:
         if not others(r) & ~r.down & bit(i):
             continue
         # A member that has not caught up cannot vote yet (rule 23). Accepts alone do not make it follow this leader.
-        if (r.now - r.heard[i] >= _every(r) or r.known[i] < r.members.in_force
+        if (r.now - r.last_contact[i] >= _every(r) or r.known[i] < r.members.in_force
                 or r.known[i] + r.alpha < r.next_instance):
             return False
     return True
@@ -635,7 +635,7 @@ cdef uint64_t _forward(Replica *r, uint64_t first, uint64_t end, int state, int6
                 requests_shift_deadline(at, -r.now)
                 at += p.bytes.size
                 if state == CHUNK_QUEUED:
-                    p.earliest = r.heard_chosen
+                    p.earliest = r.reported_chosen
                 p.state = CHUNK_FORWARDED
                 p.ballot = r.leader_ballot
         frame_end(r, NULL)
@@ -741,15 +741,15 @@ cdef inline bint _moved_away(const Replica *r) noexcept nogil:
 
 
 cdef void _settle_left_behind(Replica *r) noexcept nogil:
-    """Ends the chunks whose outcome a removed node would never hear, so that their callers can go to another node (rule 83)."""
-    cdef bint hears_more = r.self != NO_ROW and r.chosen < r.members.in_force
+    """Ends the chunks whose outcome a removed node would never learn, so that their callers can go to another node (rule 83)."""
+    cdef bint learns_more = r.self != NO_ROW and r.chosen < r.members.in_force
     cdef uint64_t i
     cdef Pending *p
     for i in range(r.pending_first, r.pending_end):
         p = pending_at(r, i)
         if p != NULL and p.state == CHUNK_QUEUED:
             _settle(r, p, SETTLE_NOT_AVAILABLE)
-        elif p != NULL and not hears_more:
+        elif p != NULL and not learns_more:
             _settle(r, p, SETTLE_UNKNOWN)
 
 

@@ -127,15 +127,15 @@ cdef struct Replica:
     uint32_t chain                  # chain checksum of all values below the watermark
     uint64_t first_instance             # first instance that the log still holds
     bint before_base                # during recovery: true until the newest RECORD_BASE was read
-    uint64_t heard_chosen           # highest watermark that this node has received from another member
-    uint32_t heard_from             # row of the member that sent `heard_chosen`
+    uint64_t reported_chosen        # highest watermark that this node has received from another member
+    uint32_t reported_by            # row of the member that sent `reported_chosen`
     bint learning                   # true while this node waits for the answer to a Learn
     uint64_t learn_end              # first instance after those that the last Learn asks for
     int64_t learn_deadline          # if the Learn is not answered by this time, this node asks another member
     uint32_t learn_peer             # row of the member that got this node's last Learn
     int64_t accept_until            # deadline for the Accept with the next value, and for the notice that it is chosen
     uint32_t accept_from            # id of the node that sends this Accept
-    uint64_t gap_end                # value of `heard_chosen` when this node noticed that instances were missing
+    uint64_t gap_end                # value of `reported_chosen` when this node noticed that instances were missing
     int64_t gap_at                  # time when `gap_end` was set
     int64_t answer_at               # time by which the member should have queued its answer to the last Learn
     uint64_t leader_chosen          # watermark in the last heartbeat of the present leader
@@ -152,8 +152,8 @@ cdef struct Replica:
     bint leader_settled             # true if the leader is established: it has chosen an instance under its own ballot
     uint64_t leader_settled_at      # the leader's take-over is complete when the watermark reaches this instance
     int64_t leader_every            # time between two heartbeats of the leader, as announced by the leader; 0: not known
-    int64_t election_deadline       # time when this node starts an election if it has heard no leader until then
-    int64_t heard_leader            # time when the leader was heard last, or when the search for a leader began
+    int64_t election_deadline       # time when this node starts an election unless it hears from a leader before
+    int64_t leader_contact          # time of the last contact with the leader, or when the search for a leader began
     Ballot asked                    # ballot in this node's last Prevote
     uint32_t granted                # bits of the members that agreed to the last Prevote
     uint32_t promises               # bits of the members whose promise for the current attempt is complete
@@ -259,7 +259,7 @@ cdef struct Replica:
     Learn expected[32]              # per member: the Learn that this node will answer when it knows the instances
     uint32_t promise_wanted[32]     # per member: number of values that its promise reports, plus 1; 0: no promise yet
     uint32_t promise_got[32]        # per member: number of reported values that have arrived
-    int64_t heard[32]               # per member: time of its last frame
+    int64_t last_contact[32]        # per member: time of its last frame
     uint64_t answered[32]           # per member: newest round that the member has answered as a voter under `ballot`
     Asked asked_reads[32]           # per member, including this node: its newest request for a read index
     int64_t granted_until[32]       # per member: end of the lease that the member has granted to this leader
@@ -319,9 +319,9 @@ cdef uint32_t others(const Replica *r) noexcept nogil
 cdef int64_t answer_time(const Replica *r, uint32_t index) noexcept nogil
 # Returns the largest slack of the voters that this node can reach. Any of them may be needed for a quorum.
 cdef int64_t slack_of_voters(const Replica *r) noexcept nogil
-# Whether a member that was last heard at the time `heard` is considered alive. Network latency extends `timeout`. Congestion that
+# Whether a member with this `last_contact` is considered alive. Network latency extends `timeout`. Congestion that
 # delays the member's frames also extends it, up to a limit.
-cdef bint heard_within(const Replica *r, uint32_t index, int64_t heard, int64_t timeout) noexcept nogil
+cdef bint contact_within(const Replica *r, uint32_t index, int64_t last_contact, int64_t timeout) noexcept nogil
 # Whether data has moved on the link to a member within the longest election timeout.
 cdef bint moving(const Replica *r, uint32_t index) noexcept nogil
 # Whether frames that a member had put into a lane by the time `queued_by` may still be on their way to this node.

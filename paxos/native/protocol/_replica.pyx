@@ -103,8 +103,8 @@ cdef bint _delayed(const Replica *r, uint32_t index) noexcept nogil:
         r.role == ROLE_LEADER and link_sending(link, r.now - r.options.election_min // 2) and moving(r, index))
 
 
-cdef bint heard_within(const Replica *r, uint32_t index, int64_t heard, int64_t timeout) noexcept nogil:
-    cdef int64_t overdue = r.now - heard - timeout - slack(r, index)
+cdef bint contact_within(const Replica *r, uint32_t index, int64_t last_contact, int64_t timeout) noexcept nogil:
+    cdef int64_t overdue = r.now - last_contact - timeout - slack(r, index)
     return overdue < 0 or (overdue < DELAY_MAX_NS and not r.down & bit(index) and _delayed(r, index))
 
 

@@ -11,7 +11,7 @@ cdef void sleep_asked(Replica *r, uint32_t index, const Frame *frame, const Slee
 cdef void sleep_end(Replica *r) noexcept nogil
 # Whether a frame ends the sleep.
 cdef bint sleep_ends(const Replica *r, const Frame *frame) noexcept nogil
-# Whether this replica must poll the other members if it hears no leader. The others may sleep, and a replica that never
+# Whether this replica must poll the other members if it has no leader. The others may sleep, and a replica that never
 # stands for election would not wake them.
 cdef bint sleep_asks(const Replica *r) noexcept nogil
 # Whether the sleep ends because the connection to a member is `up` again, or is lost.

@@ -17,7 +17,7 @@ expire in real time, so a group holds no lease after a long sleep.
 """
 from libc.stdint cimport uint32_t
 
-from paxos.native.protocol._election cimport election_deaf, election_heard
+from paxos.native.protocol._election cimport election_deaf, election_reachable
 from paxos.native.protocol._membership cimport membership_settled, votes
 from paxos.native.protocol._replica cimport ROLE_FOLLOWER, ROLE_LEADER, frame_begin, frame_end, others
 from paxos.native.protocol._requests cimport requests_wait
@@ -28,23 +28,23 @@ from paxos.native.protocol._types cimport (
 
 cdef bint _idle(const Replica *r) noexcept nogil:
     """Whether no proposal, read or missing value waits on this node."""
-    return (r.pending_first == r.pending_end and r.read_token == 0 and not r.learning and r.heard_chosen <= r.chosen
+    return (r.pending_first == r.pending_end and r.read_token == 0 and not r.learning and r.reported_chosen <= r.chosen
             and r.granting == 0 and r.owed == 0 and r.late == 0)
 
 
 cdef bint _done(const Replica *r) noexcept nogil:
     """Whether this leader has nothing to do, and all members that it can reach know all chosen values."""
-    cdef uint32_t i, heard = election_heard(r) & ~r.down
+    cdef uint32_t i, reachable = election_reachable(r) & ~r.down
     if requests_wait(r):
         return False
     if (not _idle(r) or not r.leader_settled or r.next_instance != r.chosen or r.noticed != r.chosen
             or r.queue_head != NULL or r.chosen < membership_settled(r) or r.wanted != NULL or r.joiner or r.extending
-            or r.lease_wanted or r.hand_to or r.prefer or not is_quorum(&r.members, r.chosen, heard)):
+            or r.lease_wanted or r.hand_to or r.prefer or not is_quorum(&r.members, r.chosen, reachable)):
         return False
     for i in range(r.members.count):
         if r.members.members[i].node != 0 and r.members.members[i].role == MEMBER_LEARNER:
             return False            # a learner becomes a voter as soon as it has caught up
-        if i != r.self and heard & bit(i) and r.known[i] != r.chosen:
+        if i != r.self and reachable & bit(i) and r.known[i] != r.chosen:
             return False
         if r.asked_reads[i].read.token != 0 and not r.asked_reads[i].answered:
             return False

@@ -1,9 +1,9 @@
 # cython: language_level=3
-"""Which run of each member this node has heard last, and how far the log of that member reached (rule 31).
+"""Which run of each member this node has seen last, and how far the log of that member reached (rule 31).
 
 A `Start` identifies one run of a node's process by the restart count from the log and a random number. Frames name the
 position up to which the sender's log is durable. If the log of a node later ends below a position that others have
-heard, the directory is an old copy. The node has then lost promises and must not vote.
+seen, the directory is an old copy. The node has then lost promises and must not vote.
 """
 from libc.stdint cimport uint32_t, uint64_t
 from paxos.native.protocol._types cimport Frame, Membership, Start
@@ -47,7 +47,7 @@ cdef bint starts_proved(const Starts *s, uint32_t node) noexcept nogil
 # and perhaps chooses values together with other copies.
 cdef bint starts_newest(const Starts *s, const Frame *frame) noexcept nogil
 # Notes the log position in the header of a frame.
-cdef void starts_heard(Starts *s, const Membership *members, const Frame *frame) noexcept nogil
+cdef void starts_observe(Starts *s, const Membership *members, const Frame *frame) noexcept nogil
 # Whether `claim`, another node's record of this incarnation, proves that the log of this node is an old copy.
 cdef bint starts_copied(const Starts *s, const Start *claim) noexcept nogil
 # Writes all runs to `out`, which has room for MAX_RUNS. Returns their size in bytes.

@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Which run of each member this node has heard last, and how far its log reached (rule 31). See _starts.pxd."""
+"""Which run of each member this node has seen last, and how far its log reached (rule 31). See _starts.pxd."""
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcpy, memmove, memset
 
@@ -125,9 +125,9 @@ cdef bint starts_newest(const Starts *s, const Frame *frame) noexcept nogil:
     return True                         # nobody has answered at its address yet
 
 
-cdef void starts_heard(Starts *s, const Membership *members, const Frame *frame) noexcept nogil:
+cdef void starts_observe(Starts *s, const Membership *members, const Frame *frame) noexcept nogil:
     cdef uint32_t at = 0
-    cdef uint64_t blocks, heard
+    cdef uint64_t blocks, reported
     cdef Start *entry
     while at < s.count and s.entries[at].node != frame.sender:
         at += 1
@@ -141,11 +141,11 @@ cdef void starts_heard(Starts *s, const Membership *members, const Frame *frame)
     # The header has only the lowest 32 bits of the position in blocks. The log cannot have grown by 8 TiB since the last
     # frame. So choose the high bits that give the position nearest to the last known position.
     blocks = entry.position // BLOCK_BYTES
-    heard = blocks >> 32 << 32 | frame.position
-    if heard + HALF_OF_POSITIONS < blocks:
-        heard += 2 * HALF_OF_POSITIONS
-    if blocks < heard < blocks + HALF_OF_POSITIONS:
-        entry.position = heard * BLOCK_BYTES
+    reported = blocks >> 32 << 32 | frame.position
+    if reported + HALF_OF_POSITIONS < blocks:
+        reported += 2 * HALF_OF_POSITIONS
+    if blocks < reported < blocks + HALF_OF_POSITIONS:
+        entry.position = reported * BLOCK_BYTES
         s.unlogged = True
         s.untold = True
 

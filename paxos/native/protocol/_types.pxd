@@ -213,7 +213,7 @@ cdef struct Alive:
 
 cdef struct AskTransfer:
     Ballot ballot
-    uint32_t heard                  # bits of the members that the sender has heard recently
+    uint32_t reachable              # bits of the members from which the sender has received frames recently
     uint32_t busy                   # 1: the leader asks who could run its requests, or a voter offers to; see _requests
 
 cdef struct ReadIndex:

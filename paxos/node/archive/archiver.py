@@ -69,7 +69,7 @@ class Archiver:
         """Call this once a second, with the groups that may have new values."""
         now = self._stepped_at = self._tasks.now()
         if not self._engine.bootstrapped() or self._groups.first.state.outside is not None:
-            return  # a removed node receives no ArchiveNews, so it must leave the queue of uploaders
+            return  # a removed node receives no ArchiveUpdate, so it must leave the queue of uploaders
         self.backlog.look(changed)
         self._decline_troubled()
         self._uploaders.tell()
@@ -229,7 +229,7 @@ class Archiver:
         # Report a gap before the upload: this process may end before the store answers, and no other node would notice it.
         self._report_gap(self._gaps(runs), "the log no longer had these values")
         await self._requests.make(lambda archive: archive.put(name, head, runs), sum(len(run.data) for run in runs))
-        await self._find_gaps(begun)  # do this before sending ArchiveNews: its receivers do not search for gaps
+        await self._find_gaps(begun)  # do this before sending ArchiveUpdate: its receivers do not search for gaps
         for run in runs:
             coverage = self.backlog.of(run.group).with_values(run, len(run.data), 1, date.steady)
             self._uploaders.uploaded(run.group, coverage)

@@ -11,17 +11,17 @@ from itertools import chain, islice
 from typing import Final
 
 from paxos.group.group_runtime import GroupRuntime
-from paxos.group.tasks.messages import MOST_ARCHIVED_GROUPS, ArchiveNews
+from paxos.group.tasks.messages import MOST_ARCHIVED_GROUPS, ArchiveUpdate
 from paxos.node.archive.archive_format import Date
 from paxos.node.archive.backlog import Backlog, Coverage, Tracked
 
 #: Seconds after which a silent node leaves the queue.
 SILENT_SECONDS: Final = 3.5
-#: After this many ns, a node reports a group as overdue. The others' news may have been lost, or they may lack the values.
+#: After this many ns, a node reports a group as overdue. The others' updates may have been lost, or they may lack the values.
 OVERDUE_NS: Final = 4 * 10**9
 #: After failing to upload a group, a node leaves that group to the other nodes for this many ns.
 DECLINED_NS: Final = 30 * 10**9
-#: The highest steady time in ms that a node adopts. The time may come from any object, and must fit into ``ArchiveNews``.
+#: The highest steady time in ms that a node adopts. The time may come from any object, and must fit into ``ArchiveUpdate``.
 LATEST_TIME_MS: Final = 1 << 47
 
 
@@ -36,12 +36,12 @@ class Uploaders:
         self._rank = 0
         #: The retention in seconds of each node that shares this archive. The entry stays while the node is down.
         self.windows = {self._engine.node_id: window}
-        self._heard: dict[int, tuple[ArchiveNews, int]] = {}  # by node: its last message, and the expiry time
+        self._updates: dict[int, tuple[ArchiveUpdate, int]] = {}  # by node: its last message, and the expiry time
         self._declined: dict[int, int] = {}  # by group: until when
         self._lacking: dict[int, None] = {}  # the declined groups of which this node has no further values
-        self._untold: dict[int, None] = {}  # the groups whose coverage goes into the next `ArchiveNews`
+        self._untold: dict[int, None] = {}  # the groups whose coverage goes into the next `ArchiveUpdate`
         self._offset = -self._engine.now()  # from the clock of the node to the steady time of the archive
-        first.peers.on(ArchiveNews, self._hear)
+        first.peers.on(ArchiveUpdate, self._receive)
 
     def date(self) -> Date:
         """Reads both clocks. Thread-safe."""
@@ -52,18 +52,18 @@ class Uploaders:
         if self.archive is None:  # the other nodes may not have counted the time for which this one has waited
             self._offset = -self._engine.now()
         self.archive = archive
-        self._advance(max([steady, *(news.steady for news in self._others().values())]))
+        self._advance(max([steady, *(update.steady for update in self._others().values())]))
         self.step_back()
 
     def _advance(self, steady: int) -> None:
         self._offset = max(self._offset, min(steady, LATEST_TIME_MS) * 10**6 - self._engine.now())
 
-    def _others(self) -> dict[int, ArchiveNews]:
-        return {node: news for node, (news, _) in self._heard.copy().items() if news.archive == self.archive}
+    def _others(self) -> dict[int, ArchiveUpdate]:
+        return {node: update for node, (update, _) in self._updates.copy().items() if update.archive == self.archive}
 
     def step_back(self) -> None:
         """Goes to the end of the queue."""
-        self._rank = max([self._rank, *(news.rank + 1 for news in self._others().values())])
+        self._rank = max([self._rank, *(update.rank + 1 for update in self._others().values())])
 
     def decline(self, id_: int) -> None:
         """Leaves a group to the other nodes for a while, unless they decline it, too."""
@@ -82,9 +82,9 @@ class Uploaders:
         # After a move, any node may have the values that this one lacks. Those that lack them, too, decline them when overdue.
         seeks = row is not None and row.placement and id_ in self._declined
         return not (row and row.restoring) and not any(
-            (id_ in news.declined, news.rank, node) < own
-            for node, news in self._others().items()
-            if (row is None or row.is_on(node) or (seeks and id_ not in news.declined)) and id_ not in news.unable
+            (id_ in update.declined, update.rank, node) < own
+            for node, update in self._others().items()
+            if (row is None or row.is_on(node) or (seeks and id_ not in update.declined)) and id_ not in update.unable
         )
 
     def uploaded(self, id_: int, coverage: Coverage) -> None:
@@ -93,9 +93,9 @@ class Uploaders:
         self._untold[id_] = None
 
     def tell(self) -> None:
-        """Sends this node's ``ArchiveNews`` to its peers. Call this at least once a second."""
+        """Sends this node's ``ArchiveUpdate`` to its peers. Call this at least once a second."""
         now, up = self._engine.now(), self._engine.peers()
-        self._heard = {node: heard for node, heard in self._heard.items() if now < heard[1] and up.get(node)}
+        self._updates = {node: entry for node, entry in self._updates.items() if now < entry[1] and up.get(node)}
         self._declined = {id_: until for id_, until in self._declined.items() if now < until}
         pending = self._backlog.pending.items()
         overdue = ((id_, self._awaited(each)) for id_, each in pending if now - each.waiting[0][1] > OVERDUE_NS)
@@ -105,28 +105,28 @@ class Uploaders:
         unable = chain(self._lacking, (id_ for id_, each in pending if each.group.state.differs))
         told = {id_: self._backlog.of(id_) for id_ in islice(self._untold, MOST_ARCHIVED_GROUPS)}
         self._untold = {id_: None for id_ in self._untold if id_ not in told}
-        news = ArchiveNews(
+        update = ArchiveUpdate(
             self.archive or 0, self._rank, self.date().steady, {**told}, dict(islice(overdue, MOST_ARCHIVED_GROUPS)),
             frozenset(islice(self._declined, MOST_ARCHIVED_GROUPS)), frozenset(islice(unable, MOST_ARCHIVED_GROUPS)),
             self.windows[self._engine.node_id],
         )  # fmt: skip
-        self._peers.tell([node for node in up if up[node]], news)
+        self._peers.tell([node for node in up if up[node]], update)
 
     def _awaited(self, tracked: Tracked) -> int:
         """Returns the oldest waiting watermark, or the newest if older ones may still be listed after their upload."""
         return tracked.waiting[-1 if self.archive is None or tracked.group.closed else 0][0]
 
-    def _hear(self, node: int, news: ArchiveNews) -> None:
-        self._heard[node] = news, self._peers.deadline(SILENT_SECONDS)
-        for id_, chosen in [*news.overdue.items(), *((id_, has[1]) for id_, has in news.coverage.items())]:
+    def _receive(self, node: int, update: ArchiveUpdate) -> None:
+        self._updates[node] = update, self._peers.deadline(SILENT_SECONDS)
+        for id_, chosen in [*update.overdue.items(), *((id_, has[1]) for id_, has in update.coverage.items())]:
             self._backlog.note_chosen(id_, chosen)
-        if news.archive != self.archive:
+        if update.archive != self.archive:
             return
-        self.windows[node] = news.window
-        self._advance(news.steady)
-        for id_, coverage in news.coverage.items():
+        self.windows[node] = update.window
+        self._advance(update.steady)
+        for id_, coverage in update.coverage.items():
             self._backlog.note(id_, Coverage(*coverage))
-        for id_, chosen in news.overdue.items():
+        for id_, chosen in update.overdue.items():
             has = self._backlog.of(id_)
             if has.end >= chosen:
                 self._untold[id_] = None

@@ -59,7 +59,7 @@ class Balancer:
         # By busy, then by node: how many such groups the node led when it was offered more, and the time of the offer.
         self._given: dict[bool, dict[int, tuple[int, int]]] = {False: {}, True: {}}
         self._told: dict[int, LeadsElsewhere] = {}  # by node
-        self._heard: dict[int, LeadsElsewhere] = {}
+        self._received: dict[int, LeadsElsewhere] = {}
         self._busy: set[int] = set()
         self._applied: dict[int, int] = {}
         self._measure_at = 0
@@ -81,7 +81,7 @@ class Balancer:
         now, active = self._engine.now(), False
         if now >= self._measure_at:
             self._measure_at = now + PERIOD_NS
-            active = self._measure() or bool(self._told or self._heard)
+            active = self._measure() or bool(self._told or self._received)
             self._told = {}  # a message may have been lost
         up, declining = self._willing(), self._scores.declining()
         if (up, declining) != self._balanced_for or active:
@@ -91,10 +91,12 @@ class Balancer:
             if len({row.voters for row in rows.values()}) > 1:
                 self._tell_counts({id_ for id_, group in own.items() if group.leads()}, up)
                 up = [
-                    node for node in up if node in self._heard and self._heard[node].priority >= self._scores.priority
+                    node
+                    for node in up
+                    if node in self._received and self._received[node].priority >= self._scores.priority
                 ]
             else:
-                self._told, self._heard = {}, {}
+                self._told, self._received = {}, {}
             if not (self._busy and self._give(own, up, busy=True)):
                 self._give(own, up, busy=False)
 
@@ -108,8 +110,8 @@ class Balancer:
                 self._first.peers.send(node, self._told[node])
 
     def _note_counts(self, node: int, message: LeadsElsewhere) -> None:
-        if message != self._heard.get(node):
-            self._heard[node], self._balanced_for = message, None
+        if message != self._received.get(node):
+            self._received[node], self._balanced_for = message, None
 
     def _voters(self, id_: int) -> Voters:
         row = self._table.rows.get(id_)
@@ -164,14 +166,14 @@ class Balancer:
         now, me = self._engine.now(), self._first.node_id
         counted = {id_: group for id_, group in own.items() if id_ in self._busy or not busy}
         led = Counter(leader.node_id for group in counted.values() if (leader := group.leadership.now) is not None)
-        led.update({node: heard.busy if busy else heard.groups for node, heard in self._heard.items()})
+        led.update({node: theirs.busy if busy else theirs.groups for node, theirs in self._received.items()})
         mine = {id_: self._voters(id_) for id_ in counted if (id_ in self._busy) == busy and self._may_give(id_)}
         takers = {(node, voters) for voters in set(mine.values()) for node in voters} - self._scores.declining()
         # Some nodes take no groups, for example because of their priority. Others get the groups meanwhile.
         vain = {node for node, (had, at) in self._given[busy].items() if led[node] <= had and now < at + GIVE_AGAIN_NS}
         nodes = sorted({node for node, _ in takers if node in up} - vain)
         fewest = [node for node in nodes if led[node] == min(led[each] for each in nodes)] or [me]
-        to = fewest[me % len(fewest) if self._heard else 0]  # many givers must not all choose the same taker
+        to = fewest[me % len(fewest) if self._received else 0]  # many givers must not all choose the same taker
         surplus = (led[me] - led[to]) // 2
         # A small difference is not worth a change. With many nodes, it is measured by the groups of three of them.
         gives = surplus > min(len(counted), 3 * max(led.values(), default=0)) // 20

@@ -27,7 +27,7 @@ from paxos.node.cluster.groups import Groups
 ATTEMPT_SECONDS: Final = 2.0
 PAUSE_SECONDS: Final = 0.1
 RISK: Final = (
-    "nodes of the group that are cut off may still answer reads, and acknowledge writes that are lost, until they hear of "
+    "nodes of the group that are cut off may still answer reads, and acknowledge writes that are lost, until they learn of "
     "the drop"
 )
 

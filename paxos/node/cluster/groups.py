@@ -216,7 +216,7 @@ class Groups:
         self._learners.admit(group)
 
     def _follow_own_membership(self, change: StateChange) -> None:
-        """Stops all groups after this node has been removed or replaced. Such a node never hears of a drop or a re-creation."""
+        """Stops all groups after this node has been removed or replaced. Such a node never learns of a drop or a re-creation."""
         if change is StateChange.LEAVE:
             for group in self.snapshot().values():
                 if group.id:
@@ -332,7 +332,7 @@ class Groups:
         return self.first.node_id in hosts and self.first.node_id not in self._voters(row)
 
     def _voters(self, row: GroupRow) -> tuple[int, ...]:
-        """Returns the newest voters that this node knows. The table hears of them only at the end of a move."""
+        """Returns the newest voters that this node knows. The table learns of them only at the end of a move."""
         group = self.running.get(row.id)
         is_newer = group is not None and group.members.now.version > self.table.versions.get(row.id, 1)
         return group.members.now.voters if group is not None and is_newer else row.voters

@@ -49,7 +49,7 @@ class LeaderScores:
         self._trips: dict[int, float] = {}  # by connected node, in seconds
         self._written = 0, 0.0  # the number and the seconds of all log writes
         self._writes: deque[float] = deque(maxlen=ROUND_SECONDS)  # the mean of each second; infinite without writes
-        self._heard: dict[int, tuple[int, Delays]] = {}  # by node: its newest message, and the time of arrival
+        self._received: dict[int, tuple[int, Delays]] = {}  # by node: its newest message, and the time of arrival
         self._losses: dict[Voters, list[Delays]] = {}  # this node's delays in the last lost comparisons
         self._rests: dict[Voters, tuple[int, int]] = {}  # the end and the length of the last rest
         #: By voter set whose groups this node should hand over: the scores and ids of the better nodes, best first.
@@ -76,7 +76,9 @@ class LeaderScores:
         """Compares this node with the ``willing`` nodes among each set of voters, and asks for their next delays."""
         now, own = self._engine.now(), self._own()
         self._compare_at = now + ROUND_SECONDS * 10**9
-        self._heard = {node: heard for node, heard in self._heard.items() if now - heard[0] < 3 * ROUND_SECONDS * 10**9}
+        self._received = {
+            node: entry for node, entry in self._received.items() if now - entry[0] < 3 * ROUND_SECONDS * 10**9
+        }
         # A score below MARGIN_SECONDS cannot be beaten, so nodes in a LAN exchange no messages.
         doubtful = [
             voters for voters in pools if MARGIN_SECONDS < _distance(own, voters) + (own.log_write or 0) < math.inf
@@ -86,18 +88,18 @@ class LeaderScores:
         self.better = {voters: better for voters, better in lost.items() if len(self._losses[voters]) == LOST_ROUNDS}
         question = self._own(AskDelays)
         for node in sorted(set().union(*doubtful, *question.declines).intersection(own.round_trips)):
-            at, last = self._heard.get(node, (0, None))
+            at, last = self._received.get(node, (0, None))
             if not isinstance(last, AskDelays) or now - at >= ROUND_SECONDS * 10**9:  # one exchange informs both nodes
                 self._peers.send(node, question)
 
     def _better(self, own: Delays, voters: Voters, willing: Collection[int]) -> list[tuple[float, int]]:
         # A leader's probes queue behind its values and wait for log writes. So use the peer's measurement if it is lower.
-        theirs = {node: other.round_trips.get(self._node_id, math.inf) for node, (_, other) in self._heard.items()}
+        theirs = {node: other.round_trips.get(self._node_id, math.inf) for node, (_, other) in self._received.items()}
         own = replace(
             own, round_trips={node: min(trip, theirs.get(node, trip)) for node, trip in own.round_trips.items()}
         )
         found = []
-        for node, (_, other) in self._heard.items():
+        for node, (_, other) in self._received.items():
             if node in voters and node in willing and other.priority == own.priority and voters not in other.declines:
                 mine, its = _distance(own, voters), _distance(other, voters)
                 if own.log_write is not None and other.log_write is not None:  # an idle disk may be fast or slow
@@ -117,7 +119,7 @@ class LeaderScores:
 
     def declining(self) -> set[tuple[int, Voters]]:
         """Returns pairs (node, voters): that node does not want to lead the groups with these voters."""
-        return {(node, voters) for node, (_, delays) in self._heard.items() for voters in delays.declines}
+        return {(node, voters) for node, (_, delays) in self._received.items() for voters in delays.declines}
 
     def rest(self, voters: Voters) -> None:
         """Declines to lead for a while. Call this at a hand-over to a better node. A rest soon after another is twice as long."""
@@ -135,6 +137,6 @@ class LeaderScores:
         return message_type(self.priority, self._trips, write if write < math.inf else None, sorted(declines))
 
     def _receive(self, node: int, delays: Delays) -> None:
-        self._heard[node] = self._engine.now(), delays
+        self._received[node] = self._engine.now(), delays
         if isinstance(delays, AskDelays):
             self._peers.send(node, self._own())

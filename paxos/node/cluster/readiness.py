@@ -46,7 +46,7 @@ def why_group_unready(group: GroupRuntime) -> UnreadyReason | None:
 
 
 def _known_chosen(group: GroupRuntime) -> int:
-    """Returns the number of chosen instances that this node has, or has heard of."""
+    """Returns the number of chosen instances that this node has, or knows of."""
     return group.engine.backlog()[0]
 
 
@@ -169,7 +169,7 @@ class Readiness:
     def is_opening(self) -> bool:
         """Whether ``open`` must wait. Raises SchemaDiffers if the node is alone, and the stored data refuse its class."""
         classes = self._versions.classes
-        has_changed = any(len(known.classes) > 1 or classes.is_new(kind) for kind, known in classes.heard.items())
+        has_changed = any(len(known.classes) > 1 or classes.is_new(kind) for kind, known in classes.by_kind.items())
         if not has_changed or len(self._first.members.present().members) > 1:
             return False
         if (unready := self.why_unready(self._first)) is not None and unready.refusal:

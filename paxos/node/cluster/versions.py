@@ -33,8 +33,8 @@ from paxos.group.tasks.retry import in_doubt
 from paxos.group.tasks.runner import Task, Tasks
 from paxos.logger import logger
 from paxos.machine.inspection import UNVERSIONED
-from paxos.node.cluster.heard_classes import HeardClasses
 from paxos.node.cluster.kinds import Kinds
+from paxos.node.cluster.known_classes import KnownClasses
 from paxos.node.cluster.timestamps import Timestamps
 
 #: Seconds until an entry that was not chosen is proposed again, and between two attempts of the option auto_upgrade.
@@ -81,7 +81,7 @@ class Versions:
         # Whether this process bootstraps the cluster, and no value was chosen since.
         self._is_new_cluster = not self.bootstrapped
         self._goal: int | None = None  # after this many instances, the node has caught up
-        self.classes = HeardClasses(first, running, tasks, kinds, on_loopback=on_loopback)
+        self.classes = KnownClasses(first, running, tasks, kinds, on_loopback=on_loopback)
         self._seen: object = None
         self._admitted = 0
         self._reporting: Task | None = None
@@ -159,8 +159,8 @@ class Versions:
             self.bootstrapped = True
             self._update(first)
         if self._goal is None and first.leadership.settled:
-            heard_chosen, _, _ = self._engine.backlog()
-            self._goal = max(self._engine.chosen(), heard_chosen)
+            reported_chosen, _, _ = self._engine.backlog()
+            self._goal = max(self._engine.chosen(), reported_chosen)
         # A group that waits for disk space to open its files will still catch up. Until then its state is out of date.
         given_up = first.error is not None and not first.recovery.unopened
         if self.bootstrapped and self._goal is not None and (first.applied + 1 >= self._goal or given_up):
@@ -208,8 +208,8 @@ class Versions:
         """Call this after a group has handled events. Its agreed state may have changed."""
         agreed = group.applier.machines.agreed  # avoids a slow property, because this runs for each read
         # Also update a group that waits for a timer, because this node may just have become its leader.
-        if (agreed.news or agreed.due is not None) and not group.applier.applying:
-            agreed.clear_news()
+        if (agreed.changed or agreed.due is not None) and not group.applier.applying:
+            agreed.clear_changed()
             self._update(group)
 
     def _update(self, group: GroupRuntime) -> None:
@@ -417,11 +417,11 @@ class Versions:
     async def _await_reports(self, suffices: Callable[[Report], bool], deadline: int) -> None:
         """Asks the connected members until each has sent a report that ``suffices``. Gives up after a short time."""
 
-        def all_heard() -> bool:
-            heard = {node for node, report in self._reports.items() if suffices(report)}
-            return all(node in heard for node, up in self._engine.node.peers().items() if up)
+        def all_reported() -> bool:
+            reported = {node for node, report in self._reports.items() if suffices(report)}
+            return all(node in reported for node, up in self._engine.node.peers().items() if up)
 
-        await self._poll(all_heard, self._step_deadline(deadline), ask=True)
+        await self._poll(all_reported, self._step_deadline(deadline), ask=True)
 
     async def _commit(self, record: bytes, deadline: int) -> None:
         """Proposes a record until it is applied. The record is idempotent."""

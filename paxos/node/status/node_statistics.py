@@ -29,8 +29,8 @@ class GroupSnapshot:
         self.statistics: Callable[[], Mapping[str, float]] = partial(reports.statistics, group)
         #: The number of applied instances.
         self.applied = group.applied + 1
-        self.heard_chosen, self.pending, self.pending_bytes = group.engine.backlog()
-        self.lag = max(self.heard_chosen - self.applied, 0)
+        self.reported_chosen, self.pending, self.pending_bytes = group.engine.backlog()
+        self.lag = max(self.reported_chosen - self.applied, 0)
         self.leads = group.leadership.leader_id == group.node_id
         self.has_leader = group.leadership.settled
         self.failed = group.error is not None
@@ -80,7 +80,7 @@ def take_snapshot(runtime: NodeRuntime, *, named: bool = True) -> NodeSnapshot |
     first, starting = GroupSnapshot(runtime.first, runtime.reports), runtime.groups.starting
     groups = runtime.groups.snapshot() if named else {}
     others = {id_: GroupSnapshot(group, runtime.reports) for id_, group in groups.items() if id_}
-    for id_ in filter(runtime.groups.has_moved, others):  # the engine may never hear that its removal is in force
+    for id_ in filter(runtime.groups.has_moved, others):  # the engine may never learn that its removal is in force
         others[id_].outside = True
     return NodeSnapshot(
         status=runtime.status(runtime.first),

@@ -30,7 +30,7 @@ class RoomToGrow:
         self._running, self._policy, self._free = running, policy, free
         self._engine, self._peers = running[0].engine.node, running[0].peers
         self._sums, self._summed_until = (0, 0), 0
-        self._heard: dict[int, tuple[RoomLeft, int]] = {}  # by node: its report, and the local state size on arrival
+        self._reports: dict[int, tuple[RoomLeft, int]] = {}  # by node: its report, and the local state size on arrival
         self.has_states = False  # whether the last sum found any state on disk
         self._peers.on(RoomLeft, self._note)
 
@@ -59,7 +59,7 @@ class RoomToGrow:
         return size, size and size + self._own().grow
 
     def _note(self, node: int, room: RoomLeft) -> None:
-        self._heard[node] = room, self._stored()[0]
+        self._reports[node] = room, self._stored()[0]
 
     def report(self) -> None:
         """Sends the room left on this node to the other nodes. Call this once a second."""
@@ -73,9 +73,9 @@ class RoomToGrow:
         if not group.checkpoints.stored_bytes():
             return 0, 0
         own, size, up, voters = self._own(), self._stored()[0], self._engine.peers(), group.members.now.voters
-        heard = [self._heard.get(node, (own, size)) for node in voters if up.get(node, True)] or [(own, size)]
-        last = min(len(voters) // 2, len(heard) - 1)
+        reports = [self._reports.get(node, (own, size)) for node in voters if up.get(node, True)] or [(own, size)]
+        last = min(len(voters) // 2, len(reports) - 1)
         # Since its report, the other node has probably added as many bytes as this one.
-        grow = sorted([room.grow - max(size - then, 0) for room, then in heard], reverse=True)[last]
-        change = min(sorted([room.change for room, _ in heard], reverse=True)[last], own.change)
+        grow = sorted([room.grow - max(size - then, 0) for room, then in reports], reverse=True)[last]
+        change = min(sorted([room.change for room, _ in reports], reverse=True)[last], own.change)
         return max(min(grow, change), 0), change

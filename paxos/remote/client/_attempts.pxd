@@ -16,9 +16,9 @@ cdef class AttemptState:
     cdef list _earlier                  # the deadlines of calls that end before this write, or None
     cdef Ticket _ticket
 
-    cpdef bint _is_current(self, heard, double now) except -1
-    cpdef _set_expiry(self, heard, double now)
+    cpdef bint _is_current(self, reported, double now) except -1
+    cpdef _set_expiry(self, reported, double now)
     cpdef call(self, reply, str name, tuple args, bint changes, double now)
-    cpdef _hear(self, reply)
+    cpdef _note_limits(self, reply)
     cpdef bytes name(self)
     cpdef close(self)

@@ -8,7 +8,7 @@ from typing_extensions import disjoint_base
 from paxos.group.tasks.completion import Completion
 from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Future
-from paxos.remote.client.link import Arg, Call, ClientLink, Heard, TargetGroup
+from paxos.remote.client.link import Arg, Call, ClientLink, ReportedLimits, TargetGroup
 from paxos.remote.rpc.replies import Limits
 
 __test__: dict[str, str]
@@ -52,12 +52,12 @@ class AttemptState:
     def span(self, deadlines: Collection[float]) -> None:
         """Sets the deadlines of the calls that share this write. Call this before the first attempt."""
 
-    def _is_current(self, heard: Heard, now: float) -> bool: ...
-    def _set_expiry(self, heard: Heard, now: float) -> Limits: ...
+    def _is_current(self, reported: ReportedLimits, now: float) -> bool: ...
+    def _set_expiry(self, reported: ReportedLimits, now: float) -> Limits: ...
     def call(self, reply: Completion, name: str, args: tuple[Arg, ...], changes: bool, now: float) -> Call:
         """Returns the call of an attempt that begins now."""
 
-    def _hear(self, reply: list[Any]) -> Heard: ...
+    def _note_limits(self, reply: list[Any]) -> ReportedLimits: ...
     def name(self) -> bytes:
         """Returns the name of a batch without keys, with the present watermark. The batch then needs ``close``."""
 

@@ -9,7 +9,7 @@ import struct
 from paxos.errors import OutcomeUnknown, error_repr
 from paxos.group.system import caller_table
 from paxos.group.tasks.retry import Retry
-from paxos.remote.client.link import Call, Heard
+from paxos.remote.client.link import Call, ReportedLimits
 from paxos.remote.rpc.replies import NAME, Limits
 
 # The first attempt times out after this many seconds without progress, so a hung node leaves time to try the others. After an
@@ -33,19 +33,19 @@ cdef class AttemptState:
         self.retry.end_at(last)
         self.mixed = bool(self._earlier)
 
-    cpdef bint _is_current(self, heard, double now) except -1:
+    cpdef bint _is_current(self, reported, double now) except -1:
         # Without a connection, ask for new limits: the next node may be in a restored cluster, where an unsent write can run.
-        moves = heard.moves
+        moves = reported.moves
         if not self.link.reaches(self.group) or moves != self.link.cluster_identity.moves or self.moves not in (None, moves):
             return False
-        return not self._keyed or 2e9 * (now - <double>heard.at) < heard.limits.key_expiry - heard.limits.now
+        return not self._keyed or 2e9 * (now - <double>reported.at) < reported.limits.key_expiry - reported.limits.now
 
-    cpdef _set_expiry(self, heard, double now):
-        cdef double left = max(<double>self.retry.until - now, 0), gone = now - <double>heard.at
-        limits = heard.limits
+    cpdef _set_expiry(self, reported, double now):
+        cdef double left = max(<double>self.retry.until - now, 0), gone = now - <double>reported.at
+        limits = reported.limits
         expiry = limits.now + (<int64_t>(gone * 1e9) + min(<int64_t>(left * 1e9) + MARGIN_NS, MAX_EXPIRY_NS))
         self.expiry = min(expiry, limits.key_expiry) if self._keyed else expiry     # so a later abandon() expires later
-        self.moves = heard.moves
+        self.moves = reported.moves
         return limits
 
     cpdef call(self, reply, str name, tuple args, bint changes, double now):
@@ -59,14 +59,14 @@ cdef class AttemptState:
         self._begun, self._cut_short = now, until < last
         return Call(reply, self.group, name, timeout, args, changes, self.moves, left - timeout, self.mixed and changes)
 
-    cpdef _hear(self, reply):
+    cpdef _note_limits(self, reply):
         try:
             limits = read_limits(reply[0])
         except (struct.error, TypeError, LookupError) as error:
             raise OutcomeUnknown(f"{BAD_REPLY}: {error_repr(error)}") from None
-        heard = Heard(limits, self._begun, self.link.cluster_identity.moves if self.moves is None else self.moves)
-        self.group.heard = heard
-        return heard
+        reported = ReportedLimits(limits, self._begun, self.link.cluster_identity.moves if self.moves is None else self.moves)
+        self.group.reported = reported
+        return reported
 
     cpdef bytes name(self):
         cdef Numbers numbers = <Numbers?>self.link.numbers

@@ -36,10 +36,10 @@ cdef class FirstWrite:
 
     cpdef call(self, completion):
         cdef AttemptState attempts = self.attempts
-        heard = attempts.group.heard
-        if heard is None or not AttemptState._is_current(attempts, heard, self.begun):
+        reported = attempts.group.reported
+        if reported is None or not AttemptState._is_current(attempts, reported, self.begun):
             return None
-        AttemptState._set_expiry(attempts, heard, self.begun)
+        AttemptState._set_expiry(attempts, reported, self.begun)
         name, identity = ("BATCH", attempts.name()) if self.key is None else ("KEYED", self.key)
         args = attempts.expiry, self.args[0], self.args[1], identity, self.value
         return AttemptState.call(attempts, completion, name, args, True, self.begun)
@@ -57,7 +57,7 @@ cdef class FirstWrite:
     cpdef bint ends_with(self, reply) except -1:
         try:
             has_result = type(reply) is list and len(reply) == 2 and not isinstance(reply[1], Exception)
-            if not has_result or AttemptState._hear(self.attempts, reply).limits.refused:
+            if not has_result or AttemptState._note_limits(self.attempts, reply).limits.refused:
                 return False
         except OutcomeUnknown:
             return False        # the coroutine will raise this error again

@@ -80,10 +80,10 @@ class Watch:
 
         With ``may_refuse``, raises the refusal of the last node, for example of one that does not hold the group.
         """
-        rpc, heard, failed = RPCS[self._name], known, False
+        rpc, last_seen, failed = RPCS[self._name], known, False
         while True:
             reply: Future[Any] = Future()
-            done, args = Then(reply, rpc.decode), (rpc.encode({"known": heard}),)
+            done, args = Then(reply, rpc.decode), (rpc.encode({"known": last_seen}),)
             link.begin(
                 call := Call(done, self._group, self._name, _REACH_SECONDS, args, False, hold=rpc.hold, watches=True)
             )
@@ -99,7 +99,7 @@ class Watch:
                 value, failed = None, True
             if (taken := self._taken(value, link.cluster_identity.moves)) and taken != known:
                 return taken[0]
-            heard = known if failed else [value]
+            last_seen = known if failed else [value]
             if failed:
                 pause: Future[None] = Future()
                 link.later(_PAUSE_SECONDS, partial(complete, pause, None))

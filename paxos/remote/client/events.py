@@ -15,7 +15,7 @@ from paxos.group.events.feed import Entry, Feed, size_of
 from paxos.group.tasks.completion import NOBODY, Completion, complete, copied
 from paxos.group.tasks.runner import Future, run_call
 from paxos.remote.client.link import Call, ClientLink, TargetGroup
-from paxos.remote.rpc.events import HOLD_SECONDS, MOST_NEW_FEEDS, Added, FeedNews, News, Request, read_news
+from paxos.remote.rpc.events import HOLD_SECONDS, MOST_NEW_FEEDS, Added, FeedUpdate, Request, Update, read_update
 from paxos.remote.rpc.replies import decode_error
 from paxos.typed.codec.classes import type_name
 from paxos.typed.events import ClassNames, loaded_class
@@ -158,7 +158,7 @@ class _Channel:
         if reply not in self._calls:
             return
         try:
-            self._take(read_news(data))
+            self._take(read_update(data))
         except (msgspec.DecodeError, IndexError, TypeError) as error:
             self._fail(NotAvailable(f"a node has sent events that cannot be read: {error}"))
             return
@@ -166,30 +166,30 @@ class _Channel:
         self._begun = True
         self._send()  # at once: if the link has switched nodes, the old connection closes when it has no call
 
-    def _take(self, news: News) -> None:
-        if news.classes is not None:
-            self._class_of = _Classes(news.classes)
-        for each in news.feeds:
+    def _take(self, update: Update) -> None:
+        if update.classes is not None:
+            self._class_of = _Classes(update.classes)
+        for each in update.feeds:
             if (member := self._members.get(each.id)) is not None:
-                self._give(member, each, [news.entries[index] for index in each.events])
-        self.number = max(self.number, news.number)
+                self._give(member, each, [update.entries[index] for index in each.events])
+        self.number = max(self.number, update.number)
 
-    def _give(self, member: _Member, news: FeedNews, entries: list[Entry]) -> None:
+    def _give(self, member: _Member, update: FeedUpdate, entries: list[Entry]) -> None:
         feed = member.feed
         if feed.closed or feed.full:
-            self._remove(news.id)
+            self._remove(update.id)
             return
-        if news.origin:
+        if update.origin:
             if member.since is not None:
                 member.since = None
                 self._group.pass_on([member.group])
-                feed.start(news.origin, news.before, self._class_of)
-            feed.put(entries, size_of(entries), news.reached)
-        if news.follows:
+                feed.start(update.origin, update.before, self._class_of)
+            feed.put(entries, size_of(entries), update.reached)
+        if update.follows:
             feed.follow(self)
             feed.wake()
         else:
-            self._remove(news.id, None if news.error is None else decode_error(news.error), at_node=False)
+            self._remove(update.id, None if update.error is None else decode_error(update.error), at_node=False)
 
     def _fail(self, error: BaseException) -> None:
         """Ends the feeds that cannot survive this error. The other feeds resubscribe, perhaps at another node."""

@@ -72,7 +72,7 @@ _NO_TLS: Final = "this port needs TLS: give connect() tls_ca="
 Arg = str | bytes | int | float
 
 
-class Heard(msgspec.Struct, frozen=True, gc=False):
+class ReportedLimits(msgspec.Struct, frozen=True, gc=False):
     """The limits that a node has reported. ``at`` and ``moves`` are the client's loop time and move count at the request."""
 
     limits: Limits
@@ -98,7 +98,7 @@ class TargetGroup:
     """The name, and perhaps a zero byte and the id. The first group has no name."""
     moves: int = 0
     """How often the client had changed clusters at the last call. In a restored cluster, the id may name another group."""
-    heard: Heard | None = None
+    reported: ReportedLimits | None = None
     """The most recently reported limits of the group; see :mod:`paxos.remote.client.write_attempts`."""
 
     @property
@@ -114,7 +114,7 @@ class TargetGroup:
         """Binds the unbound ``handles`` to this group, which has answered their calls."""
         for handle in handles if self.bound else ():
             if "\0" not in handle.wire_name:
-                handle.wire_name, handle.moves, handle.heard = self.wire_name, self.moves, self.heard
+                handle.wire_name, handle.moves, handle.reported = self.wire_name, self.moves, self.reported
 
     def fits(self, handles: Sequence[TargetGroup]) -> bool:
         """Returns whether none of the handles is bound to another group."""
@@ -161,7 +161,7 @@ class KnownGroups:
         if name not in self._targets or not self._targets[name].fits([handle]):
             self._targets[name] = handle
         target = self.of_name(name)
-        handle.heard = target.heard  # the handle needs the limits for calls on the direct connection
+        handle.reported = target.reported  # the handle needs the limits for calls on the direct connection
         return target
 
     def forget(self, name: str, target: TargetGroup) -> None:
@@ -536,7 +536,7 @@ class ClientLink:
     def answered(self, wire: Wire, call: Call, result: object) -> None:
         """Receives the result of a call, which may be an error."""
         if call.follows is not None and type(result) is bytes:
-            wire.heard_at = self.loop.time()
+            wire.result_at = self.loop.time()
         if call.forms and type(result) is list:
             result = call.refusal_in(result) or result
         elif call.forms and type(result) is bytes and WITHHELD_MARK in result:
@@ -754,7 +754,7 @@ class Wire(asyncio.BufferedProtocol):
         self._buffer = memoryview(bytearray(_RECEIVE_BYTES))  # the TLS transport writes into slices of it
         self._out: list[bytes] = []  # calls that `_flush` will send
         self.left = False  # whether the connection takes no new calls
-        self.heard_at = -math.inf  # the time of the last result of a call that follows another one
+        self.result_at = -math.inf  # the time of the last result of a call that follows another one
         self.moved_at = -math.inf  # the time of the last sign of life, or of the last part of an incomplete reply
         self.received_at = -math.inf  # the time of the last byte
         self.round_trip = 0.0
@@ -786,7 +786,7 @@ class Wire(asyncio.BufferedProtocol):
     def is_late(self, call: Call, now: float) -> bool:
         """Returns whether a call has timed out. Progress restarts the library's own timeouts, but never a caller's timeout."""
         if call.watches or call.follows:  # an answer to any follow-up call shows that the node works
-            until = max(self.moved_at, self.heard_at if call.follows else -math.inf) + call.timeout
+            until = max(self.moved_at, self.result_at if call.follows else -math.inf) + call.timeout
         else:
             until = min(self.received_at + call.timeout, call.until + call.more)
         return now >= max(until, call.until) + call.hold + GRACE_SECONDS + self.round_trip

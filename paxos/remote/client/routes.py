@@ -167,7 +167,7 @@ class Routes:
         link = self._link
         since = link.loop.time() - _AVOID_SECONDS
         route.failed_at = {node: at for node, at in route.failed_at.items() if at > since}
-        # A node that has refused may be removed, and then never hears of a new group. So ask another one.
+        # A node that has refused may be removed, and then never learns of a new group. So ask another one.
         if link.wires().keys() <= route.failed_at.keys():
             await self._connect(*sorted(self._learned.keys() - link.wires().keys()))
         if wires := list(link.wires().values()):

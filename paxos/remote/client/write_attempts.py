@@ -47,17 +47,17 @@ class Attempts(AttemptState):
 
     async def choose_expiry(self) -> Limits:
         """Sets ``expiry``, and returns the limits of the group. Asks a node for them if necessary."""
-        heard = self.group.heard
-        if heard is not None and (self._renewed or not self._is_current(heard, self.link.loop.time())):
-            heard = None
-        while heard is None:
+        reported = self.group.reported
+        if reported is not None and (self._renewed or not self._is_current(reported, self.link.loop.time())):
+            reported = None
+        while reported is None:
             try:
                 reply = await self._request("LIMITS", (), False)
             except Exception as error:
                 await self.failed(error)
             else:
-                heard = self._hear(reply)
-        return self._set_expiry(heard, self.link.loop.time())
+                reported = self._note_limits(reply)
+        return self._set_expiry(reported, self.link.loop.time())
 
     async def send(self, name: str, args: Sequence[Arg], count: int, earlier: Container[int] = ()) -> list[Any] | None:
         """Makes one attempt, and returns the outcomes of its ``count`` values. None: the caller should retry now.
@@ -77,7 +77,7 @@ class Attempts(AttemptState):
         except Exception as error:
             await self.failed(error)
             return None
-        refused, outcomes = self._hear(reply).limits.refused, reply[1:]
+        refused, outcomes = self._note_limits(reply).limits.refused, reply[1:]
         if len(outcomes) != count and (refused or len(outcomes) not in earlier):
             raise OutcomeUnknown(f"{BAD_REPLY}: it has {len(outcomes)} results for {count} values")
         if refused:

@@ -170,7 +170,7 @@ def _new_write(
     if group.wire_name and not group.bound:
         callers = _Callers(link.known.of_name(group.wire_name), group.wire_name)
     else:
-        callers = _Callers(group if group.heard else link.known.of_handle(group), "")
+        callers = _Callers(group if group.reported else link.known.of_handle(group), "")
     args = machine, type_name(owner) if owner else ""
     return callers, partial(_send_batch, Attempts(link, callers.group, until, has_keys), callers, args)
 
@@ -259,8 +259,10 @@ async def _prepare(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...])
 def _send_rest(attempts: Attempts, callers: _Callers, outcomes: list[Any], args: tuple[Arg, ...]) -> None:
     """Moves the calls that the leader has not run to new batches, and sends these."""
     rest = [index for index, outcome in enumerate(outcomes) if type(outcome) is NotRun]
-    heard = attempts.group.heard
-    for indexes in batches_of_rest(rest, callers.deadlines, heard.limits.advised_values if heard else MOST_VALUES):
+    reported = attempts.group.reported
+    for indexes in batches_of_rest(
+        rest, callers.deadlines, reported.limits.advised_values if reported else MOST_VALUES
+    ):
         _send_batch(attempts.for_rest(), callers.move_out(indexes), args)
 
 

@@ -89,7 +89,7 @@ class _Start:
         if self.over:
             return ""
         if self._chosen is None:
-            self._chosen, self._progress_at = snapshot.groups[0].heard_chosen, time.monotonic()
+            self._chosen, self._progress_at = snapshot.groups[0].reported_chosen, time.monotonic()
         if snapshot.groups[0].applied < self._chosen or snapshot.groups_starting:
             return "this node is catching up with the list of groups"
         waiting = 0

@@ -1,9 +1,9 @@
 """The messages of the call EVENTS. All subscriptions of a client to one group share a *channel*.
 
-A channel has one long poll in flight, which the node holds until it has news. Every ``HOLD_SECONDS``, it answers at least one
-poll per connection. So idle subscriptions cost almost nothing, however many there are. If the client has more to ask, it
-sends a second call, and the node answers the first one at once. All calls of a channel use one connection. After any error, the
-client begins a new channel with the cursors that it has. The bytes of both messages are MessagePack.
+A channel has one long poll in flight, which the node holds until it has an update. Every ``HOLD_SECONDS``, it answers at
+least one poll per connection. So idle subscriptions cost almost nothing, however many there are. If the client has more to
+ask, it sends a second call, and the node answers the first one at once. All calls of a channel use one connection. After any
+error, the client begins a new channel with the cursors that it has. The bytes of both messages are MessagePack.
 """
 
 from __future__ import annotations
@@ -41,12 +41,12 @@ class Request(msgspec.Struct, array_like=True):
     removed: list[int]
 
 
-class FeedNews(msgspec.Struct, array_like=True):
+class FeedUpdate(msgspec.Struct, array_like=True):
     """The change of one feed."""
 
     id: int
     events: list[int]
-    """Indexes in ``News.entries``."""
+    """Indexes in ``Update.entries``."""
     origin: str
     """Empty if the node has not accepted the feed."""
     before: int
@@ -58,11 +58,11 @@ class FeedNews(msgspec.Struct, array_like=True):
     """The name of the class of the error, a space, and its text."""
 
 
-class News(msgspec.Struct, array_like=True):
+class Update(msgspec.Struct, array_like=True):
     """The result of a call."""
 
     entries: list[Entry] = []
-    feeds: list[FeedNews] = []
+    feeds: list[FeedUpdate] = []
     number: int = 0
     """All feeds that are still attached have received their events up to this number."""
     classes: dict[int, list[tuple[str, str]]] | None = None
@@ -70,4 +70,4 @@ class News(msgspec.Struct, array_like=True):
 
 
 read_request: Final = msgspec.msgpack.Decoder(Request).decode
-read_news: Final = msgspec.msgpack.Decoder(News).decode
+read_update: Final = msgspec.msgpack.Decoder(Update).decode

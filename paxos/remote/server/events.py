@@ -16,7 +16,7 @@ from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import Completion, complete, complete_with
 from paxos.machine.topics import LONGEST_TOPIC_BYTES
-from paxos.remote.rpc.events import HOLD_SECONDS, MOST_NEW_FEEDS, Added, FeedNews, News, Request, read_request
+from paxos.remote.rpc.events import HOLD_SECONDS, MOST_NEW_FEEDS, Added, FeedUpdate, Request, Update, read_request
 from paxos.remote.server.budgets import SUBSCRIPTION_SECONDS, Account, Budget
 from paxos.typed.events import names_of
 
@@ -109,7 +109,7 @@ class Channels:
             self.held = self.waiting
 
     def hold(self) -> None:
-        """Call this when a channel leaves a call waiting for news."""
+        """Call this when a channel leaves a call waiting for an update."""
         if not self._ticking:
             self._ticking = True
             self.background.later(HOLD_SECONDS, self._tick)
@@ -176,12 +176,12 @@ class _Channel:
         self._feeds: dict[int, _RemoteFeed] = {}
         self._changed: OrderedDict[_RemoteFeed, None] = OrderedDict()  # in order, so that each feed gets its turn
         self._reply: Completion | None = None  # the completion of the pending call
-        self._told = 0  # the last `News.number` sent to the client
+        self._told = 0  # the last `Update.number` sent to the client
         self._error: BaseException | None = None  # the error to report to the next call
-        self._answering = False  # whether `_answer_news` will be called
+        self._answering = False  # whether `_send_update` will be called
 
     def take(self, reply: Completion, request: Request, arrival: Arrival) -> None:
-        """Adds and removes feeds as the call requests. Then answers the call, or holds it until there is news."""
+        """Adds and removes feeds as the call requests. Then answers the call, or holds it until there is an update."""
         if self._reply is not None:
             self._answer()
         self._reply = reply
@@ -196,7 +196,7 @@ class _Channel:
             self.end(self._error)
         elif request.first:
             classes = {id_: [*names_of(owner)] for id_, owner in self.group.publisher.classes().items()}
-            self._send(News(classes=classes))
+            self._send(Update(classes=classes))
         elif self._changed or not self._feeds:
             self._answer()
         else:
@@ -243,7 +243,7 @@ class _Channel:
                 self.end(self._error)
         if self._reply is not None and not self._answering:
             self._answering = True  # defer the answer, so that the other feeds get their events first
-            self._owner.background.soon(self._answer_news)
+            self._owner.background.soon(self._send_update)
 
     def end(self, error: BaseException) -> None:
         """Removes the channel. A call that waits gets the error."""
@@ -268,7 +268,7 @@ class _Channel:
         if self._reply is not None and (is_next or self._told != self.group.publisher.number):
             self._answer()
 
-    def _answer_news(self) -> None:
+    def _send_update(self) -> None:
         self._answering = False
         if self._reply is not None and self._error is not None:
             self.end(self._error)
@@ -277,28 +277,28 @@ class _Channel:
 
     def _answer(self) -> None:
         """Gives the waiting call the changes of the feeds. An event that several feeds share is sent only once."""
-        news, size = News(), 0
+        update, size = Update(), 0
         indexes: dict[int, int] = {}  # the index of each event, by its number
         while self._changed and size < _RESULT_BYTES and self._error is None:
             feed, _ = self._changed.popitem(last=False)
             entries = feed.take_all()
             for entry in entries:
                 if entry[0] not in indexes:
-                    indexes[entry[0]] = len(news.entries)
-                    news.entries.append(entry)
+                    indexes[entry[0]] = len(update.entries)
+                    update.entries.append(entry)
                     size += len(entry[3]) + len(entry[4])
             size += 8 * len(entries)
-            news.feeds.append(_news_of(feed, entries, [indexes[entry[0]] for entry in entries]))
+            update.feeds.append(_update_of(feed, entries, [indexes[entry[0]] for entry in entries]))
             if not feed.attached:
                 self._forget(feed.id)
         if not self._changed:
-            news.number = self._told = self.group.publisher.number
-        self._send(news)
+            update.number = self._told = self.group.publisher.number
+        self._send(update)
 
-    def _send(self, news: News) -> None:
+    def _send(self, update: Update) -> None:
         reply, self._reply = self._reply, None
         assert reply is not None
-        complete(reply, msgspec.msgpack.encode(news))
+        complete(reply, msgspec.msgpack.encode(update))
 
 
 def _weight(prefix: bytes) -> int:
@@ -306,8 +306,8 @@ def _weight(prefix: bytes) -> int:
     return 1 + len(prefix) // 1024
 
 
-def _news_of(feed: _RemoteFeed, entries: list[Entry], indexes: list[int]) -> FeedNews:
+def _update_of(feed: _RemoteFeed, entries: list[Entry], indexes: list[int]) -> FeedUpdate:
     reached = feed.reached()
     error = None if feed.error is None else f"{type(feed.error).__name__} {feed.error}"
     before = entries[0][0] - 1 if entries else reached
-    return FeedNews(feed.id, indexes, feed.origin if feed.started else "", before, reached, feed.attached, error)
+    return FeedUpdate(feed.id, indexes, feed.origin if feed.started else "", before, reached, feed.attached, error)

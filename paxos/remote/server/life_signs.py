@@ -80,7 +80,7 @@ class LifeSigns:
             self._node.tasks.background.soon(partial(self._look, list(self._attempts.values()), now))
 
     def _look(self, attempts: list[_Attempt], now: float) -> None:
-        """Runs on the applying thread, and needs news from the native thread. So no sign is sent if either thread hangs."""
+        """Runs on the applying thread, and needs a reply from the native thread. So no sign is sent if either thread hangs."""
         if self._node.first.closed:
             return
         status = self._node.first.engine.status()

@@ -54,7 +54,7 @@ def _create_group(calls: LocalNode, done: Completion, **arguments: Any) -> None:
 def _watch(method: str, calls: LocalGroup, done: Completion, known: list[object], timeout: float) -> None:
     group, last = calls.group, known[0] if known else object()
     if method == "group_changes" and group.state.outside is not None:
-        raise NotAvailable(f"{group.state.outside}, so it hears of no new group: ask another node")
+        raise NotAvailable(f"{group.state.outside}, so it learns of no new group: ask another node")
     first: Future[object] = Future()  # two threads may race to answer
     stop = getattr(calls, method)()(first, last)
 

@@ -103,15 +103,15 @@ class DataDrops:
         first: GroupRuntime,
         running: Mapping[int, GroupRuntime],
         tasks: Tasks,
-        heard: Callable[[], Mapping[str, KindClasses]],
+        known_classes: Callable[[], Mapping[str, KindClasses]],
     ) -> None:
-        self._first, self._running, self._tasks, self._heard = first, running, tasks, heard
+        self._first, self._running, self._tasks, self._known_classes = first, running, tasks, known_classes
         self._answers: dict[tuple[int, AskUnused], Unused] = {}
 
     def unused_names(self) -> list[str]:
         return [
             title_of(kind, known.machines, *name)
-            for kind, known in self._heard().items()
+            for kind, known in self._known_classes().items()
             for name in sorted(names_in(known.union) - used_names(known))
         ]
 
@@ -126,7 +126,7 @@ class DataDrops:
     async def count(self, timeout: float) -> list[UnusedData]:
         await self._catch_up(timeout)
         found: list[UnusedData] = []
-        for kind, known in sorted(self._heard().items()):
+        for kind, known in sorted(self._known_classes().items()):
             answers = await self._survey(kind, known, timeout, counts=True)
             groups = {each.question.group: dict(each.counts) for each in answers.values()}
             found += summed(self._first.engine.node.cluster_token(), kind, known, used_names(known), groups)
@@ -134,7 +134,7 @@ class DataDrops:
 
     async def count_names(self, kind: str, names: Sequence[Name], timeout: float) -> int:
         """Returns the number of values in all groups, for some names that the majority's class lacks."""
-        answers = await self._survey(kind, self._heard()[kind], timeout, counts=True)
+        answers = await self._survey(kind, self._known_classes()[kind], timeout, counts=True)
         return sum(count for each in answers.values() for name, count in each.counts if name in names)
 
     async def drop(self, tickets: Sequence[bytes], timeout: float) -> None:
@@ -145,7 +145,7 @@ class DataDrops:
     async def _next_record(self, kind: str, tickets: list[DropTicket], timeout: float) -> DropNames | None:
         """Returns None if all drops are recorded. A ticket comes from a caller, so its name needs a check, too."""
         await self._catch_up(timeout)
-        known = self._heard().get(kind, NO_CLASSES)
+        known = self._known_classes().get(kind, NO_CLASSES)
         tickets = [each for each in tickets if not known.has_drop(each.drop(known))]
         for each in tickets:
             is_current = (each.cluster_token, each.revision) == (
@@ -162,7 +162,7 @@ class DataDrops:
     async def tables_left(self, timeout: float) -> dict[str, int]:
         await self._catch_up(timeout)
         left: dict[str, int] = {}
-        for kind, known in self._heard().items():
+        for kind, known in self._known_classes().items():
             answers = await self._survey(kind, known, timeout, counts=False) if known.drops else {}
             left |= {name: each.tables_left for name, each in answers.items() if each.tables_left}
         if left:
@@ -221,7 +221,8 @@ class DataDrops:
             return None
         return (
             group
-            if self._heard().get(group.kind, NO_CLASSES).revision >= question.revision and group.agreed.has_begun
+            if self._known_classes().get(group.kind, NO_CLASSES).revision >= question.revision
+            and group.agreed.has_begun
             else None
         )
 
@@ -244,7 +245,7 @@ class DataDrops:
             await self._tasks.sleep(PAGE_PAUSE_SECONDS)
             if self._led_group(question) is None:
                 return None
-        known, found, left = self._heard()[group.kind], dict[Name, int](), 0
+        known, found, left = self._known_classes()[group.kind], dict[Name, int](), 0
         states = {id_: each.pinned() for id_, each in write_sets_of(group.applier.machines.system).view.states.items()}
         for id_, state in states.items():
             left += (

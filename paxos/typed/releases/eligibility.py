@@ -47,11 +47,11 @@ class Eligibility:
         "_classes",
         "_eligible_at",
         "_group",
-        "_has_news",
         "_has_warned",
         "_kind_refusal",
         "_last_leader",
         "_look_at",
+        "_needs_review",
         "_pause",
         "_planned_by",
         "_rank",
@@ -77,7 +77,7 @@ class Eligibility:
         #: Why the group or its kind refuses the class, or "".
         self.refusal = ""
         self._task: Task | None = None
-        self._has_news = False
+        self._needs_review = False
         self._look_at: int | None = None  # the time of the timer that calls `review`, in ns
         self._caught_up_at: int | None = None  # the number of instances that were chosen when the group started here
         self._rows = RowScan(group, lambda: self.may_run, self.review)
@@ -90,7 +90,7 @@ class Eligibility:
         group.leadership.watch(self.review)
         group.state.watch(self.review)
 
-    def hear(self, classes: KindClasses, refusal: SchemaDiffers | None) -> None:
+    def set_classes(self, classes: KindClasses, refusal: SchemaDiffers | None) -> None:
         """Takes what the first group says about the kind."""
         self._classes, self._kind_refusal = classes, str(refusal or "")
         self.review()
@@ -101,7 +101,7 @@ class Eligibility:
 
     def review(self, _change: object = None) -> None:
         """Looks at the group in a later step."""
-        self._has_news = True
+        self._needs_review = True
         if not self._group.closed and (self._task is None or self._task.done()):
             self._task = self._group.tasks.start(self._work())
 
@@ -177,10 +177,10 @@ class Eligibility:
 
     async def _work(self) -> None:
         group = self._group
-        while self._has_news and not group.state.stopped:
-            self._has_news = False
+        while self._needs_review and not group.state.stopped:
+            self._needs_review = False
             if group.state.needs_checkpoint:
-                return  # the end of that state is news
+                return  # the end of that state starts a review
             if self._applier.suspended:
                 self._retry()
                 return
@@ -212,7 +212,7 @@ class Eligibility:
         """The states that a replay passes say nothing about the present rows and classes."""
         engine = self._group.engine
         if self._group.leadership.now is None:
-            return False  # the next leader is news
+            return False  # the next leader starts a review
         chosen = max(engine.chosen(), engine.backlog()[0])
         self._caught_up_at = chosen if self._caught_up_at is None else min(self._caught_up_at, chosen)
         if self._applier.applied + 1 < self._caught_up_at:
@@ -265,7 +265,7 @@ class Eligibility:
                 self._group.alarms.log(logging.WARNING, "%s", text)
 
     def _knows_members(self) -> bool:
-        """A node with old news of the members would undo what a node with later news has done."""
+        """A node with an old view of the members would undo what a node with a newer view has done."""
         classes = self._classes
         is_listed = classes.members.get(self._group.node_id) == self._view.checksum
         return is_listed and self._number() > 0 and not self._has_old_classes()
@@ -290,7 +290,7 @@ class Eligibility:
         except PaxosError:
             self._retry()
             return False
-        self._has_news, self._pause = True, RETRY_SECONDS
+        self._needs_review, self._pause = True, RETRY_SECONDS
         return True
 
     # -- what the engine, callers and operators learn

@@ -91,8 +91,8 @@ class WriteSetMaker(WriteSetLoop):
     def refusal(self) -> str:
         return self.eligibility.refusal
 
-    def hear(self, classes: KindClasses, refusal: SchemaDiffers | None) -> None:
-        self.eligibility.hear(classes, refusal)
+    def set_classes(self, classes: KindClasses, refusal: SchemaDiffers | None) -> None:
+        self.eligibility.set_classes(classes, refusal)
 
     def follow_leader(self, leader: int, round_: int) -> None:
         """Forgets all requests if the ballot has changed. The engine has then passed them on to the next leader."""

@@ -61,7 +61,7 @@ def test_the_majority_decides_which_node_is_wrong(
         (1, [1, 1, 1], [], False, Agreement.EQUAL),
         (1, [1], [1], False, Agreement.EQUAL),
         (1, [1, 1], [2], False, Agreement.RIGHT),
-        (1, [], [2, 2], False, Agreement.UNHEARD),
+        (1, [], [2, 2], False, Agreement.UNANSWERED),
         (1, [2], [1, 1], False, Agreement.OPEN),
         (1, [2, 2], [1, 1], False, Agreement.WRONG),
         (1, [1, 1, 2], [], False, Agreement.RIGHT),

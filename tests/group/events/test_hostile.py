@@ -14,7 +14,7 @@ import paxos
 from emitting import Board, cursor_of, numbers, simulated
 from nodes import until
 from paxos.remote.client.link import Call, TargetGroup
-from paxos.remote.rpc.events import Added, Request, read_news
+from paxos.remote.rpc.events import Added, Request, read_update
 from paxos.remote.server import budgets
 from paxos.remote.server import events as publishing
 from paxos.testing import SimCluster
@@ -94,7 +94,7 @@ def test_the_feeds_of_one_user_are_limited(monkeypatch: pytest.MonkeyPatch) -> N
         await client.execute(Board.say())
         assert [await numbers(each, 1) for each in subscriptions] == [[1]] * 3
 
-        read_news(await send(client, Request(7, True, feeds(1, 2), [])))
+        read_update(await send(client, Request(7, True, feeds(1, 2), [])))
         with pytest.raises(paxos.Overloaded, match="has 6 of the 4"):
             await send(client, Request(8, True, feeds(1, 2), []))
         with pytest.raises(paxos.ConfigError, match="not valid"):
@@ -111,7 +111,7 @@ def test_a_client_that_asks_no_more_costs_bounded_memory() -> None:
         await until(lambda: sim.node(1).status().result().subscribers, "the feed has begun")
         for _ in range(4):
             await sim.node(1).execute(Board.say("a", 4, 200_000))
-        assert len(read_news(await send(client, Request(7, False, [], []))).entries) == 8
+        assert len(read_update(await send(client, Request(7, False, [], []))).entries) == 8
         assert channels(sim).budget.used == 0
 
     simulated(story, nodes=1)

@@ -79,8 +79,8 @@ class LogModel(RuleBasedStateMachine):
 
     @precondition(lambda self: self.listens)
     @rule()
-    def take_news(self) -> None:
-        assert (self.told, self.log.take_news()) == (self.news != [], self.news)
+    def take_unpublished(self) -> None:
+        assert (self.told, self.log.take_unpublished()) == (self.news != [], self.news)
         self.news, self.told = [], False
 
     @rule()
@@ -170,7 +170,7 @@ def test_the_log_is_like_a_list_after_any_four_steps() -> None:
             step(model)
             model.has_the_newest_events()
             assert sum(len(entry[4]) for entry in model.log._entries) == sum(len(entry[4]) for entry in model.kept)
-            model.take_news()
+            model.take_unpublished()
 
 
 def test_a_full_log_of_the_largest_events_fits_a_checkpoint() -> None:
@@ -212,12 +212,12 @@ def test_the_last_subscriber_may_leave_while_another_thread_adds_an_event() -> N
     class Interrupted(list[Entry]):
         def append(self, entry: Entry) -> None:
             log.listen(None)
-            log._news = self
+            log._unpublished = self
             super().append(entry)
 
     log = EventLog(paxos.Context(), Tally(True))
     log.listen(lambda: None)
-    log._news = Interrupted()
+    log._unpublished = Interrupted()
     log.add(0, b"topic", b"value")
     assert log.end == 1
 

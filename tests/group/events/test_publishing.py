@@ -21,7 +21,7 @@ from paxos.group.events.feed import Feed
 from paxos.group.events.publisher import Publisher
 from paxos.group.tasks.completion import complete, complete_with
 from paxos.machine._checksums import Tally
-from paxos.remote.rpc.events import Added, News, Request, read_news
+from paxos.remote.rpc.events import Added, Request, Update, read_update
 from paxos.remote.server import events as publishing
 from paxos.remote.server.budgets import Budget, Share
 from paxos.remote.server.events import Channels
@@ -112,8 +112,8 @@ class Group:
         assert len(news(self.call(channel=channel)).feeds) == len(ids)
 
 
-def news(reply: Future[bytes]) -> News:
-    return read_news(reply.result(0))
+def news(reply: Future[bytes]) -> Update:
+    return read_update(reply.result(0))
 
 
 def numbers(feed: Feed) -> list[int]:
@@ -267,7 +267,7 @@ def test_no_feed_gets_the_events_of_another_history(group: Group, change: str) -
     group.confirm()
     group.emit(b"a", deliver=False)
     {
-        "checkpoint": group.log.withdraw_news,
+        "checkpoint": group.log.withdraw_unpublished,
         "epoch": partial(setattr, group.system.agreed, "epoch", 1),
         "skip": partial(group.system.skipped.append, 1),
         "bootstrapped": partial(

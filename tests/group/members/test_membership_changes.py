@@ -49,7 +49,7 @@ def test_requests_that_arrive_together_are_validated_once(monkeypatch: pytest.Mo
     g = group(engine)
     deliver_an_event(g, engine)
     g.leadership.chosen(paxos.Leader(1, 1), 0)
-    g.leadership.heard(1, True)
+    g.leadership.observe(1, True)
     validated: list[MembershipChange] = []
     monkeypatch.setattr(
         change_requests, "validate_change", lambda table, change, situation: validated.append(change) or table

@@ -53,7 +53,7 @@ def test_all_messages_are_listed_and_documented_with_their_fields() -> None:
             fields = []
             documented |= dict.fromkeys(re.findall(r"\w+", names), fields)
         fields += field.split()
-    assert documented == {cls.__name__: list(cls.__struct_fields__) for cls in ALL}
+    assert documented == {cls.__struct_config__.tag: list(cls.__struct_fields__) for cls in ALL}
     assert encode(Piece(QUESTION, b"data")) == b"\x93\xa5Piece\x94\xa8AskPiece\x07\x01\x02\xc4\x04data"
 
 

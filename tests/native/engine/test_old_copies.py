@@ -266,7 +266,7 @@ def test_a_learner_that_is_removed_restarted_and_added_again_is_not_ignored(seed
     try:
         leader = leader_of(cluster)
         ask(cluster, ChangeKind.ADD, 4)
-        assert cluster.run_until(lambda: cluster.world.heard(learner.index, [leader.id]) > 0, 10)
+        assert cluster.run_until(lambda: cluster.world.known_position(learner.index, [leader.id]) > 0, 10)
         cluster.crash(learner, power=True)
         change(cluster, ChangeKind.REMOVE, 4)
         assert learner.start()

@@ -302,7 +302,7 @@ def test_a_node_that_cannot_log_still_serves_chosen_values(make: MakeCluster) ->
     have = full.status().chosen
     cluster.world.picky({27: 1.0})  # LEARNED
     assert third.start()
-    assert cluster.run_until(lambda: third.status().heard_chosen >= have, 5)
+    assert cluster.run_until(lambda: third.status().reported_chosen >= have, 5)
     assert third.status().chosen < have
     cluster.cut([third], [leader])
     cluster.world.picky({})

@@ -143,7 +143,7 @@ def test_a_node_stands_soon_after_its_leader_gives_up() -> None:
     later = T + 50 * MS
     core = node()
     core.receive(T, frame(HEARTBEAT, 2, ballot=ballot(1, 2), settled=1))
-    core.receive(later, frame(ASK_TRANSFER, 3, ballot=ballot(1, 2), heard=7))
+    core.receive(later, frame(ASK_TRANSFER, 3, ballot=ballot(1, 2), reachable=7))
     core.receive(later, frame(ASK_TRANSFER, 2, ballot=ballot(0, 2)))
     assert core.deadline() > T + 250 * MS, "another node says so, or the leader of an older ballot"
     core.receive(later, frame(ASK_TRANSFER, 2, ballot=ballot(1, 2)))

@@ -276,7 +276,7 @@ def test_a_leader_hands_over_to_a_node_that_hears_more_voters() -> None:
         for peer in (2, *mine):
             reply(core, now, peer, 0)
         heard = sum(1 << peer - 1 for peer in (2, *his))
-        core.receive(now, frame(ASK_TRANSFER, 2, ballot=ballot(1, 1), heard=heard))
+        core.receive(now, frame(ASK_TRANSFER, 2, ballot=ballot(1, 1), reachable=heard))
         # Node 6 is not a voter. Node 2 has the higher place, so it leads if both hear the same number of voters.
         better = len({2, *his} - {6}) >= len({1, 2, *mine})
         assert ("transfer" in kinds(core.pump(now))) == better, (mine, his)

@@ -346,7 +346,7 @@ def test_a_group_is_made_after_its_voters_were_replaced() -> None:
     engine.now = lambda: at  # type: ignore[method-assign]
     runtime = node_of(engine)
     runtime.groups.table.change(1, KnownKinds(1, ("ledger",)))
-    runtime.first.leadership.heard(1, True)
+    runtime.first.leadership.observe(1, True)
     leaving = runtime.cluster._leaving = Mock(return_value=[1, 2, 3])  # type: ignore[method-assign]
     background: Any = runtime.tasks.background
     runtime.cluster.create_group(done, "a", "ledger", None, 1.0)

@@ -388,10 +388,10 @@ def test_a_client_with_a_wrong_time_asks_again(keys: bool, error: int, tmp_path:
     async def body(client: Any, node: Any) -> None:
         await client.execute(b"first")
         group = sent[0].group
-        assert group.heard is not None
-        limits = group.heard.limits
+        assert group.reported is not None
+        limits = group.reported.limits
         wrong = msgspec.structs.replace(limits, now=limits.now + error, key_expiry=limits.key_expiry + error)
-        group.heard = msgspec.structs.replace(group.heard, limits=wrong)
+        group.reported = msgspec.structs.replace(group.reported, limits=wrong)
         assert await outcomes(begun(client, [b"a", b"b"], keys)) == [b"a", b"b"]
         assert machine.values == [b"first", b"a", b"b"]
         assert names(sent).count("LIMITS") == 2
@@ -528,7 +528,7 @@ def test_a_node_gives_up_the_calls_of_a_client_that_has_gone(name: str, group: s
         sim.partition([1], [2, 3])
         await sim.sleep(5)
         before, target = replies(), handle._calls._target
-        head = target.heard.limits.now + HOUR, "", ""
+        head = target.reported.limits.now + HOUR, "", ""
         for number in range(30):
             args: dict[str, Any] = {
                 "BATCH": (*head, NAME.pack(bytes(16), number, 0), b"x"),

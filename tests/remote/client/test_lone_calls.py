@@ -176,13 +176,13 @@ async def test_a_malformed_batch_is_refused(world: SimCluster, args: tuple[Any, 
 async def test_a_reply_advises_as_many_calls_as_fit_into_a_slice(world: SimCluster) -> None:
     client = await warm_client(world)
     group = client._calls._target
-    assert group.heard.limits.advised_values == group.heard.limits.values
+    assert group.reported.limits.advised_values == group.reported.limits.values
     proposals = world.node(1)._runtime.first.proposals
     proposals.max_wait = 10**9
     for _ in range(3):
         proposals.note_work(10, 10**8)
     await client.execute(Till.add(0))
-    assert 1 < group.heard.limits.advised_values < 10
+    assert 1 < group.reported.limits.advised_values < 10
 
 
 @given(

@@ -15,7 +15,7 @@ from paxos.group.events.cursors import cursor_text, origin_of
 from paxos.group.events.feed import FEED_BYTES, Feed
 from paxos.remote.client import events as subscribing
 from paxos.remote.client.link import TargetGroup
-from paxos.remote.rpc.events import Added, FeedNews, News, Request, read_request
+from paxos.remote.rpc.events import Added, FeedUpdate, Request, Update, read_request
 from scripted_nodes import RESTORED, Net, Sent
 
 ORIGIN = origin_of("g", 1)
@@ -39,8 +39,8 @@ def changes(sent: Sent) -> tuple[bool, list[int], list[int]]:
 
 def news(*ids: int, number: int = 5, value: bytes = b"", **more: Any) -> bytes:
     """These feeds follow, and have reached ``number``."""
-    feeds = [FeedNews(id_, [0] if value else [], ORIGIN, number - bool(value), number, True, None) for id_ in ids]
-    return msgspec.msgpack.encode(News([(number, 0, 0, b"", value)], feeds, number, **more))
+    feeds = [FeedUpdate(id_, [0] if value else [], ORIGIN, number - bool(value), number, True, None) for id_ in ids]
+    return msgspec.msgpack.encode(Update([(number, 0, 0, b"", value)], feeds, number, **more))
 
 
 def test_feeds_share_calls_but_only_within_one_group(net: Net) -> None:
@@ -120,7 +120,7 @@ def test_the_node_hears_once_of_each_feed_that_it_must_remove(net: Net) -> None:
     net.request().answer(news(0, value=bytes(FEED_BYTES)))
     closed.close()
     quiet.close()
-    refusal = msgspec.msgpack.encode(News(feeds=[FeedNews(2, [], "", 0, 0, False, "EventsLost late")]))
+    refusal = msgspec.msgpack.encode(Update(feeds=[FeedUpdate(2, [], "", 0, 0, False, "EventsLost late")]))
     sent = net.request()
     for seconds, answer, removed in ((0, news(0, 1), [0, 1]), (0, news(0), []), (0.9, refusal, []), (0.2, news(), [3])):
         net.advance(seconds)

@@ -17,7 +17,7 @@ import paxos
 from nodes import DEADLINE, book
 from paxos.group.calls.proposals import Proposals
 from paxos.group.system.records import ASK_TIME, NewEpoch, SchemaStep
-from paxos.node.cluster.heard_classes import HeardClasses
+from paxos.node.cluster.known_classes import KnownClasses
 from paxos.node.cluster.versions import Versions
 from paxos.node.status.node_statistics import take_snapshot
 from paxos.remote.metrics.health import Health, health_in
@@ -367,7 +367,7 @@ def test_an_old_copy_of_the_classes_does_not_turn_a_rollback_into_a_deployment()
             await sim.install(node, Old)
         await sim.node(2).wait_ready(30)
         await sim.spoil("near")
-        with mock.patch.object(HeardClasses, "_hear"):
+        with mock.patch.object(KnownClasses, "_refresh"):
             node = await sim.start(3)
             await sim.sleep(5)
             assert sim.alarmed(3) == []
@@ -452,7 +452,7 @@ def test_writes_do_not_make_a_failed_scan_run_all_the_time() -> None:
 def test_a_leader_with_old_news_forgets_no_class() -> None:
     async def story(sim: Shops) -> None:
         write_set_maker = sim.runtime(1, "near").write_set_maker
-        with mock.patch.object(write_set_maker, "hear"):
+        with mock.patch.object(write_set_maker, "set_classes"):
             state = write_set_maker.eligibility._view.states[0]
             before = state.layout_changes
             await sim.install(3, Unique)
@@ -466,7 +466,7 @@ def test_a_leader_with_old_news_forgets_no_class() -> None:
 def test_the_revision_of_another_epoch_does_not_keep_a_class_out() -> None:
     async def story(sim: Shops) -> None:
         group = sim.runtime(1, "near")
-        group.write_set_maker.hear(replace(group.write_set_maker.eligibility._classes, revision=1000), None)
+        group.write_set_maker.set_classes(replace(group.write_set_maker.eligibility._classes, revision=1000), None)
         group.tasks.start(
             group.write_set_maker.eligibility._request_schema_step({}, group.write_set_maker.eligibility.seen())
         )

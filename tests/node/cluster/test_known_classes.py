@@ -22,7 +22,7 @@ from paxos.group.system.group_table import GroupTable
 from paxos.group.system.kind_classes import FILE, KEPT_CLASSES, KindClasses, read_classes
 from paxos.group.system.machines import Machines
 from paxos.group.system.skip_list import SkipList
-from paxos.node.cluster.heard_classes import HeardClasses
+from paxos.node.cluster.known_classes import KnownClasses
 from paxos.node.status.overview import take_overview
 from paxos.offline import Recovery, make_cluster, restore
 from paxos.testing import SimCluster, simulate
@@ -485,7 +485,7 @@ def test_a_corrupt_file_is_ignored_although_it_can_be_decoded(tmp_path: Path) ->
 
 def test_the_file_is_written_again_after_an_error() -> None:
     async def story(world: SimCluster) -> None:
-        with mock.patch("paxos.node.cluster.heard_classes.write_classes", side_effect=OSError("no space")):
+        with mock.patch("paxos.node.cluster.known_classes.write_classes", side_effect=OSError("no space")):
             await roll(world, Second)
         await world.sleep(2)
         engine = world.node(1)._runtime.first.engine
@@ -691,7 +691,7 @@ def test_a_group_may_be_ahead_of_the_first_group(through: str) -> None:
         total = await group.execute(Shop.add(1))
         while through != "log" and not all(node.group("a").status().result().first_instance for node in world.nodes):
             total = (await group.propose_many([Shop.add(1)] * 500))[-1]
-        with mock.patch.object(HeardClasses, "_hear"):
+        with mock.patch.object(KnownClasses, "_refresh"):
             node = await world.start(3)
             assert await node.group("a").execute(Shop.add(1), timeout=30) == total + 1
             assert await node.group("a").read(Shop.get()) == total + 1

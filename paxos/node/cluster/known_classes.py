@@ -1,4 +1,4 @@
-"""The classes of the typed kinds as one node has heard of them, and the first appearance of its own (rule 84).
+"""The classes of the typed kinds as one node knows them, and the first appearance of its own (rule 84).
 
 The node validates a new class when it has caught up. It then proposes the class, with the revision that it has seen. If its own
 copy of the table would refuse the class, ``open`` waits for that verdict. The copy itself refuses nothing, because it may be old.
@@ -47,7 +47,7 @@ LONE_CATCH_UP_NS: Final = 60 * 10**9
 COUNT_SECONDS: Final = 5.0
 
 
-class HeardClasses:
+class KnownClasses:
     """Use it on the applying thread. Any thread may read the attributes, and call the methods that change nothing."""
 
     def __init__(
@@ -57,8 +57,8 @@ class HeardClasses:
         self._on_loopback = on_loopback
         log = first.engine.recovered()
         #: By kind. The file may be ahead of the first group, while that replays its log.
-        self.heard = read_classes(first.engine.files(), log.cluster_token) if log.bootstrapped else {}
-        self._written = self.heard
+        self.by_kind = read_classes(first.engine.files(), log.cluster_token) if log.bootstrapped else {}
+        self._written = self.by_kind
         self._write_fails = False
         #: Why the cluster does not take the state machines of this node, by kind.
         self.refusals: dict[str, SchemaDiffers] = {}
@@ -82,7 +82,7 @@ class HeardClasses:
 
     def of(self, kind: str) -> KindClasses:
         """Returns the classes of a kind, with only the present members."""
-        known, ordered = self.heard.get(kind, NO_CLASSES), self._ordered_drops(kind)
+        known, ordered = self.by_kind.get(kind, NO_CLASSES), self._ordered_drops(kind)
         return known if ordered is None else known.with_drops(ordered)
 
     def is_new(self, kind: str) -> bool:
@@ -92,11 +92,13 @@ class HeardClasses:
 
     def numbers_of(self, node: int) -> dict[str, int]:
         """Returns the number of a member's class, by kind."""
-        return {kind: known.number(known.members[node]) for kind, known in self.heard.items() if node in known.members}
+        return {
+            kind: known.number(known.members[node]) for kind, known in self.by_kind.items() if node in known.members
+        }
 
     def mixed(self) -> Iterator[str]:
         """Yields a sentence for each kind whose members run different classes."""
-        for kind, known in sorted(self.heard.items()):
+        for kind, known in sorted(self.by_kind.items()):
             nodes: dict[int, list[int]] = {}
             for node, checksum in sorted(known.members.items()):
                 nodes.setdefault(known.number(checksum), []).append(node)
@@ -112,7 +114,7 @@ class HeardClasses:
     @functools.cached_property
     def drops(self) -> TypedDrops:
         for own in filter(None, self.own.values()):
-            return own.new_drops(self._first, self._running, self._tasks, lambda: self.heard)
+            return own.new_drops(self._first, self._running, self._tasks, lambda: self.by_kind)
         raise ConfigError("this node has no typed class, and only those have data to drop. Ask a node that has one")
 
     def _count_for(self, node: int, question: AskUnused) -> None:
@@ -121,7 +123,7 @@ class HeardClasses:
 
     def _ordered_drops(self, kind: str) -> DropNames | None:
         """Returns the unrecorded drops from the time when this node was stopped. They count from its start on (rule 90)."""
-        known = self.heard.get(kind, NO_CLASSES)
+        known = self.by_kind.get(kind, NO_CLASSES)
         drops = [each for each in self._ordered.get(kind, NO_CLASSES).drops if not known.has_drop(each)]
         return self.drops.record_for(kind, known, drops) if drops and known.revision and self.own.get(kind) else None
 
@@ -177,7 +179,7 @@ class HeardClasses:
 
     def check_open(self) -> None:
         """Raises SchemaDiffers if the code does not fit. Call this before and after the first group restores its state."""
-        self._hear()
+        self._refresh()
         for kind, own in self.own.items():
             if (refusal := self._other_machines(kind, own)) is not None:
                 raise refusal
@@ -203,7 +205,7 @@ class HeardClasses:
             return
         table = self._first.applier.machines.system.table
         used = {kind for kind in self._kinds.classes if table is not None and table.has_groups(kind)}
-        if (facts := (self.heard, self.own, used)) == self._validated:
+        if (facts := (self.by_kind, self.own, used)) == self._validated:
             return
         refusals = {}
         for kind, own in self.own.items():
@@ -252,23 +254,23 @@ class HeardClasses:
         if before and not refusals:
             self._first.alarms.end("schema-differs")
 
-    # -- news
+    # -- updates
 
-    def _hear(self) -> None:
-        heard = dict(self.heard)
+    def _refresh(self) -> None:
+        by_kind = dict(self.by_kind)
         for kind, known in self._first.agreed.versions.classes.items():
             if known.revision >= self.of(kind).revision:
-                heard[kind] = known
-        if heard and (members := self._first.members.present().ids):
-            heard = {kind: known.of_members(members) for kind, known in heard.items()}
-        if heard != self.heard:
-            self.heard = heard
+                by_kind[kind] = known
+        if by_kind and (members := self._first.members.present().ids):
+            by_kind = {kind: known.of_members(members) for kind, known in by_kind.items()}
+        if by_kind != self.by_kind:
+            self.by_kind = by_kind
 
     def follow(self, *, bootstrapped: bool, has_caught_up: bool) -> None:
         """Call this after the agreed state or the members of the first group have changed, and every second."""
-        heard, refusals = self.heard, self.refusals
-        self._hear()
-        if bootstrapped and self._written is not self.heard:
+        by_kind, refusals = self.by_kind, self.refusals
+        self._refresh()
+        if bootstrapped and self._written is not self.by_kind:
             self._write()
         if has_caught_up:
             self._validate_classes()
@@ -276,7 +278,7 @@ class HeardClasses:
                 self._recording = self._tasks.start(self._record())
         elif self._open_by is not None and self._tasks.now() >= self._open_by:
             self._open_by = None  # `wait_ready` and an alarm will give the verdict
-        if heard is not self.heard or refusals != self.refusals:
+        if by_kind is not self.by_kind or refusals != self.refusals:
             self._tell_all()
 
     def _tell_all(self) -> None:
@@ -288,19 +290,19 @@ class HeardClasses:
         log = engine.recovered()
         try:
             write_classes(
-                engine.files(), log.cluster_token if log.bootstrapped else engine.node.cluster_token(), self.heard
+                engine.files(), log.cluster_token if log.bootstrapped else engine.node.cluster_token(), self.by_kind
             )
         except OSError as error:  # a class that does not fit is still refused, when its node has caught up
             if not self._write_fails:
                 logger.warning("the copy of the classes in %s was not written: %s", engine.files().path, error)
             self._write_fails = True
         else:
-            self._written, self._write_fails = self.heard, False
+            self._written, self._write_fails = self.by_kind, False
 
     def tell(self, group: GroupRuntime) -> None:
         """Gives a group the classes of its kind."""
         if group.write_set_maker is not None:
-            group.write_set_maker.hear(self.of(group.kind), self.refusals.get(group.kind))
+            group.write_set_maker.set_classes(self.of(group.kind), self.refusals.get(group.kind))
 
     def admit(self, group: GroupRuntime) -> None:
         """Call this before a named group starts. Raises ConfigError if its state machines are not those of its kind."""
@@ -331,7 +333,7 @@ class HeardClasses:
             with contextlib.suppress(SchemaDiffers):  # the table has changed, and the next verdict reports it
                 for text in self._check_class(kind):
                     first.alarms.log(logging.WARNING, "%s", text)
-        if not (self.heard or first.leads()):  # all nodes of a new cluster begin at once, and one record suffices
+        if not (self.by_kind or first.leads()):  # all nodes of a new cluster begin at once, and one record suffices
             await self._tasks.sleep(first.peers.stretch(ATTEMPT_SECONDS))
         while kinds := self._unrecorded():
             with contextlib.suppress(PaxosError):  # the next round tries again
