@@ -73,7 +73,7 @@ class Run:
         self._free = shutil.disk_usage(nodes.folder).free
 
     def watch(self) -> None:
-        """Notes the memory of the nodes, and the room on the disk."""
+        """Notes the memory of the nodes, and the space on the disk."""
         self.disk = max(self.disk, self._free - shutil.disk_usage(self.nodes.folder).free)
         for process in list(self.nodes.running.values()):
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the node was killed

@@ -36,7 +36,7 @@ def errors_for_the_node(directory: Path) -> Iterator[None]:
         raise paxos.CorruptState(str(error)) from error  # the node builds the state again
     except lmdb.Error as error:  # a write that fills the disk is a plain I/O error in LMDB
         if isinstance(error, lmdb.DiskError) or shutil.disk_usage(directory).free < 8 << 20:
-            raise OSError(errno.ENOSPC, str(error)) from error  # the node waits for room
+            raise OSError(errno.ENOSPC, str(error)) from error  # the node waits for space
         raise
 
 
@@ -108,11 +108,11 @@ class Store(paxos.StateMachine):
         sizes = reader.read(SIZES.size)
         while sizes:  # the folder is empty, and the node discards it if this method does not finish
             with errors_for_the_node(self.directory), self.env.begin(self.rows_db, write=True) as txn:
-                room = 4 << 20  # one sync of gigabytes would hold up the log
-                while sizes and room > 0:
+                bytes_left = 4 << 20  # one sync of gigabytes would hold up the log
+                while sizes and bytes_left > 0:
                     key, row = map(reader.read, SIZES.unpack(sizes))
                     txn.put(key, row, append=True)
-                    room -= len(key) + len(row)
+                    bytes_left -= len(key) + len(row)
                     sizes = reader.read(SIZES.size)
 
 

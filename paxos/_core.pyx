@@ -74,10 +74,9 @@ from paxos.native.protocol._election cimport (
     election_promise_value, election_should_transfer, election_start, election_tick, election_transferred, election_won,
 )
 from paxos.native.protocol._learner cimport (
-    learner_advance, learner_ask, learner_base, learner_observe, learner_install,
-    learner_log_truncated, learner_learned, learner_notice, learner_restore,
-    learner_restore_base, learner_restore_value, learner_serve, learner_serve_expected, learner_tick, learner_watermark,
-    learner_wonder,
+    learner_advance, learner_ask, learner_base, learner_install, learner_log_truncated, learner_learned, learner_notice,
+    learner_observe, learner_restore, learner_restore_base, learner_restore_value, learner_serve,
+    learner_serve_expected, learner_tick, learner_watermark, learner_wonder,
 )
 from paxos.native.protocol._leadership cimport (
     leadership_answered, leadership_best, leadership_bound, leadership_fit, leadership_freed, leadership_grant,
@@ -135,9 +134,9 @@ cdef Replica *replica_new(const Options *options, const Membership *members, uin
     r.alpha = members.alpha if members.alpha else ALPHA
     r.may_lead = True
     r.random = seed if seed != 0 else 0x9E3779B97F4A7C15
-    r.slot_room = r.pending_room = FIRST_SLOTS if options.group == 0 else FEW_SLOTS
-    r.slots = <Slot *>xzalloc(r.slot_room * sizeof(Slot))
-    r.pending = <Pending *>xzalloc(r.pending_room * sizeof(Pending))
+    r.slot_capacity = r.pending_capacity = FIRST_SLOTS if options.group == 0 else FEW_SLOTS
+    r.slots = <Slot *>xzalloc(r.slot_capacity * sizeof(Slot))
+    r.pending = <Pending *>xzalloc(r.pending_capacity * sizeof(Pending))
     r.pending_first = 1
     r.pending_end = 1
     r.pending_scan = 1
@@ -157,9 +156,9 @@ cdef void replica_free(Replica *r) noexcept nogil:
     cdef uint64_t i
     if r == NULL:
         return
-    for i in range(r.slot_room):
+    for i in range(r.slot_capacity):
         slot_free(&r.slots[i])
-    for i in range(r.pending_room):
+    for i in range(r.pending_capacity):
         value_unref(r.pending[i].bytes)
     _free_chunks(r.queue_head)
     _free_chunks(r.requests.head)

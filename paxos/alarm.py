@@ -16,7 +16,7 @@ from typing import Annotated, Final, Literal, NamedTuple, cast
 
 from msgspec import Meta, Struct
 
-from paxos.errors import WHY_LITTLE_ROOM, error_repr
+from paxos.errors import WHY_LITTLE_SPACE, error_repr
 from paxos.logger import logger
 
 __all__ = [
@@ -68,8 +68,8 @@ _FEWER_CLIENTS: Final = "Use fewer clients and shorter timeouts. Later calls fre
 #: its alarm.
 LIMITS: Final = {
     "callers": f"the group refuses new clients. {_FEWER_CLIENTS}",
-    "database-bytes": f"this node has no room for larger databases, because {WHY_LITTLE_ROOM}. "
-    "Enlarge the volume, or delete rows in small transactions, and run VACUUM. Later checkpoints then free more room",
+    "database-bytes": f"this node has no space for larger databases, because {WHY_LITTLE_SPACE}. "
+    "Enlarge the volume, or delete rows in small transactions, and run VACUUM. Later checkpoints then free more space",
     "groups": "the cluster refuses new groups. Drop those that you do not need",
     "inodes": "the node can make no files. Enlarge the volume, or delete files outside the data directory",
     "keys": "the group refuses new keys of execute(). Raise the limit with admin.set_key_limit(); a key takes 76 bytes "
@@ -160,8 +160,8 @@ HELP: Final[dict[str, Help]] = {
         "Check the disk, unless the node was started on an old data directory. Delete nothing; see `paxos help repair`",
     ),
     "disk-full": Help(
-        "The disk has no room for the log or a state on disk, or the process has too many open files",
-        "Make room on the volume, but delete nothing in the data directory. "
+        "The disk has no space for the log or a state on disk, or the process has too many open files",
+        "Free some space on the volume, but delete nothing in the data directory. "
         "If an alarm names open files, raise their limit instead; see `paxos help repair`",
     ),
     "diverged": Help(

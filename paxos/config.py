@@ -300,7 +300,7 @@ class Options:
     log_budget: int = _number(1 << 30, Bounds(1, 1 << 50, "bytes"))
     """Planned size of the log, at least four times ``tuning.segment_bytes`` and four times the largest value. When the log
     reaches about half of this size, the node makes a checkpoint. It then deletes the part of the log that the checkpoint covers.
-    If a checkpoint is slow or fails, the log exceeds this size as long as the disk has room. On a small volume, the planned size
+    If a checkpoint is slow or fails, the log exceeds this size as long as the disk has space. On a small volume, the planned size
     is at most half of the remaining space. Large states on disk raise the planned size by the size of their checkpoints."""
     self_repair: bool = True
     """Repair a node whose log is corrupt, or whose values differ from those of the majority. At its next start, the node moves
@@ -439,7 +439,7 @@ class Options:
             )
         if tuning.max_pending_bytes < self.max_value + 4:
             raise ConfigError(
-                f"option tuning.max_pending_bytes={tuning.max_pending_bytes} has no room for the largest value: make it "
+                f"option tuning.max_pending_bytes={tuning.max_pending_bytes} is too small for the largest value: make it "
                 f"larger than max_value={self.max_value}, or lower max_value"
             )
 

@@ -46,7 +46,7 @@ __all__ = [
     "VersionRefused",
 ]
 
-WHY_LITTLE_ROOM = "most of a volume is reserved for the log and for full copies: checkpoints and large changes"
+WHY_LITTLE_SPACE = "most of a volume is reserved for the log and for full copies: checkpoints and large changes"
 #: Replies and outcomes keep the first names of these classes, so that processes of all releases understand each other.
 SENT_ERROR_NAMES = {
     "CorruptBackup": "DamagedBackup",
@@ -96,7 +96,7 @@ class Overloaded(Refused):
 
 
 class DiskFull(Refused):
-    """The disk of this node, or the disks of a majority, have no room for new log records.
+    """The disk of this node, or the disks of a majority, have no space for new log records.
 
     After you have freed disk space, the nodes continue by themselves. If only the disk of this node is full, propose at
     another node.
@@ -213,7 +213,7 @@ class ResultNotKept(Applied):
 
     - The result for a key had more than 4096 bytes.
     - The result was not plain data.
-    - The result was evicted to make room for other results.
+    - The result was evicted in favour of other results.
     - The state machine has ``last_applied``, and was restarted after it had executed the proposal.
     """
 

@@ -127,7 +127,7 @@ class NodeStatus:
     log_segments: int
     """Provisional. Number of segments that the log uses. Spare segments are not counted, although they take disk space."""
     disk_full: bool
-    """Whether the disk has no room for another segment of the log. A node with a full disk is not the leader and accepts no
+    """Whether the disk has no space for another segment of the log. A node with a full disk is not the leader and accepts no
     proposals. It votes until its preallocated segments are full."""
     checkpoint: int
     """Number of instances that the newest checkpoint on this node holds. 0: there is no checkpoint."""
@@ -187,11 +187,11 @@ class NodeStatus:
     """The maximum size of the group's database in bytes, or 0 for no limit; see :meth:`Admin.set_quota`."""
     stored_bytes: int = 0
     """The size of the state on disk, as :meth:`StateMachine.stored_bytes` reports it."""
-    room_to_grow: int = 0
+    growable_bytes: int = 0
     """Provisional. An estimate of the bytes by which the state can grow before a majority runs short of disk space,
-    counting the log and all checkpoints. All groups share this room. 0 for a group without :meth:`StateMachine.stored_bytes`."""
-    room_to_change: int = 0
-    """Provisional. Like ``room_to_grow``, but for the bytes that one transaction can rewrite."""
+    counting the log and all checkpoints. All groups share this space. 0 for a group without :meth:`StateMachine.stored_bytes`."""
+    rewritable_bytes: int = 0
+    """Provisional. Like ``growable_bytes``, but for the bytes that one transaction can rewrite."""
     subscribers: int = 0
     """Provisional. The number of subscriptions that wait for the group's next event at this node, including those of its
     clients. A closed subscription may be counted for a few more seconds."""

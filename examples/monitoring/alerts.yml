@@ -69,7 +69,7 @@ groups:
         annotations:
           summary: "The cluster {{ $labels.job }} is not healthy. `paxos status` says why."
 
-      - alert: PaxosLittleRoom
+      - alert: PaxosLowDiskSpace
         expr: paxos_disk_free_bytes < 256 * 1024 * 1024 or predict_linear(paxos_disk_free_bytes[6h], 4 * 3600) < 0
         for: 10m
         labels: {severity: warning}

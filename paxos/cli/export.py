@@ -44,7 +44,7 @@ def command(file: str, only: tuple[str, ...], group: str, before: Moment | None,
     All rows are from one moment. FILE ends with .jsonl for JSON Lines, or with .sqlite, .sqlite3 or .db for SQLite. It appears
     only when it is complete, and only its owner can read it. With -, JSON Lines go to stdout.
 
-    The command needs none of your code and little memory, but room in $TMPDIR for about three times the state. At a running
+    The command needs none of your code and little memory, but space in $TMPDIR for about three times the state. At a running
     node, the user needs the right +backup. See `paxos help your-data`.
     """
     if file != "-" and not file.endswith((".jsonl", *_SQLITE_SUFFIXES)):

@@ -62,7 +62,7 @@ def command(
     NAME, and needs --key.
 
     All rows are checked before any is written. An equal row counts as imported, so you can repeat an interrupted import.
-    The command needs room for the rows in $SQLITE_TMPDIR, $TMPDIR or /var/tmp. See `paxos help your-data`.
+    The command needs space for the rows in $SQLITE_TMPDIR, $TMPDIR or /var/tmp. See `paxos help your-data`.
     """
     if (key or from_table or zone) and not (key and len(names) == 1):
         raise click.UsageError("a file of another program needs the NAME of one table, and --key")

@@ -387,7 +387,7 @@ Examples:
 )
 @click.argument("locations", metavar="[DIR | ARCHIVE | FILE...]", nargs=-1)
 @click.option(
-    "--trial", is_flag=True, help="Also build each state, and compare its checksums. This needs room in $TMPDIR."
+    "--trial", is_flag=True, help="Also build each state, and compare its checksums. This needs space in $TMPDIR."
 )
 @cluster_id_option
 @config_options

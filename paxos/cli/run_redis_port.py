@@ -40,7 +40,7 @@ def client_limit(nodes: int) -> int:
     """
     own = _OWN_FILES + _FILES_PER_NODE * nodes
     soft = raise_file_limit()
-    clients = connections_for(soft).room(Share(operator=True))
+    clients = connections_for(soft).available(Share(operator=True))
     if clients >= MAX_CLIENTS:
         return MAX_CLIENTS
     way_out = "To raise the limit, use LimitNOFILE= of systemd, or ulimit -n"

@@ -122,7 +122,7 @@ def import_(database: str, file: Path, at: Target, replace: bool, timeout: float
     The import is one transaction, so the database gets all of the file or nothing. Other writers wait meanwhile. FILE is checked
     first, and never changed. It may have any page size, and a WAL.
 
-    The command needs little memory. It needs room for up to twice the file in $SQLITE_TMPDIR, $TMPDIR or /var/tmp.
+    The command needs little memory. It needs space for up to twice the file in $SQLITE_TMPDIR, $TMPDIR or /var/tmp.
     """
     locked = False
     with (

@@ -13,7 +13,7 @@ import click
 from paxos.cli.output import columns, member_cells
 from paxos.cli.params import json_option
 from paxos.cli.target import RequestFailed, Target, at_option
-from paxos.errors import WHY_LITTLE_ROOM, listed
+from paxos.errors import WHY_LITTLE_SPACE, listed
 
 #: The exit statuses. 1 and 2 have the same meaning as in all commands.
 EXIT: Final = {"healthy": 0, "degraded": 3, "down": 4}
@@ -132,7 +132,7 @@ def _limits(members: list[dict[str, Any]], every: bool) -> Iterator[str]:
     if rows:
         yield from ["", *columns([["limit", "full", "used", "allowed", "fullest at"], *rows.values()])]
     if "database-bytes" in rows:
-        yield f"note: databases may use less than the disk has free, because {WHY_LITTLE_ROOM}"
+        yield f"note: databases may use less than the disk has free, because {WHY_LITTLE_SPACE}"
 
 
 def _slow(slow: list[dict[str, str]], most: int | None) -> Iterator[str]:

@@ -47,7 +47,7 @@ cdef class Block:
         return 0
 
     cdef void move_to(self, Block other, Py_ssize_t start) noexcept:
-        """Appends the entries from `start` on to another block, which has room for them."""
+        """Appends the entries from `start` on to another block, which has space for them."""
         if other.in_order == other.size and self.in_order == self.size:
             other.in_order += self.size - start
         self.in_order = min(self.in_order, start)
@@ -86,7 +86,7 @@ cdef class Order:
 
     cdef list blocks        # in order; none is empty
     cdef int64_t *lasts     # the highest number of each block, so that a search reads few cache lines
-    cdef Py_ssize_t room    # the capacity of `lasts`
+    cdef Py_ssize_t capacity  # the capacity of `lasts`
 
     def __cinit__(self):
         self.blocks = []
@@ -99,11 +99,11 @@ cdef class Order:
         cdef Block block = Block.__new__(Block)
         cdef Py_ssize_t count = len(self.blocks)
         cdef void *larger
-        if count == self.room:
+        if count == self.capacity:
             larger = PyMem_Realloc(self.lasts, (2 * count + 1) * sizeof(int64_t))
             if larger == NULL:
                 raise MemoryError
-            self.lasts, self.room = <int64_t *>larger, 2 * count + 1
+            self.lasts, self.capacity = <int64_t *>larger, 2 * count + 1
         self.blocks.insert(index, block)
         memmove(self.lasts + index + 1, self.lasts + index, (count - index) * sizeof(int64_t))
         return block

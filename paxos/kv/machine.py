@@ -416,15 +416,17 @@ class KvStateMachine(StateMachine):
                 return FULL_EXEC
             self._limit = NO_LIMIT_BYTES  # the limit must not reject a command in mid-transaction
         replies: list[Reply] = []
-        room = resp_replies.MAX_ANSWER_BYTES // 2  # shared by all pops, so that their elements fit in the EXEC reply
+        bytes_left = (
+            resp_replies.MAX_ANSWER_BYTES // 2
+        )  # shared by all pops, so that their elements fit in the EXEC reply
         for write, command in zip(writes, asked or writes, strict=True):
             if write and self._used >= self._limit and write[1] in v.GROWING:
                 replies.append(FULL)
             elif write:
                 try:
                     if whole and write[1] in v.POPS:
-                        replies.append(self._pop(write, room))
-                        room -= size_of(replies[-1])
+                        replies.append(self._pop(write, bytes_left))
+                        bytes_left -= size_of(replies[-1])
                     else:
                         replies.append(self._writes[write[1]](write))
                 except v.MalformedValue:
@@ -638,7 +640,7 @@ class KvStateMachine(StateMachine):
             self._changed(key)
         return len(found)
 
-    def _pop(self, value: bytes, room: float = inf) -> Reply:
+    def _pop(self, value: bytes, bytes_left: float = inf) -> Reply:
         key, count, _ = v.decode_removal(value)
         found, left = self._stored(key), value[1] == v.OP_LPOP
         if found is None:
@@ -646,7 +648,9 @@ class KvStateMachine(StateMachine):
         if type(found) is not Elements:
             return WRONGTYPE
         popped: list[Reply] = [*islice(found if left else reversed(found), 1 if count < 0 else count)]
-        if (size := size_of(popped)) > min(room, resp_replies.MAX_ANSWER_BYTES):  # they would never reach the client
+        if (size := size_of(popped)) > min(
+            bytes_left, resp_replies.MAX_ANSWER_BYTES
+        ):  # they would never reach the client
             return too_large(size, ", or half of that for all pops of a transaction. Nothing was removed")
         if popped:
             self._shrunk(key, found.pop(len(popped), left))

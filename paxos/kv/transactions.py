@@ -71,7 +71,7 @@ class Transaction:
             return answer
         answers = iter(answer)
         replies = [next(answers) if isinstance(entry, bytes) else entry.reply for entry in self._entries]
-        left = MAX_ANSWER_BYTES - size_of([None] * len(replies))  # the array and its errors need room, too
+        left = MAX_ANSWER_BYTES - size_of([None] * len(replies))  # the array and its errors need space, too
         pops = [isinstance(entry, bytes) and entry[1] in POPS for entry in self._entries]
         for at in sorted(range(len(replies)), key=lambda at: not pops[at]):  # pops first: they cannot be read again
             size = size_of(replies[at])

@@ -20,7 +20,7 @@ COUNTER_BITS: Final = 22
 _FACTS: Final = "emitted", "epoch", "instance", "now", "paused", "quota", "steady", "version"
 #: Epochs count milliseconds from 2020 on. This is the start of 2020, in ns since 1970.
 _BEGIN_NS: Final = 1_577_836_800 * 10**9
-#: A wall clock after the year 2087 is clamped to that year. So a wrong clock leaves room for 2**36 further epochs.
+#: A wall clock after the year 2087 is clamped to that year. So a wrong clock still allows 2**36 further epochs.
 _LATEST_MS: Final = (1 << (63 - COUNTER_BITS)) - (1 << 36)
 
 

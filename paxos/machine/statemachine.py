@@ -284,7 +284,7 @@ class StateMachine:
         return {}, None
 
     def stored_bytes(self) -> int:
-        """Returns the size of a state on disk, for :attr:`NodeStatus.room_to_grow`. This is optional.
+        """Returns the size of a state on disk, for :attr:`NodeStatus.growable_bytes`. This is optional.
 
         If the size falls below half, the node replaces its large checkpoints, to free disk space.
 

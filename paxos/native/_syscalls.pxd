@@ -52,7 +52,7 @@ cdef int poller_open(Poller *p, const Wake *wake) noexcept nogil
 cdef int poller_add(Poller *p, int fd, unsigned int events, void *owner) noexcept nogil
 cdef int poller_change(Poller *p, int fd, unsigned int events, void *owner) noexcept nogil
 cdef void poller_remove(Poller *p, int fd) noexcept nogil   # does nothing if `fd` was not added
-# Returns the number of events. `ready` needs room for MOST_DESCRIPTORS of them.
+# Returns the number of events. `ready` needs space for MOST_DESCRIPTORS of them.
 cdef int poller_wait(Poller *p, Ready *ready, int timeout_ms) noexcept nogil
 cdef int poller_close(const Poller *p) noexcept nogil
 

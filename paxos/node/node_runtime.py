@@ -145,7 +145,7 @@ class NodeRuntime:
         self._shutdown_checksums = shutdown_checksums
         self._closing = closing
         self._comparisons = comparisons
-        self._limits = LimitWatcher(groups, survey.room, None if platform.simulated else platform.directory)
+        self._limits = LimitWatcher(groups, survey.capacity, None if platform.simulated else platform.directory)
         self.reports = Reports(maintenance)
         self._unhandled = _Unhandled()
         # These have the ids of groups as keys. An idle group is in neither of them, so the regular work costs nothing for it.
@@ -204,7 +204,7 @@ class NodeRuntime:
         if now >= self._check_at and not self.first.closed:
             self._check_at = now + CHECK_EVERY_NS
             self.first.guard(self._scheduler.start_if_due)
-            if self.survey.room.has_states and not self.first.applier.applying:
+            if self.survey.capacity.has_states and not self.first.applier.applying:
                 self.first.guard(self._limits.check, self.first)  # a bulk import can fill a small volume within seconds
         return len(applied)
 
@@ -321,7 +321,7 @@ class NodeRuntime:
                 self.first.guard(self.archiver.step, changed)
             self.survey.note_log_writes()
             self.survey.check_other_clusters()
-            self.first.guard(self.survey.room.report)
+            self.first.guard(self.survey.capacity.report)
             self._scheduler.start_timed(changed)
             self.first.guard(self._scheduler.start_if_due)  # the log may be long although no values arrive
             self.first.guard(self._log_budget.check)
@@ -343,7 +343,7 @@ class NodeRuntime:
         """Returns the present state and the counters of a group and of this node."""
         try:
             s = group.engine.status()
-            grow, change = self.survey.room.of(group)
+            grow, change = self.survey.capacity.of(group)
         except NodeClosed:
             raise group.state.gone() from None  # the group was dropped
         members, checkpoints, agreed = group.members.now, group.checkpoints, group.agreed
@@ -372,7 +372,7 @@ class NodeRuntime:
             time=agreed.times.time / 1e9, steady_time=agreed.times.steady / 1e9,
             keys=len(agreed.keys), key_lifetime=agreed.keys.lifetime / 1e9, key_limit=agreed.keys.limit,
             event_bytes=events.size, event_limit=events.limit, quota=agreed.context.quota,
-            stored_bytes=checkpoints.stored_bytes(), room_to_grow=grow, room_to_change=change,
+            stored_bytes=checkpoints.stored_bytes(), growable_bytes=grow, rewritable_bytes=change,
             subscribers=len(group.publisher.feeds), epoch=agreed.epoch, hangs=group.state.hangs,
             certificate_expires=0 if group.id else self.survey.certificates.expires,
             archive_lag=self.survey.archive_lag(), paused=agreed.context.paused, comparison_lag=self._comparisons.lag,

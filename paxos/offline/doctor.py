@@ -22,7 +22,7 @@ from typing import Final, Literal, NamedTuple
 from paxos.alarm import text_of_peer
 from paxos.api.node import Node
 from paxos.config import KEY, Options, Tuning, address_text, doubts, parse_address, parse_cluster, unprotected
-from paxos.errors import WHY_LITTLE_ROOM, ConfigError, PaxosError, StorageError
+from paxos.errors import WHY_LITTLE_SPACE, ConfigError, PaxosError, StorageError
 from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.group.system.folders import SET_ASIDE
 from paxos.group.system.shared_folders import shared_folders
@@ -36,7 +36,7 @@ from paxos.node.archive.stores import FolderStore
 from paxos.node.certificate_expiry_and_renewal import expires_soon
 from paxos.node.mounts import check_mount, file_system, has_log
 from paxos.node.open_node import archive_beside
-from paxos.node.status.room_to_grow import largest_states
+from paxos.node.status.disk_capacity import largest_states
 from paxos.offline.recovery.survivors import QUARANTINE
 from paxos.syscalls import clock_is_synchronized, name_thread
 
@@ -50,7 +50,7 @@ _CACHED_SYNC_SECONDS, _SLOW_SYNC_SECONDS = 0.0001, 0.01
 _CONNECT_SECONDS, _WRITE_SECONDS = 3.0, 60.0
 _FAR_SECONDS: Final = 0.7  # the default time limits suffice for round trips of about 600 ms
 #: With fewer free bytes than this, the measurements could fill up the disk of a running node.
-_LEAST_ROOM_BYTES: Final = 256 << 20
+_LEAST_FREE_BYTES: Final = 256 << 20
 _SEGMENT_BYTES: Final = 4 << 20
 _RECORD_ACCEPT: Final = 6
 _VALUE: Final = bytes(100)  # as in `paxos bench`
@@ -123,18 +123,18 @@ class Doctor:
             with contextlib.suppress(FileNotFoundError):  # a running node deletes segments
                 wanted -= path.stat().st_size
         text = f"{free / 2**30:.1f} GiB are free, and the log may need {max(wanted, 0) / 2**30:.1f} GiB of them"
-        if free < _LEAST_ROOM_BYTES:
+        if free < _LEAST_FREE_BYTES:
             self._may_write = False
             yield DoctorFinding(
-                "room", "problem", f"only {free >> 20} MiB are free, too few to measure the disk: make room"
+                "free space", "problem", f"only {free >> 20} MiB are free, too few to measure the disk: free some space"
             )
         elif free < wanted:
-            yield DoctorFinding("room", "warning", f"{text}: use a larger volume, or lower the option log_budget")
+            yield DoctorFinding("free space", "warning", f"{text}: use a larger volume, or lower the option log_budget")
         else:
-            yield DoctorFinding("room", "ok", f"{text}; checkpoints come on top")
+            yield DoctorFinding("free space", "ok", f"{text}; checkpoints come on top")
         most = largest_states(free + self._bytes_in_use(), CheckpointPolicy.of(self._options))
         yield DoctorFinding(
-            "databases", "ok", f"they can grow to a total of about {most >> 20:,} MiB; {WHY_LITTLE_ROOM}"
+            "databases", "ok", f"they can grow to a total of about {most >> 20:,} MiB; {WHY_LITTLE_SPACE}"
         )
 
     def _bytes_in_use(self) -> int:

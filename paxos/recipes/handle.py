@@ -81,7 +81,7 @@ class Handle:
                 )
             except Overloaded as error:
                 if (left := until - self._runner.now() - OVERLOAD_PAUSE_SECONDS) <= 0:
-                    raise NotAvailable(f"the group has had no room for {self._timeout:g} s: {error}") from error
+                    raise NotAvailable(f"the group has had no capacity for {self._timeout:g} s: {error}") from error
             await self._runner.sleep(OVERLOAD_PAUSE_SECONDS)
 
     async def _read(self, call: Query[R]) -> R:

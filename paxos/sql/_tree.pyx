@@ -350,11 +350,11 @@ cdef class Slots(Trees):
     cdef readonly int64_t generation, used, end
     cdef readonly dict own_pins
     cdef int64_t largest    # an upper bound on the slots of any generation that a reader still pins
-    # These three have `room` entries.
+    # These three have `capacity` entries.
     cdef char *taken        # by slot: whether it is held or dropped
     cdef Lifetime *lifetimes
     cdef Dropped *dropped
-    cdef int64_t room, dropped_count, collect_at
+    cdef int64_t capacity, dropped_count, collect_at
     cdef int64_t lowest     # all slots below this index are taken
 
     def __dealloc__(self):
@@ -364,13 +364,14 @@ cdef class Slots(Trees):
 
     cdef int extend(self, int64_t end) noexcept nogil:
         global errno
-        cdef int64_t room = end + end // 4
-        if end > self.room:
-            if room > UINT32_MAX or not (resize(&self.taken, room) and resize(&self.lifetimes, room * sizeof(Lifetime))
-                                         and resize(&self.dropped, room * sizeof(Dropped))):
+        cdef int64_t capacity = end + end // 4
+        if end > self.capacity:
+            if capacity > UINT32_MAX or not (resize(&self.taken, capacity)
+                                             and resize(&self.lifetimes, capacity * sizeof(Lifetime))
+                                             and resize(&self.dropped, capacity * sizeof(Dropped))):
                 errno = ENOMEM
                 return FAILED
-            self.room = room
+            self.capacity = capacity
         memset(self.taken + self.end, True, end - self.end)
         memset(self.lifetimes + self.end, 0, (end - self.end) * sizeof(Lifetime))
         self.end = end

@@ -142,25 +142,25 @@ cdef struct UsualFile:
 cdef struct Spool:
     const Methods *methods
     char *memory
-    int64_t room, size
+    int64_t capacity, size
     UsualFile *file
     int forks               # detects a forked child, which must not use the file that it shares with its parent
 
 
 cdef int spool_write(void *file, const char *data, int amount, int64_t offset) noexcept nogil:
     cdef Spool *spool = <Spool *>file
-    cdef int64_t end = offset + amount, first = max(0, min(end, IN_MEMORY_BYTES) - offset), room
+    cdef int64_t end = offset + amount, first = max(0, min(end, IN_MEMORY_BYTES) - offset), capacity
     cdef char *memory
     cdef int code
     if spool.forks != forks:
         with gil:
             return call(hooks, b"refuse_inherited", ())
-    if spool.room < min(end, IN_MEMORY_BYTES):
-        room = min(2 * end, IN_MEMORY_BYTES)
-        memory = <char *>realloc(spool.memory, room)
+    if spool.capacity < min(end, IN_MEMORY_BYTES):
+        capacity = min(2 * end, IN_MEMORY_BYTES)
+        memory = <char *>realloc(spool.memory, capacity)
         if memory == NULL:
             return NOMEM
-        spool.memory, spool.room = memory, room
+        spool.memory, spool.capacity = memory, capacity
     if spool.size < min(offset, IN_MEMORY_BYTES):
         memset(spool.memory + spool.size, 0, min(offset, IN_MEMORY_BYTES) - spool.size)
     if first:
@@ -218,7 +218,7 @@ cdef int spool_close(void *file) noexcept nogil:
         spool.file.methods.close(spool.file)
     free(spool.file)
     free(spool.memory)
-    spool.file, spool.memory, spool.room, spool.size, spool.forks = NULL, NULL, 0, 0, forks
+    spool.file, spool.memory, spool.capacity, spool.size, spool.forks = NULL, NULL, 0, 0, forks
     return OK
 
 

@@ -37,7 +37,7 @@ class Seat:
         self._in_use, self._age = False, 0
 
     def use(self) -> None:
-        """Makes room for the store. The caller may then open it, and it stays open until :meth:`rest`."""
+        """Closes other stores if too many are open. The caller may then open it, and it stays open until :meth:`rest`."""
         if self._in_use:
             return
         with _lock:

@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import paxos
 from paxos.api.client import stay_at_node
-from paxos.errors import WHY_LITTLE_ROOM, ConfigError, NotAvailable, PaxosError, Refused, UnknownGroup, ValueTooLarge
+from paxos.errors import WHY_LITTLE_SPACE, ConfigError, NotAvailable, PaxosError, Refused, UnknownGroup, ValueTooLarge
 from paxos.remote.rpc.missing_rights import SHARE, missing_right
 from paxos.sql.commit_chain import CommitChain
 from paxos.sql.errors import MayBeCommitted, NotCommitted, reason
@@ -186,20 +186,24 @@ class _Shared:
             self._last = answer, location
         return location
 
-    def check_room(self, size: int, added: int, written: int, frees: bool) -> None:
+    def check_space(self, size: int, added: int, written: int, frees: bool) -> None:
         """Raises if a commit exceeds the quota or the disk space. ``added`` and ``written`` count only the unsent pages."""
         status = self.group.status()
         if added > 0 and 0 < status.quota < size * PAGE_BYTES:
             raise _full(_OVER_QUOTA)
-        # Reserve room for a checkpoint during the upload (old plus new pages), unless this commit frees pages.
-        writable = status.room_to_change if frees else status.room_to_change // 3
-        for verb, pages, room in ("add", added, status.room_to_grow), ("rewrite", written - max(added, 0), writable):
-            if pages * PAGE_BYTES > room:
+        # Reserve space for a checkpoint during the upload (old plus new pages), unless this commit frees pages.
+        writable = status.rewritable_bytes if frees else status.rewritable_bytes // 3
+        for verb, pages, available in (
+            ("add", added, status.growable_bytes),
+            ("rewrite", written - max(added, 0), writable),
+        ):
+            if pages * PAGE_BYTES > available:
                 raise _full(
-                    f"the transaction has yet to {verb} {pages * PAGE_BYTES:,} bytes, but the nodes have room for {room:,}. "
-                    f"This database can have about {(status.stored_bytes + status.room_to_grow) >> 20:,} MiB, because "
-                    f"{WHY_LITTLE_ROOM}. Enlarge the volumes, or delete rows in small transactions. "
-                    "After PRAGMA secure_delete=fast, a DROP or a DELETE of adjacent rows needs little room"
+                    f"the transaction has yet to {verb} {pages * PAGE_BYTES:,} bytes, but the nodes have "
+                    f"space for {available:,}. "
+                    f"This database can have about {(status.stored_bytes + status.growable_bytes) >> 20:,} MiB, because "
+                    f"{WHY_LITTLE_SPACE}. Enlarge the volumes, or delete rows in small transactions. "
+                    "After PRAGMA secure_delete=fast, a DROP or a DELETE of adjacent rows needs little space"
                 )
 
     def _find(self, path: str) -> str | None:
@@ -468,7 +472,7 @@ class SqlSession:
                 if asks and part:
                     added = size - max(write_lock.size, part[0][0])
                     frees = frees or _frees_pages(*part[0])
-                    self._patiently(shared.check_room, size, added, written, frees)
+                    self._patiently(shared.check_space, size, added, written, frees)
                 packed, new_size = pack(part), size if len(part) == len(waiting) else None
                 packed += b"" if new_size is None else pack_summary(names)
                 command = Write(write_locks.owner, onto, packed, new_size, write_locks.keeps())

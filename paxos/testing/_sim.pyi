@@ -90,7 +90,7 @@ class World:
         hang: int | None = None,
         fails: bool | None = None,
         full: bool | None = None,
-        room: int = 0,
+        free_bytes: int = 0,
         direct: bool | None = None,
         read_fails: bool | None = None,
         directory_fails: bool | None = None,
@@ -101,7 +101,7 @@ class World:
         ``hang``: for this long from now on, no log write ends.
         ``fails``, ``read_fails``, ``directory_fails``: the next sync of a file, the next read, or the next sync of the
         directory fails.
-        ``full``: the disk has room for only ``room`` more bytes.
+        ``full``: the disk has space for only ``free_bytes`` more.
         ``direct``: whether the disk supports O_DIRECT. A node tests this only when it opens its log.
         """  # fmt: skip
     def flip(self, index: int, within: int = 0) -> tuple[int, int] | None:

@@ -12,7 +12,7 @@ cdef enum:
 cdef enum Trouble:
     TROUBLE_SYNC = 1                # a write or a sync failed
     TROUBLE_READ = 2
-    TROUBLE_FULL = 4                # the disk had no room
+    TROUBLE_FULL = 4                # the disk had no space
     TROUBLE_CRASH = 8               # the process was ended, perhaps during a call
 
 cdef struct Unsynced:               # a write that a loss of power may still undo
@@ -61,8 +61,8 @@ cdef struct SimDisk:
     bint loses_power                # true if a loss of power will end the process; unsynced data may then be lost
     bint fails                      # true: the next sync of a file, or the next direct write, fails
     bint directory_fails            # true: the next sync of the directory fails
-    bint full                       # true: the disk is full, except for `room` bytes
-    uint64_t room                   # number of bytes that a full disk can still store
+    bint full                       # true: the disk is full, except for `free_bytes`
+    uint64_t free_bytes             # number of bytes that a full disk can still store
     bint read_fails                 # true: the next read fails
     int trouble                     # the faults that have made calls of this process fail: bits of Trouble
     int ended_with                  # the Trouble bits of the last process that ended

@@ -82,7 +82,7 @@ cdef int _open(Disk *disk, const char *name, int flags, int *fd) noexcept nogil:
             return ENOENT
         if dies(d):
             return EIO
-        if d.full and d.room == 0:
+        if d.full and d.free_bytes == 0:
             d.trouble |= TROUBLE_FULL
             return ENOSPC
         f = <SimFile *>xzalloc(sizeof(SimFile))
@@ -169,10 +169,10 @@ cdef int _write(Disk *disk, int fd, const uint8_t *data, size_t size, uint64_t o
     if gone:
         return EIO
     if d.full and offset + size > f.size:
-        if offset + size - f.size > d.room:
+        if offset + size - f.size > d.free_bytes:
             d.trouble |= TROUBLE_FULL
             return ENOSPC
-        d.room -= offset + size - f.size
+        d.free_bytes -= offset + size - f.size
     if not direct:
         # Remember the replaced bytes, so that a loss of power can restore them.
         f.unsynced = <Unsynced *>array_reach(f.unsynced, &f.unsynced_count, f.unsynced_count, sizeof(Unsynced))
@@ -292,7 +292,7 @@ cdef int _unlink(Disk *disk, const char *name) noexcept nogil:
     if dies(d):
         return EIO
     f.linked = False
-    d.room += f.size                # `room` matters only while the disk is full
+    d.free_bytes += f.size          # `free_bytes` matters only while the disk is full
     changed(d, CHANGE_UNLINK, f, NULL, NULL)
     return 0
 
@@ -520,7 +520,7 @@ cdef class SimDataDir(DataDir):
 
     def free(self):
         """The number of bytes that still fit on the disk."""
-        return self.sim.room if self.sim.full else 1 << 62
+        return self.sim.free_bytes if self.sim.full else 1 << 62
 
     def names(self):
         """The names of all files."""

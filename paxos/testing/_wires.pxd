@@ -22,7 +22,7 @@ cdef void wire_open(Wire *wire, int64_t ready, int64_t local, uint64_t first) no
 cdef void wire_free(Wire *wire) noexcept nogil                  # call when the sender's process has ended
 # Records whether a partition cuts the wire now. Returns True if the connection has timed out.
 cdef bint wire_breaks(Wire *wire, int64_t now, bint cut) noexcept nogil
-# Returns the next frame of the queue, which the caller must free. NULL: there is none, or the socket has no room.
+# Returns the next frame of the queue, which the caller must free. NULL: there is none, or the socket has no space.
 cdef Frame *wire_next(Wire *wire, int64_t now, int64_t local) noexcept nogil
 cdef int64_t wire_deadline(const Wire *wire, int64_t now, int64_t local) noexcept nogil     # local time for wire_next
 # Adds a verified piece to its frame, and returns a TransferState. If that completes the frame, points `frame` to it.

@@ -45,7 +45,7 @@ cdef bint wire_breaks(Wire *wire, int64_t now, bint cut) noexcept nogil:
     return cut and now - wire.stalled_at >= UNACKNOWLEDGED_SECONDS * <int64_t>SECOND
 
 
-cdef inline int64_t until_room(const Wire *wire, int64_t now) noexcept nogil:
+cdef inline int64_t until_writable(const Wire *wire, int64_t now) noexcept nogil:
     return RETRANSMIT_NS if wire.stalled_at else wire.free_at - now - UNSENT_BYTES * <int64_t>SECOND // wire.rate
 
 
@@ -65,7 +65,7 @@ cdef Frame *wire_next(Wire *wire, int64_t now, int64_t local) noexcept nogil:
     cdef Frame header
     cdef Frame *frame
     out_fill(&wire.out, local)
-    if wire.out.bytes == 0 or until_room(wire, now) > 0:
+    if wire.out.bytes == 0 or until_writable(wire, now) > 0:
         return NULL
     take_bytes(&wire.out, <uint8_t *>&header, sizeof(Frame))
     frame = <Frame *>xalloc(header.length)
@@ -75,7 +75,7 @@ cdef Frame *wire_next(Wire *wire, int64_t now, int64_t local) noexcept nogil:
 
 
 cdef int64_t wire_deadline(const Wire *wire, int64_t now, int64_t local) noexcept nogil:
-    return local + until_room(wire, now) if out_ready(&wire.out) else out_deadline(&wire.out)
+    return local + until_writable(wire, now) if out_ready(&wire.out) else out_deadline(&wire.out)
 
 
 cdef int wire_join(Wire *wire, const Frame **frame, uint32_t max_frame) noexcept nogil:

@@ -104,8 +104,8 @@ cdef struct SimNode:                # one process and its machine. World.nodes l
     const char *failure             # why the newest process of the node has ended itself; NULL: it has not
     bint write_came                 # true if the log write ended during the present pause
     bint spare_due                  # true while an EVENT_SPARE is scheduled
-    int64_t short_since             # local time when the disk ran out of room for spare segments; 0: the disk has room
-    bint was_silent                 # true if the log had no room for a record when the round began
+    int64_t short_since             # local time when the disk ran out of space for spare segments; 0: the disk has space
+    bint was_silent                 # true if the log had no space for a record when the round began
     int64_t write_since             # time when the log write began
     int64_t timer_at                # time of the next EVENT_TIMER; 0: none
     Inbox inbox
@@ -158,7 +158,7 @@ cdef struct World:
     uint64_t astray                 # number of connections to a process that was not the wanted node
     uint64_t late_count             # number of frames that were delayed by `late`
     uint64_t leased                 # number of events after which some node held a lease
-    uint64_t silenced               # number of times that a node began to wait for room in its log
+    uint64_t silenced               # number of times that a node began to wait for space in its log
     uint64_t unasked                # number of PREPARE frames that were not caused by a hand-over
     bint recording                  # true while the timeline is recorded
     TimelineEntry *timeline

@@ -25,7 +25,7 @@ from paxos.native.engine._queues cimport GroupQueue, Status, queues_group, queue
 from paxos.native.engine._busy cimport busy_wake
 from paxos.native.engine._member_gossip cimport members_told
 from paxos.native.engine._old_copies cimport copies_answer
-from paxos.native.network._outqueue cimport OutQueue, out_drop, out_receive, out_init, out_push, out_reset
+from paxos.native.network._outqueue cimport OutQueue, out_drop, out_init, out_push, out_receive, out_reset
 from paxos.native.network._pieces cimport TRANSFER_MORE, TRANSFER_WHOLE
 from paxos.native.protocol._membership cimport membership_has, membership_index
 from paxos.native.protocol._replica cimport ROLE_PRE_CANDIDATE, ROLE_LEADER, Replica
@@ -550,7 +550,7 @@ cdef void watch(void *context, Host *h, HostedGroup *g, const Effect *e) noexcep
     elif e.type == EFFECT_INSTALLED:
         checker_installed(c, n.index, e.instance, <uint32_t>e.after)
     elif e.type == EFFECT_LOG and n.was_silent and h.backlog.count and RECORD_PROMISE <= e.code <= RECORD_LEARN:
-        checker_found(c, "a node whose log has no room still logged", n.index, e.instance)
+        checker_found(c, "a node whose log has no space still logged", n.index, e.instance)
     elif e.type == EFFECT_LEADERSHIP:
         checker_leadership(c, n.index, e.code, e.instance, e.end)
     elif e.type == EFFECT_LEADER and c.group == 0:
@@ -641,7 +641,7 @@ cdef int prepare(SimNode *n) noexcept nogil:
 
 
 cdef void check_full_disk(SimNode *n) noexcept nogil:
-    """Checks that a leader resigns within one second after its disk ran out of room for another segment.
+    """Checks that a leader resigns within one second after its disk ran out of space for another segment.
 
     The clock of the leader measures this second.
     """

@@ -540,7 +540,7 @@ class Cluster:
         self.factory = factory
         self.parts = parts
         self.may_raise = may_raise
-        #: The room that the disks report. Without room, a leader whose log is at its budget waits for each checkpoint.
+        #: The free space that the disks report. Without it, a leader whose log is at its budget waits for each checkpoint.
         self.free_bytes = 0
         self.kinds = kinds or {}
         self.node_options = node_options or Options(tuning=Tuning(scrub_rate=0))

@@ -501,7 +501,7 @@ class Faults:
             world.disk(index, low=slow // 4, high=slow)
             self._after(fault, lambda: world.disk(index, low=100_000, high=400_000))
         elif kind == "disk-full":
-            world.disk(index, full=True, room=(0, 0, 100_000, 1_000_000)[fault.number % 4])
+            world.disk(index, full=True, free_bytes=(0, 0, 100_000, 1_000_000)[fault.number % 4])
             self._after(fault, lambda: world.disk(index, full=False))
         elif kind == "sleepy":
             world.sleepy((0.1, 0.5)[fault.number % 2], (1, 10)[fault.number // 2 % 2] * MS)

@@ -70,9 +70,9 @@ class Tentative:
     def _begin(self, state: StoredState, stored_names: dict[str, bytes], others: int) -> None:
         self._state = state
         self.journal = Journal(state.sections(), stored_names, MOST_CALL_BYTES, MOST_WRITE_SET_BYTES)
-        self.leave_room(others)
+        self.reserve_for_others(others)
 
-    def leave_room(self, others: int) -> None:
+    def reserve_for_others(self, others: int) -> None:
         """Notes how many bytes of the open write set the other state machines of the group have taken."""
         self._others = others
         self.journal.set_limit(max(MOST_WRITE_SET_BYTES - others, 0))
@@ -81,7 +81,7 @@ class Tentative:
         """Gives the state another layout. No code may run afterwards. Raises ValueError, and has then changed nothing."""
         laid_out = self._state._replace(assigned=self.journal.assigned_attributes()).laid_out(layout)
         self._state = with_swept_attributes(laid_out) if laid_out.dropped else laid_out
-        self.leave_room(self._others)  # ends the limit of the last call
+        self.reserve_for_others(self._others)  # ends the limit of the last call
         self.journal.follow(self._state.sections())
         self.journal.start_from(laid_out.sections(), layout)
 
@@ -91,6 +91,6 @@ class Tentative:
 
     def do_backfill_page(self) -> None:
         """Does one page, if any. Call this before the calls of a write set. After an exception, drop this object."""
-        self.leave_room(self._others)
+        self.reserve_for_others(self._others)
         for section in do_page(self._state):
             section.write_to(self.journal, False)

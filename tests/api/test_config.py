@@ -48,7 +48,7 @@ CHECKS: list[tuple[str, Callable[[Any], object], list[Any], list[Any]]] = [
     ("not an option: call set_key_limit", option("key_limit"), [], [1]),
     ("must be a paxos.Tuning", option("tuning"), [Tuning()], [{"window": 4}]),
     ("three times tuning.heartbeat", option("election_timeout", heartbeat=1), [3], [2.99]),
-    ("no room for the largest value", option("max_pending_bytes", max_value=9), [13], [12]),
+    ("too small for the largest value", option("max_pending_bytes", max_value=9), [13], [12]),
     (f"from {80 * MIB} on", option("log_budget", segment_bytes=20 * MIB), [80 * MIB], [80 * MIB - 1]),
     *[("four of the largest", option("log_budget", **{name: 16 * MIB}), [65 * MIB], [64 * MIB + 4 * 65536])
       for name in ("max_value", "batch_bytes")],

@@ -514,7 +514,7 @@ class ClientCalls:
             request.outcomes.append(outcome)
             place = _place_in(outcome, request)
             self.hits["answered" if place is not None else f"ended with {type(outcome).__name__}"] += 1
-            if isinstance(outcome, PaxosError) and "no room for more clients" in str(outcome):
+            if isinstance(outcome, PaxosError) and "no capacity for more clients" in str(outcome):
                 self.hits[f"full tables ended with {type(outcome).__name__}"] += 1
             if place is not None:
                 notes.length = max(notes.length, place if isinstance(outcome, Declined) else place + 1)

@@ -14,7 +14,7 @@ from paxos.native.protocol._bootstrap cimport (
 )
 from paxos.native.protocol._codec cimport out_clear, out_free
 from paxos.native.protocol._starts cimport (
-    starts_copied, starts_greeted, starts_observe, starts_learn, starts_met, starts_newest, starts_own, starts_write,
+    starts_copied, starts_greeted, starts_learn, starts_met, starts_newest, starts_observe, starts_own, starts_write,
 )
 from paxos.native.protocol._types cimport (
     EFFECT_SEND, Effect, FRAME_HELLO, FRAME_MEMBERS, FRAME_PREVOTE, FRAME_STARTS, Frame, Hello, Membership, Start, xalloc,

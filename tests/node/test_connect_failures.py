@@ -200,7 +200,7 @@ def test_a_stopped_node_behind_a_proxy_is_down(site: Site, caplog: pytest.LogCap
 def test_little_room(site: Site) -> None:
     site.heals(1, cluster=book(1))
     site.free = 200 << 20
-    site.says(1, "node 1 has only 200 MiB free", "Make room")
+    site.says(1, "node 1 has only 200 MiB free", "Free some space")
     site.free = 300 << 20
     site.heals()
 

@@ -42,7 +42,7 @@ CASES = {
     "PaxosNodeNotReady": {"paxos_ready": ("1x15 0x4", "0x20")},
     "PaxosNoLeader": {'paxos_groups{state="no_leader"}': ("0x19 1", "1x20")},
     "PaxosFrequentElections": {"paxos_leadership": ("1x15 2 3 4", "1+1x20")},
-    "PaxosLittleRoom": {"paxos_disk_free_bytes": ("9000000000x20", "9000000000-100000000x20")},
+    "PaxosLowDiskSpace": {"paxos_disk_free_bytes": ("9000000000x20", "9000000000-100000000x20")},
     "PaxosProposalsFail": {
         'paxos_proposals_total{outcome="applied"}': ("0+100x20", "0+100x20"),
         'paxos_proposals_total{outcome="unknown"}': ("0+1x20", "0+10x20"),

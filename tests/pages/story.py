@@ -27,7 +27,7 @@ BANK = parse((TOP / "docs/how-to/state-machine.md").read_text(), "state-machine.
 #: The second release takes a fee of 1 for each deposit.
 BANK_WITH_FEE = BANK.replace("self.balance(account) + amount", "self.balance(account) + amount - 1")
 #: Other programs on the host cause these alerts.
-ALERTS_OF_HOST = "PaxosLittleRoom|PaxosSlowDisk"
+ALERTS_OF_HOST = "PaxosLowDiskSpace|PaxosSlowDisk"
 
 
 class Story:

@@ -24,3 +24,8 @@ def test_the_cluster_token_has_the_key_signature(value: msgspec.Struct) -> None:
 def test_a_status_sends_bootstrapped_under_the_key_formed() -> None:
     sent = RPCS["STATUS"].encode_result({"bootstrapped": True, "kind_versions": {"bootstrapped": 1}})
     assert sent == b'{"formed":true,"kind_versions":{"bootstrapped":1}}'
+
+
+def test_a_status_sends_the_space_left_under_its_first_keys() -> None:
+    sent = RPCS["STATUS"].encode_result({"growable_bytes": 1, "rewritable_bytes": 2})
+    assert sent == b'{"room_to_grow":1,"room_to_change":2}'

@@ -12,8 +12,8 @@ import paxos
 from bare_database import Bare, Stage, page
 from nodes import DEADLINE
 from paxos.group.checkpoints.schedule import CheckpointPolicy
-from paxos.group.tasks.messages import RoomLeft
-from paxos.node.status.room_to_grow import RESERVE_BYTES, RoomToGrow
+from paxos.group.tasks.messages import SpaceLeft
+from paxos.node.status.disk_capacity import RESERVE_BYTES, DiskCapacity
 from paxos.sql.protocol import PAGE_BYTES, ZEROS, WriteOutcome, following, pack
 from process_cluster import wait_until
 from sql_site import Site
@@ -35,7 +35,7 @@ def test_a_full_database_refuses_to_grow_but_can_shrink(site: Site, limit: str) 
     if limit == "quota":
         group.admin.set_quota(MIB, timeout=DEADLINE)
     else:
-        site.patch.setattr(RoomToGrow, "_own", lambda room: RoomLeft(max(MIB - room._stored()[0], 0), 2 * MIB))
+        site.patch.setattr(DiskCapacity, "_own", lambda room: SpaceLeft(max(MIB - room._stored()[0], 0), 2 * MIB))
     before = group.status().log_bytes
     for each in db, foreign:
         refused(each, MIB)
@@ -50,7 +50,7 @@ def test_a_full_database_refuses_to_grow_but_can_shrink(site: Site, limit: str) 
 
 @pytest.mark.long
 def test_an_alarm_comes_before_the_refusal_which_names_the_size(site: Site) -> None:
-    site.patch.setattr("paxos.node.status.room_to_grow.largest_states", lambda *_: 5 * MIB // 2)
+    site.patch.setattr("paxos.node.status.disk_capacity.largest_states", lambda *_: 5 * MIB // 2)
     (db := site.connect()).execute("create table t as select zeroblob(2100000) x")
     wait_until(lambda: "state-warning" in site.node.status().alarms, "the node warns")
     db.execute("insert into t values (zeroblob(300000))")
@@ -61,7 +61,7 @@ def test_an_alarm_comes_before_the_refusal_which_names_the_size(site: Site) -> N
 def test_an_upload_ends_when_others_take_its_room(site: Site) -> None:
     db = site.connect()
     db.execute("create table t (x)")
-    site.patch.setattr(RoomToGrow, "_own", lambda room: RoomLeft(9 * MIB * (room._stored()[0] < MIB // 2), 9 * MIB))
+    site.patch.setattr(DiskCapacity, "_own", lambda room: SpaceLeft(9 * MIB * (room._stored()[0] < MIB // 2), 9 * MIB))
     refused(db, 2 * MIB)
     db.execute("insert into t values (1)")
 
@@ -69,7 +69,7 @@ def test_an_upload_ends_when_others_take_its_room(site: Site) -> None:
 def test_the_last_room_is_for_deletions(site: Site) -> None:
     db = site.connect()
     db.executescript("pragma secure_delete=on; create table t as select randomblob(900000) x")
-    site.patch.setattr(RoomToGrow, "_own", lambda _: RoomLeft(0, MIB))
+    site.patch.setattr(DiskCapacity, "_own", lambda _: SpaceLeft(0, MIB))
     with pytest.raises(paxos.sql.NotCommitted, match="has yet to rewrite"):
         db.execute("update t set x = randomblob(length(x))")
     db.execute("drop table t")
@@ -117,11 +117,11 @@ def test_the_room_of_a_majority_counts() -> None:
         checkpoints=Fake(stored_bytes=lambda: size, retention=Fake(server=Fake(stored=20 * MIB))),
         members=Fake(now=Fake(voters=(1, 2, 3))),
     )
-    room = RoomToGrow({0: group}, CheckpointPolicy(1 << 30), lambda: RESERVE_BYTES + 570 * MIB)
+    room = DiskCapacity({0: group}, CheckpointPolicy(1 << 30), lambda: RESERVE_BYTES + 570 * MIB)
     assert room.of(group) == (90 * MIB, 317 * MIB)
     assert (room.has_states, *room.limit()) == (True, 10 * MIB, 100 * MIB)
-    room._note(2, RoomLeft(0, 0))
-    room._note(3, RoomLeft(50 * MIB, 60 * MIB))
+    room._note(2, SpaceLeft(0, 0))
+    room._note(3, SpaceLeft(50 * MIB, 60 * MIB))
     size += MIB
     assert room.of(group) == (49 * MIB, 60 * MIB)
     up[3] = False

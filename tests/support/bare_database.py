@@ -228,7 +228,7 @@ class Stage:
 
     def status(self) -> object:
         self._note("status")
-        return SimpleNamespace(quota=0, room_to_grow=1 << 40, room_to_change=1 << 40)
+        return SimpleNamespace(quota=0, growable_bytes=1 << 40, rewritable_bytes=1 << 40)
 
     def read(self, query: bytes, consistency: str = "linearizable", timeout: float = 0) -> Any:
         name = read_query(query).method

@@ -343,7 +343,7 @@ class ManyGroups:
         elif what == "old copy":
             self._restore_old_copy(node)
         elif what == "disk":
-            self.world.disk(node.index, full=dice.random() < 0.5, room=dice.choice([0, 100_000]))
+            self.world.disk(node.index, full=dice.random() < 0.5, free_bytes=dice.choice([0, 100_000]))
         elif what == "demote":
             self._demote(group)
         elif what == "lease" and (leader := self._leader(group)) is not None:

@@ -47,7 +47,7 @@ class StubEngine:
     def log_used(self) -> int:
         return 0
 
-    def log_room(self) -> int:
+    def log_capacity(self) -> int:
         return 1 << 40
 
     def chosen(self) -> int:

@@ -105,7 +105,7 @@ def test_a_full_disk_only_delays_the_end_of_a_block() -> None:
         await queue.put(1)
         with pytest.raises(DiskFull):  # noqa: PT012
             async with Lock.on(node, "a", lease=1000), queue.job():
-                cluster.cluster.world.disk(0, full=True, room=0)
+                cluster.cluster.world.disk(0, full=True, free_bytes=0)
                 for _ in range(10_000):
                     await node.execute(Counter.add("x" * 900, 1))
         cluster.cluster.world.disk(0, full=False)

@@ -39,7 +39,7 @@ EFFECTS = {
     "sleepy 5": "sleepy(0.[1-9], ?000000) | sleepy(0.0, 0)",
     "disk-slow 3": "disk(1, low=?00000, high=?000000) | disk(1, low=?00000, high=?00000)",
     "disk-hang 0": "disk(1, hang=50000000) |",
-    "disk-full 4": "disk(1, full=True, room=0) | disk(1, full=False)",
+    "disk-full 4": "disk(1, full=True, free_bytes=0) | disk(1, full=False)",
     "sync-fails 3": "disk(1, fails=False, directory_fails=True) |",
     "sync-fails 4": "disk(1, fails=True, directory_fails=False) |",
     "read-fails 0": "disk(1, read_fails=True) tolerate(*CorruptCheckpoint*) |",

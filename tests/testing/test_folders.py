@@ -236,5 +236,5 @@ def test_corruption_that_a_read_and_a_snapshot_find_is_repaired_once() -> None:
 @pytest.mark.parametrize(("code", "room"), [(errno.ENOSPC, False), (errno.EDQUOT, False), (errno.EIO, True), (0, True)])
 def test_only_a_full_disk_has_no_room(tmp_path: Path, code: int, room: bool) -> None:
     with patch.object(Path, "write_bytes", side_effect=OSError(code, "")) if code else nullcontext():
-        assert Folders(tmp_path).has_room(tmp_path / "state") == room
+        assert Folders(tmp_path).has_space(tmp_path / "state") == room
     assert not any(tmp_path.iterdir())

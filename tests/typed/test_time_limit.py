@@ -249,7 +249,7 @@ def test_an_error_at_any_bytecode_leaves_no_trace(releases: bool, stride: int) -
     for position in itertools.count(1, stride):
         bench, left = Bench(Shop, 0), position
         if releases:
-            TRANSACTIONS[id(bench.tentative.machine)].least_room = -1
+            TRANSACTIONS[id(bench.tentative.machine)].least_allowance = -1
         with tracing(trace):
             bench.tentative.run([call, call])
             is_past_the_end, left = left > 0, 0

@@ -23,7 +23,7 @@ from paxos.native.protocol._membership cimport (
     MEMBERSHIP_MAX_BYTES, membership_derive, membership_first, membership_read, membership_size, membership_write, votes,
 )
 from paxos.native.protocol._replica cimport Chunk, Options, Replica, Slot, slot_of
-from paxos.native.protocol._starts cimport Starts, starts_greeted, starts_observe, starts_learn, starts_met, starts_own
+from paxos.native.protocol._starts cimport Starts, starts_greeted, starts_learn, starts_met, starts_observe, starts_own
 from paxos.native.protocol._types cimport (
     ALPHA, Ballot, ChunkHead, EFFECT_BEHIND, EFFECT_BOOTSTRAPPED, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED,
     EFFECT_LEADER, EFFECT_LEADERSHIP, EFFECT_LEADER_BUSY, EFFECT_LOG, EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_READ_INDEX,

@@ -6,7 +6,7 @@ from paxos.native.engine._alive cimport long_write_pause
 from paxos.native.engine._node_engine cimport NodeEngine
 from paxos.native.engine._queues cimport Clock
 from paxos.native.network._outqueue cimport (
-    OutItem, OutQueue, Waiting, out_consume, out_drop, out_fill, out_receive, out_init, out_iovecs, out_open, out_push,
+    OutItem, OutQueue, Waiting, out_consume, out_drop, out_fill, out_init, out_iovecs, out_open, out_push, out_receive,
     out_reset,
 )
 from paxos.native.network._pieces cimport (

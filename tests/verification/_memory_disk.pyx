@@ -62,7 +62,7 @@ cdef class MemoryDisk:
 
     def fill(self, bint full, uint64_t room=0):
         """Leaves only ``room`` free bytes on the disk. If ``full`` is false, the disk has enough room again."""
-        self.disk.full, self.disk.room = full, room
+        self.disk.full, self.disk.free_bytes = full, room
 
     def flip(self, uint64_t segment, uint64_t offset, int which):
         """Flips bit ``which`` (0 to 7) of a byte. Returns False if the segment has no such byte."""

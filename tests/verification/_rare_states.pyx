@@ -119,7 +119,7 @@ cdef inline bint _changing(const Replica *r) noexcept nogil:
 
 cdef bint _has_open_votes(const Replica *r) noexcept nogil:
     cdef uint64_t i
-    for i in range(r.chosen, r.chosen + r.slot_room):
+    for i in range(r.chosen, r.chosen + r.slot_capacity):
         if _slot(r, i) != NULL and _slot(r, i).ballot.round != 0:
             return True
     return False

@@ -210,7 +210,10 @@ class Votes(Failing):
             await self[node].admin.skip(alarm.instance, alarm.index, alarm.checksum, timeout=4)
         except paxos.PaxosError as error:
             require(self.agreed == agreed or not isinstance(error, paxos.Refused), "nodes agree to a refused skip")
-            error_type, text = paxos.NotAvailable, f"No failure was reported by nodes {str(sorted(voters - failed))[1:-1]}."
+            error_type, text = (
+                paxos.NotAvailable,
+                f"No failure was reported by nodes {str(sorted(voters - failed))[1:-1]}.",
+            )
             if int(node) not in failed:
                 error_type, text = paxos.ConfigError, "has not failed at the value"
             elif applied:

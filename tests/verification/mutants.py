@@ -103,8 +103,8 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "durable-told-early",
         "2: the host reports records as durable before it has written them",
         "native/engine/_round.pyx:flush",
-        "        error = store_flush(h.store)\n    if error == STORE_NO_ROOM_CODE:\n",
-        "        error = 0\n    if error == STORE_NO_ROOM_CODE:\n",
+        "        error = store_flush(h.store)\n    if error == STORE_NO_SPACE_CODE:\n",
+        "        error = 0\n    if error == STORE_NO_SPACE_CODE:\n",
     ),
     # -- rules 3, 4 and 8: the values that a candidate learns and proposes again
     Mutant(
@@ -528,7 +528,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "full-disk-ends-the-node",
         "liveness: a full disk is treated as a failed one",
         "native/log/_log_writer.pyx:store_rotate",
-        "    if pool_no_room(error):\n",
+        "    if pool_no_space(error):\n",
         "    if False:\n",
         hunt="test native/log/test_full_disk_simulated.py::test_a_full_disk_does_not_make_the_log_fail",
     ),

@@ -395,7 +395,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "one-user-takes-all-keys",
         "39: one user fills the table of keys",
-        "group/system/_keystore.pyx:room",
+        "group/system/_keystore.pyx:keys_left",
         "(free + self.own)",
         "free",
         hunt="test group/system/test_key_table.py::test_each_user_leaves_keys_to_the_others",
@@ -419,7 +419,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "one-user-takes-all-callers",
         "39: one user fills the table of callers",
-        "group/system/_callers.pyx:has_room",
+        "group/system/_callers.pyx:has_capacity",
         "0 if share is None else share.callers",
         "0",
         hunt="test group/system/test_caller_limits.py::test_a_full_table_refuses_only_new_callers_of_the_greedy_user",
@@ -427,7 +427,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "open-batches-without-limit",
         "39: a known caller keeps any number of batches",
-        "group/system/_callers.pyx:has_room",
+        "group/system/_callers.pyx:has_capacity",
         "not caller.batches",
         "True",
         hunt="test group/system/test_caller_limits.py::test_open_batches_have_shares_too",

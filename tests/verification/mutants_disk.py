@@ -68,7 +68,7 @@ DISK: Final[tuple[Mutant, ...]] = (
     Mutant(
         "sql-room-of-the-fullest",
         "liveness: one full node stops a database",
-        "node/status/room_to_grow.py:of",
+        "node/status/disk_capacity.py:of",
         "min(len(voters) // 2, len(reports) - 1)",
         "-1",
         hunt="test sql/test_room.py::test_the_room_of_a_majority_counts",

@@ -165,8 +165,8 @@ EXPLORED_WRITE_SETS: Final = (
         "pending-keys-take-no-room",
         "88: pending write sets overfill the table of keys",
         "typed/write_sets/_admission.pyx:_add",
-        "self._all.new_keys >= room",
-        "room == 0",
+        "self._all.new_keys >= keys_left",
+        "keys_left == 0",
     ),
     _explored(
         "leader-runs-expired-key",
@@ -179,8 +179,8 @@ EXPLORED_WRITE_SETS: Final = (
         "abandon-beside-the-chain",
         "88: a call runs while the write set that abandons its key is pending",
         "typed/write_sets/_admission.pyx:abandon",
-        "self._add(record.key, until, keys.room(record.user))",
-        "keys.room(record.user)",
+        "self._add(record.key, until, keys.keys_left(record.user))",
+        "keys.keys_left(record.user)",
     ),
     # -- time and timers
     _explored(

@@ -23,7 +23,7 @@ INVARIANTS: Final = (
         "slots-do-not-grow",
         "4: a vote takes the slot of another vote",
         "native/protocol/_replica.pyx:slot_take",
-        "r.slot_room < RING_INSTANCES",
+        "r.slot_capacity < RING_INSTANCES",
         "False",
         hunt=f"{_TEST}test_votes_for_distant_instances_are_all_kept",
     ),

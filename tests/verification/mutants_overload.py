@@ -126,7 +126,7 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
         "lease-waits-in-its-socket",
         "91: the large calls of a client fill its connection",
         "remote/client/link.py",
-        "not self._has_room(name := group.name):",
+        "not self._has_capacity(name := group.name):",
         "not (name := group.name) and False:",
         hunt=_QUEUE + "test_the_large_calls_of_a_client_do_not_fill_its_connection",
     ),
@@ -150,7 +150,7 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
     Mutant(
         "one-group-takes-the-window-of-a-client",
         "91: the large writes of one group hold back those of the client's other groups",
-        "remote/client/link.py:_has_room",
+        "remote/client/link.py:_has_capacity",
         "self._window_bytes.get(group, 0) * len(self._window_bytes)",
         "sum(self._window_bytes.values())",
         hunt=_QUEUE + "test_the_large_writes_of_one_group_leave_room_for_another",

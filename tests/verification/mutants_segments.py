@@ -15,8 +15,8 @@ SEGMENTS: Final[tuple[Mutant, ...]] = (
         "full-segment-called-corrupt",
         "14: recovery does not accept a write that leaves only the last block of its segment",
         "native/log/_recovery.pyx:recovery_write",
-        "room - write.length < BLOCK_BYTES)",
-        "room - write.length <= BLOCK_BYTES)",
+        "bytes_left - write.length < BLOCK_BYTES)",
+        "bytes_left - write.length <= BLOCK_BYTES)",
         hunt=_AT_THE_END,
     ),
     Mutant(

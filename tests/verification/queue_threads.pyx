@@ -22,10 +22,10 @@ from paxos.native.engine._pending_proposals cimport pend, settle
 from paxos.native.engine._queues cimport (
     EVENT_CHOSEN, EVENT_LEADER, EVENT_SETTLED, Event, GroupQueue, GroupStatus, ORDER_ALLOW_LEADING, ORDER_PEER_MESSAGE,
     ORDER_READ, Order, Queues, Status, Submission, clock_now, pthread_mutex_t, queues_add, queues_chosen,
-    queues_disk_full, queues_event, queues_free, queues_gather, queues_group, queues_init, queues_lease, queues_leased,
-    queues_log, queues_members, queues_membership, queues_oldest, queues_order, queues_orders, queues_peer_message,
-    queues_ping, queues_poke, queues_pop, queues_publish, queues_put, queues_remove, queues_room, queues_sleep,
-    queues_status, queues_stop, queues_take, queues_tell,
+    queues_disk_full, queues_event, queues_free, queues_gather, queues_group, queues_have_space, queues_init,
+    queues_lease, queues_leased, queues_log, queues_members, queues_membership, queues_oldest, queues_order,
+    queues_orders, queues_peer_message, queues_ping, queues_poke, queues_pop, queues_publish, queues_put, queues_remove,
+    queues_sleep, queues_status, queues_stop, queues_take, queues_tell,
 )
 from paxos.native.protocol._membership cimport MEMBERSHIP_MAX_BYTES
 from paxos.native.protocol._types cimport VALUE_BATCH, ChunkHead, Value, value_new, value_unref, xzalloc
@@ -95,7 +95,7 @@ cdef void *engine(void *context) noexcept nogil:
     memset(&status, 0, sizeof(Status))
     memset(&group, 0, sizeof(GroupStatus))
     while not stop:
-        if (first == last or not queues_room(&queues)) and queues_sleep(q(&calls)):
+        if (first == last or not queues_have_space(&queues)) and queues_sleep(q(&calls)):
             await_readable(queues.wake_engine.readable, "engine")
             wake_clear(&queues.wake_engine)
         for i in range(queues_take(q(&calls), &taken, &stop)):
@@ -109,13 +109,13 @@ cdef void *engine(void *context) noexcept nogil:
             last += 1
         if queues.seen_orders:
             for i in range(queues_orders(q(&calls), &orders)):
-                if orders[i].type == ORDER_PEER_MESSAGE and queues_room(&queues):
+                if orders[i].type == ORDER_PEER_MESSAGE and queues_have_space(&queues):
                     queues_peer_message(&queues, orders[i].group, orders[i].node, orders[i].value)
                 elif orders[i].type == ORDER_ALLOW_LEADING:
                     queues_event(&queues, EVENT_LEADER, orders[i].group).a = orders[i].node
                     queues_log(&queues, 30, "resigned")
                 value_unref(orders[i].value)
-        while first < last and queues_room(&queues):
+        while first < last and queues_have_space(&queues):
             at = first % (SUBMITTERS * PENDING)
             queues_chosen(&queues, groups[at], first, 0, waiting[at])
             value_unref(waiting[at])
@@ -139,7 +139,7 @@ cdef bint submit(uint32_t group, uint64_t *calls) noexcept nogil:
     cdef Value *chunk
     if g.pending_chunks >= PENDING:
         return False
-    if g.pending_chunks and admission_refuses(&g.admission, now, now - g.proposals[g.oldest & (g.room - 1)].at):
+    if g.pending_chunks and admission_refuses(&g.admission, now, now - g.proposals[g.oldest & (g.capacity - 1)].at):
         return False
     chunk = value_new(VALUE_BATCH, 1, sizeof(ChunkHead))
     chunk.size = CHUNK_BYTES        # the chunk has no values, because this program never reads them

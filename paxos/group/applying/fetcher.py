@@ -204,11 +204,11 @@ class Fetcher:
         self._install(manifest)
         return True
 
-    def _room(self) -> int:
-        return self._engine.node.log_room() - self._engine.node.log_used()
+    def _free_space(self) -> int:
+        return self._engine.node.log_capacity() - self._engine.node.log_used()
 
     def _transfer(self, needed: Callable[[], int]) -> Fetch:
-        return Fetch(self._peers, self._tasks, self._checkpoints.store, needed, self._room, self._rate)
+        return Fetch(self._peers, self._tasks, self._checkpoints.store, needed, self._free_space, self._rate)
 
     def _unless_skipped(self, manifest: Manifest | None) -> Manifest | None:
         """Returns a fetched checkpoint, unless it may contain the effects of a skipped value (rule 34)."""
@@ -249,7 +249,7 @@ class Fetcher:
             self._install(manifest)
         try:
             while (first := covered()) < offer.copied:
-                await fetch_copy(self._peers, self._tasks, unapplied, source, first, self._room, self._rate)
+                await fetch_copy(self._peers, self._tasks, unapplied, source, first, self._free_space, self._rate)
             if self._checkpoints.newest >= offer.copied:
                 return True
             chain = await self._tasks.submit(unapplied.chain_reader(offer.copied - 1))
@@ -310,7 +310,7 @@ class Fetcher:
         """Lets the log continue after a fetched checkpoint, unless its restore has ended with ``error``."""
         if isinstance(error, UnknownVersion) and manifest.instance != self._checkpoints.newest:
             self._retention.discard(manifest)  # otherwise the node could not start again with the same code
-        if error is not None and not is_full_disk(error):  # while it waits for room, the group must still vote
+        if error is not None and not is_full_disk(error):  # while it waits for space, the group must still vote
             return
         if self._applier.suspended and manifest.instance < self._checkpoints.newest:
             return

@@ -20,7 +20,7 @@ from paxos.machine.statemachine import StateMachine, scrub_hook
 from paxos.native.engine._node_engine import GroupEngine
 
 #: Seconds between checks for free disk space, and between retries. A retry may fail because the freed space is still too small.
-ROOM_CHECK_SECONDS: Final = 1.0
+SPACE_CHECK_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = 5.0
 
 
@@ -93,24 +93,24 @@ class Repair:
 
     def follow_failure(self) -> None:
         """Call this after the group has failed. If the cause is a full disk, waits for free space; no checkpoint is needed."""
-        if (self._waiting is None or self._waiting.done()) and self._lacks_room():
-            self._waiting = self._tasks.start(self._wait_for_room())
+        if (self._waiting is None or self._waiting.done()) and self._lacks_space():
+            self._waiting = self._tasks.start(self._wait_for_space())
 
-    def _lacks_room(self) -> bool:
+    def _lacks_space(self) -> bool:
         return self._state.value is State.FAILED and is_full_disk(self._state.error)
 
-    async def _wait_for_room(self) -> None:
-        pause = ROOM_CHECK_SECONDS
+    async def _wait_for_space(self) -> None:
+        pause = SPACE_CHECK_SECONDS
         while True:
             await self._tasks.sleep(pause)
-            if not self._lacks_room():
+            if not self._lacks_space():
                 return
-            pause = ROOM_CHECK_SECONDS
+            pause = SPACE_CHECK_SECONDS
             if self._marked.has_memory and not self._checkpoints.newest:
                 continue  # only a checkpoint can rewind a state in memory
-            if await self._tasks.submit(self._marked.has_room) and self._lacks_room():
+            if await self._tasks.submit(self._marked.has_space) and self._lacks_space():
                 assert self._state.error is not None
-                self._alarms.log(logging.WARNING, "the disk has room again, so this node applies values again")
+                self._alarms.log(logging.WARNING, "the disk has space again, so this node applies values again")
                 self._marked.note_broken_off(self._state.error)
                 self._applier.suspend()  # the recovery opens the files again, and continues after their last commit
                 self._state.change(StateChange.RETRY)

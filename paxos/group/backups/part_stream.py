@@ -32,14 +32,14 @@ class PartStream(io.RawIOBase):
     def readinto(self, buffer: Buffer, /) -> int:
         """Fills the buffer, and returns the number of bytes. Returns a smaller number only at the end."""
         self._refuse_own_thread()
-        room, at = memoryview(buffer).cast("B"), 0
+        target, at = memoryview(buffer).cast("B"), 0
         try:
             with self._reading:
                 self._check_open()
-                while at < len(room) and self._rest is not None:
+                while at < len(target) and self._rest is not None:
                     rest = self._rest or memoryview(self._fetch())
-                    size = min(len(room) - at, len(rest))
-                    room[at : at + size], self._rest = rest[:size], rest[size:] if rest else None
+                    size = min(len(target) - at, len(rest))
+                    target[at : at + size], self._rest = rest[:size], rest[size:] if rest else None
                     at += size
         except BaseException:
             self.close()

@@ -126,7 +126,7 @@ class AdmissionQueue:
 
     def add(self, chunk: Chunk) -> None:
         """Sends or queues a chunk, or raises its error. The caller must hold the lock."""
-        if not (self._begun or self._new) and self._has_room(chunk):
+        if not (self._begun or self._new) and self._has_capacity(chunk):
             self._send(chunk)
             return
         if chunk.priority is Priority.BEGUN:
@@ -164,7 +164,7 @@ class AdmissionQueue:
         self._calls += sign * len(chunk.calls)
         self._bytes += sign * sum(map(len, chunk.values))
 
-    def _has_room(self, chunk: Chunk | None, share: float = 1) -> bool:
+    def _has_capacity(self, chunk: Chunk | None, share: float = 1) -> bool:
         """Whether less than ``share`` of the window is in use. A short timeout needs a small window."""
         callers, timeout = self._callers, math.inf if chunk is None else chunk.deadline - chunk.arrived_at
         return callers.in_flight * callers.call_ns < share * callers.window_ns(timeout)
@@ -202,7 +202,7 @@ class AdmissionQueue:
         """Fills the window, if half of it is free. The calls then share instances, whose fixed cost would else stay high."""
         callers, failed = self._callers, []
         with callers.lock:
-            if callers.queue is not self or not self._has_room(next(iter(self._whose_turn()), None), share=0.5):
+            if callers.queue is not self or not self._has_capacity(next(iter(self._whose_turn()), None), share=0.5):
                 return
             if not (self._begun or self._new):
                 self._sample_begun_at = 0  # idle time says nothing about the speed
@@ -211,7 +211,7 @@ class AdmissionQueue:
                 return
             callers.gather(True)
             try:
-                while (waiting := self._whose_turn()) and self._has_room(waiting[0]):
+                while (waiting := self._whose_turn()) and self._has_capacity(waiting[0]):
                     chunk = waiting.popleft()
                     self._count(chunk, -1)
                     self._note_turn(chunk)
@@ -252,7 +252,7 @@ class AdmissionQueue:
             self._background.later(POLL_SECONDS, self._poll)
             self._callers.distance = self._engine.distance()
             self._drop_late()
-            self._advance()  # a chunk that fails frees its room without an answer
+            self._advance()  # a chunk that fails frees its capacity without an answer
 
     def _drop_late(self) -> None:
         now, ahead, failed = self._engine.now(), 0, []

@@ -100,11 +100,11 @@ class Proposals(Callers):
         "_engine",
         "_late_at",
         "_names",
-        "_no_room",
         "_options",
         "_rider",
         "_state",
         "_urgent",
+        "_why_refusing",
         "background",
         "choice",
         "collector",
@@ -137,7 +137,7 @@ class Proposals(Callers):
         self.max_wait = nanoseconds(options.max_wait)
         self._urgent = urgent_calls(machines.values())
         self._late_at = 0  # the time of the next scan for overdue proposals
-        self._no_room: str | None = None  # why this node refuses values for the user's state machines
+        self._why_refusing: str | None = None  # why this node refuses values for the user's state machines
         self._rider: tuple[Completion, bytes] | None = None  # a record to piggyback on the next proposal
         self._names = map(f"{run_id} {{}}".format, itertools.count())
         self.large = LargeValues(self, engine, state.node_id, run_id, budget, background, are_requests=agreed.is_typed)
@@ -165,14 +165,14 @@ class Proposals(Callers):
 
     def follow_state(self) -> None:
         """Enables or disables the fast path to match the group's state, which the fast path does not check itself."""
-        fast = self._state.serves and self._no_room is None and self._rider is None
+        fast = self._state.serves and self._why_refusing is None and self._rider is None
         limit = min(self.max_value, self.large.above) if fast else -1
         self.batch_limit = limit
         self.fast_limit = -1 if FREE_THREADED or self.machine in self.choice.validating else limit
 
     def refuse_values(self, why: str | None) -> None:
         """Makes new values fail with DiskFull; the library's own records still pass. ``why=None`` accepts values again."""
-        self._no_room = _CLOSING if self.closing else why
+        self._why_refusing = _CLOSING if self.closing else why
         self.follow_state()
 
     def begin_close(self) -> None:
@@ -181,11 +181,11 @@ class Proposals(Callers):
 
     @property
     def closing(self) -> bool:
-        return self._no_room is _CLOSING
+        return self._why_refusing is _CLOSING
 
     def _refusal(self, machine: int | None) -> PaxosError | None:
         """Returns the error that refuses a new value for ``machine`` (None: a library record), or None if it is accepted."""
-        refusal, why = self._state.refusal(machine), self._no_room
+        refusal, why = self._state.refusal(machine), self._why_refusing
         if refusal is None and why is _CLOSING:  # the library's own tasks still run, and do not expect NodeClosed
             return NotAvailable(_CLOSING) if machine is None else node_closed()
         if refusal is None and machine is not None and why is not None:
@@ -304,7 +304,7 @@ class Proposals(Callers):
         self, entry: Completion | ChunkCompletion, values: Sequence[bytes], deadline: int, into: int, calls: Sequence[bytes],
         priority: Priority,
     ) -> None:  # fmt: skip
-        """Sends a chunk, or lets it wait for room. For the parameters, see :class:`Chunk`."""
+        """Sends a chunk, or lets it wait for capacity. For the parameters, see :class:`Chunk`."""
         if self._urgent and calls and all(map(self._is_urgent, calls)):
             priority = Priority.URGENT
         now, is_urgent = self._engine.now(), priority is _URGENT

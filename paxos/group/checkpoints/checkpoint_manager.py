@@ -42,7 +42,7 @@ READ_AGAIN_SECONDS: Final = 2.0
 #: Seconds until the next attempt, if a checkpoint could not be made.
 MAKE_AGAIN_SECONDS: Final = 60.0
 #: A checkpoint that failed on a full disk is retried early once its size plus this many bytes have been freed.
-MORE_ROOM_BYTES: Final = 8 << 20
+MORE_SPACE_BYTES: Final = 8 << 20
 
 UNABLE: Final = "no checkpoint is possible: a state machine of this group has no snapshot() and restore()"
 
@@ -459,7 +459,7 @@ class CheckpointManager:
                 assert error is not None
                 self.failures.add(error_text(error) or error_repr(error), error)
                 if is_full_disk(error) or os.strerror(errno.ENOSPC) in error_text(error):  # a mirror sends only text
-                    self._tasks.start(self._repeat_with_room(self._begun))
+                    self._tasks.start(self._repeat_with_space(self._begun))
         else:
             self._alarms.log(
                 logging.INFO, "a checkpoint of instance %d is durable (%d bytes)", manifest.instance, manifest.stored
@@ -470,10 +470,10 @@ class CheckpointManager:
         self._tell_engine()
         self._answer_callers(manifest, error)
 
-    async def _repeat_with_room(self, attempt: tuple[int, int]) -> None:
+    async def _repeat_with_space(self, attempt: tuple[int, int]) -> None:
         """Retries a checkpoint that failed on a full disk. Otherwise the alarm could last for weeks, until the next is due."""
         await self._tasks.sleep(READ_AGAIN_SECONDS)  # the space of the unfinished files must not count as newly freed
-        enough = self._free() + self.size + MORE_ROOM_BYTES
+        enough = self._free() + self.size + MORE_SPACE_BYTES
         while self._begun is attempt and self.failures.last is not None and not self.closed:
             if self._free() >= enough:
                 self._schedule.pause(0)
@@ -504,7 +504,7 @@ class CheckpointManager:
     def _tell_engine(self, *, brief: bool = False) -> None:
         """Tells the engine whether new values must wait for the checkpoint, and whether another node should lead.
 
-        The log may exceed its budget as long as the disk has room for the excess, and for a checkpoint of the current size.
+        The log may exceed its budget as long as the disk has space for the excess, and for a checkpoint of the current size.
         A stalled checkpoint never makes new values wait.
 
         The checkpoints of many small groups must keep up with the writes. So values also wait for a ``brief`` checkpoint if

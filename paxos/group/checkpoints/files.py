@@ -189,9 +189,9 @@ class _Stored(io.RawIOBase):
     def readinto(self, buffer: Buffer, /) -> int:
         if not self._rest:
             self._rest = memoryview(next(self._pieces, b""))
-        room = memoryview(buffer)
-        size = min(len(room), len(self._rest))
-        room[:size], self._rest = self._rest[:size], self._rest[size:]
+        target = memoryview(buffer)
+        size = min(len(target), len(self._rest))
+        target[:size], self._rest = self._rest[:size], self._rest[size:]
         self.taken += size
         return size
 
@@ -235,9 +235,9 @@ class StreamReader(io.RawIOBase):
         self._left -= size
         return size
 
-    def _next(self, room: Buffer) -> int:
+    def _next(self, target: Buffer) -> int:
         try:
-            return self._uncompressed.readinto(room) or 0
+            return self._uncompressed.readinto(target) or 0
         except zstandard.ZstdError as error:
             raise self._corruption_error(f"the data cannot be decompressed ({error})") from error
 

@@ -209,7 +209,7 @@ class Retention:
         """Frees the log that is no longer held for the archive. Returns whether a part is still held."""
         if not self._held:
             return False
-        if self._archived is not None and self._archived < self._held and self._schedule.has_room_to_hold():
+        if self._archived is not None and self._archived < self._held and self._schedule.has_space_to_hold():
             self._engine.trim_log_below(self._archived)
             return True
         instance, self._held = self._held, 0

@@ -132,42 +132,42 @@ class Schedule:
         return self._plain_budget() + self.extra()
 
     def extra(self) -> int:
-        """Returns the bytes by which large states on disk raise the budget, as far as the volume has room."""
+        """Returns the bytes by which large states on disk raise the budget, as far as the volume has space."""
         sizes = self._sizes
         if sizes.total * 4 <= self.policy.budget:  # the log grows by that much between two checkpoints anyway
             return 0
         try:
-            room = (self._engine.node.log_room() - sizes.total) // 2
+            space = (self._engine.node.log_capacity() - sizes.total) // 2
         except OSError:
             return 0  # the next write to the volume reports the problem
-        return max(min(sizes.total, room - self.policy.budget), 0)
+        return max(min(sizes.total, space - self.policy.budget), 0)
 
     def _plain_budget(self) -> int:
-        """Returns ``log_budget``, or less if the volume has little room.
+        """Returns ``log_budget``, or less if the volume has little space.
 
         The log may use half of the disk space that it shares with new checkpoints. So a checkpoint is made, and the log is
         trimmed, before the volume is full.
         """
         try:
-            room = self._engine.node.log_room() // 2
+            space = self._engine.node.log_capacity() // 2
         except OSError:
             return self.policy.budget  # the next write to the volume reports the problem
-        if room < self.policy.budget and not self._sizes.told_small:
+        if space < self.policy.budget and not self._sizes.told_small:
             self._sizes.told_small = True
             logger.warning(
                 "the volume of %s is small for log_budget=%d: the log will take at most about %d bytes, half of the "
-                "room that is left. The node makes checkpoints more often", self._directory, self.policy.budget, room,
+                "space that is left. The node makes checkpoints more often", self._directory, self.policy.budget, space,
             )  # fmt: skip
-        return min(self.policy.budget, max(room, 1))
+        return min(self.policy.budget, max(space, 1))
 
-    def has_room_to_hold(self) -> bool:
-        """Returns whether the log has room to keep values for the archive. The limit is below the back-pressure threshold."""
+    def has_space_to_hold(self) -> bool:
+        """Returns whether the log has space to keep values for the archive. The limit is below the back-pressure threshold."""
         node, budget = self._engine.node, self.budget()
         try:
-            roomy = node.log_room() - self._sizes.total >= 4 * budget
+            ample = node.log_capacity() - self._sizes.total >= 4 * budget
         except OSError:
-            roomy = False  # the next write to the volume reports the problem
-        return node.log_used() * 4 < budget * (5 if roomy else 3)
+            ample = False  # the next write to the volume reports the problem
+        return node.log_used() * 4 < budget * (5 if ample else 3)
 
     def lateness(self) -> float:
         """Returns the factor by which this node raises its checkpoint thresholds.

@@ -199,7 +199,7 @@ class Fetch:
     """The receiver: fetches one checkpoint.
 
     - ``needed()`` returns the lowest instance of a checkpoint that would help this node.
-    - ``free()`` returns the room on the volume in bytes.
+    - ``free()`` returns the free space on the volume in bytes.
     - ``rate`` limits the transfer, in bytes per second; 0: no limit.
     """
 
@@ -370,7 +370,7 @@ class Fetch:
         self._incoming = incoming = self._store.incoming(manifest)
         needed = sum(manifest.entries[entry].piece_size(piece) for entry, piece in incoming.missing())
         if needed > (free := self._free()):
-            raise StorageError(f"it needs {needed} bytes, but this volume has only {free}: make room")
+            raise StorageError(f"it needs {needed} bytes, but this volume has only {free}: free some space")
         return manifest
 
     def _finish_files(self, incoming: CheckpointReceiver) -> Manifest:

@@ -42,8 +42,8 @@ async def fetch_copy(
 ) -> None:
     """Fetches the file that has ``instance``, and returns when it is durable and verified (rule 26).
 
-    ``free()`` returns the room on the volume in bytes. ``rate`` is the limit in bytes per second; 0: none. Raises StorageError or
-    OSError if the file cannot be fetched.
+    ``free()`` returns the free space on the volume in bytes. ``rate`` is the limit in bytes per second; 0: none. Raises
+    StorageError or OSError if the file cannot be fetched.
     """
 
     async def ask(number: int) -> CopyPart:
@@ -55,8 +55,8 @@ async def fetch_copy(
         return part
 
     head = part = await ask(0)
-    if head.size > (room := free()):
-        raise StorageError(f"they need {head.size} bytes, but this volume has only {room}: make room")
+    if head.size > (available := free()):
+        raise StorageError(f"they need {head.size} bytes, but this volume has only {available}: free some space")
     with unapplied.receiving(head.first, head.end) as file:
         for number in itertools.count(1):
             await tasks.submit(partial(file.append, part.data))

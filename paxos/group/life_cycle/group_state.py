@@ -49,7 +49,7 @@ class StateChange(enum.Enum):
     LOSE_STATE = enum.auto()
     RECOVER = enum.auto()
     FAIL = enum.auto()
-    RETRY = enum.auto()  # a full disk has room again
+    RETRY = enum.auto()  # a full disk has space again
     RESUME = enum.auto()  # a checkpoint has replaced the failed state, or an awaited skip is decided
     DIVERGE = enum.auto()
     DROP = enum.auto()

@@ -448,7 +448,7 @@ def _at_the_address(row: MemberRow, address: str, situation: ClusterView) -> Non
         )
 
 
-def _room(table: MembershipTable) -> None:
+def _check_member_limit(table: MembershipTable) -> None:
     if len(table.rows) >= MAX_MEMBERS and all(row.node for row in table.rows):
         raise ChangeRefused(f"there are {MAX_MEMBERS} members already, which is the limit: remove one first")
 
@@ -457,7 +457,7 @@ def _add(table: MembershipTable, change: MembershipChange, situation: ClusterVie
     observer = change.kind is ChangeKind.ADD_OBSERVER
     row = table.find(change.node_id)
     if row is None:
-        _room(table)
+        _check_member_limit(table)
         return table.put(MemberRow(change.node_id, OBSERVER if observer else LEARNER, address=change.address))
     if row.departing:
         raise ChangeRefused(
@@ -536,7 +536,7 @@ def _replace(table: MembershipTable, change: MembershipChange, situation: Cluste
             f"add node {change.node_id}, and remove node {old.node}"
         )
     if new is None:
-        _room(table)
+        _check_member_limit(table)
         return table.put(MemberRow(change.node_id, LEARNER, instead=old.node, address=change.address))
     if new.role == LEAVING:
         return table

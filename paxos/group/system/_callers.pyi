@@ -67,7 +67,7 @@ class CallerStore:
     def refusal(self, data: bytes, time: int, pending: int) -> AnswerCode | None:
         """Tells the leader of a typed group why it must not run a batch. Changes nothing.
 
-        ``data`` begins with the record of the batch. ``pending`` batches need room, too.
+        ``data`` begins with the record of the batch. ``pending`` batches count against the limit, too.
         """
     def take_outcomes(self, data: bytes, time: int, outcomes: Sequence[object]) -> Answer:
         """Keeps the outcomes of a batch in a write set, and returns the answer."""

@@ -59,7 +59,7 @@ cdef bytes _read(bytes data, CallHead *record):
     return PyBytes_FromStringAndSize(<const char *>record.caller, sizeof(record.caller))
 
 
-cdef inline bint _has_room(Py_ssize_t own, Py_ssize_t total, Py_ssize_t limit, int role) except -1:
+cdef inline bint _has_capacity(Py_ssize_t own, Py_ssize_t total, Py_ssize_t limit, int role) except -1:
     """Returns whether a user may take another slot. The user holds `own` of the `total` occupied slots."""
     if role == OPERATOR:
         limit += limit // SHARE_DIVISOR
@@ -135,7 +135,7 @@ cdef class CallerStore:
             return earlier
         if time > expiry:
             return answers.EXPIRED
-        if not self.has_room(name, self.last, 0):
+        if not self.has_capacity(name, self.last, 0):
             return answers.FULL
         return self.add(name, number, watermark, expiry)
 
@@ -166,12 +166,12 @@ cdef class CallerStore:
         caller.until = max(caller.until, expiry)
         return self.add_batch(caller, number)
 
-    cdef bint has_room(self, bytes name, Caller caller, Py_ssize_t pending) except -1:
-        """Returns whether the table has room for a new batch. The slot of a caller includes one batch."""
+    cdef bint has_capacity(self, bytes name, Caller caller, Py_ssize_t pending) except -1:
+        """Returns whether the table has capacity for a new batch. The slot of a caller includes one batch."""
         if caller is not None:
-            return not caller.batches or _has_room(caller.share.batches, self.batches + pending, self.most_batches, name[0])
+            return not caller.batches or _has_capacity(caller.share.batches, self.batches + pending, self.most_batches, name[0])
         cdef _Share share = self.shares.get(name[:PREFIX_BYTES])
-        return _has_room(0 if share is None else share.callers, len(self.callers) + pending, self.most_callers, name[0])
+        return _has_capacity(0 if share is None else share.callers, len(self.callers) + pending, self.most_callers, name[0])
 
     def refusal(self, bytes data not None, uint64_t time, Py_ssize_t pending):
         cdef CallHead record
@@ -185,7 +185,7 @@ cdef class CallerStore:
             return answers.AnswerCode.EXPIRED
         if caller is not None and record.watermark > caller.watermark and caller.watermark in caller.batches:
             return None             # it frees a slot
-        return None if self.has_room(name, caller, pending) else answers.AnswerCode.FULL
+        return None if self.has_capacity(name, caller, pending) else answers.AnswerCode.FULL
 
     def take_outcomes(self, bytes data not None, uint64_t time, list outcomes not None):
         cdef CallHead record

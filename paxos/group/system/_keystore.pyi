@@ -6,7 +6,7 @@ class KeyStore:
     """Maps keys of 16 bytes to a fingerprint of 16 bytes, a time, a state and a result. Only ``len`` is safe on other threads.
 
     A key takes 76 bytes, including a result of at most 14 bytes. Longer results together take at most ``budget`` bytes. The
-    oldest of them make room for new ones, and their keys get the state 0.
+    oldest of them are evicted for new ones, and their keys get the state 0.
     """
 
     def __new__(cls, budget: int) -> KeyStore: ...
@@ -16,7 +16,7 @@ class KeyStore:
         """The part of the budget that is used."""
     def get(self, key: bytes) -> tuple[bytes, int, int, bytes] | None:
         """Returns the fingerprint, the time, the state and the result of a key."""
-    def room(self, limit: int, user: int) -> int:
+    def keys_left(self, limit: int, user: int) -> int:
         """Returns how many more keys a user may add (rule 39). Only the user 0 can count on the whole ``limit``."""
     def kept_until(self, key: bytes) -> int:
         """Returns the time until which a key is kept, or -1."""
@@ -26,7 +26,7 @@ class KeyStore:
     def add_new(self, digests: bytes, start: int, until: int, limit: int, user: int) -> int:
         """Adds keys with the state 0, from index ``start`` on. ``digests`` has each key, followed by its fingerprint.
 
-        Stops at a key that the store has, or at the end of :meth:`room`. Returns the index of the first key that was not added.
+        Stops at a key that the store has, or when :meth:`keys_left` is 0. Returns the index of the first key that was not added.
         """
     def extend(self, key: bytes, until: int) -> None:
         """Raises the time of a key to ``until``, unless it is later already. Raises KeyError."""

@@ -99,7 +99,7 @@ cdef class KeyStore:
     """See the stub _keystore.pyi."""
 
     cdef Page **pages
-    cdef size_t page_count, page_room
+    cdef size_t page_count, page_capacity
     cdef uint32_t count
     cdef uint32_t mask          # the lowest number of the form 2**n - 1 that is at least count - 1
     cdef Result *oldest
@@ -146,7 +146,7 @@ cdef class KeyStore:
             self.user, self.own = user, self.shares.pop(user, 0)
         return 0
 
-    cpdef size_t room(self, size_t limit, uint32_t user) except? 0:
+    cpdef size_t keys_left(self, size_t limit, uint32_t user) except? 0:
         self.select(user)
         if user:
             limit -= limit // RESERVE_DIVISOR
@@ -210,13 +210,13 @@ cdef class KeyStore:
             index = following
 
     cdef int add_page(self) except -1:
-        cdef size_t room = 2 * self.page_room + 1
+        cdef size_t capacity = 2 * self.page_capacity + 1
         cdef Page **pages
-        if self.page_count == self.page_room:
-            pages = <Page **>PyMem_RawRealloc(self.pages, room * sizeof(Page *))
+        if self.page_count == self.page_capacity:
+            pages = <Page **>PyMem_RawRealloc(self.pages, capacity * sizeof(Page *))
             if pages == NULL:
                 raise MemoryError()
-            self.pages, self.page_room = pages, room
+            self.pages, self.page_capacity = pages, capacity
         if _begins_block(self.page_count):
             self.pages[self.page_count] = <Page *>PyMem_RawMalloc(sizeof(Page) * (1 if self.page_count < SINGLE_PAGES else SLAB_PAGES))
         else:
@@ -389,7 +389,7 @@ cdef class KeyStore:
         cdef Entry new
         memset(&new, 0, sizeof(new))
         new.until = until
-        limit = self.count + self.room(limit, user)     # this selects the user
+        limit = self.count + self.keys_left(limit, user)  # this selects the user
         while at < count and self.count < limit and self.index_of(pairs + PAIR_BYTES * at) == NO_INDEX:
             self.look_ahead(pairs + PAIR_BYTES * at, count - at)
             memcpy(new.key, pairs + PAIR_BYTES * at, DIGEST_BYTES)

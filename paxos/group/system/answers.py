@@ -42,7 +42,7 @@ class AnswerCode(enum.IntEnum):
     ACKNOWLEDGED = 7
     """The caller has acknowledged the batch, so its outcome is not kept any more. The value was not applied now."""
     FULL = 8
-    """The table has no room for a new entry. No copy of the value was applied so far, but a later one may be."""
+    """The table has no capacity for a new entry. No copy of the value was applied so far, but a later one may be."""
     MALFORMED = 9
     """The record is not valid. Nothing was applied."""
     TAKEN = 10

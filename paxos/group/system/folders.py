@@ -5,7 +5,7 @@ group-<id>/state/<machine>/   a state machine of a named group
 .../<machine>.restoring       says that a restore has not ended, so the state is not valid; also for a state with ``last_applied``
 .../<machine>.ahead           says that the state beside it has values that the log lacks, so that no restore deletes it
 .../<machine>.lease           publishes the lease of this node to other processes that read the folder (rule 69)
-.../<machine>.room            exists for a moment, to find out whether a full disk has room again
+.../<machine>.room            exists for a moment, to find out whether a full disk has space again
 set-aside/<number>/           a folder that the node no longer trusts, as state/, with the reason in why.txt
 .../<number>/replaced         says that a repair has built all of that state again, so the next repair may delete it
 """
@@ -25,8 +25,8 @@ from paxos.syscalls import clock_name, sync_path
 
 STATE: Final = "state"
 SET_ASIDE: Final = "set-aside"
-#: A full disk has room again when a file of this many bytes fits.
-ROOM_BYTES: Final = 8 << 20
+#: A full disk has space again when a file of this many bytes fits.
+PROBE_BYTES: Final = 8 << 20
 _NO_LEASE: Final = bytes(24)
 
 
@@ -136,12 +136,12 @@ class Folders:
                 file.write(_NO_LEASE[: os.fstat(file.fileno()).st_size])  # a full disk may have left it empty
             _flag(folder, "lease").unlink()
 
-    def has_room(self, folder: Path) -> bool:
-        """Returns whether the folder's disk has room. Writes a probe, since free space ignores quotas. The files may be open."""
-        probe = folder.with_name(f"{folder.name}.room")
+    def has_space(self, folder: Path) -> bool:
+        """Returns whether the folder's disk has space. Writes a probe, since free space ignores quotas. The files may be open."""
+        probe = folder.with_name(f"{folder.name}.room")  # the suffix stays, since a crash may leave such a file
         try:
             try:
-                probe.write_bytes(bytes(ROOM_BYTES))
+                probe.write_bytes(bytes(PROBE_BYTES))
             finally:
                 probe.unlink(missing_ok=True)
         except OSError as error:

@@ -194,18 +194,18 @@ class GroupTable:
         """Returns whether any group has this kind. The first group and its restored copies have the empty kind."""
         return not kind or self._of_kind[kind] > 0
 
-    def lacks_room(self, owner: str) -> str:
+    def why_full(self, owner: str) -> str:
         """Returns why this owner may not create another group, or an empty string."""
         count, own = len(self.rows), self._owned[owner]
         if count >= MAX_GROUPS:
             return f"there are {MAX_GROUPS} groups already, which is the limit"
-        if owner and not self._room_of_user(own):
+        if owner and not self._groups_left_for_user(own):
             return (
                 f"the user {owner} has its share of {own} groups. Ask an operator to make this group, or to drop others"
             )
         return ""
 
-    def _room_of_user(self, own: int) -> int:
+    def _groups_left_for_user(self, own: int) -> int:
         """Returns how many more groups a user with ``own`` groups may make."""
         free = min(USER_GROUPS + self._owned[""], MAX_GROUPS - RESERVED_GROUPS) - len(self.rows)
         return max(free - (free + own) // 4, 0)  # a user must leave a quarter of its available slots to other users
@@ -213,8 +213,8 @@ class GroupTable:
     def limits(self) -> list[tuple[str, int, int]]:
         """Returns (name, used, allowed) for each limit. The users' limit is reached as soon as any user would be refused."""
         of_users = len(self.rows) - self._owned[""]
-        room = self._room_of_user(max([own for owner, own in self._owned.items() if owner], default=0))
-        return [("groups", len(self.rows), MAX_GROUPS), ("user-groups", of_users, of_users + room)]
+        left = self._groups_left_for_user(max([own for owner, own in self._owned.items() if owner], default=0))
+        return [("groups", len(self.rows), MAX_GROUPS), ("user-groups", of_users, of_users + left)]
 
     def nodes_with(self, kind: str) -> list[int]:
         """Returns the nodes that have reported this kind."""
@@ -313,7 +313,7 @@ class GroupTable:
             # Or the creator has chosen the voters for an old number of replicas.
             return GroupAnswer(refusal="the members have changed meanwhile", missing=tuple(node for node, _ in voters))
         # A restore (no creator) ignores the user quotas. Its groups fitted once, but might not fit if created in another order.
-        if why := self.lacks_room(record.owner if record.creator else ""):
+        if why := self.why_full(record.owner if record.creator else ""):
             return GroupAnswer(refusal=why)
         ids = tuple(node for node, _ in voters)
         row = GroupRow(self.next_id, name, kind, instance, voters, record.everywhere, ids, ids)

@@ -128,7 +128,7 @@ class KeyTable:
                 others[at] = AnswerCode.OTHER_VALUE if reused else self._outcome(key, *entry[2:])
             elif is_expired:
                 others[at] = AnswerCode.EXPIRED
-            elif entry is None and not self._store.room(self.limit, record.user):
+            elif entry is None and not self._store.keys_left(self.limit, record.user):
                 others[at] = AnswerCode.FULL
             else:
                 self._store.add(key, fingerprint, until, _NO_RESULT, record.user)
@@ -150,7 +150,7 @@ class KeyTable:
             return step.give_many(0, [], (), partial(self._keep, key, (), others, self._asked, True))
         if time > record.expiry:
             return EXPIRED
-        if entry is None and not self._store.room(self.limit, record.user):
+        if entry is None and not self._store.keys_left(self.limit, record.user):
             return FULL
         self._store.add(key, NO_FINGERPRINT, until, _ABANDONED, record.user)
         return answer_of([AnswerCode.ABANDONED])
@@ -211,9 +211,9 @@ class KeyTable:
         """A function that returns the time until which a key is kept, or -1. A batch calls it for each key."""
         return self._store.kept_until
 
-    def room(self, user: int) -> int:
+    def keys_left(self, user: int) -> int:
         """Returns how many more keys a user may add."""
-        return self._store.room(self.limit, user)
+        return self._store.keys_left(self.limit, user)
 
     def take_outcomes(self, record: KeyedCalls, time: int, outcomes: Sequence[bytes | int | Refusal]) -> Answer:
         """Keeps the outcomes of a batch in a write set, and returns the answer."""

@@ -611,9 +611,9 @@ class MarkedMachines(Machines):
         self.results.take_corruption()
         self.forget_failure()
 
-    def has_room(self) -> bool:
-        """Returns whether the disks of the folders have room. May be called on any thread."""
-        return all([self._folders.has_room(files.folder) for files in self._files.values()])
+    def has_space(self) -> bool:
+        """Returns whether the disks of the folders have space. May be called on any thread."""
+        return all([self._folders.has_space(files.folder) for files in self._files.values()])
 
     def reopen(self, applied: int) -> None:
         """Discards the open transactions, and rewinds to the stored marks, as a starting node does. Keeps the folders."""

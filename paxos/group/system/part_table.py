@@ -43,7 +43,7 @@ class _Waiting:
     size: int = 0
 
     def put(self, index: int, part: bytes | memoryview) -> None:
-        # Leave room for the beginning of the value, which arrives last and is usually as long as the first part.
+        # Leave space for the beginning of the value, which arrives last and is usually as long as the first part.
         start = self.data.tell() if self.parts else self.data.seek(len(part))
         self.parts[index] = slice(start, start + self.data.write(part))
 

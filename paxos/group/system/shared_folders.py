@@ -51,7 +51,7 @@ class SharedFolder:
                 for file in files(inner):
                     self._link(file, inner)
             except OSError as error:
-                if is_full_disk(error):  # the node opens the files again when there is room
+                if is_full_disk(error):  # the node opens the files again when there is space
                     raise
                 logger.error("programs cannot use %s until this node is started again: %s", self.path, error)
 

@@ -342,7 +342,7 @@ class Facts(Message, frozen=True):
     lag: U64  # the largest backlog of chosen but unapplied instances among the sender's groups
     leads: U32  # the number of named groups that the sender leads
     disk_free: U64  # bytes
-    disk_full: bool  # whether its log has no room for another segment
+    disk_full: bool  # whether its log has no space for another segment
     log_write: Seconds | None  # the mean time of its last log writes; None: it has not written for a minute
     certificate_expires: U64  # seconds since the epoch; 0: it has no certificate
     unreached: Annotated[list[U32], Meta(max_length=1 << 8)]  # the members to which it has no connection
@@ -363,8 +363,8 @@ class Facts(Message, frozen=True):
     zone: Text = ""  # the table of groups knows the zones only if there are named groups
 
 
-class RoomLeft(Message, frozen=True):
-    """By how many bytes the sender's stored states can grow, and how many can change at once; see node/status/room_to_grow.py."""
+class SpaceLeft(Message, frozen=True, tag="RoomLeft"):  # nodes send the tag, so it keeps its spelling
+    """By how many bytes the sender's stored states can grow, and change at once; see node/status/disk_capacity.py."""
 
     grow: U64
     change: U64
@@ -396,7 +396,7 @@ ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
     AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, Appointed, AskDelays, Delays,
-    RoomLeft, ArchiveUpdate, LatestChecksums, AskHosting, Hosting, LeadsElsewhere, AskPromotion, AskUnused, Unused,
+    SpaceLeft, ArchiveUpdate, LatestChecksums, AskHosting, Hosting, LeadsElsewhere, AskPromotion, AskUnused, Unused,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them even while a method of its state machines hangs.
 WITHOUT_STATE: Final = (

@@ -48,11 +48,11 @@ cdef void _stop_timer(Host *h, HostedGroup *g) noexcept nogil:
 # ---- groups ----
 
 cdef void busy_add(Host *h, HostedGroup *g) noexcept nogil:
-    if h.group_count == h.group_room:
-        h.group_room = max(<uint32_t>4, 2 * h.group_room)
-        h.groups = <HostedGroup **>xrealloc(h.groups, h.group_room * sizeof(HostedGroup *))
-        h.busy = <HostedGroup **>xrealloc(h.busy, h.group_room * sizeof(HostedGroup *))
-        h.timers = <HostedGroup **>xrealloc(h.timers, h.group_room * sizeof(HostedGroup *))
+    if h.group_count == h.group_capacity:
+        h.group_capacity = max(<uint32_t>4, 2 * h.group_capacity)
+        h.groups = <HostedGroup **>xrealloc(h.groups, h.group_capacity * sizeof(HostedGroup *))
+        h.busy = <HostedGroup **>xrealloc(h.busy, h.group_capacity * sizeof(HostedGroup *))
+        h.timers = <HostedGroup **>xrealloc(h.timers, h.group_capacity * sizeof(HostedGroup *))
     h.groups[h.group_count] = g
     h.group_count += 1
     g.status_changed = True

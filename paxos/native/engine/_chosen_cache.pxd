@@ -11,7 +11,7 @@ from paxos.native.protocol._types cimport Frame, Value, ValueHead
 # that only frames of a group have.
 cdef void frame_head(Host *h, Frame *f, uint8_t type, size_t length) noexcept nogil
 
-# Stores a newly chosen value in memory, and delivers it to Python if the queue has room.
+# Stores a newly chosen value in memory, and delivers it to Python if the queue has space.
 cdef void cache_chosen(Host *h, HostedGroup *g, uint64_t instance, Value *value) noexcept nogil
 # Continues the delivery to Python at `instance`. Call this after Python has restored a checkpoint of all earlier
 # instances.

@@ -13,10 +13,10 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset
 from paxos.native.protocol._codec cimport crc32c, value_check, value_copy
-from paxos.native.engine._queues cimport EVENT_AHEAD, queues_chosen, queues_event, queues_room
+from paxos.native.engine._queues cimport EVENT_AHEAD, queues_chosen, queues_event, queues_have_space
 from paxos.native.engine._state cimport PEER_BACKLOG_BYTES, TAIL_VALUES, ReadJob
 from paxos.native.protocol._links cimport LANE_BULK
-from paxos.native.log._segment_pool cimport pool_no_room
+from paxos.native.log._segment_pool cimport pool_no_space
 from paxos.native.log._log_writer cimport index_chain, index_get, store_read
 from paxos.native.protocol._types cimport (
     WIRE_VERSION, FRAME_LEARNED, FRAME_MAGIC, RECORD_ACCEPT, RECORD_LEARN, ChunkHead, Frame, Learned, Record,
@@ -63,7 +63,7 @@ cdef void deliver(Host *h, HostedGroup *g) noexcept nogil:
         if g.tail_first > g.cursor:
             return                  # the next instance is no longer in memory: cache_refill() reads it from the log
         if g.tail_first == g.cursor:
-            if not queues_room(&h.queues):
+            if not queues_have_space(&h.queues):
                 return
             queues_chosen(&h.queues, g.id, g.cursor, index_chain(&g.index, g.cursor), g.tail[g.tail_first & (TAIL_VALUES - 1)])
             g.cursor += 1
@@ -107,9 +107,9 @@ cdef void cache_chosen(Host *h, HostedGroup *g, uint64_t instance, Value *value)
         if value.kind == VALUE_BATCH and handed_in_here(h, value):
             queues_event(&h.queues, EVENT_AHEAD, g.id).instance = instance
         return
-    if instance == g.cursor and queues_room(&h.queues):
+    if instance == g.cursor and queues_have_space(&h.queues):
         queues_chosen(&h.queues, g.id, instance, index_chain(&g.index, instance), value)
-        h.queues.fresh[h.queues.fresh_count - 1].b = 1      # the value did not wait for room in the queue; see stamp_events
+        h.queues.fresh[h.queues.fresh_count - 1].b = 1      # the value did not wait for space in the queue; see stamp_events
         if not awaited(g, instance):
             h.queues.unawaited += 1
             h.queues.patient += g.patient and g.replica.leader != h.options.node
@@ -160,7 +160,7 @@ cdef uint8_t *read_value(Host *h, HostedGroup *g, uint64_t instance, uint64_t po
     cdef uint32_t size = 0
     cdef int error = 0
     cdef uint8_t *record = store_read(h.store, position, &size, &error)
-    if record == NULL and pool_no_room(error):
+    if record == NULL and pool_no_space(error):
         usleep(1000)                # back off: the next round retries at once, and would otherwise spin
         return NULL
     if record == NULL:
@@ -177,7 +177,7 @@ cdef bint cache_behind(const HostedGroup *g) noexcept nogil:
     instances that the log does not hold:
 
     - The instance was deleted from the log. Python can get it only with a checkpoint.
-    - The instance waits for room in the log. Python gets it after it has been written to the log.
+    - The instance waits for space in the log. Python gets it after it has been written to the log.
     """
     return (g.replica != NULL and g.delivers and g.replica.first_instance <= g.cursor < g.replica.chosen
             and (g.tail_count == 0 or g.cursor < g.tail_first) and index_get(&g.index, g.cursor) != NOT_LOGGED)
@@ -192,7 +192,7 @@ cdef void cache_refill(Host *h, HostedGroup *g) noexcept nogil:
     cdef int n
     cdef size_t read = 0
     for n in range(REFILL_INSTANCES):
-        if not cache_behind(g) or not queues_room(&h.queues) or read > REFILL_BYTES:
+        if not cache_behind(g) or not queues_have_space(&h.queues) or read > REFILL_BYTES:
             break
         position = index_get(&g.index, g.cursor)
         if position == 0:

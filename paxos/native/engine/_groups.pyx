@@ -64,12 +64,12 @@ cdef void groups_free(Host *h) noexcept nogil:
     free(h.busy)
     free(h.timers)
     h.groups = h.busy = h.timers = NULL
-    h.group_count = h.busy_count = h.timer_count = h.group_room = h.outside = h.awaits_checkpoint = 0
+    h.group_count = h.busy_count = h.timer_count = h.group_capacity = h.outside = h.awaits_checkpoint = 0
     h.unsealed = NULL
     ids_free(&h.ids)
     free(h.dropped)
     h.dropped = NULL
-    h.dropped_count = h.dropped_room = 0
+    h.dropped_count = h.dropped_capacity = 0
     h.dropped_segment = 0
     h.dropped_unlogged = False
 
@@ -150,9 +150,9 @@ cdef void _note(Host *h, uint32_t first, uint32_t last) noexcept nogil:
         first = min(first, h.dropped[end].first)
         last = max(last, h.dropped[end].last)
         end += 1
-    if h.dropped_count == h.dropped_room:
-        h.dropped_room = max(<size_t>16, 2 * h.dropped_room)
-        h.dropped = <Dropped *>xrealloc(h.dropped, h.dropped_room * sizeof(Dropped))
+    if h.dropped_count == h.dropped_capacity:
+        h.dropped_capacity = max(<size_t>16, 2 * h.dropped_capacity)
+        h.dropped = <Dropped *>xrealloc(h.dropped, h.dropped_capacity * sizeof(Dropped))
     memmove(h.dropped + at + 1, h.dropped + end, (h.dropped_count - end) * sizeof(Dropped))
     h.dropped_count = h.dropped_count + 1 - (end - at)
     h.dropped[at].first = first
@@ -160,7 +160,7 @@ cdef void _note(Host *h, uint32_t first, uint32_t last) noexcept nogil:
 
 
 cdef bint _log(Host *h, const Dropped *ranges, size_t count) noexcept nogil:
-    """Adds ranges to the pending log write. Returns False if the log has no room, or if older records wait for room."""
+    """Adds ranges to the pending log write. Returns False if the log has no space, or if older records wait for space."""
     cdef int error = 0
     if h.backlog.count or store_append(
             h.store, RECORD_DROPPED, 0, 0, ranges, count * sizeof(Dropped), NULL, 0, &error) == 0:
@@ -198,7 +198,7 @@ cdef void groups_log(Host *h) noexcept nogil:
         return
     while at < h.dropped_count:
         if not _log(h, h.dropped + at, min(h.dropped_count - at, <size_t>MAX_RANGES)):
-            return                  # no room: a later call retries with all ranges
+            return                  # no space: a later call retries with all ranges
         at += MAX_RANGES
     h.dropped_unlogged = False
     h.dropped_segment = segment

@@ -13,15 +13,15 @@ cdef extern from *:
     # log position is as high as this number.
     const unsigned long long NOT_LOGGED "PX_NOT_LOGGED"
 
-# Writes the record of an effect to the log. If the log has no room, adds the record to the backlog. g is NULL for a
+# Writes the record of an effect to the log. If the log has no space, adds the record to the backlog. g is NULL for a
 # record of the bootstrap.
 cdef void log_record(Host *h, uint32_t group, const Effect *e, const uint8_t *head, HostedGroup *g) noexcept nogil
-# Returns whether the log has room for records of `size` bytes. The room that a checkpoint needs to free old segments
+# Returns whether the log has space for records of `size` bytes. The space that a checkpoint needs to free old segments
 # is treated as occupied.
 cdef bint log_takes(Host *h, size_t size) noexcept nogil
-# Returns whether the log has room for the values that a leader would propose next.
+# Returns whether the log has space for the values that a leader would propose next.
 cdef bint log_takes_queue(Host *h, const Replica *r) noexcept nogil
-# Writes the records of the backlog to the log while there is room.
+# Writes the records of the backlog to the log while there is space.
 cdef void log_backlog(Host *h) noexcept nogil
 # Raises an alarm the first time that this node receives a value too large for a log segment.
 cdef void log_too_small(Host *h, uint32_t sender) noexcept nogil

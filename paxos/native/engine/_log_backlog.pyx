@@ -10,7 +10,7 @@ whose write was not finished.
 
 The number of waiting records is limited. A node with a full disk does not lead (_round.watch_disk). A node with
 waiting records ignores frames that could create more records (_round.round_frame). A node also ignores a frame whose records
-would use the room that a checkpoint needs to free old segments. So only these records can wait:
+would use the space that a checkpoint needs to free old segments. So only these records can wait:
 
 - The records of the step during which the log became full. Such a step writes a ballot, a seal, the values of one
   LEARNED frame, the values that a follower has kept (rule 5) or, on a leader, one window of values. The kept values and the
@@ -18,7 +18,7 @@ would use the room that a checkpoint needs to free old segments. So only these r
 - A ballot or a seal that was due in the same round.
 - The records of the bootstrap. There are at most two while the process runs.
 - For each checkpoint made while the disk was full: a RECORD_BASE, and the records of the bootstrap that follow it.
-  There are few such checkpoints, because a full disk seldom has room for a checkpoint.
+  There are few such checkpoints, because a full disk seldom has space for a checkpoint.
 """
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
@@ -29,7 +29,7 @@ from paxos.native.engine._busy cimport busy_unsealed, busy_wake
 from paxos.native.engine._queues cimport ALARM_TOO_LARGE, queues_alarm
 from paxos.native.engine._state cimport BacklogRecord, LogBacklog, group_of
 from paxos.native.log._log_format cimport log_body_crc
-from paxos.native.log._log_writer cimport STORE_NO_ROOM_CODE, highs_note, index_set, store_append, store_takes
+from paxos.native.log._log_writer cimport STORE_NO_SPACE_CODE, highs_note, index_set, store_append, store_takes
 from paxos.native.protocol._codec cimport CRC_JOIN_BYTES, crc32c, crc_with_value, value_at
 from paxos.native.protocol._types cimport (
     BLOCK_BYTES, ChunkHead, FRAME_FORWARD, FRAME_LEARNED, Forward, Learned, RECORD_ACCEPT, RECORD_LEARN, Value, ValueHead,
@@ -39,13 +39,13 @@ from paxos.native.protocol._types cimport (
 
 cdef uint64_t _append(Host *h, HostedGroup *g, uint8_t type, uint32_t group, uint64_t instance, const uint8_t *head,
                       size_t size, Value *value) noexcept nogil:
-    """Appends a record to the log. Returns the position of the record, or 0 if the log has no room."""
+    """Appends a record to the log. Returns the position of the record, or 0 if the log has no space."""
     cdef int error = 0
     cdef uint64_t position = store_append(h.store, type, group, instance, head, size,
                                           value.data if value != NULL else NULL,
                                           value.size if value != NULL else 0, &error)
     if position == 0:
-        if error != STORE_NO_ROOM_CODE:
+        if error != STORE_NO_SPACE_CODE:
             h.hooks.fatal(h, "writing the log failed", error)
         return 0
     if value != NULL and value.size >= CRC_JOIN_BYTES:
@@ -138,27 +138,27 @@ cdef void log_too_small(Host *h, uint32_t sender) noexcept nogil:
 
 
 cdef bint fits_log(const Host *h, const Frame *frame) noexcept nogil:
-    cdef size_t room = h.store.writer.segment_size - 4 * BLOCK_BYTES
+    cdef size_t most_bytes = h.store.writer.segment_size - 4 * BLOCK_BYTES
     cdef const uint8_t *data = <const uint8_t *>frame
     cdef size_t at = sizeof(Frame)
     cdef ValueHead head
     cdef ChunkHead chunk
-    if frame.length <= room:
+    if frame.length <= most_bytes:
         return True
     if value_at(frame.type, data + at, &head) != 0:
-        return head.size <= room
+        return head.size <= most_bytes
     if frame.type == FRAME_LEARNED:
         at += sizeof(Learned)
         while at < frame.length:
             memcpy(&head, data + at, sizeof(ValueHead))
-            if head.size > room:
+            if head.size > most_bytes:
                 return False
             at += sizeof(ValueHead) + head.size
     elif frame.type == FRAME_FORWARD:
         at += sizeof(Forward)
         while at < frame.length:
             memcpy(&chunk, data + at, sizeof(ChunkHead))
-            if sizeof(ChunkHead) + chunk.size > room:
+            if sizeof(ChunkHead) + chunk.size > most_bytes:
                 return False
             at += sizeof(ChunkHead) + chunk.size
     return True

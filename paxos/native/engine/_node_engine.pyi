@@ -112,8 +112,8 @@ class NodeEngine:
         """Returns the total size of the log segments that were in use when the engine's latest round ended."""
     def log_written(self) -> int:
         """Returns the number of bytes that this process has written to the log."""
-    def log_room(self) -> int:
-        """Returns how large the log could become: its present size, and the free room on its volume."""
+    def log_capacity(self) -> int:
+        """Returns how large the log could become: its present size, and the free space on its volume."""
     def log_span(self) -> tuple[int, int, int]:
         """Returns (oldest segment, newest segment, durable offset).
 

@@ -27,7 +27,7 @@ from paxos.native.engine._round cimport host_free, host_restore, host_restore_fi
 from paxos.native.log._data_dir cimport DataDir
 from paxos.native.log._segments cimport LogStore
 from paxos.native.engine._receiver cimport Callers, receive_events
-from paxos.native.engine._state cimport LinkStatistics, Host, HostedGroup
+from paxos.native.engine._state cimport Host, HostedGroup, LinkStatistics
 from paxos.native.log._log_writer cimport index_chain
 from paxos.native.protocol._starts cimport starts_own
 from paxos.native.engine._pending_proposals cimport (
@@ -60,9 +60,9 @@ if len(REASON_NAMES) != REASON_COUNT:
 
 cdef enum:
     VALUE_MAX_BYTES = 67108864      # maximum bytes of a value. The option max_value of a node may be lower
-    FRAME_ROOM_BYTES = 1114112      # a frame may exceed the largest value by this much: 1 MiB of values, and headers
+    FRAME_OVERHEAD_BYTES = 1114112  # a frame may exceed the largest value by this much: 1 MiB of values, and headers
     PEER_MESSAGE_MAX_BYTES = 1110016  # maximum bytes in one call of send(). Every node accepts a frame of this size
-    RECORD_ROOM_BYTES = 65536       # a segment is larger than the largest record by at least this many bytes
+    RECORD_OVERHEAD_BYTES = 65536   # a segment is larger than the largest record by at least this many bytes
 
 
 cdef int in_bounds(str name, object value, object low, object high) except -1:
@@ -122,7 +122,7 @@ cdef class NodeEngine:
         largest = max(batch_bytes, max_value + 4) + sizeof(ChunkHead)
         in_bounds("segment_size", segment_size, SEGMENT_MIN_BYTES, SEGMENT_MAX_BYTES)
         in_bounds("least_segment", least_segment, 0, 1 << 40)
-        self.least_segment = max(min(least_segment, segment_size), largest + RECORD_ROOM_BYTES)
+        self.least_segment = max(min(least_segment, segment_size), largest + RECORD_OVERHEAD_BYTES)
         memset(&self.host.configured, 0, sizeof(Membership))
         for node in sorted(nodes):
             in_bounds("a node id", node, 1, 0xFFFFFFFE)
@@ -143,7 +143,7 @@ cdef class NodeEngine:
         h.options.queue_bytes = max_pending_bytes
         # max_value and batch_bytes limit only what is proposed at this node. The other nodes may have higher limits, and
         # this node must learn their values, too.
-        h.options.max_frame = <uint32_t>(VALUE_MAX_BYTES + 4 + sizeof(ChunkHead) + FRAME_ROOM_BYTES)
+        h.options.max_frame = <uint32_t>(VALUE_MAX_BYTES + 4 + sizeof(ChunkHead) + FRAME_OVERHEAD_BYTES)
         h.queues.node = node_id
         h.queues.max_pending = max_pending
         h.queues.max_pending_bytes = max_pending_bytes
@@ -235,7 +235,7 @@ cdef class NodeEngine:
         return 0
 
     cdef int open_log(self, object directory, object segment_size, bint direct) except -1:
-        cdef uint64_t largest = self.host.queues.max_chunk + sizeof(ChunkHead) + RECORD_ROOM_BYTES
+        cdef uint64_t largest = self.host.queues.max_chunk + sizeof(ChunkHead) + RECORD_OVERHEAD_BYTES
         # The option segment_size limits only how far segments grow. Other nodes may have higher limits, and this log must hold
         # their values, too.
         self.log = LogStore(directory, self.host.options.node, segment_size=max(segment_size, SEGMENT_FOR_ANY_BYTES),
@@ -245,7 +245,8 @@ cdef class NodeEngine:
             # Only a tool can create segments this small. Refuse them: a record too large for a segment would terminate this
             # process, and every other node that receives the record and has segments of this size.
             raise ConfigError(f"the log in {directory} has segments of {present_size} bytes, and this size cannot change. Such "
-                              f"segments hold values of {present_size - RECORD_ROOM_BYTES - sizeof(ChunkHead) - 4} bytes at most: "
+                              f"segments hold values of {present_size - RECORD_OVERHEAD_BYTES - sizeof(ChunkHead) - 4} "
+                              "bytes at most: "
                               "lower max_value and tuning.batch_bytes to this number")
         self.log_mode = self.log.mode
         self.directory = self.log.directory
@@ -380,7 +381,7 @@ cdef class NodeEngine:
 
     def group_ids(self):
         cdef const Ids *ids = &self.host.queues.others
-        return sorted([ids.ids[i] for i in range(ids.room) if ids.ids[i] != 0])
+        return sorted([ids.ids[i] for i in range(ids.capacity) if ids.ids[i] != 0])
 
     def make_group(self, uint32_t id, bytes membership not None):
         cdef Membership m
@@ -464,7 +465,7 @@ cdef class NodeEngine:
         self.read_status(&s)
         return s.log_bytes
 
-    def log_room(self):
+    def log_capacity(self):
         return self.log_used() + self.log.free()
 
     def log_span(self):
@@ -597,9 +598,9 @@ cdef class GroupEngine:
         self.ensure_open()
         if queues_disk_full(&self.host.queues, self.id, &others):
             raise DiskFull(f"the disk of {self.node.directory} is full: this node takes no writes until there is "
-                           "room. Make room outside this directory, or write at another node")
+                           "space. Free some space outside this directory, or write at another node")
         if others:
-            raise DiskFull("the disks of too many nodes are full, so a new value would find no majority: make room on "
+            raise DiskFull("the disks of too many nodes are full, so a new value would find no majority: free some space on "
                            "the nodes whose status says disk_full")
         return proposals_submit(&self.host.queues, self.id, machine, values, deadline_ns, is_admitted)
 

@@ -138,7 +138,7 @@ cdef void copies_log(Host *h) noexcept nogil:
     cdef int error = 0
     if not h.bootstrap.starts.unlogged or h.now < h.starts_due or h.backlog.count:
         return
-    # If the log has no room now, `unlogged` stays set and a later call retries.
+    # If the log has no space now, `unlogged` stays set and a later call retries.
     if store_append(h.store, RECORD_STARTS, 0, 0, entries, starts_write(&h.bootstrap.starts, entries), NULL, 0, &error) != 0:
         h.bootstrap.starts.unlogged = False
         h.starts_due = h.now + STARTS_EVERY_NS

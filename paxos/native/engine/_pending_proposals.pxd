@@ -26,4 +26,4 @@ cdef bint settle(Queues *d, GroupQueue *q, uint64_t seq) noexcept nogil
 cdef bint own_chunk(const Queues *d, const ChunkHead *head) noexcept nogil
 
 cdef inline PendingProposal *proposal(const GroupQueue *q, uint64_t seq) noexcept nogil:
-    return &q.proposals[seq & (q.room - 1)]
+    return &q.proposals[seq & (q.capacity - 1)]

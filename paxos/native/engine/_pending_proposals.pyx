@@ -50,12 +50,12 @@ cdef tuple ALARMS = (None, "disk-full", "log-lost", "value-too-large", "old-copy
 cdef uint64_t pend(Queues *d, GroupQueue *q, int64_t now, uint64_t values, uint64_t bytes) noexcept nogil:
     cdef PendingProposal *old = q.proposals
     cdef PendingProposal *p
-    cdef uint64_t seq = q.next_seq, room = q.room, i
-    if seq - q.oldest == room:      # the ring is full. Its capacity is a power of two, up to WINDOW_CHUNKS
-        q.room = max(<uint64_t>4, 2 * room)
-        q.proposals = <PendingProposal *>xzalloc(q.room * sizeof(PendingProposal))
+    cdef uint64_t seq = q.next_seq, capacity = q.capacity, i
+    if seq - q.oldest == capacity:  # the ring is full. Its capacity is a power of two, up to WINDOW_CHUNKS
+        q.capacity = max(<uint64_t>4, 2 * capacity)
+        q.proposals = <PendingProposal *>xzalloc(q.capacity * sizeof(PendingProposal))
         for i in range(q.oldest, seq):
-            proposal(q, i)[0] = old[i & (room - 1)]
+            proposal(q, i)[0] = old[i & (capacity - 1)]
         free(old)
     q.next_seq += 1
     p = proposal(q, seq)
@@ -96,7 +96,7 @@ cdef GroupQueue *proposals_queue(Queues *d, uint32_t group) except NULL:
     return q
 
 
-cdef bint _room(const Queues *d, const GroupQueue *q, uint64_t size, bint is_admitted) noexcept nogil:
+cdef bint _has_capacity(const Queues *d, const GroupQueue *q, uint64_t size, bint is_admitted) noexcept nogil:
     """Returns whether `size` more bytes fit within the limit on pending bytes.
 
     All groups share the limit, and one group can reach it alone. So there is a reserve for groups that have few bytes
@@ -144,9 +144,9 @@ cdef inline void _write_head(const Queues *d, Value *chunk, uint32_t machine, ui
 
 cdef Value *_new_chunk(Queues *d, uint32_t group, uint32_t machine, int64_t now, uint32_t count, uint64_t size,
                        bint is_admitted) except NULL:
-    """Returns a pending chunk with room for `size` bytes after its head. The caller must fill it, and put it in the queue."""
+    """Returns a pending chunk with space for `size` bytes after its head. The caller must fill it, and put it in the queue."""
     cdef GroupQueue *q = proposals_queue(d, group)
-    if not _room(d, q, size, is_admitted):
+    if not _has_capacity(d, q, size, is_admitted):
         d.crowded = True
         raise Overloaded(f"writes of {d.pending_bytes} bytes are waiting already: try again later")
     cdef Value *chunk = value_new(VALUE_BATCH, count, <uint32_t>(sizeof(ChunkHead) + size))

@@ -21,7 +21,7 @@ log is intact again. If the corrupt segment is still being written, the log firs
 covers all instances of this group, prune_idle_groups writes these records again. Otherwise the group must make a
 checkpoint.
 
-The log of a leader may reach its budget while a checkpoint is being made. If the disk has little room beyond the budget,
+The log of a leader may reach its budget while a checkpoint is being made. If the disk has little space beyond the budget,
 the leader then proposes no new values until the checkpoint is complete.
 """
 from libc.stdint cimport uint32_t, uint64_t
@@ -115,7 +115,7 @@ cdef void _passed_over(Host *h, HostedGroup *g, uint64_t first, uint64_t end) no
     cdef const Pending *p
     cdef Event *event
     for seq in range(g.seq + 1 - min(g.seq, <uint64_t>WINDOW_CHUNKS), g.seq + 1):
-        p = &g.replica.pending[seq & (g.replica.pending_room - 1)]
+        p = &g.replica.pending[seq & (g.replica.pending_capacity - 1)]
         if p.seq == seq and first < p.chosen <= end:
             event = queues_event(&h.queues, EVENT_SETTLED, g.id)
             event.instance = seq

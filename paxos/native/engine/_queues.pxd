@@ -180,8 +180,8 @@ cdef struct GroupQueue:             # the per-group state that the engine and Py
     uint8_t *members                # the present membership in its encoded form; NULL: not known yet
     size_t members_size
     # GIL
-    PendingProposal *proposals      # the chunk with number n is proposals[n % room]
-    uint64_t room                   # a power of two, or 0
+    PendingProposal *proposals      # the chunk with number n is proposals[n % capacity]
+    uint64_t capacity               # a power of two, or 0
     uint64_t next_seq
     uint64_t oldest                 # all pending chunks have this number or a higher one
     uint64_t pending_chunks
@@ -281,8 +281,8 @@ cdef void queues_forget(Queues *d) noexcept nogil           # removes the queues
 cdef Event *queues_event(Queues *d, int type, uint32_t group) noexcept nogil
 # Queues a chosen value for Python. The queue takes an additional reference to the value.
 cdef void queues_chosen(Queues *d, uint32_t group, uint64_t instance, uint32_t chain, Value *value) noexcept nogil
-# Returns whether the queue to Python has room for more values.
-cdef bint queues_room(const Queues *d) noexcept nogil
+# Returns whether the queue to Python has space for more values.
+cdef bint queues_have_space(const Queues *d) noexcept nogil
 cdef void queues_log(Queues *d, int level, const char *text) noexcept nogil
 cdef void queues_alarm(Queues *d, int kind, int level, const char *text) noexcept nogil
 # Queues a message of the debug log. The message is dropped if too many events are waiting. The next message reports the loss.
@@ -342,6 +342,6 @@ cdef void queues_poke(Queues *d) noexcept nogil             # makes Python call 
 cdef void queues_stop(Queues *d) noexcept nogil             # tells the engine to stop
 # Returns the state of the node and of one of its groups.
 cdef void queues_status(Queues *d, uint32_t group, Status *status) noexcept nogil
-# Copies the encoded membership of a group to `out`, which has room for MEMBERSHIP_MAX_BYTES. Returns its size, or 0 if
+# Copies the encoded membership of a group to `out`, which has space for MEMBERSHIP_MAX_BYTES. Returns its size, or 0 if
 # it is not known yet.
 cdef size_t queues_membership(Queues *d, uint32_t group, uint8_t *out) noexcept nogil

@@ -150,7 +150,7 @@ cdef void queues_remove(Queues *d, uint32_t group) noexcept nogil:
 
 cdef void queues_forget(Queues *d) noexcept nogil:
     cdef size_t i
-    for i in range(d.others.room):
+    for i in range(d.others.capacity):
         while d.others.ids[i] != 0:     # a removal may shift another id into this slot
             queues_remove(d, d.others.ids[i])
 
@@ -216,7 +216,7 @@ cdef void queues_peer_message(Queues *d, uint32_t group, uint32_t node, Value *b
     d.fresh_bytes += EVENT_OVERHEAD_BYTES + bytes.size
 
 
-cdef bint queues_room(const Queues *d) noexcept nogil:
+cdef bint queues_have_space(const Queues *d) noexcept nogil:
     return d.seen_bytes + d.fresh_bytes < QUEUE_BYTES
 
 
@@ -390,7 +390,7 @@ cdef size_t queues_orders(Queues *d, Order **taken) noexcept nogil:
 cdef bint queues_sleep(Queues *d) noexcept nogil:
     cdef bint idle
     lock(d)
-    # Python may have made room in its queue after the engine last called copy_for_engine(). Then Python will not wake
+    # Python may have freed space in its queue after the engine last called copy_for_engine(). Then Python will not wake
     # the engine for the values that are still in the log. So the engine must stay awake to deliver them.
     idle = ((d.inbox_count + d.order_count == 0 or d.inbox_due == d.seen_due != 0) and not d.stop
             and (d.seen_bytes < QUEUE_BYTES or d.bytes >= QUEUE_BYTES / 2))

@@ -33,12 +33,12 @@ from paxos._core cimport (
     replica_deadline, replica_durable, replica_peer, replica_pump, replica_receive,
     replica_restore_base, replica_seal, replica_tick,
 )
-from paxos.native.engine._alive cimport alive_deadline, alive_receive, alive_check
+from paxos.native.engine._alive cimport alive_deadline, alive_check, alive_receive
 from paxos.native.engine._busy cimport busy_due, busy_rest, busy_delay_election, busy_unsealed
 from paxos.native.engine._queues cimport (
     ALARM_DISK_FULL, ALARM_LOG_LOST, ALARM_OLD_COPY, EVENT_CHOSEN, EVENT_READ_INDEX, Event, GroupStatus, Status,
-    Submission, clock_now, queues_add, queues_alarm, queues_log, queues_oldest, queues_peer_message, queues_ping,
-    queues_publish, queues_room, queues_take, queues_tell,
+    Submission, clock_now, queues_add, queues_alarm, queues_have_space, queues_log, queues_oldest, queues_peer_message,
+    queues_ping, queues_publish, queues_take, queues_tell,
 )
 from paxos.native.engine._effects cimport (
     begin, execute_effects, expire, group_member_index, held_free, held_release, make_replica, members_changed, restore_record,
@@ -52,7 +52,7 @@ from paxos.native.engine._histogram cimport histogram_add, shared_get, shared_se
 from paxos.native.engine._orders cimport handle_orders
 from paxos.native.engine._chosen_cache cimport cache_behind, cache_free, cache_refill, cache_serve
 from paxos.native.protocol._leadership cimport leadership_best
-from paxos.native.engine._member_gossip cimport members_rival_alive, members_join, members_met, members_told
+from paxos.native.engine._member_gossip cimport members_join, members_met, members_rival_alive, members_told
 from paxos.native.protocol._proposer cimport proposer_crowded, proposer_distance
 from paxos.native.engine._old_copies cimport copies_hello, copies_log, copies_restore, copies_tell, copies_told
 from paxos.native.engine._prune cimport prune_full, prune_idle_groups, prune_next, prune_rotates
@@ -63,9 +63,9 @@ from paxos.native.engine._state cimport (
 from paxos.native.protocol._links cimport LANE_BULK, LinkState
 from paxos.native.protocol._replica cimport ROLE_LEADER, Replica, slack_of_voters
 from paxos.native.protocol._requests cimport requests_wait
-from paxos.native.protocol._starts cimport starts_observe, starts_newest
+from paxos.native.protocol._starts cimport starts_newest, starts_observe
 from paxos.native.log._log_writer cimport (
-    STORE_NO_ROOM_CODE, store_flush, store_full, store_pending, store_recycle, store_rotate,
+    STORE_NO_SPACE_CODE, store_flush, store_full, store_pending, store_recycle, store_rotate,
 )
 from paxos.native.protocol._types cimport (
     FRAME_ALIVE, FRAME_JOIN, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED, FRAME_MEMBERS, FRAME_PEER_MESSAGE,
@@ -99,7 +99,7 @@ cdef void receive_peer_message(Host *h, const Frame *frame) noexcept nogil:
     """
     cdef size_t before = sizeof(Frame) + sizeof(PeerMessage)
     cdef Value *bytes
-    if not queues_room(&h.queues):
+    if not queues_have_space(&h.queues):
         return
     bytes = value_new(0, 0, <uint32_t>(frame.length - before))
     memcpy(bytes.data, <const uint8_t *>frame + before, frame.length - before)
@@ -198,7 +198,7 @@ cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
         return ROUND_TAKEN
     if (frame.type != FRAME_LEARN and frame.type != FRAME_READ_INDEX_REPLY
             and (g.abstains or not log_takes(h, frame.length))):
-        # Without room in the log, this node must not promise or accept anything. The node still sends chosen values to
+        # Without space in the log, this node must not promise or accept anything. The node still sends chosen values to
         # nodes that ask for them, and still handles the answers to its own reads.
         return ROUND_TAKEN
     if (frame.group != 0 and frame.type != FRAME_LEARN and frame.type != FRAME_LEARNED and frame.type != FRAME_LOG_TRUNCATED
@@ -281,10 +281,10 @@ cdef void log_failed(Host *h, int error) noexcept nogil:
 
 
 cdef void watch_disk(Host *h) noexcept nogil:
-    """Checks that the disk has room for the next segment. A node whose disk has no room must not lead.
+    """Checks that the disk has space for the next segment. A node whose disk has no space must not lead.
 
     Such a node still votes and writes its log until its spare segments are nearly full. After that, it ignores frames
-    that need log records, until the disk has room again. The rest of the room is for records that delete old segments.
+    that need log records, until the disk has space again. The rest of the space is for records that delete old segments.
     """
     cdef char text[768]
     cdef int error
@@ -300,8 +300,8 @@ cdef void watch_disk(Host *h) noexcept nogil:
     if error and not h.disk_full:
         h.disk_full = True
         h.pruning = h.pruning or h.group_count > 1
-        snprintf(text, sizeof(text), "the log in %.400s has no room for another segment of %llu bytes (%s): this node "
-                 "gives up the leadership and takes no writes. It continues by itself when there is room. Until "
+        snprintf(text, sizeof(text), "the log in %.400s has no space for another segment of %llu bytes (%s): this node "
+                 "gives up the leadership and takes no writes. It continues by itself when there is space. Until "
                  "then it votes as long as its spare segments last",
                  h.store.where, <unsigned long long>h.store.spares.least, strerror(error))
         queues_alarm(&h.queues, ALARM_DISK_FULL, 40, text)
@@ -309,13 +309,13 @@ cdef void watch_disk(Host *h) noexcept nogil:
     elif h.disk_full and not error:
         h.disk_full = False
         h.pruning = True
-        snprintf(text, sizeof(text), "the disk of %.400s has room again", h.store.where)
+        snprintf(text, sizeof(text), "the disk of %.400s has space again", h.store.where)
         queues_log(&h.queues, 40, text)
         groups_stand(h)
     silent = (h.disk_full or h.backlog.count > 0) and not log_takes(h, 0)
     if silent and not h.silent:
-        snprintf(text, sizeof(text), "the log in %.400s has no room for another record: this node does not even vote "
-                 "until there is room", h.store.where)
+        snprintf(text, sizeof(text), "the log in %.400s has no space for another record: this node does not even vote "
+                 "until there is space", h.store.where)
         queues_alarm(&h.queues, ALARM_DISK_FULL, 40, text)
     h.silent = silent
 
@@ -487,8 +487,8 @@ cdef void flush(Host *h) noexcept nogil:
         error = store_recycle(h.store, oldest)
     else:
         error = store_flush(h.store)
-    if error == STORE_NO_ROOM_CODE:
-        h.pruning = False           # the log has no room to record the deletion, so the segment stays for now
+    if error == STORE_NO_SPACE_CODE:
+        h.pruning = False           # the log has no space to record the deletion, so the segment stays for now
         queues_oldest(&h.queues, h.store.writer.oldest)
         error = store_flush(h.store)
     if error:
@@ -736,7 +736,7 @@ cdef int64_t round_deadline(Host *h) noexcept nogil:
         if g.replica == NULL:
             continue
         when = min(when, _due(g))
-        if cache_behind(g) and queues_room(&h.queues):
+        if cache_behind(g) and queues_have_space(&h.queues):
             return h.now
         for k in range(h.bootstrap.members.count if g.reading else 0):
             if g.reading & bit(k) and h.links[k].waiting[<int>LANE_BULK] <= PEER_BACKLOG_BYTES:

@@ -66,7 +66,7 @@ cdef struct HostedGroup:
     bint delivers                   # true while chosen values are delivered to Python
     bint patient                    # true if a follower may collect more values before it wakes Python; see _queues
     bint may_lead                   # true if Python allows this replica to lead
-    bint abstains                   # true if this replica neither votes nor learns, as if the log had no room
+    bint abstains                   # true if this replica neither votes nor learns, as if the log had no space
     bint leased                     # true if Python was told that this node holds the lease
     bint outside                    # true while this node must still ask to rejoin this group (rule 10)
     bint awaits_checkpoint          # true while new values must wait for a checkpoint if the log is at its budget
@@ -109,7 +109,7 @@ cdef struct HostedGroup:
     Told told
     ReadJob reads[31]
 
-cdef struct BacklogRecord:          # a record that waits until the log has room; see _log_backlog
+cdef struct BacklogRecord:          # a record that waits until the log has space; see _log_backlog
     uint8_t type
     bint bootstrap                  # true if the record belongs to the bootstrap and not to a group
     uint32_t group
@@ -176,11 +176,11 @@ cdef struct Host:
     int64_t period_end
     uint32_t active                 # number of groups that were busy in this period
     uint32_t active_before          # number of groups that were busy in the period before
-    uint32_t group_room             # capacity of `groups`, `busy` and `timers`
+    uint32_t group_capacity         # capacity of `groups`, `busy` and `timers`
     HostedGroup *unsealed           # the groups with records after the last seal
     Dropped *dropped                # the ids of all dropped groups, in order
     size_t dropped_count
-    size_t dropped_room
+    size_t dropped_capacity
     bint dropped_unlogged           # true while the log may lack some of the ids in `dropped`
     uint64_t dropped_segment        # the dropped ids are logged in this segment or in newer ones; 0: there are none
     int64_t alive[32]               # per member of the first group: time until which it is presumed alive; 0: unknown
@@ -238,8 +238,8 @@ cdef struct Host:
     bint may_lead                   # false if no replica of this node may lead any more, because the node stops
     int64_t stop_at                 # latest time at which this node stops; 0: the node was not told to stop
     bint succeeded                  # true after another node has taken over as leader while this node stops
-    bint disk_full                  # true while the disk has no room for another segment
-    bint silent                     # true while the log has no room for records. Most frames are then ignored
+    bint disk_full                  # true while the disk has no space for another segment
+    bint silent                     # true while the log has no space for records. Most frames are then ignored
     LogBacklog backlog
     uint32_t met_bootstrapped       # bit i: member i has told this empty node that the cluster is bootstrapped
     Submission *waiting             # chunks for the first group that were submitted before the cluster was bootstrapped
@@ -284,7 +284,7 @@ cdef inline void arrays_ahead(const HostedGroup *g) noexcept nogil:
     prefetch(g.held.arena, 128)
     prefetch(g.highs.highs, 128)
     if r.slots != NULL:
-        prefetch(&r.slots[r.chosen & (r.slot_room - 1)], 256)
+        prefetch(&r.slots[r.chosen & (r.slot_capacity - 1)], 256)
     if g.index.count:
         prefetch(&g.index.positions[g.index.count - 1], 1)
         prefetch(&g.index.chains[g.index.count - 1], 1)

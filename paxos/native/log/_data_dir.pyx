@@ -109,7 +109,7 @@ def _lock(directory):
     try:
         _flock(fd, fcntl.LOCK_EX, directory)
         text = f"{os.getpid()}\n".encode()
-        # Overwrite the old pid, then truncate. In the opposite order, a full disk might have no room for the new pid.
+        # Overwrite the old pid, then truncate. In the opposite order, a full disk might have no space for the new pid.
         os.pwrite(fd, text, 0)
         os.ftruncate(fd, len(text))
     except BaseException:

@@ -20,7 +20,7 @@ cdef struct Disk:
     # Writes all bytes. `direct` is true if the file was opened with DISK_DIRECT. Then the address of the data, the size
     # and the offset must be multiples of BLOCK_BYTES. On a real disk, `write` returns ENOENT if the file was deleted.
     int (*write)(Disk *d, int fd, const uint8_t *data, size_t size, uint64_t offset, bint direct) noexcept nogil
-    # Makes the file `size` bytes long, and reserves room for them. The new bytes are zeros, but they are not written.
+    # Makes the file `size` bytes long, and reserves space for them. The new bytes are zeros, but they are not written.
     # Returns EOPNOTSUPP if the file system cannot do this.
     int (*allocate)(Disk *d, int fd, uint64_t size) noexcept nogil
     # Reads all bytes. Returns EBADMSG if the file ends before offset + size.

@@ -1,7 +1,7 @@
 # cython: language_level=3
 """The byte layout of the log, without I/O. docs/internals/log-format.md describes every byte.
 
-A segment is a file of at most `segment_size` bytes. Segments are usually much shorter, but the limit leaves room for the largest
+A segment is a file of at most `segment_size` bytes. Segments are usually much shorter, but the limit leaves space for the largest
 value that any node may propose. A segment consists of a header block and a series of writes. Each write begins on a BLOCK_BYTES
 boundary with a RECORD_WRITE record. The records of the write follow, and then zeros up to the next boundary.
 
@@ -108,7 +108,7 @@ cdef inline uint64_t log_length(const Segment *h) noexcept nogil:
 cdef inline uint64_t log_least(size_t size) noexcept nogil:
     """Returns the length of the shortest file that can hold a record with a body of `size` bytes.
 
-    Besides the record, the file needs room for its header and for the write that ends the segment.
+    Besides the record, the file needs space for its header and for the write that ends the segment.
     """
     return log_blocks(WRITE_HEAD_BYTES + RECORD_HEAD_BYTES + log_aligned(size)) + 2 * BLOCK_BYTES
 

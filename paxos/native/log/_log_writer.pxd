@@ -12,7 +12,7 @@ from paxos.native.log._segment_pool cimport SegmentPool
 cdef enum:
     CACHED_SEGMENTS = 8             # number of old segments whose files stay open for reading
     RESERVE_BYTES = 32768           # see store_takes()
-    STORE_NO_ROOM_CODE = -1         # returned instead of an errno if the disk has no room for a new segment
+    STORE_NO_SPACE_CODE = -1        # returned instead of an errno if the disk has no space for a new segment
 
 cdef struct Cached:
     uint64_t segment                # number of the segment; 0: this entry is free
@@ -35,8 +35,8 @@ cdef struct Highs:                  # maps each segment to the highest instance 
 cdef struct Store:
     LogWriter writer
     uint64_t size                   # length of all segment files of the log together, in bytes
-    uint64_t *lengths               # length of each segment file; segment n is at index n % lengths_room
-    uint64_t lengths_room
+    uint64_t *lengths               # length of each segment file; segment n is at index n % lengths_capacity
+    uint64_t lengths_capacity
     Disk *disk                      # disk functions for the directory with the segments
     int current                     # descriptor of the segment that is being written
     bint direct                     # true: writes use O_DIRECT and O_DSYNC; false: pwrite and fdatasync
@@ -63,7 +63,7 @@ cdef struct Store:
 
 # Appends a record to the pending write and returns the position of the record. If the segment is full, this function
 # first makes the pending write durable, and continues the log in a spare.
-# Returns 0 after an error, and sets *error to its errno. STORE_NO_ROOM_CODE in *error means that no spare is available. The
+# Returns 0 after an error, and sets *error to its errno. STORE_NO_SPACE_CODE in *error means that no spare is available. The
 # caller may then try again later.
 cdef uint64_t store_append(Store *s, uint8_t type, uint32_t group, uint64_t instance, const void *head,
                            size_t head_size, const void *rest, size_t rest_size, int *error) noexcept nogil
@@ -71,9 +71,9 @@ cdef uint64_t store_append(Store *s, uint8_t type, uint32_t group, uint64_t inst
 # node must not send any message (rule 11).
 cdef int store_flush(Store *s) noexcept nogil
 cdef bint store_pending(const Store *s) noexcept nogil
-# Returns the errno if the latest attempt to make a spare found no room, else 0; see pool_no_room().
+# Returns the errno if the latest attempt to make a spare found no space, else 0; see pool_no_space().
 cdef int store_full(Store *s) noexcept nogil
-# Returns whether the log has room for records of `size` bytes in total. The last RESERVE_BYTES are excluded: they are kept for
+# Returns whether the log has space for records of `size` bytes in total. The last RESERVE_BYTES are excluded: they are kept for
 # the records that free old segments. If a spare is needed and none is ready, this function makes one.
 cdef bint store_takes(Store *s, size_t size) noexcept nogil
 # Reads and verifies the record at a position. Returns a copy of its header and body, and sets *size to the size of the
@@ -82,12 +82,12 @@ cdef bint store_takes(Store *s, size_t size) noexcept nogil
 cdef uint8_t *store_read(Store *s, uint64_t position, uint32_t *size, int *error) noexcept nogil
 # Recycles the oldest segment: its file becomes a spare, or is removed. Before that, a durable write says that the log
 # now begins after this segment. This write also makes all pending records durable.
-# Returns 0, an errno, or STORE_NO_ROOM_CODE if there is no room for the new segment that this write needs. Returns EINVAL if
+# Returns 0, an errno, or STORE_NO_SPACE_CODE if there is no space for the new segment that this write needs. Returns EINVAL if
 # `segment` is not the oldest segment, or if it is the current one.
 cdef int store_recycle(Store *s, uint64_t segment) noexcept nogil
 
 # Ends the current segment with the pending write, and continues in the next segment. The file of that segment has at
-# least `need` bytes. Returns 0, an errno or STORE_NO_ROOM_CODE. After STORE_NO_ROOM_CODE nothing has changed, and store_flush()
+# least `need` bytes. Returns 0, an errno or STORE_NO_SPACE_CODE. After STORE_NO_SPACE_CODE nothing has changed, and store_flush()
 # can still write the pending records.
 cdef int store_rotate(Store *s, uint64_t need) noexcept nogil
 # Returns the length of a segment's file in bytes. The segment must be part of the log.

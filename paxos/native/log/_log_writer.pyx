@@ -15,7 +15,7 @@ from paxos.native.log._log_format cimport (
     log_counts, log_fits, log_known, log_least, log_seed, log_segment_header, log_writer_at, log_written,
 )
 from paxos.native.log._segment_pool cimport (
-    NAME_BYTES, Spare, segment_name, spare_name, pool_full, pool_give, pool_grow, pool_lost, pool_no_room, pool_supply,
+    NAME_BYTES, Spare, pool_no_space, segment_name, spare_name, pool_full, pool_give, pool_grow, pool_lost, pool_supply,
     pool_take, pool_written,
 )
 from paxos.native.protocol._types cimport BLOCK_BYTES, Record, xalloc, xrealloc
@@ -79,7 +79,7 @@ cdef int _open_spare(Store *s, uint64_t need, Spare *spare, int *fd) noexcept no
         return error
     spare_name(name, spare.number)
     error = store_open_segment(s, name, fd)
-    if pool_no_room(error):
+    if pool_no_space(error):
         pool_lost(&s.spares, spare.number, error)
     return error
 
@@ -96,7 +96,7 @@ cdef int store_begin_segment(Store *s) noexcept nogil:
 
 
 cdef uint64_t store_length(const Store *s, uint64_t segment) noexcept nogil:
-    return s.lengths[segment % s.lengths_room]
+    return s.lengths[segment % s.lengths_capacity]
 
 
 cdef uint64_t store_newest(const Store *s, uint64_t size) noexcept nogil:
@@ -108,17 +108,17 @@ cdef uint64_t store_newest(const Store *s, uint64_t size) noexcept nogil:
 
 
 cdef void store_added(Store *s, uint64_t segment, uint64_t length) noexcept nogil:
-    cdef uint64_t room = s.lengths_room, i
+    cdef uint64_t capacity = s.lengths_capacity, i
     cdef uint64_t *lengths
-    if segment - s.writer.oldest >= room:
-        room = max(<uint64_t>16, 2 * room)
-        lengths = <uint64_t *>xalloc(room * sizeof(uint64_t))
+    if segment - s.writer.oldest >= capacity:
+        capacity = max(<uint64_t>16, 2 * capacity)
+        lengths = <uint64_t *>xalloc(capacity * sizeof(uint64_t))
         for i in range(s.writer.oldest, segment):
-            lengths[i % room] = store_length(s, i)
+            lengths[i % capacity] = store_length(s, i)
         free(s.lengths)
         s.lengths = lengths
-        s.lengths_room = room
-    s.lengths[segment % room] = length
+        s.lengths_capacity = capacity
+    s.lengths[segment % capacity] = length
     s.size += length
     pool_grow(&s.spares, s.size)
 
@@ -167,8 +167,8 @@ cdef int store_rotate(Store *s, uint64_t need) noexcept nogil:
         return s.failed
     # Open the spare first, so that running out of descriptors cannot interrupt the steps below.
     error = _open_spare(s, need, &spare, &fd)
-    if pool_no_room(error):
-        return STORE_NO_ROOM_CODE   # nothing has changed: the pending write still fits into this segment
+    if pool_no_space(error):
+        return STORE_NO_SPACE_CODE  # nothing has changed: the pending write still fits into this segment
     if error:
         s.failed = error
         return error
@@ -260,7 +260,7 @@ cdef int _cached(Store *s, uint64_t segment, int *fd) noexcept nogil:
             oldest = &s.cache[i]
     segment_name(name, segment)
     error = s.disk.open(s.disk, name, 0, fd)
-    if pool_no_room(error):
+    if pool_no_space(error):
         for i in range(CACHED_SEGMENTS):          # out of descriptors: close the other cached segments, and retry
             store_forget(s, s.cache[i].segment)
         error = s.disk.open(s.disk, name, 0, fd)
@@ -351,7 +351,7 @@ cdef int store_recycle(Store *s, uint64_t segment) noexcept nogil:
     else:
         log_begin(&s.writer)
         error = store_flush(s)
-    if error == STORE_NO_ROOM_CODE:
+    if error == STORE_NO_SPACE_CODE:
         s.writer.oldest = segment   # roll back: no durable write contains the new value of `oldest`
     if error:
         return error

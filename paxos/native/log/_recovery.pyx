@@ -98,11 +98,11 @@ cdef bint _zeros(const uint8_t *data, size_t size) noexcept nogil:
     return data[0] == 0 and (size == 1 or memcmp(data, data + 1, size - 1) == 0)
 
 
-cdef int recovery_write(const uint8_t *data, size_t room, uint64_t position, uint32_t seed, Record *r,
+cdef int recovery_write(const uint8_t *data, size_t bytes_left, uint64_t position, uint32_t seed, Record *r,
                         RecordWrite *write) noexcept nogil:
     """Checks only the RECORD_WRITE at `data`, and not the records after it.
 
-    `data` has at least one block. `room` is the number of bytes up to the end of the segment.
+    `data` has at least one block. `bytes_left` is the number of bytes up to the end of the segment.
     """
     if not log_crc_right(data, BLOCK_BYTES, seed, r):
         return NO_WRITE
@@ -115,8 +115,8 @@ cdef int recovery_write(const uint8_t *data, size_t room, uint64_t position, uin
     if r.size != sizeof(RecordWrite) or r.group != 0 or r.zero != 0 or r.flags & ~LOG_END_FLAG:
         return IMPOSSIBLE_WRITE
     memcpy(write, data + RECORD_HEAD_BYTES, sizeof(RecordWrite))
-    if (write.durable != position or write.length < BLOCK_BYTES or write.length % BLOCK_BYTES != 0 or write.length > room
-            or (not r.flags & LOG_END_FLAG and room - write.length < BLOCK_BYTES)
+    if (write.durable != position or write.length < BLOCK_BYTES or write.length % BLOCK_BYTES != 0 or write.length > bytes_left
+            or (not r.flags & LOG_END_FLAG and bytes_left - write.length < BLOCK_BYTES)
             or write.records > (write.length - WRITE_HEAD_BYTES) / RECORD_HEAD_BYTES):
         return IMPOSSIBLE_WRITE
     return OK

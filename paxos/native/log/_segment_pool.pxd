@@ -35,14 +35,14 @@ cdef struct SegmentPool:            # the spares of one log
     pthread_mutex_t mutex
     pthread_cond_t wake
     uint64_t length                 # length of the next new spare
-    uint64_t longest                # limit of `length`; lower than `limit` if the disk had no room for more
+    uint64_t longest                # limit of `length`; lower than `limit` if the disk had no space for more
     Spare spares[4]                 # the spares that are ready
     int ready                       # number of spares that are ready
     uint64_t next_spare             # number for the file name of the next new spare
     bint stopping
     bint long_writes                # true while new spares are only preallocated; only the engine's thread changes this
     int preparer_error              # errno if the preparer thread failed to make a spare, else 0
-    int full                        # errno if the last attempt found no room, else 0; see pool_no_room()
+    int full                        # errno if the last attempt found no space, else 0; see pool_no_space()
 
 # Functions return 0 or an errno, unless a comment says otherwise.
 cdef void segment_name(char *out, uint64_t number) noexcept nogil
@@ -64,14 +64,14 @@ cdef bint pool_make(SegmentPool *f, bint paced) noexcept nogil
 # Returns whether pool_make would try to make a spare. If the disk is full, callers should call pool_make only once
 # every POOL_RETRY_NS.
 cdef bint pool_wanted(SegmentPool *f) noexcept nogil
-# Returns the errno if the last attempt to make a spare found no room, else 0; see pool_no_room().
+# Returns the errno if the last attempt to make a spare found no space, else 0; see pool_no_space().
 cdef int pool_full(SegmentPool *f) noexcept nogil
-cdef inline bint pool_no_room(int error) noexcept nogil:
+cdef inline bint pool_no_space(int error) noexcept nogil:
     # A process that has too many open files is treated like a full disk: the log waits, and tries again.
     return error == ENOSPC or error == EDQUOT or error == EMFILE or error == ENFILE
-# Deletes a spare that was taken but could not be opened because of `error`, and reports that there is no room.
+# Deletes a spare that was taken but could not be opened because of `error`, and reports that there is no space.
 cdef void pool_lost(SegmentPool *f, uint64_t number, int error) noexcept nogil
-# Makes sure that a spare of at least `need` bytes is ready. Returns False if the disk has no room for one.
+# Makes sure that a spare of at least `need` bytes is ready. Returns False if the disk has no space for one.
 cdef bint pool_supply(SegmentPool *f, uint64_t need, uint64_t *made_here) noexcept nogil
 # Takes a spare of at least `need` bytes from the pool. If no such spare is ready, this function makes one and adds 1 to
 # *made_here. If the previous attempt to make a spare found the disk full, this function makes none and returns the same

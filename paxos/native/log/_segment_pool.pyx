@@ -8,7 +8,7 @@ usually fills a spare with zeros. But if writes are long, the zeros would take h
 preallocates the space, and the spare is "bare". When the writes become short again, the preparer thread replaces the bare spares.
 
 The first segments are short, so that an idle node uses little space. New segments get longer as the log grows, so that a busy
-node seldom rotates segments. Each spare has room for the largest record.
+node seldom rotates segments. Each spare has space for the largest record.
 
 A new file gets the name of a spare only after all its syncs have succeeded. Otherwise the next start could use a file
 whose sync had failed.
@@ -16,7 +16,7 @@ whose sync had failed.
 A preparer thread keeps some spares ready. The mutex guards the fields of the pool. No thread holds it during a system
 call.
 
-If the disk has no room for a long spare, the pool makes shorter ones. If the disk is full, no spare can be made, but no data is
+If the disk has no space for a long spare, the pool makes shorter ones. If the disk is full, no spare can be made, but no data is
 lost. The pool removes the unfinished file, so that the file does not use up the remaining space. The pool retries after one
 second. Until an attempt succeeds, the log uses the spares that are ready. A leader steps down before the last spare is used.
 Without a spare, the node stops logging.
@@ -206,12 +206,12 @@ cdef bint _joined(SegmentPool *f, uint64_t number, uint64_t length, bint bare) n
 
 
 cdef bint pool_adopt(SegmentPool *f, uint64_t number, uint64_t length) noexcept nogil:
-    cdef bint room
+    cdef bint joined
     pthread_mutex_lock(&f.mutex)
-    room = _joined(f, number, length, False)
+    joined = _joined(f, number, length, False)
     f.next_spare = max(f.next_spare, number + 1)
     pthread_mutex_unlock(&f.mutex)
-    return room
+    return joined
 
 
 cdef uint64_t _longer(const SegmentPool *f, uint64_t length, uint64_t need) noexcept nogil:
@@ -227,7 +227,7 @@ cdef void pool_grow(SegmentPool *f, uint64_t size) noexcept nogil:
     pthread_mutex_unlock(&f.mutex)
 
 
-cdef void _no_room(SegmentPool *f, Spare *spare, uint64_t least, int error) noexcept nogil:
+cdef void _handle_no_space(SegmentPool *f, Spare *spare, uint64_t least, int error) noexcept nogil:
     """Makes the next spares shorter, or reports that the disk is full. The caller holds the mutex."""
     if spare.length > least and (error == ENOSPC or error == EDQUOT):
         spare.length = max(least, <uint64_t>log_blocks(spare.length // 2))
@@ -277,8 +277,8 @@ cdef bint pool_make(SegmentPool *f, bint paced) noexcept nogil:
     if error == 0:
         f.full = 0
         _joined(f, spare.number, spare.length, spare.bare)
-    elif pool_no_room(error):
-        _no_room(f, &spare, f.least, error)
+    elif pool_no_space(error):
+        _handle_no_space(f, &spare, f.least, error)
         if _enough(f):
             f.full = 0              # the engine has recycled a segment meanwhile, so no retry would clear `full`
     elif error > 0:
@@ -307,7 +307,7 @@ cdef bint _replace_bare(SegmentPool *f) noexcept nogil:
     error = _make(f, &spare, True)
     pthread_mutex_lock(&f.mutex)
     if error:
-        if error > 0 and not pool_no_room(error):
+        if error > 0 and not pool_no_space(error):
             f.preparer_error = error
         return True                 # the bare spare still works
     for i in range(f.ready):
@@ -367,10 +367,10 @@ cdef int pool_take(SegmentPool *f, uint64_t need, Spare *out, uint64_t *made_her
     made_here[0] += 1
     while again:
         error = _make(f, out, False)
-        again = pool_no_room(error)
+        again = pool_no_space(error)
         if again:
             pthread_mutex_lock(&f.mutex)
-            _no_room(f, out, max(need, f.least), error)
+            _handle_no_space(f, out, max(need, f.least), error)
             again = f.full == 0
             pthread_cond_signal(&f.wake)
             pthread_mutex_unlock(&f.mutex)
@@ -391,7 +391,7 @@ cdef bint pool_supply(SegmentPool *f, uint64_t need, uint64_t *made_here) noexce
         pthread_mutex_lock(&f.mutex)
         _joined(f, spare.number, spare.length, spare.bare)
         pthread_mutex_unlock(&f.mutex)
-    return not pool_no_room(error)              # the next segment rotation reports any other error
+    return not pool_no_space(error)             # the next segment rotation reports any other error
 
 
 cdef void pool_lost(SegmentPool *f, uint64_t number, int error) noexcept nogil:
@@ -400,7 +400,7 @@ cdef void pool_lost(SegmentPool *f, uint64_t number, int error) noexcept nogil:
     f.disk.unlink(f.disk, name)     # if this fails, the next start uses or removes the file
     pthread_mutex_lock(&f.mutex)
     if not _enough(f):
-        f.full = error              # the preparer thread makes another spare, and so finds out when there is room
+        f.full = error              # the preparer thread makes another spare, and so finds out when there is space
     pthread_cond_signal(&f.wake)
     pthread_mutex_unlock(&f.mutex)
 
@@ -414,7 +414,7 @@ cdef int pool_give(SegmentPool *f, uint64_t segment, uint64_t length) noexcept n
     cdef Disk *d = f.disk
     segment_name(old, segment)
     pthread_mutex_lock(&f.mutex)
-    # A short spare is worth keeping only while the disk has no room for another one.
+    # A short spare is worth keeping only while the disk has no space for another one.
     keep = f.ready < SPARES_MAX and (length >= f.least or f.full != 0) and length % BLOCK_BYTES == 0
     number = f.next_spare
     f.next_spare += 1

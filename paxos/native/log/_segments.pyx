@@ -28,11 +28,11 @@ from paxos.native.log._log_format cimport (
 )
 from paxos.native.log._recovery cimport RecordTable, RecoveredLog
 from paxos.native.log._segment_pool cimport (
-    ZEROS_BYTES, NAME_BYTES, pthread_mutex_lock, pthread_mutex_unlock, segment_name, pool_adopt, pool_free, pool_give, pool_init,
-    pool_make, pool_no_room, pool_prepare, pool_stop,
+    ZEROS_BYTES, NAME_BYTES, pool_no_space, pthread_mutex_lock, pthread_mutex_unlock, segment_name, pool_adopt,
+    pool_free, pool_give, pool_init, pool_make, pool_prepare, pool_stop,
 )
 from paxos.native.log._log_writer cimport (
-    CACHED_SEGMENTS, STORE_NO_ROOM_CODE, store_added, store_begin_segment, store_forget, store_open_segment, store_write,
+    CACHED_SEGMENTS, STORE_NO_SPACE_CODE, store_added, store_begin_segment, store_forget, store_open_segment, store_write,
 )
 from paxos.native.protocol._types cimport BLOCK_BYTES, Record, RECORD_IDENTITY, RECORD_STARTS, RecordIdentity, Start, xzalloc
 
@@ -98,7 +98,7 @@ cdef class LogStore:
             self.close()
             raise StorageError(
                 f"the data directory {self.directory} cannot be used: {error.filename or self.directory}: "
-                f"{error.strerror}. Check that this user can make it and write to it, and that the disk has room"
+                f"{error.strerror}. Check that this user can make it and write to it, and that the disk has space"
             ) from error
         except BaseException:
             self.close()
@@ -150,8 +150,8 @@ cdef class LogStore:
         """Raises StorageError for an errno of a storage call, with an OSError as its cause."""
         if error == 0:
             return
-        if error == STORE_NO_ROOM_CODE:
-            what = f"{what} (it needs another segment of {self.store.spares.least} bytes: make room for one)"
+        if error == STORE_NO_SPACE_CODE:
+            what = f"{what} (it needs another segment of {self.store.spares.least} bytes: free some space for it)"
             error = ENOSPC
         cause = OSError(error, os.strerror(error))
         raise StorageError(f"{self._folder.log}: {what} failed: {cause.strerror} (errno {error})") from cause
@@ -196,7 +196,7 @@ cdef class LogStore:
         other = d.unlink(d, b"probe.tmp")
         if other != ENOENT:
             self._check(other, "removing probe.tmp")
-        if pool_no_room(error):
+        if pool_no_space(error):
             self.mode = f"pwrite + {DATA_SYNC} (the disk was full when the log was opened: O_DIRECT could not be tried)"
         elif error == EINVAL:
             why = "the portable calls have no O_DIRECT" if PORTABLE else "this file system refuses O_DIRECT"

@@ -57,7 +57,7 @@ cdef struct Conn:
     uint64_t inc_hi                 # incarnation of the other node, as its HELLO says
     uint64_t inc_lo
     uint8_t version                 # version of the protocol in received frames; the handshake sets this field
-    bint blocked                    # true while the send buffer of the socket is full; WRITABLE reports free room
+    bint blocked                    # true while the send buffer of the socket is full; WRITABLE reports free space
     bint more                       # true if there may be bytes to read
     int64_t opened
     int64_t deadline

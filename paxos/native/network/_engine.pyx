@@ -35,7 +35,7 @@ logger = logging.getLogger("paxos")
 cdef enum:
     MAX_OUT_BYTES = 67108864        # maximum bytes in the queue for one peer; higher if values may be very large
     FAILURE_LASTS_SECONDS = 10      # seconds for which a failure is reported; enough to cycle through all addresses of a peer
-    FRAME_ROOM_BYTES = 1114112      # a frame may exceed its largest value by this much
+    FRAME_OVERHEAD_BYTES = 1114112  # a frame may exceed its largest value by this much
 
 
 cdef list own(object what, object address):
@@ -183,10 +183,10 @@ cdef class Engine(NodeEngine):
         cdef Host *h = self.host
         cdef Net *net = &self.native.net
         cdef uint32_t i
-        # The queue of a peer has room for at least one window of the largest values of this node, and for any single
+        # The queue of a peer has space for at least one window of the largest values of this node, and for any single
         # frame. These values need no extra memory, because a leader keeps them in memory anyway.
         cdef uint64_t most = max(max(<uint64_t>MAX_OUT_BYTES, <uint64_t>h.options.max_frame),
-                                 h.options.window * (h.queues.max_chunk + FRAME_ROOM_BYTES))
+                                 h.options.window * (h.queues.max_chunk + FRAME_OVERHEAD_BYTES))
         listening = sock.getsockname()[0]
         cdef int error = net_init(net, &h.queues, h.options.node, h.options.max_frame, most, sock.fileno(), h.seed)
         sock.detach()               # from here on, net_free() closes this socket

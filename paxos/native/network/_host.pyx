@@ -26,7 +26,9 @@ from paxos.native.engine._histogram cimport shared_get, shared_set
 from paxos.native.engine._busy cimport busy_wake
 from paxos.native.protocol._election cimport election_start
 from paxos.native.protocol._replica cimport ROLE_PRE_CANDIDATE, Replica
-from paxos.native.engine._queues cimport Status, clock_now, queues_alive, queues_log, queues_peer_message, queues_room, queues_sleep
+from paxos.native.engine._queues cimport (
+    Status, clock_now, queues_alive, queues_have_space, queues_log, queues_peer_message, queues_sleep,
+)
 from paxos.native.engine._chosen_cache cimport frame_head
 from paxos.native.network._net cimport (
     net_connected, net_deadline, net_flush, net_frame, net_hello, net_members, net_more, net_open_for_non_member,
@@ -293,7 +295,7 @@ cdef void asked_to_join(Native *n, Conn *conn, const Frame *frame) noexcept nogi
         refuse(n, conn, REFUSE_NOT_FOR_ME, frame)
     elif hello.state == STATE_BOOTSTRAPPED and not bootstrap_kin(&n.host.bootstrap, frame):
         refuse(n, conn, REFUSE_OTHER_CLUSTER, frame)
-    elif queues_room(&n.host.queues):
+    elif queues_have_space(&n.host.queues):
         net_open_for_non_member(&n.net, conn, 0)
         message = value_new(0, 0, <uint32_t>(13 + size))
         memcpy(message.data, b"\222\251AskToJoin\331", 12)     # MessagePack: the name, and a text of up to 255 bytes

@@ -33,10 +33,10 @@ from paxos.native.log._reserve cimport LOG_DESCRIPTORS, reserve_lend, reserve_re
 from paxos.native.network._dial_peers cimport connected, dial_due, dial_failed, dial_named, dial_to
 from paxos.native.network._gate cimport gate_admits, gate_charge, gate_clock, gate_pause, gate_tick
 from paxos.native.network._connect_failure cimport FAILURE_NO_NODE, FAILURE_SILENT
-from paxos.native.network._outqueue cimport out_deadline, out_drop, out_receive, out_init, out_lane, out_push
+from paxos.native.network._outqueue cimport out_deadline, out_drop, out_init, out_lane, out_push, out_receive
 from paxos.native.network._pieces cimport TRANSFER_MORE, TRANSFER_WHOLE, Transfer, piece_lane, transfer_done, transfer_take
 from paxos.native.network._resolver cimport lookup_drop
-from paxos.native.network._sockets cimport SHUT_WR, address_pointer, address_room, close, shutdown
+from paxos.native.network._sockets cimport SHUT_WR, address_capacity, address_pointer, close, shutdown
 from paxos.native.network._stream cimport stream_flush, stream_read, stream_send, stream_take_renewed, stream_waits
 from paxos.native.network._tls cimport context_free
 from paxos.native.protocol._links cimport LANE_CONTROL
@@ -97,10 +97,10 @@ cdef void take_connection(Net *net) noexcept nogil:
     cdef int error
     cdef int admitted = 0
     for n in range(ROUND_ACCEPTS):
-        fd = tcp_accept(net.listening, address_pointer(&address), address_room(&address))
+        fd = tcp_accept(net.listening, address_pointer(&address), address_capacity(&address))
         error = errno if fd < 0 else 0
         if reserve_lend(error, LOG_DESCRIPTORS):
-            fd = tcp_accept(net.listening, address_pointer(&address), address_room(&address))
+            fd = tcp_accept(net.listening, address_pointer(&address), address_capacity(&address))
             error = errno if fd < 0 else 0
             reserve_refill()
         if fd < 0:
@@ -134,8 +134,8 @@ cdef void take_connection(Net *net) noexcept nogil:
 
 # ---- reading ----
 
-cdef void make_room(Conn *conn, size_t need) noexcept nogil:
-    """Makes room for `need` bytes from conn.start on. The buffer never gets smaller than its usual size."""
+cdef void reserve_input(Conn *conn, size_t need) noexcept nogil:
+    """Reserves space for `need` bytes from conn.start on. The buffer never gets smaller than its usual size."""
     cdef size_t size
     if conn.start == conn.end:
         conn.start = 0
@@ -158,7 +158,7 @@ cdef uint32_t limit(const Conn *conn) noexcept nogil:
 
 cdef void net_read(Net *net, Conn *conn) noexcept nogil:
     cdef size_t need = 0
-    cdef size_t room, n
+    cdef size_t space, n
     if conn.state == CONN_CLOSED:
         return
     if conn.state == CONN_LINGER:
@@ -167,11 +167,11 @@ cdef void net_read(Net *net, Conn *conn) noexcept nogil:
     elif conn.end > conn.start and frame_check(conn.buffer + conn.start, conn.end - conn.start, conn.version,
                                                limit(conn), &need) != FRAME_SHORT:
         need = 0
-    make_room(conn, need)
-    room = conn.capacity - conn.end
-    if room == 0:
+    reserve_input(conn, need)
+    space = conn.capacity - conn.end
+    if space == 0:
         return                      # the buffer contains a whole frame, which the caller must take first
-    n = stream_read(net, conn, conn.buffer + conn.end, room)
+    n = stream_read(net, conn, conn.buffer + conn.end, space)
     conn.end += n
     net.bytes_received += n
 
@@ -462,7 +462,7 @@ cdef void net_send(void *context, uint32_t peers, const uint8_t *head, size_t si
     cdef uint32_t i
     cdef Peer *p
     cdef size_t whole = size + (value.size if value != NULL else 0)
-    cdef uint64_t room = net.max_out - (0 if out_lane(head[TYPE_OFFSET], whole) == LANE_CONTROL else <uint64_t>OUT_RESERVE_BYTES)
+    cdef uint64_t space = net.max_out - (0 if out_lane(head[TYPE_OFFSET], whole) == LANE_CONTROL else <uint64_t>OUT_RESERVE_BYTES)
     cdef bint elects = FRAME_PREVOTE <= head[TYPE_OFFSET] <= FRAME_PROMISE
     for i in range(net.peer_count):
         if not peers & bit(i):
@@ -472,7 +472,7 @@ cdef void net_send(void *context, uint32_t peers, const uint8_t *head, size_t si
             continue                # there is no connection. The frame is lost, which the protocol tolerates
         if elects and p.dialled.deadline == INT64_MAX:
             p.dialled.deadline = net.now + MILLISECOND      # see replace_forgotten in _host
-        if p.out.bytes + net.links[i].waiting[0] + net.links[i].waiting[1] + whole > room:
+        if p.out.bytes + net.links[i].waiting[0] + net.links[i].waiting[1] + whole > space:
             net.dropped += 1
             continue
         out_push(&p.out, net.now, head, size, value)

@@ -136,7 +136,7 @@ cdef extern from "<openssl/ssl.h>" nogil:
     int SSL_session_reused(const SSL *ssl)
     X509 *SSL_get0_peer_certificate(const SSL *ssl)
     Chain *SSL_get_peer_cert_chain(const SSL *ssl)
-    int SSL_read_ex(SSL *ssl, void *out, size_t room, size_t *size)
+    int SSL_read_ex(SSL *ssl, void *out, size_t capacity, size_t *size)
     int SSL_write(SSL *ssl, const void *data, int size)
     int SSL_key_update(SSL *ssl, int type)
     int SSL_get_error(const SSL *ssl, int result)

@@ -64,8 +64,8 @@ cdef void out_push(OutQueue *q, int64_t now, const uint8_t *head, size_t size, V
 # Moves due probes, and some data within the window, to the ready bytes. Call before each out_iovecs, and at out_deadline.
 cdef void out_fill(OutQueue *q, int64_t now) noexcept nogil
 cdef int64_t out_deadline(const OutQueue *q) noexcept nogil
-# Fills iov with the next bytes to send. Uses at most `room` entries of iov, and returns the number of used entries.
-cdef int out_iovecs(OutQueue *q, iovec *iov, int room) noexcept nogil
+# Fills iov with the next bytes to send. Uses at most `most_entries` entries of iov, and returns the number of used entries.
+cdef int out_iovecs(OutQueue *q, iovec *iov, int most_entries) noexcept nogil
 cdef void out_consume(OutQueue *q, size_t size) noexcept nogil  # removes `size` bytes that were sent
 # Call this with each verified frame or piece from the peer. Returns True for a PROBE or RECEIPT, which needs no more work.
 cdef bint out_receive(OutQueue *q, int64_t now, const Frame *frame) noexcept nogil

@@ -3,7 +3,7 @@
 
     control frames --------------------------------------+
     LANE_DATA --- three quarters ---+                    +--> ready bytes, in order --> socket
-    LANE_BULK --- one quarter ------+-- in pieces, while the window has room (_flow_control)
+    LANE_BULK --- one quarter ------+-- in pieces, while the window is not full (_flow_control)
 
 A lane keeps the order of the frames of each group. A short frame may overtake those of other groups.
 
@@ -85,13 +85,13 @@ cdef void append(OutQueue *q, const void *head, size_t size, Value *value, size_
     q.used += size
 
 
-cdef int out_iovecs(OutQueue *q, iovec *iov, int room) noexcept nogil:
+cdef int out_iovecs(OutQueue *q, iovec *iov, int most_entries) noexcept nogil:
     cdef int n = 0
     cdef size_t i
     cdef size_t skip = q.sent
     cdef OutItem *item
     for i in range(q.first, q.count):
-        if n + 2 > room:
+        if n + 2 > most_entries:
             break
         item = &q.items[i]
         if skip < item.head_size:
@@ -160,7 +160,7 @@ cdef inline void probe_if_due(OutQueue *q, int64_t now) noexcept nogil:
 
 
 cdef int64_t out_deadline(const OutQueue *q) noexcept nogil:
-    return flow_deadline(&q.flow, q.link) if q.bytes == 0 else INT64_MAX       # else the socket reports when it has room
+    return flow_deadline(&q.flow, q.link) if q.bytes == 0 else INT64_MAX       # else the socket reports when it has space
 
 
 cdef bint out_receive(OutQueue *q, int64_t now, const Frame *frame) noexcept nogil:

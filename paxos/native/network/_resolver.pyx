@@ -4,7 +4,7 @@ from libc.stdio cimport snprintf
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset, strerror
 from paxos.native._syscalls cimport Wake, wake_close, wake_copy, wake_signal
-from paxos.native.network._sockets cimport SOCK_STREAM, address_pointer, address_room, sockaddr, socklen_t
+from paxos.native.network._sockets cimport SOCK_STREAM, address_capacity, address_pointer, sockaddr, socklen_t
 from paxos.native.protocol._types cimport xzalloc
 
 cdef extern from "<netdb.h>" nogil:
@@ -44,7 +44,7 @@ cdef void ask_system(Lookup *l) noexcept nogil:
     each = found
     while each != NULL and l.count < MAX_ADDRESSES:
         memcpy(address_pointer(&l.found[l.count]), each.ai_addr, each.ai_addrlen)
-        address_room(&l.found[l.count])[0] = each.ai_addrlen
+        address_capacity(&l.found[l.count])[0] = each.ai_addrlen
         l.count += 1
         each = each.ai_next
     freeaddrinfo(found)

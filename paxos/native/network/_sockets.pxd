@@ -43,7 +43,7 @@ cdef extern from *:
             words[i] = ntohl(raw[i]);
         return a->size != 0;
     }
-    /* Splits HOST:PORT or [IPV6]:PORT. host needs room for all of text. Returns 0, or -1 if text has another form. */
+    /* Splits HOST:PORT or [IPV6]:PORT. host needs space for all of text. Returns 0, or -1 if text has another form. */
     static inline int px_address_split(const char *text, char *host, unsigned *port) {
         const char *colon = strrchr(text, ':');
         const char *end = colon;
@@ -116,9 +116,9 @@ cdef extern from *:
     #define px_address_family(a) ((a)->data.ss_family)
     #define px_address_pointer(a) ((struct sockaddr *)&(a)->data)
     #define px_address_size(a) ((a)->size)
-    static inline socklen_t *px_address_room(px_address *a) { a->size = sizeof a->data; return &a->size; }
+    static inline socklen_t *px_address_capacity(px_address *a) { a->size = sizeof a->data; return &a->size; }
     """
     int address_family "px_address_family"(const Address *a) nogil
     sockaddr *address_pointer "px_address_pointer"(const Address *a) nogil
     socklen_t address_size "px_address_size"(const Address *a) nogil
-    socklen_t *address_room "px_address_room"(Address *a) nogil
+    socklen_t *address_capacity "px_address_capacity"(Address *a) nogil

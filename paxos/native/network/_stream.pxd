@@ -4,8 +4,8 @@ from libc.stdint cimport uint8_t
 from paxos.native.network._conn cimport Conn, Net, Peer
 from paxos.native.network._tls cimport TlsContext
 
-# Reads up to `room` bytes, and returns their number. Sets conn.more.
-cdef size_t stream_read(Net *net, Conn *conn, uint8_t *out, size_t room) noexcept nogil
+# Reads up to `capacity` bytes, and returns their number. Sets conn.more.
+cdef size_t stream_read(Net *net, Conn *conn, uint8_t *out, size_t capacity) noexcept nogil
 # Sends one of the first frames of a connection. Returns False if the connection has ended.
 cdef bint stream_send(Net *net, Conn *conn, const uint8_t *frame, size_t size) noexcept nogil
 cdef bint stream_waits(const Peer *p) noexcept nogil            # returns whether stream_flush could send something

@@ -30,9 +30,9 @@ cdef bint _unproved(const Conn *conn) noexcept nogil:
     return conn.peer == NO_PEER_INDEX or not conn.tls.ready
 
 
-cdef size_t _read_cleartext(Net *net, Conn *conn, uint8_t *out, size_t room, int flags) noexcept nogil:
-    cdef ssize_t n = recv(conn.fd, out, room, flags)
-    conn.more = n == <ssize_t>room or (n < 0 and errno == EINTR)
+cdef size_t _read_cleartext(Net *net, Conn *conn, uint8_t *out, size_t capacity, int flags) noexcept nogil:
+    cdef ssize_t n = recv(conn.fd, out, capacity, flags)
+    conn.more = n == <ssize_t>capacity or (n < 0 and errno == EINTR)
     if n > 0:
         return <size_t>n
     if n == 0 or (errno != EINTR and errno != EAGAIN):
@@ -40,10 +40,10 @@ cdef size_t _read_cleartext(Net *net, Conn *conn, uint8_t *out, size_t room, int
     return 0
 
 
-cdef size_t _read_tls(Net *net, Conn *conn, uint8_t *out, size_t room) noexcept nogil:
+cdef size_t _read_tls(Net *net, Conn *conn, uint8_t *out, size_t capacity) noexcept nogil:
     cdef Tls *t = conn.tls
     cdef bint was_ready = t.ready
-    cdef ssize_t n = tls_read(t, out, room, <size_t>UNPROVED_BYTES if _unproved(conn) else SIZE_MAX)
+    cdef ssize_t n = tls_read(t, out, capacity, <size_t>UNPROVED_BYTES if _unproved(conn) else SIZE_MAX)
     conn.more = t.more
     if n >= 0:
         if t.ready and not was_ready and conn.kind == CONN_DIALLED:
@@ -67,7 +67,7 @@ cdef size_t _read_tls(Net *net, Conn *conn, uint8_t *out, size_t room) noexcept 
     return 0
 
 
-cdef void _turn_away(Net *net, Conn *conn, uint8_t *out, size_t room) noexcept nogil:
+cdef void _turn_away(Net *net, Conn *conn, uint8_t *out, size_t capacity) noexcept nogil:
     """Ends a connection on which only one side uses TLS. `out` holds its first byte.
 
     A peer gets a few fixed bytes in the protocol that this node speaks. A silent close would look like a stopped node.
@@ -77,12 +77,12 @@ cdef void _turn_away(Net *net, Conn *conn, uint8_t *out, size_t room) noexcept n
         send(conn.fd, &magic, sizeof(magic), MSG_NOSIGNAL)
     elif out[0] == <uint8_t>magic:
         send(conn.fd, <const char *>b"\x15\x03\x03\x00\x02\x02\x0a", 7, MSG_NOSIGNAL)      # the alert unexpected_message
-    recv(conn.fd, out, room, 0)     # closing with unread bytes would reset the connection, and the answer could be lost
+    recv(conn.fd, out, capacity, 0)  # closing with unread bytes would reset the connection, and the answer could be lost
     note(net, REASON_MAGIC if net.tls == NULL else REASON_TLS, conn)
     drop(net, conn)
 
 
-cdef size_t stream_read(Net *net, Conn *conn, uint8_t *out, size_t room) noexcept nogil:
+cdef size_t stream_read(Net *net, Conn *conn, uint8_t *out, size_t capacity) noexcept nogil:
     if conn.undecided:
         if not _read_cleartext(net, conn, out, 1, MSG_PEEK):
             return 0
@@ -96,17 +96,17 @@ cdef size_t stream_read(Net *net, Conn *conn, uint8_t *out, size_t room) noexcep
         elif out[0] == TLS_BEGINS_CODE and net.tls != NULL:
             conn.tls = tls_new(net.tls, conn.fd, 0)
         elif out[0] == TLS_BEGINS_CODE or (net.tls != NULL and not net.insecure):
-            _turn_away(net, conn, out, room)
+            _turn_away(net, conn, out, capacity)
             return 0
     if conn.tls == NULL:
-        return _read_cleartext(net, conn, out, room, 0)
+        return _read_cleartext(net, conn, out, capacity, 0)
     if conn.more and _unproved(conn):
         conn.reads += 1
         if conn.reads > UNPROVED_READS:
             note(net, REASON_NO_HELLO, conn)
             drop(net, conn)
             return 0
-    return _read_tls(net, conn, out, room)
+    return _read_tls(net, conn, out, capacity)
 
 
 cdef bint stream_send(Net *net, Conn *conn, const uint8_t *frame, size_t size) noexcept nogil:

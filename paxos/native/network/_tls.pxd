@@ -44,7 +44,7 @@ cdef Tls *tls_new(TlsContext *c, int fd, uint32_t dialled) noexcept nogil
 cdef void tls_free(Tls *t) noexcept nogil                       # `t` may be NULL
 # Continues the handshake, or decrypts data. Returns the number of decrypted bytes, which may be 0, or -1 after the session has
 # ended. Reads at most `most` bytes from the socket.
-cdef ssize_t tls_read(Tls *t, uint8_t *out, size_t room, size_t most) noexcept nogil
+cdef ssize_t tls_read(Tls *t, uint8_t *out, size_t capacity, size_t most) noexcept nogil
 # Encrypts a prefix of `parts`, and returns its length in bytes. tls_flush sends the encrypted bytes.
 cdef size_t tls_write(Tls *t, const iovec *parts, size_t count) noexcept nogil
 # Sends all encrypted bytes. Returns 0, EAGAIN if some are left, or another errno.

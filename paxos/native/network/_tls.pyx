@@ -470,21 +470,21 @@ def holders(file):
 
 # ---- socket I/O for OpenSSL. The I/O of OpenSSL itself makes a system call for each record, and may raise SIGPIPE ----
 
-cdef int _receive(o.BIO *bio, char *out, int room) noexcept nogil:
+cdef int _receive(o.BIO *bio, char *out, int capacity) noexcept nogil:
     cdef Tls *t = <Tls *>o.BIO_get_data(bio)
     cdef ssize_t n
     o.BIO_clear_retry_flags(bio)
     if t.may_receive:
-        room = <int>min(<size_t>room, t.may_receive)
+        capacity = <int>min(<size_t>capacity, t.may_receive)
         t.may_receive = 0
-        n = recv(t.fd, out, <size_t>room, 0)
+        n = recv(t.fd, out, <size_t>capacity, 0)
         if n > 0 and not t.has_received and out[0] != TLS_BEGINS_CODE and out[0] != TLS_ALERT_CODE:
             t.failure = FAILURE_LACKS_TLS if <uint8_t>out[0] == <uint8_t>FRAME_MAGIC else FAILURE_NO_NODE
         if t.failure == FAILURE_LACKS_TLS:
             n = 0                   # see _turn_away in _stream
         if n > 0:
             t.has_received = True
-            t.more = n == room
+            t.more = n == capacity
             return <int>n
         t.closed = n == 0 or (errno != EAGAIN and errno != EINTR)
     if not t.closed:
@@ -582,22 +582,22 @@ cdef void _shake_hands(Tls *t) noexcept nogil:
         t.failed = True
 
 
-cdef ssize_t tls_read(Tls *t, uint8_t *out, size_t room, size_t most) noexcept nogil:
+cdef ssize_t tls_read(Tls *t, uint8_t *out, size_t capacity, size_t most) noexcept nogil:
     cdef size_t done = 0, size = 0
     t.may_receive = most
     t.more = False
     enter()
     if not t.ready and not t.failed:
         _shake_hands(t)
-    while t.ready and not t.failed and done < room:
-        if o.SSL_read_ex(<o.SSL *>t.ssl, out + done, room - done, &size):
+    while t.ready and not t.failed and done < capacity:
+        if o.SSL_read_ex(<o.SSL *>t.ssl, out + done, capacity - done, &size):
             done += size
         elif o.SSL_get_error(<o.SSL *>t.ssl, 0) == o.SSL_ERROR_WANT_READ:
             break
         else:
             _fail(t)
     leave()
-    t.more = t.more or done == room or t.failed     # the poller does not report data that is buffered inside OpenSSL
+    t.more = t.more or done == capacity or t.failed  # the poller does not report data that is buffered inside OpenSSL
     return -1 if t.failed and done == 0 else <ssize_t>done
 
 

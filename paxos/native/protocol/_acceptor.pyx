@@ -56,7 +56,7 @@ cdef void acceptor_prepare(Replica *r, uint32_t index, const Prepare *p) noexcep
     # This node reports only values above its watermark. The candidate finds the watermark in the frame header, and
     # first learns the chosen values below the watermark (rule 3).
     first = p.first if p.first > r.chosen else r.chosen
-    for i in range(first, r.chosen + r.slot_room):
+    for i in range(first, r.chosen + r.slot_capacity):
         s = slot_of(r, i)
         if s == NULL or s.ballot.round == 0:
             continue
@@ -134,7 +134,7 @@ cdef void acceptor_log_again(Replica *r) noexcept nogil:
     cdef RecordAccept *record
     cdef const Slot *s
     cdef uint64_t i
-    for i in range(r.chosen, r.chosen + r.slot_room):
+    for i in range(r.chosen, r.chosen + r.slot_capacity):
         s = slot_of(r, i)
         if s == NULL or s.ballot.round == 0:
             continue

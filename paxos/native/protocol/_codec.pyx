@@ -507,13 +507,13 @@ cdef Effect *out_effect(Outbox *out, int type) noexcept nogil:
 
 
 cdef void *out_head(Outbox *out, Effect *e, size_t size) noexcept nogil:
-    cdef size_t at = (out.used + 7) & ~<size_t>7, room
+    cdef size_t at = (out.used + 7) & ~<size_t>7, capacity
     if at + size > out.size:
-        room = out.size * 2 if out.size else 4096
-        while room < at + size:
-            room *= 2
-        out.arena = <uint8_t *>xrealloc(out.arena, room)
-        out.size = room
+        capacity = out.size * 2 if out.size else 4096
+        while capacity < at + size:
+            capacity *= 2
+        out.arena = <uint8_t *>xrealloc(out.arena, capacity)
+        out.size = capacity
     e.head = at
     e.head_size = <uint32_t>size
     out.used = at + size

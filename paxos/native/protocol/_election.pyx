@@ -30,9 +30,9 @@ from paxos.native.protocol._leadership cimport leadership_bound, leadership_fit
 from paxos.native.protocol._links cimport DELAY_MAX_NS, LANE_DATA, link_crowded, link_sending
 from paxos.native.protocol._membership cimport electors, membership_index, remote_leader, votes
 from paxos.native.protocol._replica cimport (
-    ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, ROLE_PRE_CANDIDATE, Replica, Slot, arriving, draw, frame_begin,
-    frame_end, contact_within, in_ring, link_to, moving, others, promise_here, set_leader, slack, slack_of_voters,
-    slot_of, slot_take,
+    ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, ROLE_PRE_CANDIDATE, Replica, Slot, arriving, contact_within, draw,
+    frame_begin, frame_end, in_ring, link_to, moving, others, promise_here, set_leader, slack, slack_of_voters, slot_of,
+    slot_take,
 )
 from paxos.native.protocol._types cimport (
     AskTransfer, Ballot, FRAME_ASK_TRANSFER, FRAME_PREPARE, FRAME_PREVOTE, FRAME_PREVOTE_REPLY, Frame, NO_ROW, Prepare,
@@ -168,7 +168,7 @@ cdef void _begin_attempt(Replica *r, uint64_t first) noexcept nogil:
     memset(r.promise_got, 0, sizeof(r.promise_got))
     if r.role == ROLE_PREPARING:
         r.promises = 0
-    for i in range(r.chosen, r.chosen + r.slot_room):
+    for i in range(r.chosen, r.chosen + r.slot_capacity):
         s = slot_of(r, i)
         if s != NULL:
             s.reported = 0
@@ -382,7 +382,7 @@ cdef void election_extend(Replica *r) noexcept nogil:
     r.extending = False
     # The leader must propose all reported values again before it proposes new ones (rule 4). This holds for reports
     # from the election and from the new voters.
-    for i in range(first, r.chosen + r.slot_room):
+    for i in range(first, r.chosen + r.slot_capacity):
         s = slot_of(r, i)
         if s != NULL and not s.own and (s.report_value != NULL or s.ballot.round != 0):
             last = i + 1

@@ -160,7 +160,7 @@ cdef void learner_notice(Replica *r, const Ballot *ballot, uint64_t own_from, ui
     cdef Slot *s
     while r.chosen < chosen and r.chosen >= own_from:
         s = slot_of(r, r.chosen)
-        # On a full disk, do not log buffered values: the host checked for room only for the notice, and a checkpoint needs the
+        # On a full disk, do not log buffered values: the host checked the space only for the notice, and a checkpoint needs the
         # remaining space.
         if _is_buffered(s, ballot) and not r.disk_full:
             _fetched(r, s.report_value)
@@ -345,7 +345,7 @@ cdef bint _awaits_accept(Replica *r) noexcept nogil:
 cdef uint64_t _end_of_gap(Replica *r) noexcept nogil:
     """Returns where fetching can stop: at a long run of buffered values. Skipping a short run is not worth a round trip."""
     cdef uint64_t i, run = 0
-    for i in range(r.chosen + ALPHA, min(r.reported_chosen, r.chosen + r.slot_room)):
+    for i in range(r.chosen + ALPHA, min(r.reported_chosen, r.chosen + r.slot_capacity)):
         run = run + 1 if r.leader != 0 and _is_buffered(slot_of(r, i), &r.leader_ballot) else 0
         if run == ALPHA:
             return i + 1 - run
@@ -430,7 +430,7 @@ cdef void learner_install(Replica *r, uint64_t instance, uint32_t chain, const M
     cdef Slot *s
     cdef uint64_t i
     invariant(r, "watermark-never-falls", instance >= r.chosen)
-    for i in range(r.chosen, min(instance, r.chosen + r.slot_room)):
+    for i in range(r.chosen, min(instance, r.chosen + r.slot_capacity)):
         s = slot_of(r, i)
         if s != NULL:
             slot_free(s)

@@ -78,7 +78,7 @@ cdef bint membership_alone(const Replica *r) noexcept nogil:
     cdef uint64_t i
     if not votes(r) or r.members.voters != bit(r.self):
         return False
-    for i in range(r.chosen, r.chosen + r.slot_room):
+    for i in range(r.chosen, r.chosen + r.slot_capacity):
         s = slot_of(<Replica *>r, i)
         if s != NULL and s.value != NULL and s.value.kind == VALUE_CHANGE:
             return False            # other nodes may already know that this change is chosen, although this log does not show it

@@ -122,7 +122,7 @@ cdef int64_t proposer_distance(const Replica *r) noexcept nogil:
     return (slack(r, remote_leader(r)) + 2 * slack_of_voters(r)) // 3
 
 
-cdef int64_t _room(const Replica *r, uint32_t index) noexcept nogil:
+cdef int64_t _window_left(const Replica *r, uint32_t index) noexcept nogil:
     """Returns how many more bytes should be queued for a member. One window of queued bytes keeps the link busy."""
     cdef const LinkState *link = link_to(r, index)
     return link.window - link.waiting[0] if link.window else INT64_MAX
@@ -292,16 +292,16 @@ cdef void _propose_batch(Replica *r, uint64_t most) noexcept nogil:
 
 
 cdef void _propose_batches(Replica *r, uint64_t end) noexcept nogil:
-    """Proposes as many chunks as the links have room for. The others stay queued, so they are certainly not executed."""
+    """Proposes as many chunks as the links have capacity for. The others stay queued, so they are certainly not executed."""
     if r.next_instance == r.chosen and r.queue_head.next == NULL:
         _propose_batch(r, 0)        # a single chunk with no instance in flight needs no flow control
         return
-    cdef int64_t room = _of_quorum(r, _room)
+    cdef int64_t bytes_left = _of_quorum(r, _window_left)
     cdef uint64_t most = min(<int64_t>r.options.batch_bytes, _of_quorum(r, _portion))
     cdef uint64_t queued = r.queue_bytes
     # One instance is always allowed, so that other groups cannot starve this one.
     while (r.queue_head != NULL and r.next_instance < end
-           and (<int64_t>(queued - r.queue_bytes) < room or r.next_instance == r.chosen)):
+           and (<int64_t>(queued - r.queue_bytes) < bytes_left or r.next_instance == r.chosen)):
         _propose_batch(r, most)
 
 
@@ -320,7 +320,7 @@ cdef void proposer_elected(Replica *r) noexcept nogil:
     r.joiner = 0
     r.extending = False
     leadership_begin(r)
-    for i in range(r.chosen, r.chosen + r.slot_room):
+    for i in range(r.chosen, r.chosen + r.slot_capacity):
         s = slot_of(r, i)
         if s != NULL:
             s.own = False
@@ -538,7 +538,7 @@ cdef void proposer_step_down(Replica *r) noexcept nogil:
     """Empties the leader's queues. Chunks of this node stay QUEUED, and chunks of other nodes are refused."""
     cdef uint64_t i
     cdef Slot *s
-    for i in range(r.chosen, r.chosen + r.slot_room):
+    for i in range(r.chosen, r.chosen + r.slot_capacity):
         s = slot_of(r, i)
         if s != NULL:
             s.own = False
@@ -599,8 +599,8 @@ cdef inline Pending *_to_forward(Replica *r, uint64_t seq, int state) noexcept n
     return p if (ballot_compare(&p.ballot, &r.leader_ballot) == 0) == (state == CHUNK_FORWARDED) else NULL
 
 
-cdef uint64_t _forward(Replica *r, uint64_t first, uint64_t end, int state, int64_t room) noexcept nogil:
-    """Forwards the chunks `first` to `end` - 1 that are in state `state`, until `room` bytes are used up. Returns the sequence
+cdef uint64_t _forward(Replica *r, uint64_t first, uint64_t end, int state, int64_t bytes_left) noexcept nogil:
+    """Forwards the chunks `first` to `end` - 1 that are in state `state`, until `bytes_left` is used up. Returns the sequence
     number of the next chunk."""
     cdef uint64_t i = first, seq, size
     cdef uint64_t most = min(<int64_t>FORWARD_BYTES, _portion(r, remote_leader(r)))
@@ -612,7 +612,7 @@ cdef uint64_t _forward(Replica *r, uint64_t first, uint64_t end, int state, int6
         first = i
         size = 0
         count = 0
-        while i < end and room > 0:
+        while i < end and bytes_left > 0:
             p = _to_forward(r, i, state)
             if p != NULL:
                 if count != 0 and size + p.bytes.size > most:
@@ -622,7 +622,7 @@ cdef uint64_t _forward(Replica *r, uint64_t first, uint64_t end, int state, int6
             i += 1
         if count == 0:
             return i
-        room -= <int64_t>size
+        bytes_left -= <int64_t>size
         body = <Forward *>frame_begin(r, FRAME_FORWARD, to, 0, sizeof(Forward) + size)
         body.ballot = r.leader_ballot
         body.restart_count = r.restart_count
@@ -680,7 +680,7 @@ cdef bint _forward_lost(Replica *r) noexcept nogil:
     """Whether the leader may have ignored the oldest forwarded chunk. A chunk is acknowledged only by being chosen."""
     cdef const LinkState *link = link_to(r, remote_leader(r))
     cdef uint64_t oldest = _oldest_forwarded(r)
-    cdef const Pending *next = &r.pending[(oldest + 1) & (r.pending_room - 1)]
+    cdef const Pending *next = &r.pending[(oldest + 1) & (r.pending_capacity - 1)]
     if next.seq == oldest + 1 and next.chosen != 0:
         return True                 # a leader proposes in arrival order and the next chunk is chosen, so this one was lost
     if oldest != r.forward_first or link_sending(link, r.forward_since):
@@ -754,7 +754,7 @@ cdef void _settle_left_behind(Replica *r) noexcept nogil:
 
 
 cdef void proposer_pump(Replica *r) noexcept nogil:
-    cdef int64_t room
+    cdef int64_t bytes_left
     while r.pending_first < r.pending_end and pending_at(r, r.pending_first) == NULL:
         r.pending_first += 1
     if r.pending_scan < r.pending_first:
@@ -769,14 +769,14 @@ cdef void proposer_pump(Replica *r) noexcept nogil:
     elif _moved_away(r):
         _settle_left_behind(r)
     elif remote_leader(r) != NO_ROW and r.pending_scan < r.pending_end:
-        # Chunks are forwarded only while this node is connected to the leader, and the link has room. Until then they
+        # Chunks are forwarded only while this node is connected to the leader, and the link has capacity. Until then they
         # are certainly not executed.
-        room = _room(r, remote_leader(r))
+        bytes_left = _window_left(r, remote_leader(r))
         if r.pending_scan == r.pending_first:
-            room = max(room, 1)     # other groups must not starve this one
+            bytes_left = max(bytes_left, 1)  # other groups must not starve this one
         if r.pending_scan <= r.forward_first:
             r.forward_since = r.now     # another leader has refused the oldest chunk, so its timer restarts
-        r.pending_scan = _forward(r, r.pending_scan, r.pending_end, CHUNK_QUEUED, room)
+        r.pending_scan = _forward(r, r.pending_scan, r.pending_end, CHUNK_QUEUED, bytes_left)
         if r.forward_due == 0:
             _plan_forward(r)
 

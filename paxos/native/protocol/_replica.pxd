@@ -143,8 +143,8 @@ cdef struct Replica:
     int64_t shunned_until           # time when this node may ask the members in `shunned` again
     uint32_t expecting              # bits of the members whose Learn this node cannot answer yet
     bint diverged                   # true after a member sent a different chain checksum for the same watermark
-    Slot *slots                     # instance i has slot i % slot_room
-    uint64_t slot_room              # number of slots: a power of two, at most RING_INSTANCES
+    Slot *slots                     # instance i has slot i % slot_capacity
+    uint64_t slot_capacity          # number of slots: a power of two, at most RING_INSTANCES
     # election
     int role                        # see Role
     uint32_t leader                 # id of the leader; 0: not known
@@ -172,7 +172,7 @@ cdef struct Replica:
     uint64_t own_from               # all instances from this one up to the watermark were chosen under `ballot`
     uint64_t takeover_end           # instance of the take-over value; instances below it may repeat older values
     uint64_t next_instance          # instance of the next proposal
-    bint throttled                  # true while new values wait for a checkpoint, or for room on the disks of others
+    bint throttled                  # true while new values wait for a checkpoint, or for space on the disks of others
     Stamp stamp                     # the host sets this timestamp for new batches; `kind` 0: no timestamp
     bint disk_full                  # true while the disk of this node is full
     uint32_t full                   # if this node is the leader: bits of the members whose disks are full
@@ -195,8 +195,8 @@ cdef struct Replica:
     Chunk *queue_tail
     uint64_t queue_bytes
     Origin *origins                 # not by row, because a node may lose its row and get one again under the same ballot
-    Pending *pending                # chunks of this node: the chunk with number n is pending[n % pending_room]
-    uint64_t pending_room           # a power of two, at most WINDOW_CHUNKS
+    Pending *pending                # chunks of this node: the chunk with number n is pending[n % pending_capacity]
+    uint64_t pending_capacity       # a power of two, at most WINDOW_CHUNKS
     uint64_t delivered              # the host has delivered all chosen instances below this one
     uint64_t pending_first          # sequence number of the oldest chunk without an outcome
     uint64_t pending_end            # sequence number of the next new chunk
@@ -278,12 +278,12 @@ cdef inline void invariant(Replica *r, const char *name, bint holds) noexcept no
 
 cdef inline Slot *slot_of(Replica *r, uint64_t instance) noexcept nogil:
     """Returns the slot of an instance, or NULL if the instance has no slot."""
-    cdef Slot *s = &r.slots[instance & (r.slot_room - 1)]
+    cdef Slot *s = &r.slots[instance & (r.slot_capacity - 1)]
     return s if s.used and s.instance == instance else NULL
 
 cdef inline Pending *pending_at(Replica *r, uint64_t seq) noexcept nogil:
     """Returns a chunk of this node, or NULL if the chunk already has an outcome."""
-    cdef Pending *p = &r.pending[seq & (r.pending_room - 1)]
+    cdef Pending *p = &r.pending[seq & (r.pending_capacity - 1)]
     return p if p.state != CHUNK_FREE and p.seq == seq else NULL
 
 cdef inline bint in_ring(const Replica *r, uint64_t instance) noexcept nogil:

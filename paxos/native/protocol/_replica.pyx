@@ -18,17 +18,17 @@ from paxos.native.protocol._types cimport (
 cdef Slot *slot_take(Replica *r, uint64_t instance) noexcept nogil:
     cdef Slot *old = r.slots
     cdef Slot *s
-    cdef uint64_t i, room = r.slot_room
+    cdef uint64_t i, old_capacity = r.slot_capacity
     invariant(r, "chosen-slot-never-changes", instance >= r.chosen)
-    while instance - r.chosen >= r.slot_room and r.slot_room < RING_INSTANCES:
-        r.slot_room *= 2
-    if r.slot_room != room:
-        r.slots = <Slot *>xzalloc(r.slot_room * sizeof(Slot))
-        for i in range(room):
+    while instance - r.chosen >= r.slot_capacity and r.slot_capacity < RING_INSTANCES:
+        r.slot_capacity *= 2
+    if r.slot_capacity != old_capacity:
+        r.slots = <Slot *>xzalloc(r.slot_capacity * sizeof(Slot))
+        for i in range(old_capacity):
             if old[i].used:
-                r.slots[old[i].instance & (r.slot_room - 1)] = old[i]
+                r.slots[old[i].instance & (r.slot_capacity - 1)] = old[i]
         free(old)
-    s = &r.slots[instance & (r.slot_room - 1)]
+    s = &r.slots[instance & (r.slot_capacity - 1)]
     if not s.used or s.instance != instance:
         invariant(r, "open-slot-is-kept", not s.used or s.instance < r.chosen)
         slot_free(s)
@@ -53,17 +53,17 @@ cdef void origins_free(Replica *r) noexcept nogil:
 
 cdef Pending *pending_take(Replica *r, uint64_t seq) noexcept nogil:
     cdef Pending *old
-    cdef Pending *p = &r.pending[seq & (r.pending_room - 1)]
+    cdef Pending *p = &r.pending[seq & (r.pending_capacity - 1)]
     cdef uint64_t i
-    while (p.state != CHUNK_FREE or p.chosen > r.delivered) and r.pending_room < WINDOW_CHUNKS:
+    while (p.state != CHUNK_FREE or p.chosen > r.delivered) and r.pending_capacity < WINDOW_CHUNKS:
         old = r.pending
-        r.pending_room *= 2
-        r.pending = <Pending *>xzalloc(r.pending_room * sizeof(Pending))
-        for i in range(r.pending_room // 2):
+        r.pending_capacity *= 2
+        r.pending = <Pending *>xzalloc(r.pending_capacity * sizeof(Pending))
+        for i in range(r.pending_capacity // 2):
             if old[i].seq != 0:
-                r.pending[old[i].seq & (r.pending_room - 1)] = old[i]
+                r.pending[old[i].seq & (r.pending_capacity - 1)] = old[i]
         free(old)
-        p = &r.pending[seq & (r.pending_room - 1)]
+        p = &r.pending[seq & (r.pending_capacity - 1)]
     return p
 
 

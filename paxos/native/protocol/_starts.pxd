@@ -50,5 +50,5 @@ cdef bint starts_newest(const Starts *s, const Frame *frame) noexcept nogil
 cdef void starts_observe(Starts *s, const Membership *members, const Frame *frame) noexcept nogil
 # Whether `claim`, another node's record of this incarnation, proves that the log of this node is an old copy.
 cdef bint starts_copied(const Starts *s, const Start *claim) noexcept nogil
-# Writes all runs to `out`, which has room for MAX_RUNS. Returns their size in bytes.
+# Writes all runs to `out`, which has space for MAX_RUNS. Returns their size in bytes.
 cdef size_t starts_write(const Starts *s, Start *out) noexcept nogil

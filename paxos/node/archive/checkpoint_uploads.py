@@ -94,7 +94,7 @@ class CheckpointUploads:
     def consider(self, ids: Iterable[int]) -> None:
         """Begins the uploads that these groups need, now or in a later call. Call this once a second."""
         for id_, (task, least) in list(self._in_progress.items()):
-            if task.done() or self._takes_room(id_, least):
+            if task.done() or self._takes_space(id_, least):
                 task.cancel()
                 del self._in_progress[id_]
         self._queue |= dict.fromkeys([*ids, *self._demanded])
@@ -108,7 +108,7 @@ class CheckpointUploads:
             elif id_ not in self._in_progress and (least := self._needed(tracked.group)):
                 self._in_progress[id_] = self._tasks.start(self._attempt(tracked, least)), least
 
-    def _takes_room(self, id_: int, least: int) -> bool:
+    def _takes_space(self, id_: int, least: int) -> bool:
         """Whether an upload pins an old checkpoint that the node would otherwise delete, while disk space is short."""
         if (tracked := self._backlog.groups.get(id_)) is None:
             return False

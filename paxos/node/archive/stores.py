@@ -88,7 +88,7 @@ class FolderStore:
     def put(self, name: str, data: bytes) -> None:
         path = self._path / name
         with self._request():
-            self._check_room(name, len(data))
+            self._check_space(name, len(data))
             for folder in reversed(path.parents[: name.count("/") + 1]):
                 with suppress(FileExistsError):
                     folder.mkdir(0o700)
@@ -100,7 +100,7 @@ class FolderStore:
                 path.stat()  # raises if the folder is gone
                 sync_directory(path.parent)  # an earlier attempt may have failed just before this step
 
-    def _check_room(self, name: str, size: int) -> None:
+    def _check_space(self, name: str, size: int) -> None:
         volume = os.statvfs(next(filter(Path.exists, (self._path / name).parents)))
         for unit, total, left, most in (
             ("bytes", volume.f_blocks * volume.f_frsize, volume.f_bavail * volume.f_frsize - size, RESERVE_BYTES),

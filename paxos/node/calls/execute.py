@@ -53,11 +53,11 @@ _MISSING: Final[dict[AnswerCode, tuple[type[PaxosError], str]]] = {
     AnswerCode.NOT_RUN: (NotRun, ""),
     AnswerCode.NOT_KEPT: (
         ResultNotKept,
-        "the value was executed once, but its result was not plain data, has made room for others, or only other nodes know it",
+        "the value was executed once, but its result was not plain data, was evicted for others, or only other nodes know it",
     ),
 }
 _FULL: Final = (
-    "the group has no room for more clients or open calls of this user: use fewer clients, and keep them open. "
+    "the group has no capacity for more clients or open calls of this user: use fewer clients, and keep them open. "
     "A client keeps its slot until the timeouts of its calls have passed"
 )
 

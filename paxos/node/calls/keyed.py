@@ -51,12 +51,12 @@ _ERRORS: Final[dict[AnswerCode, tuple[type[PaxosError], str]]] = {
     AnswerCode.EXPIRED: (NotAvailable, "the call has expired before its value was chosen"),
     AnswerCode.FULL: (
         Overloaded,
-        "the group has no room for more keys of this user: wait, or call admin.set_key_limit()",
+        "the group has no capacity for more keys of this user: wait, or call admin.set_key_limit()",
     ),
     AnswerCode.FENCED: (Fenced, "no node could apply this value, and an operator has skipped it"),
     AnswerCode.NOT_KEPT: (
         ResultNotKept,
-        "the value was executed once, but its result was too long or not plain data, has made room for newer ones, "
+        "the value was executed once, but its result was too long or not plain data, was evicted for newer ones, "
         "or is known only to other nodes",
     ),
 }

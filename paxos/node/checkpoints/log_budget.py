@@ -34,7 +34,7 @@ ABSTAINS: Final = (
     "of their checkpoints, and its copied values take {size} bytes, more than the share of the group ({share} bytes). Follow "
     "the earlier alarm of the group soon, because the group tolerates one failure less"
 )
-NO_ROOM: Final = (
+NO_SPACE: Final = (
     "this node takes no more values for this group. The group cannot make a checkpoint ({why}), and its values since the last "
     "one take {size} bytes, more than its share of the disk ({share} bytes). Correct the code and restart the nodes, or drop "
     "the group. If a value can correct the state, call admin.checkpoint() of the group at this node: even if that call "
@@ -79,7 +79,7 @@ class LogBudget:
             elif group.error is not None:
                 text = DIFFERS if group.state.differs else STOPPED
             elif why is not None and size > share and size != group.checkpoints.unapplied.excused:
-                text = NO_ROOM.format(why=why, size=size, share=share)
+                text = NO_SPACE.format(why=why, size=size, share=share)
                 group.proposals.refuse_values(text)
             else:
                 continue

@@ -158,8 +158,10 @@ class GroupRestorer:
         manifest, node = Manifest.decode(data), group.engine.node
         if restore.offered or manifest.instance != start:
             raise ChangeRefused(f"group {group.name!r} takes only one checkpoint, of instance {start}")
-        if manifest.stored > (free := node.log_room() - node.log_used()):
-            raise StorageError(f"the checkpoint needs {manifest.stored} bytes, but the node has only {free}: make room")
+        if manifest.stored > (free := node.log_capacity() - node.log_used()):
+            raise StorageError(
+                f"the checkpoint needs {manifest.stored} bytes, but the node has only {free}: free some space"
+            )
         restore.offered = True
         members = self._table.rows[group.id].first_members(start)
         initial = Manifest(start, FIRST_CHAIN_CHECKSUM, bytes.fromhex(node.cluster_token()), members, manifest.entries)

@@ -11,14 +11,14 @@ from paxos.alarm import Limit
 from paxos.group.group_runtime import GroupRuntime
 from paxos.machine.statemachine import limits_of
 from paxos.node.cluster.groups import Groups
-from paxos.node.status.room_to_grow import RoomToGrow
+from paxos.node.status.disk_capacity import DiskCapacity
 
 
 class LimitWatcher:
     """Watches the limits of a node. The first group also reports the node-wide limits. A simulated node has no ``volume``."""
 
-    def __init__(self, groups: Groups, room: RoomToGrow, volume: Path | None) -> None:
-        self._groups, self._room, self._volume = groups, room, volume
+    def __init__(self, groups: Groups, capacity: DiskCapacity, volume: Path | None) -> None:
+        self._groups, self._capacity, self._volume = groups, capacity, volume
 
     def _measure(self, group: GroupRuntime) -> Iterator[tuple[str, int, int]]:
         keys, machines = group.agreed.keys, group.applier.machines
@@ -32,7 +32,7 @@ class LimitWatcher:
             yield from limits_of(machine)
         if not group.id:
             yield from self._groups.table.limits()
-            yield "database-bytes", *self._room.limit()
+            yield "database-bytes", *self._capacity.limit()
             if self._volume is not None:
                 with suppress(OSError):  # the next write to the volume reports the problem
                     found = os.statvfs(self._volume)

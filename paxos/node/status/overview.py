@@ -48,8 +48,8 @@ FRESH_NS: Final = 3 * 10**9
 CLOCKS_AGREE_NS: Final = 5 * 10**9
 #: A disk is slow if its mean log write exceeds this many seconds, or a fifth of that if another member is ten times as fast.
 SLOW_DISK_SECONDS: Final = 0.05
-#: A disk has little room below this many free bytes: four segments of the log, at their default size.
-LITTLE_ROOM_BYTES: Final = 256 << 20
+#: A disk is low on space below this many free bytes: four segments of the log, at their default size.
+LOW_SPACE_BYTES: Final = 256 << 20
 _CHECK_NETWORK: Final = "Check the network and the firewall between them"
 
 
@@ -365,7 +365,7 @@ def _unarchived(rows: Collection[GroupRow], members: list[MemberView]) -> Iterat
 def _problems_of(node: int, facts: Facts, answering: Collection[int], slow_disk: float) -> Iterator[Problem]:
     if apart := [other for other in facts.unreached if other in answering and other not in facts.connect_failures]:
         yield Problem(f"node {node} cannot reach {node_names(apart)}", _CHECK_NETWORK)
-    if facts.disk_free < LITTLE_ROOM_BYTES and not facts.disk_full:  # a full disk has its own alarm
+    if facts.disk_free < LOW_SPACE_BYTES and not facts.disk_full:  # a full disk has its own alarm
         yield Problem(f"the disk of node {node} has only {facts.disk_free >> 20} MiB free", HELP["disk-full"].advice)
     if facts.log_write is not None and facts.log_write > slow_disk:
         yield Problem(

@@ -24,8 +24,8 @@ from paxos.node.cluster.groups import Groups
 from paxos.node.cluster.missing_voters import MissingVoters
 from paxos.node.cluster.timestamps import FAR_AHEAD_SECONDS
 from paxos.node.release import __version__
+from paxos.node.status.disk_capacity import DiskCapacity
 from paxos.node.status.limit_watcher import fullest
-from paxos.node.status.room_to_grow import RoomToGrow
 
 #: A group counts as caught up while at most this number of chosen instances is not applied.
 MAX_LAG_INSTANCES: Final = 1000
@@ -80,7 +80,7 @@ class Survey:
         self.archive_lag, self._archive_id, self._comparison_lag = archive_lag, archive_id, comparison_lag
         self._engine = groups.first.engine.node
         self._free_space = free_space
-        self.room = RoomToGrow(groups.running, policy, self.disk_free)
+        self.capacity = DiskCapacity(groups.running, policy, self.disk_free)
         self._connect_failures = connect_failures
         self._foreign: set[int] = set()  # the members of other clusters that the alarm has named
         self._wall = wall
@@ -143,7 +143,7 @@ class Survey:
         """Returns the free bytes on the volume of the data directory."""
         try:
             return self._free_space()
-        except OSError:  # the volume is gone, so it has no room
+        except OSError:  # the volume is gone, so it has no space
             return 0
 
     def _all_writes(self) -> tuple[int, float]:

@@ -94,7 +94,7 @@ def restore(
     if not backups:
         raise ConfigError("no backup was named: name a file that `paxos backup create` has written")
     target = free_target(to, list(nodes), filter(has_log, Path(os.path.realpath(to)).parents))
-    room = f"The restore needs {len(nodes) + 1} times the size of the backup, and a segment of the log for each node"
+    needs = f"The restore needs {len(nodes) + 1} times the size of the backup, and a segment of the log for each node"
     with ExitStack() as stack:
         catalog, readers = None, []
         if len(backups) == 1 and is_archive(backups[0]):
@@ -104,7 +104,7 @@ def restore(
             raise ConfigError("name either one archive, or backups. Only an archive has several moments and clusters")
         else:
             readers = [stack.enter_context(opened_backup(cast("Backup", each), progress)) for each in backups]
-        with building(target, room) as folder:
+        with building(target, needs) as folder:
             with closing(DataDir(str(folder / "unpacked"))) as directory, tempfile.TemporaryFile(dir=folder) as spool:
                 directory.open()
                 if catalog is None:

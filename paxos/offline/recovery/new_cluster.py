@@ -257,9 +257,9 @@ def building(target: Path, needs: str) -> Iterator[Path]:
         (target / MARKER).unlink()
     except OSError as error:
         full = error.errno in (errno.ENOSPC, errno.EDQUOT)
-        room = f". {needs}" if full else ""
+        advice = f". {needs}" if full else ""
         raise StorageError(
-            f"{error.filename or target}: {error.strerror or error}{room}. No new cluster was made. If {target} exists, "
+            f"{error.filename or target}: {error.strerror or error}{advice}. No new cluster was made. If {target} exists, "
             "do not start nodes from it, and name another path for the next try"
         ) from error
 

@@ -55,7 +55,7 @@ class _DirectConnection:
         self.poller = select.poll()
         self.socket = socket.socket(wire.transport.get_extra_info("socket").family)
         #: The size limit for a value. Within this limit, a request fits the empty buffer of the socket, so sending never waits.
-        self.room = self.socket.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) // 2
+        self.most_bytes = self.socket.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) // 2
 
     def __del__(self) -> None:
         if hasattr(self, "socket"):  # Ctrl-C may drop a connection at any step
@@ -171,7 +171,7 @@ class Direct:
             return None
         if conn.wire is not (self._routed or self._link.wire) or not conn.wire.open:
             conn.socket.close()
-        elif size > conn.room or group.moves != conn.moves:
+        elif size > conn.most_bytes or group.moves != conn.moves:
             self._give_back(conn)
         else:
             return conn

@@ -182,7 +182,7 @@ class Call(msgspec.Struct, eq=False):
     moves: int | None = None  # the client's count of cluster moves when the first attempt was sent
     # Seconds by which a write attempt may exceed its timeout, as long as the node keeps sending bytes.
     more: float = 0.0
-    mixed: bool = False  # whether the node must refuse the write at once if it has no leader or no room
+    mixed: bool = False  # whether the node must refuse the write at once if it has no leader or no capacity
     until: float = 0.0
     tried: int = 0  # number of connections on which the call has failed
     hold: float = 0.0  # seconds for which a node may keep the call after its time limit
@@ -746,7 +746,7 @@ class Wire(asyncio.BufferedProtocol):
         self.link = link
         self.address = address
         self.calls: dict[int, Call] = {}
-        self.queued: dict[str, deque[Call]] = {}  # by group: large writes that wait for room in the window
+        self.queued: dict[str, deque[Call]] = {}  # by group: large writes that wait for capacity in the window
         self._window_bytes: dict[str, int] = {}  # by group: of the large writes in flight; never 0
         self._number = 0  # the number of the newest call
         self.transport: Any = None  # an asyncio.Transport after connection_made()
@@ -816,7 +816,7 @@ class Wire(asyncio.BufferedProtocol):
             call.end(TypeError(f"an argument has a wrong type: {error}"))
             return
         if call.changes and len(data) > _LARGE_WRITE_BYTES:
-            if not self._has_room(name := group.name):
+            if not self._has_capacity(name := group.name):
                 self.queued.setdefault(name, deque()).append(call)
                 return
             call.window_bytes = len(data)
@@ -838,15 +838,15 @@ class Wire(asyncio.BufferedProtocol):
             self._window_bytes[call.group.name] = left
         return call
 
-    def _has_room(self, group: str) -> bool:
+    def _has_capacity(self, group: str) -> bool:
         return self._window_bytes.get(group, 0) * len(self._window_bytes) < WRITE_WINDOW_BYTES
 
     def unsent(self) -> list[Call]:
         return [call for calls in self.queued.values() for call in calls]
 
     def _send_queued(self, group: str) -> None:
-        """Sends the queued writes of a group for which the window has room."""
-        while (calls := self.queued.get(group)) and self.open and self._has_room(group):
+        """Sends the queued writes of a group for which the window has capacity."""
+        while (calls := self.queued.get(group)) and self.open and self._has_capacity(group):
             call, now = calls.popleft(), self.link.loop.time()
             if not calls:
                 del self.queued[group]

@@ -31,7 +31,7 @@ class Identity(msgspec.Struct, frozen=True):
     node_id: int = 0
     """0 while the node belongs to no cluster."""
     crowded: bool = False
-    """Whether the node has no room for a client's optional direct connection."""
+    """Whether the node has no capacity for a client's optional direct connection."""
 
     @classmethod
     def of(cls, reply: Any) -> Identity:

@@ -43,7 +43,7 @@ _ERRORS: Final[dict[str, type[Exception]]] = {
 _TABLE: Final = ClassCodec((), {})
 _WAIT: Final = "expected_wait="
 _BREAK: Final = "\N{LINE SEPARATOR}"  # stands for a line break in the text of an error
-_SHORT_RESULT_BYTES: Final = 256  # a result of this many bytes takes no more room than an error in its place
+_SHORT_RESULT_BYTES: Final = 256  # a result of this many bytes takes no more space than an error in its place
 
 
 class Limits(msgspec.Struct, frozen=True, gc=False):
@@ -125,17 +125,17 @@ class Outcomes(list[Any]):
         """Returns the outcomes of values of which some have no result."""
         return cls(each if isinstance(each, PaxosError) else final(each) for each in error.outcomes)
 
-    def encode(self, room: int, shown: Callable[[BaseException], BaseException]) -> bytes:
-        """Returns the reply. If a result cannot be sent, or needs more than the rest of ``room`` bytes, only that result is lost.
+    def encode(self, bytes_left: int, shown: Callable[[BaseException], BaseException]) -> bytes:
+        """Returns the reply. If a result cannot be sent, or needs more than ``bytes_left``, only that result is lost.
 
         ``shown`` converts an error to the form that the client may see.
         """
-        if 0 <= size_if_bytes(self) <= room:
+        if 0 <= size_if_bytes(self) <= bytes_left:
             return packed(self)
         parts = [b"*%d\r\n" % len(self)]
         for outcome in self:
             try:
-                if (size := size_of(outcome)) > max(room, _SHORT_RESULT_BYTES):
+                if (size := size_of(outcome)) > max(bytes_left, _SHORT_RESULT_BYTES):
                     outcome = Applied(
                         f"the node has a result of {size} bytes, but does not send it: too many bytes wait for this client. "
                         "Have fewer such calls in flight, or let them return less"
@@ -143,7 +143,7 @@ class Outcomes(list[Any]):
                 parts.append(encode(shown(outcome) if isinstance(outcome, BaseException) else outcome))
             except (Applied, RecursionError) as error:
                 parts.append(encode(unsent(error)))
-            room -= len(parts[-1])
+            bytes_left -= len(parts[-1])
         return b"".join(parts)
 
 

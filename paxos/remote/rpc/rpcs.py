@@ -25,7 +25,12 @@ from paxos.status import FailedValue, GroupInfo, Leader, NodeStatus, UnusedData
 #: Seconds for which a node holds a long poll for a change. The node then answers anyway, to show that it still works.
 HOLD_SECONDS: Final = 5.0
 #: The reply to STATUS keeps the first names of these fields of NodeStatus, because older clients require them.
-_SENT_STATUS_KEYS: Final = {"bootstrapped": "formed", "scrub_corruptions": "scrub_damage"}
+_SENT_STATUS_KEYS: Final = {
+    "bootstrapped": "formed",
+    "scrub_corruptions": "scrub_damage",
+    "growable_bytes": "room_to_grow",
+    "rewritable_bytes": "room_to_change",
+}
 _RECEIVED_STATUS_KEYS: Final = {sent: name for name, sent in _SENT_STATUS_KEYS.items()}
 
 

@@ -69,7 +69,7 @@ class Share:
         self.wave: dict[bytes, Callable[[], bool]] = {}  # whether the last write to a group has ended; see `waves`
         self.paused: dict[Callable[[], None], None] | None = None  # between two waves: callbacks for the next wave
         self.for_time_slice: OrderedDict[Account, None] = OrderedDict()  # the connections that wait for a time slice
-        self.for_room: OrderedDict[Account, None] = OrderedDict()
+        self.for_capacity: OrderedDict[Account, None] = OrderedDict()
 
     def pause(self) -> None:
         """Makes new writes wait until :meth:`go_on`."""
@@ -99,13 +99,13 @@ class Budget:
         self.used += amount
         self.held[share] += amount
 
-    def room(self, share: Share) -> int:
+    def available(self, share: Share) -> int:
         """Returns how much more a user may take. It is negative if the user has too much."""
         total, own = self.total - (0 if share.operator else self.total // 8), self.held[share]
         return (total - self.used + own) * 7 // 8 - own
 
     def refusal(self, share: Share) -> Overloaded:
-        """Returns the error for a user without room."""
+        """Returns the error for a user who is at the limit."""
         return Overloaded(
             f"the user {share.name} has {self.held[share]:,} of the {self.total:,} {self._what} that this node allows, "
             "and the rest is for other users: use fewer, or use another node"
@@ -213,7 +213,7 @@ class Budgets:
 
     def _update_pressure(self, share: Share) -> None:
         held = self.bytes.held[share]
-        share.tight = held > max(self.bytes.room(share), 0)
+        share.tight = held > max(self.bytes.available(share), 0)
         share.clogged = share.tight and 4 * share.unread > held
         if not share.tight:
             share.tight_since = 0.0
@@ -233,11 +233,11 @@ class Budgets:
         if share.tight:
             share.tight_since = share.tight_since or now
             self._watch(share)
-        self._retry(share, len(share.for_room))
+        self._retry(share, len(share.for_capacity))
 
     def _retry(self, share: Share, count: int) -> None:
         for _ in range(count):
-            share.for_room.popitem(last=False)[0]._wait_for_time_slice()
+            share.for_capacity.popitem(last=False)[0]._wait_for_time_slice()
 
     def _end_largest(self, share: Share) -> None:
         largest = max((one for one in self._accounts if one.share is share), key=lambda one: one.held)
@@ -291,12 +291,12 @@ class Account:
             unauthenticated.count_commands(commands)
 
     def enter(self, user: User) -> Overloaded | None:
-        """Charges the connection to a user, or returns why that user has no room for it."""
+        """Charges the connection to a user, or returns why that user has no capacity for it."""
         budgets, share = self._budgets, self._budgets._nobody
         if user is not NOBODY and self in budgets._accounts:
             share = budgets._shares.setdefault((self._port, user.name), Share(user.name.decode()))
             share.operator = user.operator
-            if share is not self.share and budgets.connections.room(share) < 1:
+            if share is not self.share and budgets.connections.available(share) < 1:
                 return budgets.connections.refusal(share)
         if share is not self.share:
             budgets.connections.add(self.share, -(self.share is not budgets._nobody))
@@ -310,7 +310,7 @@ class Account:
     def close(self) -> None:
         """Releases everything that is charged to this connection. Idempotent."""
         self.share.for_time_slice.pop(self, None)
-        self.share.for_room.pop(self, None)
+        self.share.for_capacity.pop(self, None)
         self.enter(NOBODY)
         with self._budgets._lock:
             self._count(-self.held, -self._arriving, -self._unread)
@@ -324,9 +324,9 @@ class Account:
         with budgets._lock:
             more = arriving + calls + unread + events - self.held
             self._count(more, arriving - self._arriving, unread - self._unread)
-        if more < 0 and share.for_room:
+        if more < 0 and share.for_capacity:
             budgets._retry(share, 1)
-        while share.tight and self.held and budgets.bytes.room(share) < 0:
+        while share.tight and self.held and budgets.bytes.available(share) < 0:
             budgets._end_largest(budgets.bytes.held.most_common(1)[0][0])
         if share.tight:
             budgets._watch(share)
@@ -381,7 +381,7 @@ class Account:
         self._begun = budgets._active[share] = self._now()
         budgets.begin_rounds()
         if share.tight and self.held - self._events > FEW_BYTES and not self._may_finish():
-            self.wait_for_room()
+            self.wait_for_capacity()
         elif (share.spent >= budgets._time_slice or share.rests) and not self.waits:
             self._wait_for_time_slice()
         if self.waits:
@@ -412,10 +412,10 @@ class Account:
         self._owed += seconds
         self.heavy = self._owed >= _HEAVY_SECONDS
 
-    def wait_for_room(self) -> None:
-        """Makes the connection wait until its user may have room again."""
+    def wait_for_capacity(self) -> None:
+        """Makes the connection wait until its user may have capacity again."""
         if not self.waits:
-            self.waits, self.share.for_room[self] = True, None
+            self.waits, self.share.for_capacity[self] = True, None
             self._budgets._watch(self.share)
 
     def _wait_for_time_slice(self) -> None:

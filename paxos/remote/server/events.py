@@ -26,7 +26,7 @@ MOST_HELD_BYTES: Final = 32 << 20
 _STEP_BYTES: Final = 1 << 15
 #: A refused feed is kept until its client fetches the refusal. Beyond this many per user, a refusal ends the whole channel.
 _MOST_REFUSED_FEEDS: Final = 2 * MOST_NEW_FEEDS
-#: The maximum size of a call's argument, in bytes. It leaves room for the longest prefixes.
+#: The maximum size of a call's argument, in bytes. It leaves space for the longest prefixes.
 _LONGEST_REQUEST_BYTES: Final = 2 * MOST_NEW_FEEDS * LONGEST_TOPIC_BYTES
 #: Seconds for which a node may be without a leader before its client should try another node. Checks are a second apart.
 _LEADERLESS_SECONDS: Final = 0.5
@@ -215,9 +215,9 @@ class _Channel:
         if len(added.prefix) > LONGEST_TOPIC_BYTES or added.id in self._feeds:
             raise ConfigError(f"the feed {added.id} has too long a prefix, or its id is in use")
         budget = self._owner.budget
-        room = budget.room(self._share)
-        refusal = budget.refusal(self._share) if room < _weight(added.prefix) else None
-        if refusal and room <= -_MOST_REFUSED_FEEDS:
+        available = budget.available(self._share)
+        refusal = budget.refusal(self._share) if available < _weight(added.prefix) else None
+        if refusal and available <= -_MOST_REFUSED_FEEDS:
             raise refusal
         feed = self._feeds[added.id] = _RemoteFeed(added, self._owner, self._note)
         self._count(_weight(added.prefix))

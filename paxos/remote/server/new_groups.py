@@ -42,13 +42,13 @@ class NewGroups:
         began, new = loop.time(), table.find(name) is None
         try:
             step: Future[Any]
-            if new and table.lacks_room(owner):  # read first: this node may not have applied a drop yet
+            if new and table.why_full(owner):  # read first: this node may not have applied a drop yet
                 machine = first.proposals.machine
                 first.reads.submit(
                     step := Future(), (), False, machine, "linearizable", None, max(deadline - began, 0.001)
                 )
                 await asyncio.wrap_future(step)
-                if table.find(name) is None and (why := table.lacks_room(owner)):
+                if table.find(name) is None and (why := table.why_full(owner)):
                     raise ChangeRefused(f"group {name!r}: {why}")
             left = max(deadline - loop.time(), 0.001)
             self._runtime.cluster.create_group(step := Future(), name, kind, voters, left, owner)

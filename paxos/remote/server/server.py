@@ -309,7 +309,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
 
     # -- calls and commands
 
-    def _has_room(self) -> bool:
+    def _has_capacity(self) -> bool:
         if (paused := self.account.share.paused) is not None and self._todo and _is_write(self._todo[0]):
             paused[self._take_soon] = None
             return False
@@ -338,7 +338,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         count = len(todo) if most or account not in account.share.for_time_slice else 0
         light = not account.heavy  # a long pipeline is already heavy here, so the loop does not split it
         for _ in range(count if count < _CALLS_AT_ONCE else _CALLS_AT_ONCE):
-            if closing() or not self._has_room() or (light and account.heavy and most):
+            if closing() or not self._has_capacity() or (light and account.heavy and most):
                 break
             self._run(todo.popleft())
         self._taking = False
@@ -365,13 +365,13 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         sizes = self._reader.held, self.outbox.asked + waiting, self.outbox.held, self.channels.held
         self.account.hold(*(sizes if sum(sizes) > FEW_BYTES else (0, 0, 0, 0)))
         if waiting and self.account.share.clogged:  # restarted reads would only be deferred again
-            self.account.wait_for_room()
+            self.account.wait_for_capacity()
 
     def _count_soon(self) -> None:
         self.server.loop.call_soon_threadsafe(self._count)
 
     def _take_soon(self) -> None:
-        if not (self._taking or self.account.waits) and self._has_room():
+        if not (self._taking or self.account.waits) and self._has_capacity():
             self._taking = True
             self.server.loop.call_soon(self._take)
 

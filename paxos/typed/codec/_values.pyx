@@ -329,7 +329,7 @@ cdef class Writer:
     cdef Codec codec
     cdef Mode mode
     cdef uint8_t *data
-    cdef Py_ssize_t size, room
+    cdef Py_ssize_t size, capacity
     cdef uint8_t first[256]
     cdef dict numbers           # by address
     cdef list kept              # the objects in `numbers`, so that no other object gets their address
@@ -354,20 +354,20 @@ cdef class Writer:
         return PyBytes_FromStringAndSize(<char *>self.data, self.size)
 
     cdef int grow(self, Py_ssize_t more) except -1:
-        cdef Py_ssize_t room = max(self.size + more, 2 * self.room)
+        cdef Py_ssize_t capacity = max(self.size + more, 2 * self.capacity)
         cdef bint moves = self.data == self.first
         if self.size + more > LARGEST_CALL_BYTES:
             raise Unstorable(None, f"has more than {LARGEST_CALL_BYTES} bytes")
-        cdef uint8_t *data = <uint8_t *>PyMem_Realloc(NULL if moves else self.data, <size_t>room)
+        cdef uint8_t *data = <uint8_t *>PyMem_Realloc(NULL if moves else self.data, <size_t>capacity)
         if data == NULL:
             raise MemoryError()
         if moves:
             memcpy(data, self.first, <size_t>self.size)
-        self.data, self.room = data, room
+        self.data, self.capacity = data, capacity
         return 0
 
     cdef inline int put_byte(self, int byte) except -1:
-        if self.size == self.room:
+        if self.size == self.capacity:
             self.grow(1)
         self.data[self.size] = <uint8_t>byte
         self.size += 1
@@ -380,7 +380,7 @@ cdef class Writer:
         return self.put_byte(<int>number)
 
     cdef int put(self, const void *data, Py_ssize_t size) except -1:
-        if self.room - self.size < size:
+        if self.capacity - self.size < size:
             self.grow(size)
         memcpy(self.data + self.size, data, <size_t>size)
         self.size += size
@@ -711,7 +711,7 @@ cdef list _stored_names(Layout layout, set names):
 cdef Writer new_writer(Codec codec, Mode mode):
     cdef Writer writer = Writer.__new__(Writer)
     writer.codec, writer.mode = codec, mode
-    writer.data, writer.room = writer.first, sizeof(writer.first)
+    writer.data, writer.capacity = writer.first, sizeof(writer.first)
     return writer
 
 
@@ -1144,7 +1144,7 @@ cdef class Reader:
         if layout is None:
             return 0
         if layout.fields_set >= 0 and layout.cls.__dictoffset__:
-            # Use a plain dict, as pydantic does. The instance dict that Python 3.13 creates reserves room for 30 attributes.
+            # Use a plain dict, as pydantic does. The instance dict that Python 3.13 creates reserves space for 30 attributes.
             PyObject_GenericSetDict(target, dict(PyObject_GenericGetDict(target, NULL).items()), NULL)
         if self.mode == ROW:
             self.fields(target, layout, depth)

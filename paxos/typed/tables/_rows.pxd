@@ -52,7 +52,7 @@ cdef class Rows:
     cdef bint find(self, bytes key, Entry *entry) except -1
     cdef int unshare_path(self) except -1
     cdef int add_root(self, object child, int level) except -1
-    cdef int make_room(self, int level) except -1
+    cdef int make_space(self, int level) except -1
     cdef int add_block(self, bytes block) except -1
     cdef void remove_block(self) noexcept
     cdef int split_block(self) except -1

@@ -136,7 +136,7 @@ cdef class TreeNode:
         self.count += to - start
 
     cdef void insert(self, int at, object child, uint64_t rank) noexcept:
-        """The node must have room."""
+        """The node must not be full."""
         self.move_tail(at, at + 1)
         Py_XINCREF(<PyObject *>child)
         self.children[at], self.ranks[at] = <PyObject *>child, rank
@@ -440,7 +440,7 @@ cdef class Rows:
         self.path.levels, self.path.nodes[level], self.path.at[level] = level + 1, <PyObject *>root, 0
         return 0
 
-    cdef int make_room(self, int level) except -1:
+    cdef int make_space(self, int level) except -1:
         """Halves the node at this level if it is full. The path keeps its block."""
         cdef TreeNode node = <TreeNode>self.path.nodes[level]
         cdef int half = MOST_CHILDREN // 2
@@ -448,7 +448,7 @@ cdef class Rows:
             return 0
         if node is self.root:
             self.add_root(node, level + 1)
-        self.make_room(level + 1)
+        self.make_space(level + 1)
         cdef TreeNode right = node.part(half, node.count)
         while node.count > half:
             node.remove(node.count - 1)
@@ -464,7 +464,7 @@ cdef class Rows:
         self.last_key = None
         if self.root is None:
             return self.add_root(block, 0)
-        self.make_room(0)
+        self.make_space(0)
         self.path.at[0] += 1
         (<TreeNode>self.path.nodes[0]).insert(self.path.at[0], block, _rank_of_block(block))
         return 0

@@ -9,7 +9,7 @@ from paxos.typed.tables._journal cimport Journal
 @cython.final
 cdef class TableTransaction:
     cdef readonly dict tables
-    cdef public Py_ssize_t least_room
+    cdef public Py_ssize_t least_allowance
     cdef public CallLimit limit
     cdef public CallContexts contexts
     cdef public bint has_node
@@ -27,7 +27,7 @@ cdef class TableTransaction:
     cdef unsigned long thread   # 0: none is open
     cdef list used              # the stores whose rows the transaction has used
     cdef list watches           # one for each nested call that is running
-    cdef Py_ssize_t room        # the weight of the rows that may still be held before the next release
+    cdef Py_ssize_t allowance   # the weight of the rows that may still be held before the next release
     cdef list deferred          # actions to run after the commit
     cdef Py_ssize_t changes     # counts the assigned rows and the events
     cdef uint64_t checksum_before

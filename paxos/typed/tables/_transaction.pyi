@@ -106,7 +106,7 @@ class TableTransaction:
     journal: Journal | None
     limit: CallLimit
     contexts: CallContexts
-    least_room: int
+    least_allowance: int
     """About how many bytes of rows are held between two releases. Only tests change it. Below 0, each use of a row releases."""
     def __init__(self, codec: RowCodec, annotated: frozenset[str], refusal: Callable[[str, object], str]) -> None: ...
     @property

@@ -420,7 +420,7 @@ cdef class RowStore:
             row, data = held.row, None
         for watch in self.transaction.watches:
             (<CallWatch>watch).add(held, data)
-        if self.transaction.room < 0:
+        if self.transaction.allowance < 0:
             self.transaction.release()
         return row
 
@@ -452,7 +452,7 @@ cdef class RowStore:
                 self.added = self.added or Rows()
                 self.added.swap(key, int_bytes(self.additions))
         self.transaction.changes += 1
-        return self.transaction.release() if self.transaction.room < 0 else 0
+        return self.transaction.release() if self.transaction.allowance < 0 else 0
 
     cdef int assign_alone(self, bytes key, row) except -1:
         """Stores or deletes a row outside a transaction, as a unit test does."""
@@ -512,7 +512,7 @@ cdef class RowStore:
         held.before = held.stored = data
         self.note_use()
         self.held[key] = held
-        self.transaction.room -= ROW_OVERHEAD_BYTES + len(data or b"")
+        self.transaction.allowance -= ROW_OVERHEAD_BYTES + len(data or b"")
         return held
 
     cdef Rows undone(self, Rows rows):
@@ -745,7 +745,7 @@ cdef class TableTransaction:
 
     def __init__(self, Codec codec not None, frozenset annotated not None, refusal):
         self.codec, self.annotated, self.refusal, self.tables, self.names, self.values = codec, annotated, refusal, {}, [], []
-        self.used, self.watches, self.least_room, self.limit = [], [], HELD_BYTES, CallLimit()
+        self.used, self.watches, self.least_allowance, self.limit = [], [], HELD_BYTES, CallLimit()
         self.contexts = CallContexts()
         self.kept, self.unreadable, self.fallbacks, self.deferred = {}, {}, {}, []
         self.unknown, self.unknown_in_attributes = set(), {}
@@ -783,7 +783,7 @@ cdef class TableTransaction:
         if self.thread:
             raise RuntimeError(f"two commands of one {type(machine).__name__} object run at once. Use it on one thread")
         _start_from_attributes(self, machine)
-        self.room, self.misread = self.least_room, None
+        self.allowance, self.misread = self.least_allowance, None
         if self.unknown:
             self.unknown.clear()
         self.checksum_before, self.thread = self.checksum() if self.tables else 0, PyThread_get_thread_ident()
@@ -852,10 +852,10 @@ cdef class TableTransaction:
     cdef int release(self) except -1:
         """Releases what it can. The more rows stay, the later it tries again, so that the time stays linear."""
         cdef HeldRow held
-        self.room = self.least_room
+        self.allowance = self.least_allowance
         for held in _held_in(self.used):
-            if not held.release() and self.least_room >= 0:
-                self.room += ROW_OVERHEAD_BYTES + len(held.stored)
+            if not held.release() and self.least_allowance >= 0:
+                self.allowance += ROW_OVERHEAD_BYTES + len(held.stored)
         return 0
 
     def run(self, machine, call):

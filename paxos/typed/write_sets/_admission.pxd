@@ -22,4 +22,4 @@ cdef class Admission:
     cpdef release(self, Claims claims)
     cpdef batch(self, bytes data, time)
     cdef bint _extend(self, kept_until, bytes key, time, until) except -1
-    cdef bint _add(self, bytes key, until, Py_ssize_t room) except -1
+    cdef bint _add(self, bytes key, until, Py_ssize_t keys_left) except -1

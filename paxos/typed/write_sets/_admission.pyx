@@ -82,14 +82,14 @@ cdef class Admission:
         cdef dict refusals = {}
         cdef bytes keys = record.rest
         table, expiry = self._system.agreed.keys, record.expiry
-        until, room, kept_until = table.until_after_call(record, time), table.room(record.user), table.kept_until
+        until, keys_left, kept_until = table.until_after_call(record, time), table.keys_left(record.user), table.kept_until
         for at in range(count):
             key = _key_at(keys, at)
             if self._extend(kept_until, key, time, expiry):
                 refusals[at] = AnswerCode.REPEATED
             elif time > expiry:
                 refusals[at] = AnswerCode.EXPIRED
-            elif not self._add(key, until, room):
+            elif not self._add(key, until, keys_left):
                 refusals[at] = AnswerCode.FULL
         return refusals
 
@@ -113,7 +113,7 @@ cdef class Admission:
             return AnswerCode.REPEATED
         if time > record.expiry:
             return AnswerCode.EXPIRED
-        return AnswerCode.ABANDONED if self._add(record.key, until, keys.room(record.user)) else AnswerCode.FULL
+        return AnswerCode.ABANDONED if self._add(record.key, until, keys.keys_left(record.user)) else AnswerCode.FULL
 
     cdef bint _extend(self, kept_until, bytes key, time, until) except -1:
         """Returns whether a key has an outcome. If so, the write set will keep it at least ``until``."""
@@ -122,8 +122,8 @@ cdef class Admission:
             self._all.keys[key] = self._open.keys[key] = until
         return time <= kept
 
-    cdef bint _add(self, bytes key, until, Py_ssize_t room) except -1:
-        if self._all.new_keys >= room:
+    cdef bint _add(self, bytes key, until, Py_ssize_t keys_left) except -1:
+        if self._all.new_keys >= keys_left:
             return False
         self._all.keys[key] = self._open.keys[key] = until
         self._all.new_keys += 1

@@ -20,7 +20,7 @@ from paxos.typed.tentative import Tentative
 # The tentative state shares its blocks anew when so many bytes of them exist twice. Freeing more at once would hold up calls.
 DIVERGED_BYTES = 16 << 20
 # A write set begins no further call after its calls have made this many bytes, and none at all after its timers have made that
-# many. Both together leave room for the largest call; see typed/tentative.py. So no call fails for its neighbours.
+# many. Both together leave space for the largest call; see typed/tentative.py. So no call fails for its neighbours.
 FULL_BYTES = 4 << 20
 FULL_OF_TIMERS_BYTES = 31 << 20
 cdef object Answered = r.Answered, WriteSet = r.WriteSet
@@ -82,7 +82,7 @@ cdef class Branch:
         if len(self.states) == 1:
             return 0
         others = self.size() - self.states[machine].journal.size
-        self.states[machine].leave_room(others)
+        self.states[machine].reserve_for_others(others)
         return others
 
     # -- one write set

@@ -118,7 +118,7 @@ cdef class WriteSetApplier:
                 return RequestEnd(results=[*prefix, *[AnswerCode.NOT_RUN] * not_run]) if prefix else NOT_RUN
         if not request.record:
             return outcomes[0] if len(outcomes) == 1 else RequestEnd(results=outcomes) if outcomes else DONE
-        # The leader does not foresee what its write set lets the tables forget. If that has made room, the caller tries again.
+        # The leader does not foresee what its write set lets the tables forget. If that has freed capacity, the caller retries.
         if call_head_read(request.record, &head):
             callers = self._system.callers
             answer = callers.take_outcomes(request.record, time, outcomes)
@@ -126,7 +126,7 @@ cdef class WriteSetApplier:
         record, keys = r.decode(request.record), self._system.agreed.keys
         if not isinstance(record, (r.KeyedCalls, r.AbandonKey)) or not outcomes:
             raise ValueError(f"a write set answers the record {request.record[:20]!r}, which is no request")
-        if outcomes[0] == AnswerCode.FULL and outcomes.count(AnswerCode.FULL) == len(outcomes) and keys.room(record.user):
+        if outcomes[0] == AnswerCode.FULL and outcomes.count(AnswerCode.FULL) == len(outcomes) and keys.keys_left(record.user):
             return NOT_RUN
         if isinstance(record, r.KeyedCalls):
             return keys.take_outcomes(record, time, outcomes)

@@ -35,7 +35,7 @@ cdef class WriteSetLoop:
     cdef public int64_t slice_ns
     cdef object _now, _ids, _state
     cdef int64_t _timers_ns             # how long the timers of the last write set have run
-    cdef bytes _full_of_timers          # the id of the last write set in which they left no room for a call
+    cdef bytes _full_of_timers          # the id of the last write set in which they left no space for a call
 
     def __init__(self, engine, applier, sender, eligibility, first_id):
         self._engine, self._applier, self._sender, self.eligibility = engine, applier, sender, eligibility

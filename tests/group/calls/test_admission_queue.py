@@ -348,7 +348,7 @@ def test_a_worker_ends_its_job_under_load_and_waits_for_the_next() -> None:
             burst = scene.together(140, 0.04)
             await asyncio.sleep(2)
         begun = scene.sim.now
-        with pytest.raises(paxos.NotAvailable, match="no room for 2 s"):
+        with pytest.raises(paxos.NotAvailable, match="no capacity for 2 s"):
             await jobs.get()
         assert scene.sim.now - begun > 1.7
         await burst

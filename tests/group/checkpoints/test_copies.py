@@ -619,7 +619,7 @@ def test_the_budget_grows_by_the_sum_of_large_states_as_far_as_the_disk_has_room
         return Manifest(1, 0, bytes(16), b"", (ManifestEntry(0, "", size, size, UNCOMPRESSED, 0, ()),))
 
     one, two, in_memory = group(1), group(2), group(3, False)
-    node.log_room.return_value = 10**9
+    node.log_capacity.return_value = 10**9
     in_memory.note_newest(checkpoint(5000))
     one.note_newest(checkpoint(200))
     assert one.budget() == 1000
@@ -629,12 +629,12 @@ def test_the_budget_grows_by_the_sum_of_large_states_as_far_as_the_disk_has_room
     two.note_newest(None)
     assert one.budget() == 6000
     for room, budget in ((11_000, 3000), (6000, 1000), (1000, 500)):
-        node.log_room.return_value = room
+        node.log_capacity.return_value = room
         assert one.budget() == budget
 
 
 def test_a_node_with_many_groups_warns_of_its_small_volume_once(caplog: pytest.LogCaptureFixture) -> None:
-    sizes, node = StoredSizes(), Mock(log_room=lambda: 1000)
+    sizes, node = StoredSizes(), Mock(log_capacity=lambda: 1000)
     for id_ in range(3):
         assert Schedule(Mock(id=id_, node=node), CheckpointPolicy(1000), Path(), sizes, False).budget() == 500
     assert caplog.text.count("is small for log_budget") == 1

@@ -237,7 +237,7 @@ def test_a_checkpoint_is_fetched_only_if_the_volume_has_room(tmp_path: Path, cap
     net = Net(tmp_path, {1: 70})
     net.free = 2 << 20
     net.start()
-    net.time.until(lambda: "make room" in caplog.text)
+    net.time.until(lambda: "free some space" in caplog.text)
     assert AskPiece not in [message_type for _, message_type in net.asked], "no piece was asked for"
     net.free = 3 << 20
     assert net.end() is not None

@@ -96,13 +96,13 @@ async def test_a_refusal_after_an_attempt_in_doubt_is_not_definite(world: SimClu
     clients = [await world.connect(1) for _ in range(64)]
     late, proposals = clients.pop(), world.node(1)._calls.group.proposals
     await asyncio.gather(*[client.execute(Bank.deposit(1), timeout=5) for client in clients])
-    with pytest.raises(paxos.Overloaded, match="no room for more clients"):
+    with pytest.raises(paxos.Overloaded, match="no capacity for more clients"):
         await late.execute(Bank.deposit(1))
     call = asyncio.create_task(late.execute(Bank.deposit(1), timeout=1))
     while not (proposals.waiting or call.done()):
         await world.sleep(0.00001)
     proposals.end_all(lambda: paxos.OutcomeUnknown("as after a change of the leader"))
-    with pytest.raises(paxos.OutcomeUnknown, match="no room for more clients"):
+    with pytest.raises(paxos.OutcomeUnknown, match="no capacity for more clients"):
         await call
     assert await clients[0].execute(Bank.deposit(1)) == 64
     await world.sleep(20)

@@ -69,7 +69,7 @@ def test_the_store_follows_its_model(seed: int, names: int) -> None:
             assert [store.get(each) for each in known] == [model.get(each) for each in known]
             for user in (1, 2, 3):
                 own, free = [users[each] for each in model].count(user), 6300 - len(model)
-                assert store.room(6400, user) == never_restored.room(6400, user) == free - (free + own) // 16
+                assert store.keys_left(6400, user) == never_restored.keys_left(6400, user) == free - (free + own) // 16
 
 
 def test_a_batch_of_keys_is_stored_like_one_key_after_the_other() -> None:

@@ -1041,7 +1041,7 @@ def test_a_state_goes_on_when_a_full_disk_has_room(
     monkeypatch.setattr(cluster, "WHOLE_AFTER_BYTES", [whole_after])
     full: set[tuple[Path, str]] = set()
     room: list[bool] = []
-    monkeypatch.setattr(Folders, "has_room", lambda *_: bool(room))
+    monkeypatch.setattr(Folders, "has_space", lambda *_: bool(room))
 
     def watching(restore: Callable[..., None], real: Any, sizes: list[int]) -> Callable[..., None]:
         def watched(table: Any, reader: object) -> None:
@@ -1098,7 +1098,7 @@ def test_a_state_goes_on_when_a_full_disk_has_room(
     ("code", "cause"), [(errno.ENOSPC, "the disk is full"), (errno.EMFILE, "too many files are open")]
 )
 def test_the_alarm_names_what_a_state_lacks(monkeypatch: pytest.MonkeyPatch, code: int, cause: str) -> None:
-    monkeypatch.setattr(Folders, "has_room", lambda *_: False)
+    monkeypatch.setattr(Folders, "has_space", lambda *_: False)
 
     class Lacking(Notes):
         def apply(self, instance: int, value: bytes) -> None:
@@ -1117,7 +1117,7 @@ def test_the_alarm_names_what_a_state_lacks(monkeypatch: pytest.MonkeyPatch, cod
 @pytest.mark.parametrize("case", ["new", "restarted", "outrun"])
 def test_a_group_that_starts_on_a_full_disk_waits_for_room(monkeypatch: pytest.MonkeyPatch, case: str) -> None:
     full: set[Path] = set()
-    monkeypatch.setattr(Folders, "has_room", lambda *_: not full)
+    monkeypatch.setattr(Folders, "has_space", lambda *_: not full)
 
     class Full(Brief):
         def open_files(self, directory: Path) -> None:
@@ -1160,7 +1160,7 @@ def test_a_group_that_starts_on_a_full_disk_waits_for_room(monkeypatch: pytest.M
 @pytest.mark.parametrize("case", ["restarted", "alone", "saved", "outrun"])
 def test_a_first_group_that_starts_on_a_full_disk_waits_for_room(monkeypatch: pytest.MonkeyPatch, case: str) -> None:
     full: set[Path] = set()
-    monkeypatch.setattr(Folders, "has_room", lambda *_: not full)
+    monkeypatch.setattr(Folders, "has_space", lambda *_: not full)
     last = 1 if case == "alone" else 3
 
     class Full(Brief):
@@ -1209,7 +1209,7 @@ def test_a_cluster_that_is_bootstrapped_on_a_full_disk_gets_its_schema(
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr(Folders, "prepare", refuse)
-    monkeypatch.setattr(Folders, "has_room", lambda *_: False)
+    monkeypatch.setattr(Folders, "has_space", lambda *_: False)
     with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Notes) as node:
         wait_until(lambda: node.status().chosen, "the failed node leads")
         monkeypatch.undo()

@@ -53,7 +53,7 @@ def test_a_start_needs_no_descriptor_for_each_segment(tmp_path: Path) -> None:
 def test_the_log_waits_while_no_file_can_be_opened(tmp_path: Path) -> None:
     with LogStore(tmp_path, 1, segment_size=SEGMENT) as store:
         positions = fill(store, 0, 1)
-        with no_descriptors_at_all(), pytest.raises(StorageError, match="make room"):
+        with no_descriptors_at_all(), pytest.raises(StorageError, match="free some space"):
             fill(store, len(positions), 1)
         assert store.counters()["failed_errno"] == 0
         end = time.monotonic() + DEADLINE

@@ -35,7 +35,7 @@ def append_until_full(log: LogStore) -> int:
             log.flush()
             went_in += 1
 
-    with pytest.raises(StorageError, match="make room") as caught:
+    with pytest.raises(StorageError, match="free some space") as caught:
         append_for_ever()
     assert isinstance(caught.value.__cause__, OSError)
     assert caught.value.__cause__.errno == errno.ENOSPC
@@ -277,11 +277,11 @@ def test_a_full_disk_costs_its_node_only_leadership_and_proposals(
     said = [
         record.getMessage()
         for record in caplog.records
-        if "another segment" in record.getMessage() or "room again" in record.getMessage()
+        if "another segment" in record.getMessage() or "space again" in record.getMessage()
     ]
     assert [words.partition(" has ")[2].split(" ")[:2] for words in said] == [
-        ["no", "room"],
-        ["room", "again"],
+        ["no", "space"],
+        ["space", "again"],
     ]
     assert sum("does not even vote" in record.getMessage() for record in caplog.records) == 1
 
@@ -382,7 +382,7 @@ def test_a_node_starts_on_a_full_disk_while_its_reserve_lasts(make: MakeCluster)
         assert starts < 100
         cluster.crash(full, power=True)
     assert starts >= 3
-    assert "make room" in str(full.error)
+    assert "free some space" in str(full.error)
     cluster.world.disk(full.index, full=False)
     assert full.start()
     assert cluster.run_until(cluster.level, 10)

@@ -143,7 +143,7 @@ def test_a_disk_without_room_for_a_long_spare_gets_shorter_ones() -> None:
         for number in itertools.count(instance):
             write(log, number, 10000)
 
-    with pytest.raises(StorageError, match="make room") as caught:
+    with pytest.raises(StorageError, match="free some space") as caught:
         write_for_ever()
     assert isinstance(caught.value.__cause__, OSError)
     assert caught.value.__cause__.errno == errno.ENOSPC

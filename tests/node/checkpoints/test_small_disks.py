@@ -33,7 +33,7 @@ def test_a_cluster_on_small_disks_takes_writes_for_ever(cluster: Cluster) -> Non
     """The disks have 2 MiB each, and ``log_budget`` is 1 GiB."""
     leader_of(cluster)
     for replica in cluster.replicas:
-        cluster.world.disk(replica.index, full=True, room=2 << 20)
+        cluster.world.disk(replica.index, full=True, free_bytes=2 << 20)
     for number in range(1500):
         call = Call(cluster.replicas[number % 3], b"set:k:%d:%b" % (number, b"." * 4000))
         assert cluster.run_until(call.done, 5)
@@ -71,6 +71,6 @@ def test_a_full_log_keeps_room_for_the_records_that_free_it(cluster: Cluster) ->
     full = next(each for each in cluster.replicas if each is not leader)
     cluster.world.disk(full.index, full=True)
     work(cluster, leader, lambda: full.status().chosen + 20 < leader.status().chosen)
-    cluster.world.disk(full.index, full=True, room=40000)
+    cluster.world.disk(full.index, full=True, free_bytes=40000)
     assert cluster.run_until(lambda: not full.status().disk_full, 100)
     assert cluster.run_until(cluster.level, 10)

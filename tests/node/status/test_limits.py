@@ -16,8 +16,8 @@ from paxos.group.system.caller_table import client_name
 from paxos.kv import values
 from paxos.kv.machine import KvStateMachine
 from paxos.metrics import Collector
+from paxos.node.status.disk_capacity import DiskCapacity
 from paxos.node.status.overview import take_overview
-from paxos.node.status.room_to_grow import RoomToGrow
 from paxos.testing import SimCluster
 from process_cluster import wait_until
 
@@ -69,11 +69,11 @@ def test_the_alarm_of_the_fullest_group_lasts_as_long_as_its_cause() -> None:
 
 def test_a_fast_writer_does_not_outrun_the_alarm(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story() -> None:
-        sim.node(1)._local.runtime.survey.room.has_states = True
-        monkeypatch.setattr(RoomToGrow, "_stored", lambda _: (1, 0))
+        sim.node(1)._local.runtime.survey.capacity.has_states = True
+        monkeypatch.setattr(DiskCapacity, "_stored", lambda _: (1, 0))
         for count in range(1, 4):
             for used in 10, 90:
-                monkeypatch.setattr(RoomToGrow, "limit", lambda _, used=used: (used, 100))
+                monkeypatch.setattr(DiskCapacity, "limit", lambda _, used=used: (used, 100))
                 await sim.sleep(0.1)
                 await sim.propose(b"1")
             assert (await sim.node(1).status()).alarms == {"state-warning": count}

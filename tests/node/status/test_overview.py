@@ -159,7 +159,7 @@ async def test_full_disks_of_a_majority_are_an_outage_although_there_is_a_leader
     assert leader is not None
     full = [node for node in (1, 2, 3) if node != leader]
     for node in full:
-        sim.cluster.world.disk(node - 1, full=True, room=0)
+        sim.cluster.world.disk(node - 1, full=True, free_bytes=0)
     for _ in range(400):
         with suppress(paxos.DiskFull):
             await sim.node(leader).propose(bytes(3000))

@@ -199,7 +199,7 @@ def test_halves_of_requests_wait(port: str, stalls: bool, tmp_path: Path, monkey
         wires = [await ports.bare(port, "a") for _ in range(8)]
         for _, writer in wires:  # together, they are above the share
             writer.write(b"*3\r\n$4\r\nAUTH\r\n$1\r\na\r\n$2000000\r\n" + bytes(2_000_000))
-        await until(lambda: any(len(share.for_room) > 3 for share in ports.budgets.bytes.held))
+        await until(lambda: any(len(share.for_capacity) > 3 for share in ports.budgets.bytes.held))
         assert await (await ports.client("b")).read(bytes(300_000)) == bytes(300_000)
         assert (await (await ports.client("a")).status()).node_id == 1
         if stalls:
@@ -223,7 +223,7 @@ def test_unread_replies_put_off_the_reads_of_only_their_user(tmp_path: Path, mon
         (slow,) = ports.node._server.connections
         slow.account.hold(0, 0, 2 << 20)
         read = asyncio.ensure_future((await ports.client("a")).read(b"large", timeout=DEADLINE))
-        await until(lambda: read.done() or bool(slow.account.share.for_room))
+        await until(lambda: read.done() or bool(slow.account.share.for_capacity))
         assert Large.reads == 0
         slow.account.hold(0, 0, 0)
         assert await read == LARGE
@@ -231,7 +231,7 @@ def test_unread_replies_put_off_the_reads_of_only_their_user(tmp_path: Path, mon
         wires = [await ports.bare("serve", "a") for _ in range(8)]
         for _, writer in wires:
             writer.write(reads(100, "", "linearizable"))
-        await until(lambda: any(share.for_room for share in ports.budgets.bytes.held))
+        await until(lambda: any(share.for_capacity for share in ports.budgets.bytes.held))
         assert await (await ports.client("b")).read(b"large") == LARGE
         await asyncio.gather(*[reader.readexactly(100 * len(LARGE)) for reader, _ in wires])
 

@@ -141,7 +141,7 @@ class Story:
             table[key] = self.code[classes["Row"].name](part=part, **self.drawn("Row", key))
             vars(machine).update(self.drawn("M", 0))
 
-        TRANSACTIONS[id(machine)].least_room = self.random.choice([-1, 1 << 20])
+        TRANSACTIONS[id(machine)].least_allowance = self.random.choice([-1, 1 << 20])
         TRANSACTIONS[id(machine)].run(machine, command)
 
     def check(self) -> None:

@@ -38,7 +38,7 @@ def there_and_back(classes: str, body: str, first: str, between: str, *, room: i
     (root := old()).run(first)
     machine = moved(root, new)
     for code in "", between:
-        TRANSACTIONS[id(machine)].least_room = room
+        TRANSACTIONS[id(machine)].least_allowance = room
         machine.run(code)
         machine.snapshot(stream := io.BytesIO())
         machine.restore(io.BytesIO(stream.getvalue()))

@@ -55,7 +55,7 @@ class Both:
 
     def lead(self, side: int) -> Tentative:
         leader = Tentative(self.roots[side], self.classes[side], Context(), pytest.fail, checksum="first")
-        TRANSACTIONS[id(leader.machine)].least_room = self.room
+        TRANSACTIONS[id(leader.machine)].least_allowance = self.room
         return leader
 
     def apply_write_set(self, leader: Tentative) -> None:

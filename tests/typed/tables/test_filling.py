@@ -199,7 +199,7 @@ def take_step(rng: random.Random, group: Group, seen: collections.Counter[str]) 
         group.lead(rng.choice([None, *eligible, *eligible]))
         assert group.apply_write_set() == b"", "a new leader changes nothing"
         if group.cls is not None and rng.random() < 0.4:
-            TRANSACTIONS[id(group.tentative.machine)].least_room = -1  # as in a long transaction
+            TRANSACTIONS[id(group.tentative.machine)].least_allowance = -1  # as in a long transaction
     elif verb == "restart":
         group.restart()
     elif verb == "page" or group.cls is None:

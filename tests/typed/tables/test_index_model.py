@@ -186,7 +186,7 @@ def test_each_index_equals_a_sort_of_its_table(seeds: range) -> None:
     for seed in seeds:
         rng, model, alone, applied = random.Random(seed), Model(), Real(), Real()
         leader = LoneLeader(applied)
-        TRANSACTIONS[id(alone)].least_room = -1  # this object releases each row as soon as it can
+        TRANSACTIONS[id(alone)].least_allowance = -1  # this object releases each row as soon as it can
         for _ in range(100):
             call = Real.outer(steps := program(rng))
             expected = outcome(model.outer, steps)

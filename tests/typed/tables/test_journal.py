@@ -146,7 +146,7 @@ def test_the_applied_state_equals_a_plain_object(seeds: range) -> None:
         follower, events = AppliedState(), []
         follower.apply_changes(leader.changes, print)
         for _ in range(60):
-            TRANSACTIONS[id(leader.tentative.machine)].least_room = rng.choice([-1, 5000, 1 << 30])
+            TRANSACTIONS[id(leader.tentative.machine)].least_allowance = rng.choice([-1, 5000, 1 << 30])
             calls = [Shop.play(program(rng)).data for _ in range(rng.randrange(5))]
             assert leader.tentative.run(calls) == plain.apply_batch(0, calls), seed
             size, changes = leader.tentative.journal.size, leader.tentative.journal.take()

@@ -96,7 +96,7 @@ def call(method: Any, action: Any, **arguments: Any) -> Any:
 
 
 def shop_with(room: int, count: int = 0) -> Shop:
-    TRANSACTIONS[id(shop := Shop())].least_room = room
+    TRANSACTIONS[id(shop := Shop())].least_allowance = room
     shop.rows.update((key, Row()) for key in range(count))
     return shop
 

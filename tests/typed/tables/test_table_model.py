@@ -165,7 +165,7 @@ def test_tables_follow_their_model(seeds: range) -> None:
     for seed in seeds:
         rng, model, alone, applied = random.Random(seed), Model(), Real(), Real()
         leader = LoneLeader(applied)
-        TRANSACTIONS[id(alone)].least_room = -1  # this object releases each row as soon as it can
+        TRANSACTIONS[id(alone)].least_allowance = -1  # this object releases each row as soon as it can
         for _ in range(50):
             call = Real.outer(steps := program(rng))
             expected = outcome(model.outer, steps)

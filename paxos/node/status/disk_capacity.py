@@ -7,32 +7,32 @@ from typing import Final
 
 from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.group.group_runtime import GroupRuntime
-from paxos.group.tasks.messages import RoomLeft
+from paxos.group.tasks.messages import SpaceLeft
 
-#: Bytes for further spare segments of the log, and for the small writes that do not check for room.
+#: Bytes for further spare segments of the log, and for the small writes that do not check the free space.
 RESERVE_BYTES: Final = 64 << 20
 #: The sum over all groups is cached for this many ns per group. So summing stays cheap even with thousands of groups.
 _SUM_LASTS_NS: Final = 500_000
 
 
-def largest_states(room: int, policy: CheckpointPolicy) -> int:
-    """Returns the bytes that all states on disk may have, if they share ``room`` bytes with their checkpoints and the log."""
+def largest_states(space: int, policy: CheckpointPolicy) -> int:
+    """Returns the bytes that all states on disk may have, if they share ``space`` bytes with their checkpoints and the log."""
     # Three copies besides the kept checkpoints: the next checkpoint, the state, and its copy during a large change or long read.
-    copies, shared = policy.kept + 3, room - RESERVE_BYTES
+    copies, shared = policy.kept + 3, space - RESERVE_BYTES
     # The log needs the space of one more copy, or its budget if that is less.
     return max(shared // (copies + 1), (shared - policy.budget) // copies, 0)
 
 
-class RoomToGrow:
+class DiskCapacity:
     """The disk space left on this node, and the last report of every other node. Any thread may call :meth:`of`."""
 
     def __init__(self, running: Mapping[int, GroupRuntime], policy: CheckpointPolicy, free: Callable[[], int]) -> None:
         self._running, self._policy, self._free = running, policy, free
         self._engine, self._peers = running[0].engine.node, running[0].peers
         self._sums, self._summed_until = (0, 0), 0
-        self._reports: dict[int, tuple[RoomLeft, int]] = {}  # by node: its report, and the local state size on arrival
+        self._reports: dict[int, tuple[SpaceLeft, int]] = {}  # by node: its report, and the local state size on arrival
         self.has_states = False  # whether the last sum found any state on disk
-        self._peers.on(RoomLeft, self._note)
+        self._peers.on(SpaceLeft, self._note)
 
     def _stored(self) -> tuple[int, int]:
         """Returns the bytes of all states on disk, and those of their checkpoints."""
@@ -46,23 +46,23 @@ class RoomToGrow:
             self._summed_until = now + _SUM_LASTS_NS * (len(self._running) - 2)
         return self._sums
 
-    def _own(self) -> RoomLeft:
+    def _own(self) -> SpaceLeft:
         size, saved = self._stored()
         free = self._free() + self._engine.log_used()  # the log shrinks on a small volume
         most = largest_states(free + size + saved, self._policy)
-        # A change takes room in the state and in the log. It may be a deletion, so it can use all reserves.
-        return RoomLeft(max(most - size, 0), free // 2)
+        # A change takes space in the state and in the log. It may be a deletion, so it can use all reserves.
+        return SpaceLeft(max(most - size, 0), free // 2)
 
     def limit(self) -> tuple[int, int]:
         """Returns the bytes of the states on the disk of this node, and their largest possible size. No states: both are 0."""
         size = self._stored()[0]
         return size, size and size + self._own().grow
 
-    def _note(self, node: int, room: RoomLeft) -> None:
-        self._reports[node] = room, self._stored()[0]
+    def _note(self, node: int, left: SpaceLeft) -> None:
+        self._reports[node] = left, self._stored()[0]
 
     def report(self) -> None:
-        """Sends the room left on this node to the other nodes. Call this once a second."""
+        """Sends the space left on this node to the other nodes. Call this once a second."""
         if self._stored()[0]:
             own = self._own()
             for node in [node for node, up in self._engine.peers().items() if up]:
@@ -76,6 +76,6 @@ class RoomToGrow:
         reports = [self._reports.get(node, (own, size)) for node in voters if up.get(node, True)] or [(own, size)]
         last = min(len(voters) // 2, len(reports) - 1)
         # Since its report, the other node has probably added as many bytes as this one.
-        grow = sorted([room.grow - max(size - then, 0) for room, then in reports], reverse=True)[last]
-        change = min(sorted([room.change for room, _ in reports], reverse=True)[last], own.change)
+        grow = sorted([left.grow - max(size - then, 0) for left, then in reports], reverse=True)[last]
+        change = min(sorted([left.change for left, _ in reports], reverse=True)[last], own.change)
         return max(min(grow, change), 0), change
