@@ -1,6 +1,18 @@
 """A running node. It takes the events of the engine, hands them to the groups, and does the regular work of all groups.
 
-All groups of a node share its log, its connections, its native thread and the thread that applies values.
+The *engine* is the native code that runs Paxos, the log and the network on its own thread. All groups of a node share it, and
+they share the *applying thread*, which runs their state machines. That thread may also run the program's own event loop, the
+*host*. So the node works in *turns* of limited time. One call of ``drain`` is one turn:
+
+    engine.drain_groups --+--> the *fast path*: native code applies chosen values at once, and makes no event
+                          `--> all other events --> the queue ``_unhandled`` --> GroupRuntime.handle, group by group
+
+If the time runs out, the rest stays in the queue, and the node *pokes* the engine, which makes its descriptor readable again.
+The node takes no new events until the queue is empty. So each group gets its events in order, and the backlog stays in the
+engine, which limits its size.
+
+Group 0 is the *first group*, which holds the members of the cluster and the table of all other groups. ``group.guard(f)`` calls
+``f`` so that the group handles an exception from it.
 """
 
 from __future__ import annotations
@@ -91,15 +103,16 @@ class _Unhandled(deque[tuple[int, list[EngineEvent] | None]]):
     """The events that their groups have not handled yet. None: the group has no event, but must check its timeouts."""
 
     #: When the last turn ran out of time. None: that turn has finished its work.
-    left_at: int | None = None
+    paused_at: int | None = None
 
-    def leave(self, now: int) -> None:
-        self.left_at = now
+    def pause(self, now: int) -> None:
+        self.paused_at = now
 
     def resume(self, now: int) -> int:
-        """Returns the ns that the turn after ``leave`` may take."""
-        host, self.left_at = now - (self.left_at or now), None
-        return min(max(host, TURN_NS), LONGEST_TURN_NS)
+        """Returns the ns that the turn after ``pause`` may take: as long as the host has had, within limits."""
+        host_ns = now - self.paused_at if self.paused_at else 0
+        self.paused_at = None
+        return min(max(host_ns, TURN_NS), LONGEST_TURN_NS)
 
 
 class NodeRuntime:
@@ -176,7 +189,7 @@ class NodeRuntime:
         engine, appliers, unhandled = self.engine, self.groups.appliers, self._unhandled
         applied: dict[int, None] = {}
         now = engine.now()
-        until = now + (TURN_NS if unhandled.left_at is None else unhandled.resume(now))
+        until = now + (TURN_NS if unhandled.paused_at is None else unhandled.resume(now))
         if not unhandled:
             events: dict[int, list[EngineEvent]] = {}
             limit = VALUES_OF_ONE if len(appliers) == 1 else VALUES_OF_MANY
@@ -190,12 +203,14 @@ class NodeRuntime:
                 raise
             finally:
                 self._written |= applied
-                poked = (events or engine.poked or self.cluster.versions.starting) and self._queue(events)
+                other_work_is_due = False
+                if events or engine.poked or self.cluster.versions.starting:
+                    other_work_is_due = self._queue(events)
             if with_timers := self.cluster.versions.timestamps.with_timers:
                 for id_ in applied:  # the fast path brings no event, but it may have set a timer
                     if (timed := with_timers.get(id_)) is not None:
                         timed.guard(self.cluster.versions.notice, timed)
-            if len(unhandled) == 1 and not poked:
+            if len(unhandled) == 1 and not other_work_is_due:
                 self._answer_lone_read()
         else:
             engine.note_turn()
@@ -210,7 +225,7 @@ class NodeRuntime:
 
     def _handle_in_turn(self, until: int, *, has_applied: bool) -> None:
         if has_applied and self.engine.now() >= until:
-            self._yield()
+            self._end_turn_early()
         elif len(self._unhandled) > 1:
             self._in_burst(partial(self._handle_events, until))
         else:
@@ -219,11 +234,11 @@ class NodeRuntime:
     @property
     def behind(self) -> bool:
         """Whether the last turn has run out of time. The descriptor of the engine is then readable."""
-        return self._unhandled.left_at is not None
+        return self._unhandled.paused_at is not None
 
-    def _yield(self) -> None:
+    def _end_turn_early(self) -> None:
         """Ends a turn that has run out of time. The next call of ``drain`` handles the remaining events."""
-        self._unhandled.leave(self.engine.now())
+        self._unhandled.pause(self.engine.now())
         self.engine.group(0).poke()
 
     def _in_burst(self, work: Callable[[], None]) -> None:
@@ -278,7 +293,7 @@ class NodeRuntime:
             if self._unhandled:
                 engine.report_alive()
                 if engine.now() >= until:
-                    self._yield()
+                    self._end_turn_early()
                     break
         first.guard(self._platform.background.deliver)
         first.guard(self._scheduler.start_waiting)
@@ -303,8 +318,9 @@ class NodeRuntime:
             for id_, group in self.groups.running.items()
             if group.waits() or (group.checkpoints.in_progress and id_ not in self._scheduler.waiting)
         ]
-        if not any([events is None for _, events in self._unhandled]):
-            self._unhandled += late or [(0, None)]
+        checks_are_queued = any([events is None for _, events in self._unhandled])
+        if not checks_are_queued:
+            self._unhandled += late or [(0, None)]  # if no group waits, check the first group
         if not self.behind:
             self._handle_events(self.engine.now() + TURN_NS)
         if not self.first.closed:
@@ -331,10 +347,11 @@ class NodeRuntime:
     def _tend_groups(self) -> None:
         """Adapts the members of the named groups. Then places the leaders of all groups."""
         self._written = self.groups.take_changed()  # these groups get their maintenance in the next second
-        active, self._active = self._active | self._written, {}
+        active = self._active | self._written
+        self._active = {}
         active.pop(0, None)
         self.cluster.tend_members(active)
-        self.balancer.note_second(bool(active))
+        self.balancer.tick(bool(active))
         self._maintenance.add(self.balancer.balance, [0])
 
     # -- any thread

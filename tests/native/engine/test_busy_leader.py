@@ -153,7 +153,7 @@ def test_the_load_of_other_groups_makes_no_host_busy(
         world.pause_python(index, False)
         assert await call == 2
 
-    monkeypatch.setattr(Balancer, "_give", Mock(return_value=False))
+    monkeypatch.setattr(Balancer, "_transfer_surplus", Mock(return_value=False))
     with SimCluster(Tally, seed=1, kinds={"tally": Tally, "bytes": Slow}, election_timeout=10) as cluster:
         cluster.run(main())
 
@@ -290,7 +290,7 @@ def test_a_slow_command_drives_another_group_away_and_both_keep_committing(
         wait_until(lambda: other.status().leader_id == before.leader_id, "one node leads both groups", 30)
 
     monkeypatch.setattr(time, "sleep", lambda seconds: block() if seconds == 999 else sleep(seconds))
-    monkeypatch.setattr(Balancer, "_give", Mock(return_value=False))
+    monkeypatch.setattr(Balancer, "_transfer_surplus", Mock(return_value=False))
     with real_nodes(tmp_path, kinds={"tally": Tally}, stuck_limit=60) as nodes, ThreadPoolExecutor() as pool:
         second = nodes[1]
         before = second.status()

@@ -75,7 +75,7 @@ def test_the_offers_of_each_second(leaders: str, case: Any, expected: str, monke
         handlers[SpareMe](node, SpareMe())
     for writes in case.get("writes", "0" * 8):
         groups[1].applied = groups[2].applied = groups[1].applied + int(writes)
-        balancer.note_second(False)
+        balancer.tick(False)
         balancer.balance(first)
         offers.append("|")
     assert "".join(offers).rstrip("|") == expected
@@ -125,7 +125,7 @@ def test_the_balancers_of_many_nodes_come_to_rest(nodes: int, count: int, loss: 
         for _, id_, to in [move for move in moves if move[0] == second]:
             led[id_].now = Leader(to, 1)
             for node in rows[id_].voters:
-                balancers[node].note_second(True)
+                balancers[node].tick(True)
     counts = Counter(each.now.node_id for each in led.values())
     assert max(counts.values()) - min(counts[node] for node in ids) <= spread
     assert moves[-1][0] < 50
