@@ -1,7 +1,15 @@
 """The option ``join``: before its engine opens, a node asks any member to add it and to send the others' addresses.
 
-The member adds the node as ``add`` would, see :func:`paxos.group.members.membership_changes.admit_nodes`.
-The node then starts like any added node (rule 63).
+``open_node`` calls :func:`has_joined` until it returns True. The calls block, and use plain sockets. The member adds the node as
+``add`` would, see :func:`paxos.group.members.membership_changes.admit_nodes`. The node then starts like any added node.
+
+    the data directory shows that the node is a member ---> open, without asking
+    otherwise, ask ---> no final answer: try again later
+                   |--> refused: raise
+                   `--> admitted: write the file ``joined``, move the data of an earlier membership to ``removed/``, open
+
+The request carries the *cluster token* (the random identity of a cluster) that the data directory has, if any. So data of one
+cluster never joins another one. Old data moves only after the cluster has admitted the node, and is never deleted (rule 63).
 """
 
 from __future__ import annotations
@@ -88,7 +96,7 @@ def refuse_half_moved(path: str | os.PathLike[str]) -> None:
 
 def joined_addresses(path: str | os.PathLike[str]) -> dict[int, tuple[str, int]]:
     """Returns the addresses that a node received when it joined."""
-    return {node: parse_address(address) for node, address in _read(Path(path)).addresses.items()}
+    return {node: parse_address(address) for node, address in _read_joined(Path(path)).addresses.items()}
 
 
 def has_joined(
@@ -97,12 +105,13 @@ def has_joined(
     own: tuple[str, int],
     bind: str | None,
     options: Options,
-    tell: bool,
+    log_failure: bool,
     sockets: Sockets,
 ) -> bool:
     """Returns whether the node may open. Asks to join if it is not a member. ``own`` is its address in ``cluster=``.
 
-    False: no member has answered, and the reason is logged if ``tell`` is set. Raises ChangeRefused, ConfigError or StorageError.
+    False: call again later. If no member has answered, ``log_failure`` logs the reason.
+    Raises ChangeRefused, ConfigError or StorageError.
     """
     assert options.join is not None
     folder, top = DataDir(os.fspath(path)), Path(path)
@@ -111,19 +120,10 @@ def has_joined(
         if (top / "removed/moving").exists():
             _set_aside(top)
             return False  # the next call opens the new directory
-        joined, copy = _read(top), copy_in(folder.files())
-        table = MembershipTable.decode(copy) if copy else MembershipTable()
-        if (row := table.find(node)) is None or not row.incarnation:
-            # `newest` reads the whole log.
-            table = MembershipTable.decode(data) if (data := newest(folder)) else MembershipTable()
-            row = table.find(node)
-        # Only a node that has been a member copies the table. If the row has no incarnation now, the id was added again.
-        if row is not None and (row.incarnation or copy is None):
-            present = {each.node for each in table.rows if each.address in ("", joined.addresses.get(each.node))}
-            if joined.addresses.keys() - present:
-                _write(
-                    top, _Joined(joined.cluster_token, {n: at for n, at in joined.addresses.items() if n in present})
-                )
+        joined = _read_joined(top)
+        table, is_member = _stored_membership(folder, node)
+        if is_member:
+            _forget_stale_addresses(top, joined, table)
             return True
         if (owner := owner_of(folder)) not in (None, node):  # the directory may hold the promises of a member
             raise WrongDirectory(
@@ -132,10 +132,12 @@ def has_joined(
         _check_port(own if bind is None else parse_address(bind))
         cluster_token = cluster_token_of(folder) or joined.cluster_token
         contacts = [options.join, *joined.addresses.values(), *(each.address for each in table.rows if each.address)]
-        answer = _ask_all(contacts, node, member_address(address_text(*own)), cluster_token, options, tell, sockets)
+        answer = _ask_all(
+            contacts, node, member_address(address_text(*own)), cluster_token, options, log_failure, sockets
+        )
         if answer is None or answer.version < table.version:  # an older table may be from before the removal
             return False
-        _write(top, _Joined(answer.cluster_token, {n: at for n, at in answer.addresses.items() if n != node}))
+        _write_joined(top, _Joined(answer.cluster_token, {n: at for n, at in answer.addresses.items() if n != node}))
         if table.rows:
             _set_aside(top)
         return True
@@ -143,6 +145,30 @@ def has_joined(
         raise StorageError(f"node {node} cannot use {top} to join: {error}") from error
     finally:
         folder.close()
+
+
+def _stored_membership(folder: DataDir, node: int) -> tuple[MembershipTable, bool]:
+    """Returns the table of members that the data directory has (empty if none), and whether it shows ``node`` as a member."""
+    copy = copy_in(folder.files())  # the small file ``members``, which a node keeps outside its log
+    table = MembershipTable.decode(copy) if copy else MembershipTable()
+    row = table.find(node)
+    if row is None or not row.incarnation:
+        data = newest(folder)  # slow: this reads the whole log
+        table = MembershipTable.decode(data) if data else MembershipTable()
+        row = table.find(node)
+    if row is None:
+        return table, False
+    # Only a node that has been a member has the copy. If its row has no incarnation now, the id was removed and added again.
+    was_added_again = copy is not None and not row.incarnation
+    return table, not was_added_again
+
+
+def _forget_stale_addresses(top: Path, joined: _Joined, table: MembershipTable) -> None:
+    """Removes the nodes from the file ``joined`` that have left the cluster, or have moved to another address."""
+    unchanged = {row.node for row in table.rows if row.address in ("", joined.addresses.get(row.node))}
+    addresses = {node: address for node, address in joined.addresses.items() if node in unchanged}
+    if addresses != joined.addresses:
+        _write_joined(top, _Joined(joined.cluster_token, addresses))
 
 
 def _check_port(address: tuple[str, int]) -> None:
@@ -160,17 +186,24 @@ def _check_port(address: tuple[str, int]) -> None:
 
 
 def _ask_all(
-    contacts: Iterable[str], node: int, address: str, cluster_token: str, options: Options, tell: bool, sockets: Sockets
+    contacts: Iterable[str],
+    node: int,
+    address: str,
+    cluster_token: str,
+    options: Options,
+    log_failure: bool,
+    sockets: Sockets,
 ) -> JoinAnswer | None:
     """Tries each IP address of each contact, until a member gives a final answer. A name may also resolve to non-members."""
-    credentials, silent = Sources(options).read(), []
+    credentials = Sources(options).read()
+    failures: list[str] = []
     refusals: list[Exception] = []
-    hopeful = False  # whether a member may be at an address that has given no final answer
+    may_succeed_later = False  # whether a member may be at an address that has given no final answer
     for contact in dict.fromkeys(contacts):
         try:
             found = socket.getaddrinfo(*parse_address(contact), type=socket.SOCK_STREAM)
         except OSError as error:
-            silent.append(f"{contact}: {error}")
+            failures.append(f"{contact}: {error}")
             continue
         for family, _, _, _, where in found:
             question = partial(_ask, sockets, family, where, node, address, cluster_token)
@@ -183,12 +216,12 @@ def _ask_all(
                         raise
                     answer = question(None)
             except (EOFError, ConnectionResetError) as error:
-                silent.append(f"{contact}: {why_closed(error)}")
+                failures.append(f"{contact}: {why_closed(error)}")
             except OSError as error:
-                silent.append(f"{contact}: {error}")
-                hopeful |= not isinstance(error, ConnectionRefusedError)
+                failures.append(f"{contact}: {error}")
+                may_succeed_later |= not isinstance(error, ConnectionRefusedError)
             except (ConfigError, ChangeRefused) as error:
-                silent.append(f"{contact}: {error}")
+                failures.append(f"{contact}: {error}")
                 # A port for clients fails in the handshake, too.
                 port = ""
                 if "TLS has failed" in str(error):
@@ -198,13 +231,13 @@ def _ask_all(
                 if answer.reason:
                     raise ChangeRefused(f"node {node} cannot join at {contact}: {text_of_peer(answer.reason)}")
                 return answer
-    if refusals and not hopeful:
+    if refusals and not may_succeed_later:
         raise refusals[0]
-    if tell:
+    if log_failure:
         logger.warning(
             "node %d cannot join yet, and keeps trying: %s. If no member is left, use `paxos backup restore`%s",
             node,
-            "; ".join(silent),
+            "; ".join(failures),
             "" if cluster_token else ". For a new cluster, start the nodes without join=, and run `paxos init`",
         )
     return None
@@ -229,7 +262,7 @@ def _ask(
     """Asks one member. Raises OSError or EOFError if a later attempt may succeed."""
     from paxos.native.network._join_request import ask  # lazy: a member never asks
 
-    def take(reason: int, data: bytes) -> JoinAnswer | None:
+    def parse_reply(reason: int, data: bytes) -> JoinAnswer | None:
         if reason == OTHER_CLUSTER_CODE:
             raise ChangeRefused(
                 f"{text_of_peer(data)} than the data directory of this node. Correct join=. To move the node to that "
@@ -251,13 +284,13 @@ def _ask(
         sock.settimeout(CONNECT_SECONDS)
         sock.connect(where)
         asked = address_text(*sock.getpeername()[:2])
-        answer = ask(sock, credentials, node, address, bytes.fromhex(cluster_token), ANSWER_SECONDS, take)
+        answer = ask(sock, credentials, node, address, bytes.fromhex(cluster_token), ANSWER_SECONDS, parse_reply)
     # A member that has bootstrapped its cluster alone may know itself only as 0.0.0.0.
-    lost = {n: asked for n, at in answer.addresses.items() if reachable_from(parse_address(at)[0]) == "nowhere"}
-    return msgspec.structs.replace(answer, addresses=answer.addresses | lost)
+    corrected = {n: asked for n, at in answer.addresses.items() if reachable_from(parse_address(at)[0]) == "nowhere"}
+    return msgspec.structs.replace(answer, addresses=answer.addresses | corrected)
 
 
-def _read(top: Path) -> _Joined:
+def _read_joined(top: Path) -> _Joined:
     if not os.path.exists(top / "joined"):  # if the directory itself is not usable, the engine says why
         return _Joined()
     try:
@@ -268,7 +301,7 @@ def _read(top: Path) -> _Joined:
         ) from error
 
 
-def _write(top: Path, joined: _Joined) -> None:
+def _write_joined(top: Path, joined: _Joined) -> None:
     with open(top / "joined.new", "wb") as file:
         file.write(msgspec.json.encode(joined))
         file.flush()
