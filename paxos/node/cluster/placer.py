@@ -1,7 +1,16 @@
-"""Places new groups, plans a rebalancing, and does its steps (rule 81). :mod:`paxos.group.members.placement` has the rules.
+"""Replica placement: chooses the nodes for a new group, plans a rebalancing, and does the steps of that plan.
+
+:mod:`paxos.group.members.placement` has the algorithm: different zones first, then the nodes with the fewest groups (rule 81).
+This module supplies its input, and writes the result to the *table of groups*, the catalog in the log of the first group.
+:mod:`paxos.node.cluster.member_steps` then moves the replicas. An operator's rebalancing goes like this:
+
+    plan()  --> a list of moves; nothing has changed yet
+    step(a few moves) --> one record SetVoters for each --> returns when a move has ended --> the caller asks for the next step
 
 The caller of a rebalancing keeps the plan, and asks for each step. So no further group moves after the caller has gone, and any
-node can do the next step.
+node can do the next step. An old plan does no harm: each move names the ``placement`` counter that the plan has seen in the
+group's row, and the table refuses the move if the counter has changed. A *pinned* group, such as one whose voters an operator
+has named, is not moved.
 """
 
 from __future__ import annotations
@@ -47,9 +56,14 @@ class Placer:
         site: Site,
         needs_all_nodes: Callable[[str], bool],
     ) -> None:
-        self._groups, self._first, self._table = groups, groups.first, groups.table
-        self._versions, self._locator, self._tasks = versions, locator, tasks
-        self.site, self.needs_all_nodes = site, needs_all_nodes
+        self._groups = groups
+        self._first = groups.first
+        self._table = groups.table
+        self._versions = versions
+        self._locator = locator
+        self._tasks = tasks
+        self.site = site
+        self.needs_all_nodes = needs_all_nodes
         self._reserved: Counter[int] = Counter()  # by node: the groups that this node is about to create there
 
     @contextmanager
@@ -97,7 +111,8 @@ class Placer:
 
     def _check_replicas(self, replicas: int) -> None:
         members = self._first.members.present()
-        if not 0 <= replicas <= (most := len(members.voters + members.learners)):
+        most = len(members.voters + members.learners)
+        if not 0 <= replicas <= most:
             raise ConfigError(f"replicas={replicas}: the cluster has {most} voters. Give at most {most}, or add nodes")
 
     def _check_cluster(self, starting: Collection[int] = ()) -> None:
@@ -120,7 +135,8 @@ class Placer:
             members = self._first.members.present()
             self._check_cluster(members.learners if self._tasks.now() < connected_by else ())
             unreported = self.unreported() if self._table.rows else []
-            if not (changing := {*members.learners, *members.leaving, *self._table.leaving, *unreported}):
+            changing = {*members.learners, *members.leaving, *self._table.leaving, *unreported}
+            if not changing:
                 return frozenset(members.voters)
         raise ChangeRefused(
             f"the cluster is still adding or removing {node_names(changing)}. `paxos status` says what that waits for"
@@ -159,7 +175,8 @@ class Placer:
 
     async def plan(self, replicas: int | None, unpin: Sequence[str], deadline: int) -> RebalancePlan:
         """Returns a plan for ``replicas``, or for the recorded number if that is None. Changes nothing."""
-        voters, table = await self._settled_voters(deadline), self._table
+        voters = await self._settled_voters(deadline)
+        table = self._table
         self._check_replicas(replicas or 0)
         count = table.replicas if replicas is None else replicas
         for name in unpin:
@@ -168,10 +185,14 @@ class Placer:
         fixed: list[GroupRow] = []
         for row in table.rows.copy().values():
             stays = (row.pinned and row.name not in unpin) or row.restoring or row.id in table.dropping
-            (fixed if stays else rows).append(row)
+            if stays:
+                fixed.append(row)
+            else:
+                rows.append(row)
         eligible = {kind: voters.intersection(table.nodes_with(kind)) for kind in {row.kind for row in rows}}
         for kind, nodes in sorted(eligible.items()):
-            if len(nodes) < min(count or len(voters), len(voters)):
+            needed = min(count, len(voters)) if count else len(voters)
+            if len(nodes) < needed:
                 raise ChangeRefused(f"the kind {kind!r} is not in kinds= of {node_names(voters - nodes)}: add it there")
         placement = replace(table.placement(), load=Counter(node for row in fixed for node in row.selected))
         movable = [Movable(row.name, frozenset(row.selected or row.voters), eligible[row.kind]) for row in rows]
@@ -193,8 +214,10 @@ class Placer:
         if replicas != self._table.replicas or not all(voters.issuperset(move.after) for move in moves):
             raise ChangeRefused("the members or the replicas have changed since the plan was made. Rebalance again")
         for move in moves:
-            if (row := self._row(move)) is not None and not _has_begun(move, row, replicas):
-                if set(move.after) < set(move.before):
+            row = self._row(move)
+            if row is not None and not _has_begun(move, row, replicas):
+                only_removes_voters = set(move.after) < set(move.before)
+                if only_removes_voters:
                     answers = await self._ask_all(move.before, move.id, deadline)
                     check_survivors(move.name, move.before, move.after, answers)
                 record = SetVoters(move.id, [*move.after] if replicas else None, replicas, move.placement)
@@ -204,7 +227,8 @@ class Placer:
         async for _ in self._tasks.attempts(deadline, first=0.02, most=0.1):
             infos = self._groups.describe(filter(None, map(self._row, moves)))
             moving = {info.id for info in infos if info.joining or info.leaving}
-            if (ended := [move.id for move in moves if move.id not in moving]) or not moves:
+            ended = [move.id for move in moves if move.id not in moving]
+            if ended or not moves:
                 return ended
             self._check_cluster()
         raise OutcomeUnknown(
@@ -220,11 +244,16 @@ class Placer:
 def check_survivors(
     name: str, voters: Collection[int], staying: Collection[int], answers: Mapping[int, Hosting]
 ) -> None:
-    """Raises ChangeRefused if a group might lose its last working voter. Rule 83 checks only new voters."""
+    """Raises ChangeRefused if a group might lose its last working voter.
+
+    A new voter must show that it can apply the log (rule 83). A change that only removes voters has no such check.
+    """
     broken = {node for node, answer in answers.items() if answer.rank == FAILED}
     working = {node for node, answer in answers.items() if answer.rank > FAILED}
     leaving = set(voters).difference(staying)
-    if working.isdisjoint(staying) and not broken.isdisjoint(staying) and not broken.issuperset(leaving):
+    only_broken_stay = working.isdisjoint(staying) and not broken.isdisjoint(staying)
+    may_lose_working_voter = not broken.issuperset(leaving)
+    if only_broken_stay and may_lose_working_voter:
         raise ChangeRefused(
             f"group {name!r} would stop, because it does not work on {node_names(staying)}. "
             "`paxos status` says what to do. Then try again"
@@ -232,4 +261,9 @@ def check_survivors(
 
 
 def _has_begun(move: GroupMove, row: GroupRow, replicas: int) -> bool:
-    return not row.pinned and ((row.selected, row.wanted) == (move.after, replicas) if replicas else row.everywhere)
+    """Whether the table of groups already has the target of this move."""
+    if row.pinned:
+        return False
+    if replicas == 0:
+        return row.everywhere
+    return row.selected == move.after and row.wanted == replicas
