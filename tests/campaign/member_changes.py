@@ -23,10 +23,10 @@ from campaign.callback import Callback
 from campaign.rivals import Rivals
 from paxos.errors import PaxosError
 from paxos.group.members.member_table import (
+    FREE_ROW,
     HEAD,
     LEARNER,
     LEAVING,
-    NOBODY,
     OBSERVER,
     VOTER,
     ChangeKind,
@@ -198,7 +198,7 @@ class Moves:
 
     @staticmethod
     def _remove(rows: list[MemberRow], i: int) -> None:
-        rows[i] = replace(rows[i], role=LEAVING, instead=0) if rows[i].role == VOTER else NOBODY
+        rows[i] = replace(rows[i], role=LEAVING, instead=0) if rows[i].role == VOTER else FREE_ROW
 
     def _set(self, rows: list[MemberRow], i: int, votes: bool) -> None:
         """Makes a member a voter, or takes its vote away.

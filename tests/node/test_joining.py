@@ -357,7 +357,7 @@ def test_the_cluster_remembers_a_removed_id(kind: ChangeKind) -> None:
         assert cluster.run_until(lambda: bool(outcome), 40)
         assert "was removed from the cluster" in str(outcome[0])
         leader = leader_of(cluster)
-        assert leader.runtime.cluster.steps.removed(leader.groups.first.applied + 2) is None
+        assert leader.runtime.cluster.steps.removed_ids(leader.groups.first.applied + 2) is None
         finish(cluster, ask(cluster, ChangeKind.ADD, gone))
         finish(cluster, ask(cluster, ChangeKind.JOIN, gone))
 

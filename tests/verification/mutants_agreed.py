@@ -157,7 +157,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "old-code-gets-a-vote",
         "38: a new member gets its vote although it cannot apply values",
-        "node/cluster/versions.py:_admit_learner",
+        "node/cluster/versions.py:_choose_promotable_learner",
         "promote_only(admitted)",
         "promote_only(0)",
         hunt="test node/cluster/test_versions.py::test_a_new_member_with_old_code_gets_no_vote",

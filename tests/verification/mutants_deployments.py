@@ -98,7 +98,7 @@ DEPLOYMENTS = (
     Mutant(
         "other-schema-gets-a-vote",
         "84: a learner gets its vote although its class is refused",
-        "node/cluster/versions.py:_admit_learner",
+        "node/cluster/versions.py:_choose_promotable_learner",
         "agreed.versions.has_classes(learner, self.in_use(agreed.versions.classes))",
         "True",
         hunt=_TEST + "a_refused_learner_never_gets_its_turn",

@@ -117,7 +117,7 @@ QUEUE: Final[tuple[Mutant, ...]] = (
     _mutant(
         "outbox-misses-new-groups",
         "a handler does not learn of a new group",
-        "node/cluster/cluster_runtime.py:_tell_of_groups",
+        "node/cluster/cluster_runtime.py:_publish_group_changes",
         "self.group_changes.tell(self.groups_hash)",
         "pass",
         "test_group_changes_yields_only_after_a_change",

@@ -20,7 +20,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-undoes-a-removal",
         "73: the empty group changes its members",
-        "node/cluster/member_steps.py:follow_cluster",
+        "node/cluster/member_steps.py:_step_group",
         "if row.restoring:",
         "if False:",
         hunt="test offline/backups/test_restore_group_simulated.py::test_a_removal_waits_for_the_restore",

@@ -1,4 +1,16 @@
-"""The Python form of the table of members, and the effect of each change on the table.
+"""The table of members of a group (Raft's configuration), and the effect of each requested change on it.
+
+A change is a value in the log that replaces the whole table. It names the version that it replaces, so a late change has no
+effect. A change of the voters is *in force* ``ALPHA`` instances after it was chosen: see Lamport, "Paxos Made Simple", section 3.
+
+    add ---------> learner -- has caught up --> voter -- remove --> leaving -- in force --> (free row)
+                      ^
+                      | promote
+    add observer -> observer
+
+The engine takes the steps "has caught up" and "in force" by itself. A member that is no voter loses its row at once when it is
+removed. A *departing* member is a removed one that other groups still need: see :meth:`MembershipTable.with_departing`. An
+*incarnation* is the random id of a node's log, so a node that has lost its disk is not mistaken for the old voter.
 
 The functions have no side effects. Their results depend only on their arguments.
 :mod:`paxos.group.members.membership_changes` proposes the changes. docs/internals/log-format.md describes the encoded table,
@@ -120,8 +132,11 @@ class MemberRow(Struct, frozen=True):
     role: int = VOTER
     inc_hi: int = 0
     inc_lo: int = 0
+    """The two halves of the incarnation."""
     since: int = 0
+    """The first instance at which the votes of this incarnation count."""
     instead: int = 0
+    """For a learner: the voter that it replaces. For a departing member: its own id. Otherwise 0."""
     address: str = ""
 
     @property
@@ -140,7 +155,7 @@ class MemberRow(Struct, frozen=True):
         return "leaving" if self.departing else ROLES[self.role]
 
 
-NOBODY: Final = MemberRow()
+FREE_ROW: Final = MemberRow()
 
 
 class MembershipTable(Struct, frozen=True):
@@ -251,7 +266,7 @@ class MembershipTable(Struct, frozen=True):
         rows = []
         for row in self.rows:
             if row.node == node:
-                row = replace(row, role=LEAVING, instead=0) if row.role == VOTER else NOBODY
+                row = replace(row, role=LEAVING, instead=0) if row.role == VOTER else FREE_ROW
             elif row.instead == node:
                 row = replace(row, instead=0)
             rows.append(row)
@@ -270,7 +285,7 @@ def true_from(data: bytes) -> int:
 
     For a lower watermark, the membership may be too new.
     """
-    as_of: int = HEAD.unpack_from(data)[7]
+    as_of: int = HEAD.unpack_from(data)[7]  # the field "as of"
     return as_of
 
 
@@ -308,8 +323,10 @@ class MembershipChange(Struct, frozen=True):
     ) -> MembershipChange:
         """Creates a change. Raises ConfigError if an id, the address or the list of groups is not valid."""
         other = member_id(other) if kind is ChangeKind.REPLACE else 0
-        located = kind not in (ChangeKind.REMOVE, ChangeKind.REMOVE_FORCED, ChangeKind.PROMOTE)
-        return cls(kind, member_id(node_id), other, member_address(address) if located else "", _group_names(give_up))
+        needs_address = kind not in (ChangeKind.REMOVE, ChangeKind.REMOVE_FORCED, ChangeKind.PROMOTE)
+        return cls(
+            kind, member_id(node_id), other, member_address(address) if needs_address else "", _group_names(give_up)
+        )
 
     def __str__(self) -> str:
         if self.kind is ChangeKind.REPLACE:
@@ -329,7 +346,7 @@ class MembershipChange(Struct, frozen=True):
         return self.kind in (ChangeKind.REMOVE, ChangeKind.REMOVE_FORCED)
 
     @property
-    def goes(self) -> int:
+    def outgoing_node(self) -> int:
         """The node that the change removes or replaces; 0: none."""
         return self.node_id if self.removes else self.other
 
@@ -392,12 +409,14 @@ def validate_change(table: MembershipTable, change: MembershipChange, situation:
         return _remove(table, change, situation)
     if change.kind is ChangeKind.PROMOTE:
         return _promote(table, change)
-    _usable_address(table, change, situation)
+    _check_address_usable(table, change, situation)
     if change.kind is ChangeKind.JOIN:
         return _join(table, change, situation)
     if change.kind is ChangeKind.REPLACE:
         return _replace(table, change, situation)
-    return (_move if change.kind is ChangeKind.MOVE else _add)(table, change, situation)
+    if change.kind is ChangeKind.MOVE:
+        return _move(table, change, situation)
+    return _add(table, change, situation)
 
 
 def called(role: str) -> str:
@@ -410,12 +429,12 @@ def node_names(nodes: Collection[int]) -> str:
     return f"node {min(nodes)}" if len(nodes) == 1 else f"nodes {', '.join(map(str, sorted(nodes)))}"
 
 
-def _unknown(table: MembershipTable, node: int) -> ChangeRefused:
+def _not_a_member(table: MembershipTable, node: int) -> ChangeRefused:
     there = node_names([row.node for row in table.rows if row.node])
     return ChangeRefused(f"node {node} is not a member; there are {there}")
 
 
-def _usable_address(table: MembershipTable, change: MembershipChange, situation: ClusterView) -> None:
+def _check_address_usable(table: MembershipTable, change: MembershipChange, situation: ClusterView) -> None:
     """Refuses an address that another member already uses, or that the other members cannot reach."""
     node, address = change.node_id, change.address
     for row in table.rows:
@@ -438,7 +457,7 @@ def _reach(address: str) -> str:
     return reachable_from(address.rpartition(":")[0].strip("[]"))
 
 
-def _at_the_address(row: MemberRow, address: str, situation: ClusterView) -> None:
+def _check_same_address(row: MemberRow, address: str, situation: ClusterView) -> None:
     there = situation.address(row)
     if there != address:
         at = f"at {there}" if there else "at an address that the leader does not know"
@@ -464,7 +483,7 @@ def _add(table: MembershipTable, change: MembershipChange, situation: ClusterVie
             f"node {row.node} is leaving, but still votes in other groups: keep its data directory, and use promote to "
             "keep the node"
         )
-    _at_the_address(row, change.address, situation)
+    _check_same_address(row, change.address, situation)
     if row.role == LEAVING:
         return table  # the request waits until the node has left the table; then the node can be added again
     if observer and row.role != OBSERVER:
@@ -480,14 +499,15 @@ def _add(table: MembershipTable, change: MembershipChange, situation: ClusterVie
 def _join(table: MembershipTable, change: MembershipChange, situation: ClusterView) -> MembershipTable | None:
     """Handles a node's own request to join. The request changes no existing row, and does not undo a removal (rule 62)."""
     node, row = change.node_id, table.find(change.node_id)
-    if node in situation.removed if row is None else row.role == LEAVING:
+    was_removed = node in situation.removed if row is None else row.role == LEAVING
+    if was_removed:
         raise ChangeRefused(
             f"node {node} {WAS_REMOVED}, so it does not join by itself. To let it join again: "
             f"paxos member add {node} {change.address}"
         )
     if row is None:
         return _add(table, change, situation)
-    _at_the_address(row, change.address, situation)
+    _check_same_address(row, change.address, situation)
     return None
 
 
@@ -496,7 +516,7 @@ def _remove(table: MembershipTable, change: MembershipChange, situation: Cluster
     if row is None:
         if situation.seen:
             return None
-        raise _unknown(table, change.node_id)
+        raise _not_a_member(table, change.node_id)
     if row.role == LEAVING:
         return None
     if row.role == VOTER:
@@ -507,7 +527,8 @@ def _remove(table: MembershipTable, change: MembershipChange, situation: Cluster
                 "wait until it is a voter, and then remove this one"
             )
         missing = left - frozenset(situation.reached)
-        if change.kind is not ChangeKind.REMOVE_FORCED and 2 * (len(left) - len(missing)) <= len(left):
+        majority_is_up = 2 * (len(left) - len(missing)) > len(left)
+        if not majority_is_up and change.kind is not ChangeKind.REMOVE_FORCED:
             raise ChangeRefused(
                 f"without node {row.node}, a majority of {node_names(left)} must be up, but the leader has no connection "
                 f"to {node_names(missing)}: nothing could be chosen any more. Start the missing nodes, or remove them "
@@ -519,17 +540,17 @@ def _remove(table: MembershipTable, change: MembershipChange, situation: Cluster
 def _replace(table: MembershipTable, change: MembershipChange, situation: ClusterView) -> MembershipTable | None:
     new, old = table.find(change.node_id), table.find(change.other)
     if new is not None:
-        _at_the_address(new, change.address, situation)
-        gone = old.public_role == "leaving" if old is not None else situation.seen
-        if new.instead == change.other or (gone and new.role in (VOTER, LEARNER)):
+        _check_same_address(new, change.address, situation)
+        old_is_gone = old.public_role == "leaving" if old is not None else situation.seen
+        if new.instead == change.other or (old_is_gone and new.role in (VOTER, LEARNER)):
             return None
-        if gone and new.role == OBSERVER:
+        if old_is_gone and new.role == OBSERVER:
             raise ChangeRefused(
                 f"node {change.other} has no vote any more, and node {new.node} is an observer: use promote to give it "
                 "a vote"
             )
     if old is None:
-        raise _unknown(table, change.other)
+        raise _not_a_member(table, change.other)
     if old.role != VOTER:
         raise ChangeRefused(
             f"node {old.node} is {called(old.public_role)}, not a voter, so it has no vote to pass on: "
@@ -539,7 +560,7 @@ def _replace(table: MembershipTable, change: MembershipChange, situation: Cluste
         _check_member_limit(table)
         return table.put(MemberRow(change.node_id, LEARNER, instead=old.node, address=change.address))
     if new.role == LEAVING:
-        return table
+        return table  # the request waits until the node has left the table, as in `_add`
     if new.departing:
         raise ChangeRefused(f"node {new.node} is leaving: use promote to keep it, and then remove node {old.node}")
     if new.role == VOTER:
@@ -552,7 +573,7 @@ def _replace(table: MembershipTable, change: MembershipChange, situation: Cluste
 def _promote(table: MembershipTable, change: MembershipChange) -> MembershipTable | None:
     row = table.find(change.node_id)
     if row is None:
-        raise _unknown(table, change.node_id)
+        raise _not_a_member(table, change.node_id)
     if row.role == LEAVING:
         raise ChangeRefused(
             f"node {row.node} is being removed: after it has left, add it again with a new directory, and keep the old "
@@ -564,7 +585,7 @@ def _promote(table: MembershipTable, change: MembershipChange) -> MembershipTabl
 def _move(table: MembershipTable, change: MembershipChange, situation: ClusterView) -> MembershipTable | None:
     row = table.find(change.node_id)
     if row is None:
-        raise _unknown(table, change.node_id)
+        raise _not_a_member(table, change.node_id)
     if row.address == change.address:
         return None
     return table.put(replace(row, address=change.address))

@@ -1,14 +1,18 @@
-"""Handles requests to change the members of the cluster.
+"""Handles requests to change the members of the cluster: add, remove, replace, promote and move.
 
-A program may make a request at any node. The node sends the request to the leader. The Python side of the leader then
-takes these steps:
+The members of the cluster are those of the *first group*, the Paxos group that every node runs. The other groups follow later,
+see :mod:`paxos.node.cluster.member_steps`. A program may make a request at any node:
 
-1. It checks the request against the present table, see :func:`paxos.group.members.member_table.validate_change`.
-2. It gives the next table to the engine, which proposes the table.
-3. After each change of the table, it checks the request again, until the table contains the requested change.
+    requesting node                      the leader, in Python                         the engine (native Paxos)
+      |-- RequestChange, repeated ------->| 1. checks the request against the table     |
+      |                                   | 2. waits for the other groups, if a node    |
+      |                                   |    leaves                                   |
+      |                                   |-- 3. the next table of members ------------>| proposes it
+      |<---- ChangeDone or ChangeDenied --| 4. begins again, until the table has the change
 
-So requests are idempotent. A node retries a request until it gets an answer, or until the request times out. A leader that steps
-down forgets all requests.
+:func:`paxos.group.members.member_table.validate_change` does step 1. A request names a goal, and the leader computes each step
+from the present table. So requests are idempotent. A node retries a request until it gets an answer, or until the request times
+out. A leader that steps down forgets all requests. The leader begins no change while an earlier one is not in force.
 """
 
 from __future__ import annotations
@@ -18,7 +22,7 @@ import itertools
 import threading
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from paxos.alarm import text_of_peer
 from paxos.errors import (
@@ -85,35 +89,51 @@ class _AcceptedRequest:
     seen: bool  # whether the node to be removed is known to have been a member
 
 
+class _LeaderView(NamedTuple):
+    """The state against which the leader checks all its requests in one pass."""
+
+    chosen: int  # the chosen watermark
+    encoded: bytes  # `table`, as the engine encodes it
+    table: MembershipTable
+    reached: set[int]  # the leader, and the nodes that are connected to it
+
+
+class _Submitted(NamedTuple):
+    """A change that the leader has given to the engine, and the time of that."""
+
+    change: bytes
+    at: int
+
+
 class OtherGroups(Protocol):
     """The state of all other groups. The first group asks for it before a node leaves the cluster."""
 
-    def any(self) -> bool:
+    def groups_in_use(self) -> bool:
         """Whether there are other groups, or may be soon."""
 
     def waits_for(self, node: int, given_up: Collection[str]) -> list[str]:
         """Returns sentences that explain what membership changes are waiting for. ``node`` is the leaving node, or 0."""
 
-    def hold(self, node: int, given_up: Collection[str]) -> bool:
-        """Whether ``node`` still votes in any group that is not in ``given_up``. If so, asks the groups to remove it."""
+    def removal_must_wait(self, node: int, given_up: Collection[str]) -> bool:
+        """Whether ``node`` may still vote in a group that is not in ``given_up``. Also asks the groups to remove it."""
 
-    def overdue(self, node: int) -> bool:
+    def grace_expired(self, node: int) -> bool:
         """Whether the first group has waited long enough for the other groups to remove ``node``."""
 
-    def successor(self, node: int) -> int | None:
-        """Returns the node that takes the place of ``node``. 0: none does. None: ``node`` is not leaving."""
+    def is_leaving(self, node: int, successor: int) -> bool:
+        """Whether the log says that ``successor`` replaces ``node`` in all groups."""
 
-    def leave(self, node: int, instead: int) -> bool:
-        """Records in the log that ``instead`` replaces ``node`` in all groups. Returns whether the record is chosen yet."""
+    def ensure_leaving(self, node: int, successor: int) -> bool:
+        """Like :meth:`is_leaving`. If the answer is no, proposes that record."""
 
-    def removed(self, as_of: int) -> Collection[int] | None:
+    def ensure_not_leaving(self, node: int) -> bool:
+        """Whether the groups have stopped removing an earlier member with this id. If not, proposes that they stop."""
+
+    def ensure_removal_recorded(self, node: int) -> bool:
+        """Whether the log lists this id as removed. If not, proposes that record."""
+
+    def removed_ids(self, as_of: int) -> Collection[int] | None:
         """Returns the ids that were removed, or None if this node has not applied all instances below ``as_of``."""
-
-    def note_removal(self, node: int) -> bool:
-        """Records in the log that ``node`` is removed. Returns whether the record is chosen yet."""
-
-    def forgotten(self, node: int) -> bool:
-        """Whether the groups have forgotten an earlier member with this id. If not, asks them to forget it."""
 
 
 class MembershipChanges:
@@ -154,8 +174,8 @@ class MembershipChanges:
         self._accepted: dict[tuple[int, int], _AcceptedRequest] = {}  # by node and number
         self._carrying_out: Task | None = None
         self._changed = Signal()  # notified after an accepted request, new members, or a new leader
-        self._ordered: tuple[bytes, int] | None = None  # newest change given to the engine, and when
-        self._handing = 0  # time when this node last asked the engine to hand over the leadership
+        self._last_submitted: _Submitted | None = None
+        self._transfer_asked_at = 0  # time when this node last asked the engine to hand over the leadership
         members.after_each_read(self._wake_tasks)
         leadership.watch(lambda leader: self._wake_tasks())
         peers.on(RequestChange, self._on_request)
@@ -207,12 +227,12 @@ class MembershipChanges:
             if answer is not None:
                 # Wait until `members()` on this node shows the change, so that the caller can read its own write.
                 await request.changed.until(
-                    lambda: self._knows(change, answer) or own_membership.outside, request.deadline
+                    lambda: self._has_caught_up_with(change, answer) or own_membership.outside, request.deadline
                 )
-                if self._knows(change, answer) or own_membership.outside is None:
+                if self._has_caught_up_with(change, answer) or own_membership.outside is None:
                     return answer
             if own_membership.outside is not None:
-                return self._outcome_outside(change)
+                return self._outcome_after_leaving(change)
             raise self._timeout_error(request)
         except NodeClosed:
             raise OutcomeUnknown(f"the node was closed; {change} may still happen") from None
@@ -226,14 +246,15 @@ class MembershipChanges:
         The leader cannot check this: if there are other groups, both nodes vote for a while during any replacement.
         """
         old, new = change.other, change.node_id
-        both_vote = change.kind is ChangeKind.REPLACE and {old, new} <= {*self._members.now.voters}
-        if both_vote and self._groups.successor(old) != new:
+        both_vote = change.kind is ChangeKind.REPLACE and {old, new}.issubset(self._members.now.voters)
+        if both_vote and not self._groups.is_leaving(old, new):
             raise ChangeRefused(f"node {new} is a voter already: remove node {old}")
 
     async def _ask_leader(self, number: int, request: _OwnRequest) -> None:
         """Sends a request to each new leader, and repeats it. Returns when the request has an answer, when its time limit
         has passed, or when this node has left the cluster."""
-        change, seen = request.change, False
+        change = request.change
+        seen = False  # whether this node has seen the outgoing node as a member
         asked: Leader | None = None
         ask_at = 0
         while (
@@ -241,10 +262,11 @@ class MembershipChanges:
             and self._own_membership.outside is None
             and (now := self._engine.now()) < request.deadline
         ):
-            seen = seen or self._members.now.get(change.goes) is not None
+            seen = seen or self._members.now.get(change.outgoing_node) is not None
             leader = self._leadership.now
             if leader != asked or now >= ask_at:
-                asked, ask_at = leader, self._peers.deadline(RESEND_SECONDS)
+                asked = leader
+                ask_at = self._peers.deadline(RESEND_SECONDS)
                 if self._leads():
                     self._accept(self._node_id, number, change, request.deadline, seen)
                 elif leader is not None:
@@ -269,13 +291,13 @@ class MembershipChanges:
                 logger.warning("an answer to %s cannot be read: %s", request.change, error)
         request.changed.notify()
 
-    def _knows(self, change: MembershipChange, answer: Members) -> bool:
+    def _has_caught_up_with(self, change: MembershipChange, answer: Members) -> bool:
         """Returns whether this node's member list has caught up with the leader's answer, including a requested removal."""
         members = self._members.now
         gone = not change.removes or members.get(change.node_id) is None
         return members.version >= answer.version and gone
 
-    def _outcome_outside(self, change: MembershipChange) -> Members:
+    def _outcome_after_leaving(self, change: MembershipChange) -> Members:
         """Ends a request after this node has left the cluster. The outcome is known only if the request removed this node."""
         if self._own_membership.removed and change.removes and change.node_id == self._node_id:
             left = tuple(member for member in self._members.now.members if member.node_id != self._node_id)
@@ -285,7 +307,7 @@ class MembershipChanges:
     def _timeout_error(self, request: _OwnRequest) -> OutcomeUnknown:
         change, leader = request.change, self._leadership.now
         where = "no leader is known" if leader is None else f"the leader is node {leader.node_id}"
-        reasons = "; ".join([where, *self._groups.waits_for(change.goes, change.given_up)])
+        reasons = "; ".join([where, *self._groups.waits_for(change.outgoing_node, change.given_up)])
         return OutcomeUnknown(
             f"{change} was not finished within {request.timeout:g} s, but may still happen: {reasons}. Look at the "
             "members before you ask again"
@@ -337,66 +359,95 @@ class MembershipChanges:
     def _check_requests(self, now: int) -> None:
         """Answers the requests that are done or refused. Gives the first possible change to the engine."""
         chosen = self._engine.chosen()  # read the watermark first, so that the table is at least as new
-        data = self._engine.membership()
-        table = MembershipTable.decode(data)
+        encoded = self._engine.membership()
+        table = MembershipTable.decode(encoded)
         reached = {self._node_id, *(node for node, up in self._engine.node.peers().items() if up)}
-        busy = table.pending(chosen)
+        view = _LeaderView(chosen, encoded, table, reached)
+        may_submit = not table.pending(chosen)
         for (node, number), request in list(self._accepted.items()):
             if now >= request.deadline:
                 del self._accepted[node, number]
                 continue
-            request.seen = request.seen or table.find(request.change.goes) is not None
-            change = request.change
-            row = table.find(change.node_id)
-            unknown = row is None if change.kind is ChangeKind.JOIN else change.goes and not request.seen
-            removed = self._groups.removed(true_from(data)) if unknown else ()
-            if removed is None:
-                continue  # the engine may know of a removal whose record is not applied yet
-            request.seen |= change.goes in removed  # the request may be a retry of a finished removal
-            comes = not change.removes if row is None else row.departing and change.kind is ChangeKind.PROMOTE
-            if comes and not self._groups.forgotten(change.node_id):
-                continue  # otherwise the groups would remove the new member, too
-            in_steps = change.kind is ChangeKind.REPLACE and change.other in table.voters and self._groups.any()
-            if in_steps:
-                # The old node still votes in the other groups. So add the new node now, and remove the old node later.
-                change = MembershipChange(ChangeKind.ADD, change.node_id, 0, change.address)
-            try:
-                wanted = validate_change(table, change, ClusterView(self._addresses, reached, request.seen, removed))
-            except ChangeRefused as error:
-                self._answer(node, ChangeDenied(number, str(error).encode()))
-                continue
-            if wanted is None:
-                if self._groups.leave(request.change.other, change.node_id) if in_steps else change.done(table):
-                    self._answer(node, ChangeDone(number, chosen, data))
-                continue
-            # A group may still need this node for its majority (rule 44).
-            if change.removes and self._groups.hold(change.node_id, change.given_up):
-                assert row is not None
-                if change.kind is ChangeKind.REMOVE_FORCED or row.departing or not self._groups.overdue(row.node):
-                    continue
-                wanted = table.with_departing(row)  # a stuck group must not delay the first group
-            if change.goes and not self._groups.note_removal(change.goes):
-                continue  # otherwise the node could join again by itself
-            if not busy:
-                busy = True
-                self._order(wanted, change, now)
+            wanted = self._advance_request(node, number, request, view)
+            if wanted is not None and may_submit:
+                may_submit = False  # one change at a time
+                self._submit_change(wanted, request.change, now)
 
-    def _order(self, wanted: MembershipTable, change: MembershipChange, now: int) -> None:
+    def _advance_request(
+        self, node: int, number: int, request: _AcceptedRequest, view: _LeaderView
+    ) -> MembershipTable | None:
+        """Returns the table that a request from ``node`` needs next. None: the request was answered, or must wait."""
+        change, table = request.change, view.table
+        row = table.find(change.node_id)
+        removed = self._look_up_removals(request, view)
+        if removed is None:
+            return None  # the engine may know of a removal whose record is not applied yet
+        adds_node = row is None and not change.removes
+        keeps_departing_node = row is not None and row.departing and change.kind is ChangeKind.PROMOTE
+        if (adds_node or keeps_departing_node) and not self._groups.ensure_not_leaving(change.node_id):
+            return None  # otherwise the groups would remove the new member, too
+        replaces_in_steps = (
+            change.kind is ChangeKind.REPLACE and change.other in table.voters and self._groups.groups_in_use()
+        )
+        if replaces_in_steps:
+            # The old node still votes in the other groups. So add the new node now, and remove the old node later.
+            change = MembershipChange(ChangeKind.ADD, change.node_id, 0, change.address)
+        try:
+            wanted = validate_change(table, change, ClusterView(self._addresses, view.reached, request.seen, removed))
+        except ChangeRefused as error:
+            self._answer(node, ChangeDenied(number, str(error).encode()))
+            return None
+
+        if wanted is None:  # the table contains the change
+            if replaces_in_steps:
+                is_done = self._groups.ensure_leaving(request.change.other, change.node_id)
+            else:
+                is_done = change.done(table)
+            if is_done:
+                self._answer(node, ChangeDone(number, view.chosen, view.encoded))
+            return None
+        # A group may still need this node for its majority (rule 44).
+        if change.removes and self._groups.removal_must_wait(change.node_id, change.given_up):
+            assert row is not None
+            if change.kind is ChangeKind.REMOVE_FORCED or row.departing or not self._groups.grace_expired(row.node):
+                return None
+            # A stuck group must not delay the first group. So the node loses its vote here, but stays a member.
+            wanted = table.with_departing(row)
+        if change.outgoing_node and not self._groups.ensure_removal_recorded(change.outgoing_node):
+            return None  # otherwise the node could join again by itself (rule 62)
+        return wanted
+
+    def _look_up_removals(self, request: _AcceptedRequest, view: _LeaderView) -> Collection[int] | None:
+        """Updates ``request.seen``. Returns the removed ids if the request depends on them, or None if they are not known yet."""
+        change = request.change
+        request.seen = request.seen or view.table.find(change.outgoing_node) is not None
+        if change.kind is ChangeKind.JOIN:
+            names_unknown_node = view.table.find(change.node_id) is None
+        else:
+            names_unknown_node = change.outgoing_node != 0 and not request.seen
+        if not names_unknown_node:
+            return ()
+        removed = self._groups.removed_ids(true_from(view.encoded))
+        if removed is not None and change.outgoing_node in removed:
+            request.seen = True  # the request may be a retry of a finished removal
+        return removed
+
+    def _submit_change(self, wanted: MembershipTable, change: MembershipChange, now: int) -> None:
         """Gives a change to the engine, and repeats this every ``RESEND_SECONDS`` until the change is chosen.
 
         The retries are necessary because the engine may silently ignore a change.
         """
         # A failed node leads only because no other node can take over (rule 17). So it removes itself without a hand-over.
         if change.removes and change.node_id == self._node_id and not self._failed():
-            if now - self._handing >= self._peers.stretch(1) * SECOND:
-                self._handing = now
+            if now - self._transfer_asked_at >= self._peers.stretch(1) * SECOND:
+                self._transfer_asked_at = now
                 logger.info("this node is the leader and will be removed: it first hands over the leadership")
                 self._engine.transfer(0)
             return
-        table = wanted.change()
-        if self._ordered is None or self._ordered[0] != table or now - self._ordered[1] >= RESEND_SECONDS * SECOND:
-            self._ordered = (table, now)
-            self._engine.change_members(table)
+        encoded, last = wanted.change(), self._last_submitted
+        if last is None or last.change != encoded or now - last.at >= RESEND_SECONDS * SECOND:
+            self._last_submitted = _Submitted(encoded, now)
+            self._engine.change_members(encoded)
 
     def _answer(self, node: int, answer: ChangeDone | ChangeDenied) -> None:
         del self._accepted[node, answer.number]

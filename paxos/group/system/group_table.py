@@ -1,8 +1,15 @@
-"""The table of groups: which groups the cluster has, besides the first one.
+"""The table of groups: the replicated catalog of all Paxos groups of the cluster, and of the nodes that hold them.
 
-The table is a part of the first group's system state machine. Its records make and drop groups, and say which kinds of state
-machines each node knows. The effect of a record depends only on this record and the earlier ones. So the table is the same
-on every node that has applied the same instances.
+The *first group* runs on every node, and is not listed. The table is a part of its system state machine. Its records make, move
+and drop groups, and say which *kinds* (named types of state machines) each node knows. The effect of a record depends only on
+this record and the earlier ones. So the table is the same on every node that has applied the same instances.
+
+    CreateGroup -------------------------------> exists -- BeginDrop --> dropping -- DropGroup --> dropped
+    RestoreGroup --> restoring -- EndRestore --> exists, or dropped
+
+The table only records decisions. :mod:`paxos.node.cluster.groups` starts and closes the replicas on each node.
+:mod:`paxos.node.cluster.member_steps` changes the members of a group until its ``voters`` (the reported state) match its
+``hosts`` (the wanted state). That module also explains ``leaving`` and ``joining``.
 
 Each group gets the next free number as its id. No id is used twice: the log of a node may still have records of a dropped
 group, and these records must never belong to a new group.
@@ -52,7 +59,7 @@ class GroupRow(msgspec.Struct, frozen=True):
     voters: tuple[int, ...]
     """The voters as the leader of the group has last reported them."""
     epoch: int = 0
-    """The present epoch of the group (rule 43)."""
+    """The present epoch of the group. It rises when a restore, a recovery or a re-creation begins a new history (rule 43)."""
     first_epoch: int = 0
     """The epoch at instance 0. After a restore or a recovery, a record in the log of the group raises it to ``epoch``."""
     wanted: int = 0
@@ -124,7 +131,7 @@ class _Saved(msgspec.Struct):
     """The table in a checkpoint. The fields are those of :class:`GroupTable`."""
 
     next_id: int
-    left: int
+    left: int  # `_candidates_changed_at`
     kinds: dict[int, tuple[str, ...]]
     leaving: dict[int, int]
     versions: dict[int, int]
@@ -184,7 +191,8 @@ class GroupTable:
         self._of_kind: Counter[str] = Counter()  # the number of groups, by kind
         self._load: Counter[int] = Counter()  # the number of groups that have selected each node
         self._dropped_epoch = 0  # the highest epoch of all dropped groups
-        self._left = -1  # the last instance at which a node has left, or `replicas` has changed
+        # The last instance at which a node has stopped leaving, or `replicas` has changed. Voters chosen before it are stale.
+        self._candidates_changed_at = -1
 
     def find(self, name: str) -> GroupRow | None:
         """Returns the group with this name, or None."""
@@ -265,21 +273,22 @@ class GroupTable:
                 return GroupAnswer()
             case r.SetReplicas():
                 if record.replicas != self.replicas:
-                    self.replicas, self._left = record.replicas, instance
+                    self.replicas = record.replicas
+                    self._candidates_changed_at = instance
                 return GroupAnswer()
             case r.NodeLeaving():
-                return self._note_leaving(instance, record.node, record.instead)
+                return self._set_leaving(instance, record.node, record.instead)
             case r.NodeRemoved():
                 self.removed.add(record.node)
                 return GroupAnswer()
             case r.SetHosts():
                 return self._set_hosts(record.group, record.hosts, record.placement)
             case r.SetVoters():
-                return self._want_voters(record)
+                return self._set_wanted_voters(record)
             case r.NodeJoining():
-                return self._note_joining(record.group, record.version, record.node)
+                return self._announce_learner(record.group, record.version, record.node)
             case r.ReportVoters():
-                return self._set_voters(record.group, record.version, record.voters, record.learners)
+                return self._set_reported_voters(record.group, record.version, record.voters, record.learners)
         raise TypeError(f"the table of groups has no rule for {record!r}")
 
     def _create(self, instance: int, record: r.CreateGroup, begin_kind: BeginKind | None) -> GroupAnswer:
@@ -308,7 +317,7 @@ class GroupTable:
         if leaving := tuple(node for node, _ in voters if self.leaving.get(node) == 0):
             # A node that awaits its successor may still host the group: its removal has not begun, and will wait for the group.
             return GroupAnswer(refusal=f"the nodes {list(leaving)} are leaving the cluster", missing=leaving)
-        if seen is not None and seen < self._left:
+        if seen is not None and seen < self._candidates_changed_at:
             # A voter may have left, and come back with another disk. The old incarnation of that voter would never vote.
             # Or the creator has chosen the voters for an old number of replicas.
             return GroupAnswer(refusal="the members have changed meanwhile", missing=tuple(node for node, _ in voters))
@@ -368,9 +377,10 @@ class GroupTable:
             self.listener.dropped(row)
         return GroupAnswer(row)
 
-    def _note_leaving(self, instance: int, node: int, instead: int | None) -> GroupAnswer:
+    def _set_leaving(self, instance: int, node: int, instead: int | None) -> GroupAnswer:
+        """Begins the turn of a node to leave, with the successor ``instead`` (0: none). None ends the turn."""
         if instead is None:
-            self._left = instance
+            self._candidates_changed_at = instance
             self.leaving.pop(node, None)
             self.kinds.pop(node, None)  # so a lagging node cannot create groups on the node that has left
             self.sites.pop(node, None)
@@ -394,7 +404,7 @@ class GroupTable:
             return GroupAnswer(row)
         return self._set_placement(replace(row, hosts=tuple(hosts)))
 
-    def _want_voters(self, record: r.SetVoters) -> GroupAnswer:
+    def _set_wanted_voters(self, record: r.SetVoters) -> GroupAnswer:
         row, voters = self.rows.get(record.group), record.voters
         if row is None:
             return GroupAnswer(refusal="it has been dropped")
@@ -402,7 +412,8 @@ class GroupTable:
             return GroupAnswer(refusal=row.taken())
         if record.placement not in (None, row.placement):
             return GroupAnswer(refusal="it was given other voters meanwhile")
-        row = replace(row, pinned=record.placement is None)
+        by_operator = record.placement is None  # else a rebalancing has chosen the voters
+        row = replace(row, pinned=by_operator)
         if voters is None:
             return self._set_placement(replace(row, everywhere=True))
         if not (hosts := tuple(sorted(set(voters)))):
@@ -419,7 +430,8 @@ class GroupTable:
             self.listener.made(row)
         return GroupAnswer(row)
 
-    def _note_joining(self, group: int, version: int, node: int) -> GroupAnswer:
+    def _announce_learner(self, group: int, version: int, node: int) -> GroupAnswer:
+        """Records that a group may add ``node`` to this ``version`` of its members. A late record has no effect."""
         if self.leaving.get(node) == 0:  # the removal of the node may be in progress, and would not wait for this group
             return GroupAnswer(refusal=f"node {node} is leaving the cluster")
         known = self.joining.get(group, {})
@@ -427,13 +439,18 @@ class GroupTable:
             self.joining[group] = {**known, node: version}
         return GroupAnswer()
 
-    def _set_voters(self, group: int, version: int, voters: Sequence[int], learners: Sequence[int]) -> GroupAnswer:
+    def _set_reported_voters(
+        self, group: int, version: int, voters: Sequence[int], learners: Sequence[int]
+    ) -> GroupAnswer:
         row = self.rows.get(group)
         if row is None or version <= self.versions.get(group, 0):
             return GroupAnswer(row)
         self.versions[group] = version
-        if still := {node: at for node, at in self.joining.pop(group, {}).items() if at >= version or node in learners}:
-            self.joining[group] = still
+        # An announcement stays if the report is too old to show its result, or if the node is still a learner.
+        announced = self.joining.pop(group, {})
+        still_joining = {node: at for node, at in announced.items() if at >= version or node in learners}
+        if still_joining:
+            self.joining[group] = still_joining
         self.rows[group] = replace(row, voters=tuple(voters))
         return GroupAnswer(self.rows[group])
 
@@ -444,7 +461,7 @@ class GroupTable:
         rows = list(self.rows.values())
         saved = _Saved(
             self.next_id,
-            self._left,
+            self._candidates_changed_at,
             self.kinds,
             self.leaving,
             self.versions,
@@ -470,8 +487,15 @@ class GroupTable:
         self.restoring = {row.id: row.start for row in saved.rows if row.restoring}
         self._owned = Counter(row.owner for row in saved.rows)
         self._of_kind = Counter(row.kind for row in saved.rows)
-        self.dropping, self._dropped_epoch = dict.fromkeys(saved.dropping), saved.dropped_epoch
-        self.kinds, self.leaving, self.versions = saved.kinds, saved.leaving, saved.versions
-        self.joining, self.next_id, self._left = saved.joining, saved.next_id, saved.left
-        self.removed, self.replicas, self.sites = set(saved.removed), saved.replicas, saved.sites
+        self.dropping = dict.fromkeys(saved.dropping)
+        self._dropped_epoch = saved.dropped_epoch
+        self.kinds = saved.kinds
+        self.leaving = saved.leaving
+        self.versions = saved.versions
+        self.joining = saved.joining
+        self.next_id = saved.next_id
+        self._candidates_changed_at = saved.left
+        self.removed = set(saved.removed)
+        self.replicas = saved.replicas
+        self.sites = saved.sites
         self._load = Counter(node for row in saved.rows for node in row.selected)

@@ -1,6 +1,16 @@
-"""The facts that all nodes agree on: the table of groups, the versions, and the members of the cluster.
+"""The control plane of a node: creates, moves and drops groups, and drives the parts that manage the cluster.
 
-The cluster keeps these facts in the first group, and uses that group as any program would.
+A cluster runs many Paxos groups. The *first group* runs on every node, and holds the facts that all nodes agree on: the members
+of the cluster, the versions, and the *table of groups*, which lists all other (*named*) groups. The cluster uses the first group
+as any program would: it proposes records, and acts on the state after they are applied.
+
+``NodeRuntime`` calls ``notice`` after each batch of events of the first group, and ``tend_members`` once a second. Both pass the
+work on to the parts in this folder. The module itself has two jobs:
+
+- It reports the *kinds* (named types of state machines) and the zone of this node to the table. The table refuses a group whose
+  voters do not all know its kind.
+- It runs the program's calls ``create_group``, ``set_voters`` and ``drop_group``. A call builds its record from this node's
+  state, which may be stale. The table checks the record when it applies it. ``create_group`` retries after a temporary refusal.
 """
 
 from __future__ import annotations
@@ -76,7 +86,7 @@ class ClusterRuntime:
         self._groups = groups
         #: A number that changes with the groups, and the callbacks for each change.
         self.groups_hash = 0
-        self._told_revision = self._told_running = -1
+        self._published_revision = self._published_running = -1
         self.group_changes: Subscriptions[int] = Subscriptions("groups", groups.first.alarms)
         self._first = first = groups.first
         self._table = groups.table
@@ -101,10 +111,10 @@ class ClusterRuntime:
         admit_nodes(first.engine, first.peers, tasks, self.changes, addresses)
         self.readiness = Readiness(groups, versions, tasks)
         self._drops = Drops(groups, tasks)
-        self.restorer = GroupRestorer(groups, tasks, self._reported, self._create, stride)
+        self.restorer = GroupRestorer(groups, tasks, self._kinds_to_report, self._create, stride)
         self._reporting: Task | None = None
         # The table may list dropped groups until this node has applied all instances below this one.
-        self._old_below = 0
+        self._stale_table_below = 0
 
     def start(self) -> None:
         """Starts the first group, and with it the engine."""
@@ -114,7 +124,7 @@ class ClusterRuntime:
         first.tasks.start(keep_copy(first.engine, first.members, first.tasks))
         first.start(self.versions.begin)
         if self._table.outdated(dropped):
-            self._old_below = chosen
+            self._stale_table_below = chosen
 
     def is_opening(self) -> bool:
         """Whether ``open`` must still wait. Raises the error for which it must fail. May be called on any thread."""
@@ -125,9 +135,9 @@ class ClusterRuntime:
 
         The records that replace these groups are in this node's own log. So waiting for them does not depend on other nodes.
         """
-        if not self._old_below or not self._first.state.serves or self._first.state.needs_checkpoint:
+        if not self._stale_table_below or not self._first.state.serves or self._first.state.needs_checkpoint:
             return False
-        return self._first.applied + 1 < self._old_below or self._groups.starting
+        return self._first.applied + 1 < self._stale_table_below or self._groups.starting
 
     def notice(self, first: GroupRuntime) -> None:
         """Call this after the first group has handled events."""
@@ -135,19 +145,20 @@ class ClusterRuntime:
         groups = self._groups
         groups.follow_table()
         # This runs for each read of the first group, so the check must be cheap.
-        if groups.table.revision != self._told_revision or len(groups.running) != self._told_running:
-            self._tell_of_groups()
+        if groups.table.revision != self._published_revision or len(groups.running) != self._published_running:
+            self._publish_group_changes()
         self._drops.follow_table()
         if self.versions.starting:
             self.versions.continue_start()
         if (self._reporting is None or self._reporting.done()) and self._must_report_kinds():
             self._reporting = first.tasks.start(self._report_kinds())
 
-    def _tell_of_groups(self) -> None:
+    def _publish_group_changes(self) -> None:
         # The first two numbers identify the set of groups at any node. The others change when a group moves or starts here.
         table = self._groups.table
-        self._told_revision, self._told_running = table.revision, len(self._groups.running)
-        self.groups_hash = hash((table.newest, len(table.rows), self._told_revision, self._told_running))
+        self._published_revision = table.revision
+        self._published_running = len(self._groups.running)
+        self.groups_hash = hash((table.newest, len(table.rows), self._published_revision, self._published_running))
         self.group_changes.tell(self.groups_hash)
 
     def tend_members(self, active: Mapping[int, None]) -> None:
@@ -155,7 +166,7 @@ class ClusterRuntime:
 
         The groups ``active`` have had events since the last call.
         """
-        self.steps.find_members()
+        self.steps.refresh_stale_members()
         self._groups.free_moved()
         self._drops.follow_table()  # a group may have started since the last events of the first group
         self.versions.tend()
@@ -165,28 +176,28 @@ class ClusterRuntime:
             self.missing_voters.check()
             self._lost_majorities.check()
         if self._table.rows or self._table.leaving or self._first.members.now.leaving:
-            for node in self.steps.follow_cluster(active):
+            for node in self.steps.reconcile(active):
                 self.changes.remove_as_leader(node)
 
     # -- the kinds of this node
 
     @property
-    def _reported(self) -> tuple[str, ...]:
+    def _kinds_to_report(self) -> tuple[str, ...]:
         return ("", *self.kinds)  # only a restore makes a named group of the first group's kind
 
     def _must_report_kinds(self) -> bool:
         """Whether the table needs the kinds of this node. Only named groups need them, so an unused ``kinds=`` is free."""
-        if not self.steps.any():
+        if not self.steps.groups_in_use():
             return False
         table, own = self._table, self._first.node_id
-        if table.kinds.get(own) == self._reported and table.sites.get(own) == self.placer.site:
+        if table.kinds.get(own) == self._kinds_to_report and table.sites.get(own) == self.placer.site:
             return False
         # Report the versions first, because the first group of a kind begins with the highest version that its nodes know.
         return self._first.leadership.settled and self.versions.reported
 
     async def _report_kinds(self) -> None:
         while self._must_report_kinds():
-            self.steps.propose_once(KnownKinds(self._first.node_id, self._reported, *self.placer.site).encode())
+            self.steps.propose_once(KnownKinds(self._first.node_id, self._kinds_to_report, *self.placer.site).encode())
             await self._tasks.sleep(REPORT_AGAIN_SECONDS)
 
     # -- calls of the program: any thread
@@ -235,7 +246,7 @@ class ClusterRuntime:
             if row.id in self._table.dropping:
                 raise ChangeRefused(f"group {name!r}: it is being dropped")
             staying = staying_voters(first.members.present(), dict.fromkeys(self._table.leaving.copy(), 0))
-            if voters is not None and not 0 < len(staying.intersection(voters)) == len(voters):
+            if voters is not None and (not voters or len(staying.intersection(voters)) != len(voters)):
                 raise ConfigError(
                     f"group {name!r}: voters={voters!r} must name different voters of the cluster that are not leaving; "
                     f"there are {sorted(staying)}"
@@ -246,7 +257,8 @@ class ClusterRuntime:
             answer = await self._commit(SetVoters(row.id, voters).encode(), deadline)
             if answer.group is None:
                 raise ChangeRefused(f"group {name!r}: {answer.refusal}")
-            (info,) = self._groups.describe([asked := answer.group])
+            asked = answer.group
+            (info,) = self._groups.describe([asked])
             async for _ in self._tasks.attempts(deadline, first=0.02):
                 if (now := self._table.rows.get(row.id)) is None:
                     raise ChangeRefused(f"group {name!r}: it has been dropped")
@@ -261,9 +273,19 @@ class ClusterRuntime:
             )
 
     async def _create(
-        self, name: str, kind: str, voters: list[int] | None, deadline: int, owner: str, start: int = 0, least: int = 0
+        self,
+        name: str,
+        kind: str,
+        voters: list[int] | None,
+        deadline: int,
+        owner: str,
+        start: int = 0,
+        least_epoch: int = 0,
     ) -> GroupRow | None:
-        """With ``start``, the group waits for an initial checkpoint, and its epoch is at least ``least``."""
+        """Chooses the voters of a new group and proposes it. Tries again until the deadline while the cluster is not ready.
+
+        A restore from a backup passes ``start``. The group then waits for its initial checkpoint, which has that instance.
+        """
         first, table = self._first, self._table
         make = partial(RestoreGroup, start=start) if start else CreateGroup
         repeat_until = deadline - min(LAST_ATTEMPT_NS, (deadline - self._tasks.now()) // 2)
@@ -274,19 +296,20 @@ class ClusterRuntime:
                 if not first.members.present().voters:
                     last_error = self._not_bootstrapped()
                     continue
-                seen = first.applier.table_applied
-                early = table.newest == 0 and first.leadership.leader_id not in table.kinds
+                seen = first.applier.table_applied  # lets the table refuse voters that were chosen from a stale state
+                leader_unreported = table.newest == 0 and first.leadership.leader_id not in table.kinds
                 asked = self._first_voters(name, voters)
                 leaving = self._leaving(asked, kind)
                 members = [member for member in asked if member[0] not in leaving]
-                if replicas := 0 if pinned else table.replicas:
-                    reservation.close()
+                replicas = 0 if pinned else table.replicas  # 0: the group gets all of `members`
+                if replicas:
+                    reservation.close()  # releases the hosts of the previous attempt
                     hosts = reservation.enter_context(self.placer.reserve(name, kind, dict(members), here=bool(start)))
                     members = [member for member in members if member[0] in hosts]
                 removed = {*first.members.present().leaving, *(n for n, new in table.leaving.items() if not new)}
                 if not members or removed.intersection(voters or ()):
                     last_error = ChangeRefused(f"group {name!r}: the nodes {leaving} are leaving the cluster")
-                elif early:
+                elif leader_unreported:
                     # Until the leader has reported its kinds, it may begin a membership change that ignores groups.
                     last_error = NotAvailable("no leader has answered in time")
                 elif replicas and table.find(name) is None and (silent := self.placer.unreported()):
@@ -295,14 +318,16 @@ class ClusterRuntime:
                     last_error = hindrance
                 else:
                     epoch = epoch_at(await self._confirmed_wall(deadline))
+                    everywhere = voters is None and not replicas
+                    wanted = replicas or len(asked)
                     record = make(
                         name,
                         kind,
                         members,
-                        voters is None and not replicas,
+                        everywhere,
                         seen,
-                        replicas or len(asked),
-                        max(epoch, least),
+                        wanted,
+                        max(epoch, least_epoch),
                         creator=first.node_id,
                         owner=owner,
                         pinned=pinned,
@@ -319,7 +344,7 @@ class ClusterRuntime:
         """Returns why a kind cannot get its first group yet, or None. A kind with groups but no class takes bytes (rule 84)."""
         if self._table.has_groups(kind) or self._table.find(name) is not None:
             return None
-        self.versions.learn(kind, name)
+        self.versions.ensure_class(kind, name)
         if (refusal := self.versions.classes.refusals.get(kind)) is not None:
             raise ChangeRefused(f"group {name!r}: {refusal}")
         if not self.versions.reported or self.versions.classes.is_new(kind):
@@ -331,7 +356,8 @@ class ClusterRuntime:
 
         An epoch never decreases. If a clock far ahead set the epoch, later restores would not get distinct epochs (rule 43).
         """
-        if abs((own := self._wall()) - self._first.agreed.times.wall) <= CLOCKS_AGREE_NS:
+        own = self._wall()
+        if abs(own - self._first.agreed.times.wall) <= CLOCKS_AGREE_NS:
             return own
         await self._first.proposals.commit(EMPTY, deadline)
         return self._first.agreed.times.wall

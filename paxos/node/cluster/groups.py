@@ -1,6 +1,18 @@
-"""The groups that run on one node. This module starts and closes them as the table of groups says.
+"""The replicas that run on one node. This module starts and closes them, and finds the replica for a call.
 
-The first group exists as long as the node. All others are listed in its table; see :mod:`paxos.group.system.group_table`.
+The *first group* exists as long as the node. Its state contains the *table of groups*, which lists all other groups, the *named*
+ones, and their hosts: see :mod:`paxos.group.system.group_table`. ``ClusterRuntime`` calls ``follow_table`` after each batch of
+events of the first group, and ``free_moved`` once a second. The replica of a named group goes through these states:
+
+    in the table --> running ------------------------------> closed, files deleted      the group was dropped
+         |              `--> moved away, but still running --> closed, state deleted    the new voters have the state (rule 80)
+         `---------> failed: a *stand-in* runs
+
+A replica fails if its *kind*, the program's factory of state machines, raises an exception. The stand-in still votes, so the
+group keeps its quorum, but it applies nothing.
+
+The table on this node may lag behind the cluster, or go back to an older checkpoint. So a group that the table lacks is not
+deleted for that reason. It is dropped only if the table shows that its id was used and dropped (rule 35).
 """
 
 from __future__ import annotations
@@ -82,8 +94,8 @@ class Groups:
         self._files = files
         self._moves = moves
         self._learners = learners
-        self._following = False  # whether a change has left the queue, but is not carried out yet
-        self._restores = 0  # the number of restores of the first group that this object has handled
+        self._handling_change = False  # whether a change has left the queue, but is not carried out yet
+        self._handled_restores = 0  # the number of restores of the first group that this object has handled
         # The groups in a checkpoint that are not started yet. Meanwhile, the engine votes in them.
         self._unstarted: dict[int, GroupRow] = {}
         #: Why the state machine of a group could not be made, by id.
@@ -92,8 +104,9 @@ class Groups:
         self._thread = threading.get_ident()  # the applying thread
         self._moved: dict[int, None] = {}  # groups that have moved away, never were here, or wait to return
         self._changed: dict[int, None] = {}  # groups whose rows have changed since `take_changed`
-        self._early = False  # whether the table has groups that must wait until this node has joined the cluster
-        self.first.state.watch(self._follow_own_membership)
+        # Whether the table has groups that must wait until this node has joined the cluster.
+        self._waits_for_join = False
+        self.first.state.watch(self._on_own_state_change)
         files.erase()  # an earlier process may have ended before it deleted the files
 
     def claim_thread(self) -> None:
@@ -107,9 +120,9 @@ class Groups:
 
         A checkpoint may bring thousands of groups. After ``limit`` ns, leaves the rest of them to the next call.
         """
-        self._follow_changes()
-        if self._early and self._engine.bootstrapped():
-            self._early = False
+        self._handle_table_changes()
+        if self._waits_for_join and self._engine.bootstrapped():
+            self._waits_for_join = False
             self._unstarted = self.table.rows.copy()
         until = self._engine.now() + limit if self._unstarted else 0
         while self._unstarted:
@@ -118,12 +131,12 @@ class Groups:
                 self._engine.group(0).poke()
                 return
 
-    def _follow_changes(self) -> None:
-        if self._restores != self.first.applier.restores:
-            self._restores = self.first.applier.restores
-            self._follow_checkpoint()
+    def _handle_table_changes(self) -> None:
+        if self._handled_restores != self.first.applier.restores:
+            self._handled_restores = self.first.applier.restores
+            self._handle_restored_table()
         while self._changes:
-            self._following = True
+            self._handling_change = True
             try:
                 row, exists = self._changes.popleft()
                 if not exists:
@@ -131,9 +144,9 @@ class Groups:
                 elif not self.table.was_dropped(row.id):  # the code may no longer have the kind of an old group
                     self._start(row)
             finally:
-                self._following = False
+                self._handling_change = False
 
-    def _follow_checkpoint(self) -> None:
+    def _handle_restored_table(self) -> None:
         """Adapts the groups of this node to a table that was restored from a checkpoint.
 
         The log may have newer groups than the checkpoint. Those groups are kept, because they hold the votes of this node.
@@ -152,24 +165,25 @@ class Groups:
     def starting(self) -> bool:
         """Whether groups of the table wait to be started. May be read on any thread."""
         return (
-            bool(self._unstarted or self._changes or self._following) or self._restores != self.first.applier.restores
+            bool(self._unstarted or self._changes or self._handling_change)
+            or self._handled_restores != self.first.applier.restores
         )
 
-    def _lives_here(self, row: GroupRow) -> bool:
+    def _is_host(self, row: GroupRow) -> bool:
         return row.everywhere or self.first.node_id in row.hosts
 
     def has_moved(self, id_: int) -> bool:
         """Returns whether a named group has left this node. It runs here until :meth:`free_moved` frees it."""
         row = self.table.rows.get(id_)
-        return row is not None and not self._lives_here(row) and self.first.node_id not in row.voters
+        return row is not None and not self._is_host(row) and self.first.node_id not in row.voters
 
     def _start(self, row: GroupRow) -> None:
-        """Starts the group if this node should host it."""
+        """Starts the group if this node should host it, or still has its data."""
         self._unstarted.pop(row.id, None)
         self._changed[row.id] = None
         # Keep running a group that is moving away: this node may still lead it, and must then change its members.
-        wanted = self._lives_here(row) or self.first.node_id in row.voters
-        if not self._lives_here(row) or row.id in self._files.freeing:
+        wanted = self._is_host(row) or self.first.node_id in row.voters
+        if not self._is_host(row) or row.id in self._files.freeing:
             self._moved[row.id] = None
         if row.id in self.running or not (wanted or row.id in self._moves.stored):
             return
@@ -181,7 +195,7 @@ class Groups:
         try:
             self._engine.make_group(row.id, row.first_members())
         except NotAvailable:  # this node knows the table from a checkpoint, but has not joined the cluster again yet
-            self._early = True
+            self._waits_for_join = True
             return
         try:
             self._run(self._builder.named(row))
@@ -203,7 +217,7 @@ class Groups:
     def _run(self, group: GroupRuntime) -> None:
         try:
             self._versions.admit(group)
-            group.start(self._versions.add)
+            group.start(self._versions.start_timestamps)
         except BaseException:
             group.close()
             raise
@@ -215,7 +229,7 @@ class Groups:
         self._moves.admit(group)
         self._learners.admit(group)
 
-    def _follow_own_membership(self, change: StateChange) -> None:
+    def _on_own_state_change(self, change: StateChange) -> None:
         """Stops all groups after this node has been removed or replaced. Such a node never learns of a drop or a re-creation."""
         if change is StateChange.LEAVE:
             for group in self.snapshot().values():
@@ -258,24 +272,26 @@ class Groups:
 
     def free_moved(self) -> None:
         """Frees the groups that have moved away (rule 80). Starts those that have returned during their deletion."""
-        steps = 0
+        steps = 0  # limited by MOST_FREED_GROUPS
         for id_ in [id_ for id_ in self._moved if id_ not in self._files.freeing]:
             row, group = self.table.rows.get(id_), self.running.get(id_)
             if group is not None and not self.has_moved(id_):
                 self._moves.stop_asking(group)
-            if row is None or group is None or self._lives_here(row):
-                del self._moved[id_]
+            if row is None or group is None or self._is_host(row):
+                del self._moved[id_]  # there is nothing to free
                 if row is not None and group is None and not self.has_moved(id_) and id_ not in self.failed:
-                    self._start(row)
-            elif (
-                steps < MOST_FREED_GROUPS
-                and self.has_moved(id_)
-                and group.members.now.version >= self.table.versions.get(id_, 0)
-            ):
-                asked = id_ in self._moves.asking
+                    self._start(row)  # the group has returned while its files were deleted
+                continue
+            if steps >= MOST_FREED_GROUPS or not self.has_moved(id_):
+                continue
+            knows_newest_members = group.members.now.version >= self.table.versions.get(id_, 0)
+            if knows_newest_members:
+                # `may_free` first asks the new voters for checkpoints. Beginning or ending that counts as a step.
+                was_asking = id_ in self._moves.asking
                 if self._moves.may_free(group):
                     self._free(row, group)
-                steps += asked != (id_ in self._moves.asking)
+                if was_asking != (id_ in self._moves.asking):
+                    steps += 1
 
     def _free(self, row: GroupRow, group: GroupRuntime) -> None:
         text = f"group {row.name!r} has moved away from this node: propose at another node of the group"
@@ -296,23 +312,24 @@ class Groups:
 
     def find(self, name: str, id_: int = 0) -> GroupRuntime | None:
         """Like :meth:`get`, but returns None if the answer may change when this node has caught up with the first group."""
+        # This runs for each call. `id_` is the id in the caller's handle; 0 accepts any group with this name.
         row = self.table.find(name)
-        usual = row is not None and row.id == id_ and row.everywhere and id_ not in self.failed
+        is_common_case = row is not None and row.id == id_ and row.everywhere and id_ not in self.failed
         if (
             row is not None
             and row.start
             and id_ in (0, row.id)
             and (row.restoring or self._lacks_initial_checkpoint(row))
         ):
-            return None
-        if usual and (group := self.running.get(id_)) is not None:
+            return None  # the group comes from a backup, and this node lacks the restored state
+        if is_common_case and (group := self.running.get(id_)) is not None:
             return group
         if not self.table.was_dropped(id_):
-            if row is None or id_ not in (0, row.id) or not self.has_followed(name):
-                return None
+            if row is None or id_ not in (0, row.id) or not self.has_tried_to_start(name):
+                return None  # the table may lag, or the group is about to start
             group = self.running.get(row.id)
             if not id_ and (row.id in self.table.dropping or (group is not None and group.state.tombstoned)):
-                return None
+                return None  # the group is being dropped, and the name may soon belong to a new one
         try:
             return self.get(name, id_)
         except UnknownGroup:
@@ -322,7 +339,7 @@ class Groups:
 
     def takes_calls(self, row: GroupRow) -> bool:
         """Whether a group's calls belong here. A voter serves until it is removed, because the new nodes may fail (rule 83)."""
-        return self._lives_here(row) or (row.id in self.running and self.first.node_id in self._voters(row))
+        return self._is_host(row) or (row.id in self.running and self.first.node_id in self._voters(row))
 
     def is_arriving(self, row: GroupRow) -> bool:
         """Whether a group is moving to this node, which may still lack the state."""
@@ -337,12 +354,12 @@ class Groups:
         is_newer = group is not None and group.members.now.version > self.table.versions.get(row.id, 1)
         return group.members.now.voters if group is not None and is_newer else row.voters
 
-    def has_followed(self, name: str) -> bool:
+    def has_tried_to_start(self, name: str) -> bool:
         """Whether this node has tried to start the group with this name, or does not need to."""
         row = self.table.find(name)
         if row is not None and (row.restoring or self._lacks_initial_checkpoint(row)):
             return row.restoring  # a call fails at once during a restore, but waits for a node that merely lags
-        if row is None or row.id in self.running or not self._lives_here(row):
+        if row is None or row.id in self.running or not self._is_host(row):
             return True
         self._start_now(row)
         return row.id in self.running or row.id in self.failed
@@ -355,7 +372,7 @@ class Groups:
     def _start_now(self, row: GroupRow) -> None:
         """Starts a group before its turn, if this thread may do so."""
         if row.id not in self.running and threading.get_ident() == self._thread and not self.first.applier.applying:
-            self._follow_changes()
+            self._handle_table_changes()
             if row.id in self._unstarted:
                 self._start(row)
 
@@ -408,7 +425,8 @@ class Groups:
     def describe(self, rows: Iterable[GroupRow]) -> list[GroupInfo]:
         """Describes the groups with these rows."""
         members, leaving = self.first.members.now, self.table.leaving.copy()
-        staying, everywhere = staying_voters(members, leaving).difference(leaving), wanted_everywhere(members, leaving)
+        staying = staying_voters(members, leaving).difference(leaving)
+        everywhere = wanted_everywhere(members, leaving)
         return [self._info(row, staying, everywhere if row.everywhere else row.wanted) for row in rows]
 
     def _info(self, row: GroupRow, staying: Iterable[int], count: int) -> GroupInfo:
@@ -430,7 +448,8 @@ class Groups:
 def _check_membership(groups: Groups, group: GroupRuntime) -> None:
     """Notes whether a named group has left this node. The group may come back, so this is no reason for an alarm."""
     # The engine may learn only much later that the removal is in force. Calls and subscribers must not wait for that.
-    unwanted = (row := groups.table.rows.get(group.id)) is not None and not groups._lives_here(row)
+    row = groups.table.rows.get(group.id)
+    unwanted = row is not None and not groups._is_host(row)
     gone = group.members.now.get(group.node_id) is None and (unwanted or group.engine.replaced())
     moved = moved_from(group.node_id) if gone or group.node_id in group.members.now.leaving else None
     group.state.set_outside(groups.first.state.outside or moved)

@@ -79,7 +79,7 @@ class Lookups(FastLookups):
         await self._catch_up(call)
         call.confirm()
         async for _ in self._tasks.attempts(call.deadline):
-            if self._groups.has_followed(reference.name):
+            if self._groups.has_tried_to_start(reference.name):
                 break
         group = self._groups.get(reference.name, reference.id)
         alive = not group.state.tombstoned

@@ -1,8 +1,21 @@
-"""The versions of the rules, and the format of the cluster, as one node sees them (rule 38).
+"""Rolling upgrades: decides when the cluster switches to new behaviour, like the cluster version of etcd (rule 38).
 
-A node reports its code with a chosen record, its *version entry*. Another record raises the versions, as far as the entries
-allow: see :mod:`paxos.group.system.version_table`. A node may have gone back to an older release since its last
-report. So the format is raised only after each member has freshly confirmed that it knows the new format.
+Replicas diverge if they apply the same value with different code. So new code keeps its old behaviour until a record in the log
+raises a version. There are two sorts of versions:
+
+- The *version of the rules* belongs to a *kind*, a named type of state machine. The program declares the *span* of versions
+  (lowest, highest) that its code can apply. ``FIRST`` is the kind of the first group, whose log has all records below.
+- The *format* is the version of the library's own records.
+
+    a node starts and catches up --> it proposes Knows, its *version entry*, which has the spans of its code
+    upgrade() or auto_upgrade -----> AskReport to all members --> Raise the format --> Raise the versions
+
+Raise lifts a version only as far as the entries of all members allow: see :mod:`paxos.group.system.version_table`. A node may
+have gone back to an older release since its last entry. So the format is raised only after each member has confirmed it in a
+fresh *report*, which is a message outside the log. A learner gets its vote only if its entry covers the versions in force.
+
+Each other group learns of a new version through the timestamps in its own log: see :mod:`paxos.node.cluster.timestamps`. Typed
+kinds have recorded classes in place of versions: see :mod:`paxos.node.cluster.known_classes`. ``Versions`` owns both parts.
 """
 
 from __future__ import annotations
@@ -45,6 +58,8 @@ POLL_SECONDS: Final = 0.05
 MAX_WAIT_NS: Final = 5 * 10**9
 #: Newer rules that are not in force after this many ns raise an alarm.
 OVERDUE_NS: Final = 3600 * 10**9
+#: For ``promote_only``: any learner may become a voter. With ``NO_NODE_ID``, none may.
+ANY_LEARNER_ID: Final = 0
 
 
 class Versions:
@@ -80,17 +95,18 @@ class Versions:
         self._incarnation: str = self._engine.node.incarnation
         # Whether this process bootstraps the cluster, and no value was chosen since.
         self._is_new_cluster = not self.bootstrapped
-        self._goal: int | None = None  # after this many instances, the node has caught up
+        self._catch_up_target: int | None = None  # after this many instances, the node has caught up
         self.classes = KnownClasses(first, running, tasks, kinds, on_loopback=on_loopback)
-        self._seen: object = None
-        self._admitted = 0
+        self._last_state: object = None  # if this changes, all groups need an update
+        self._promotable = ANY_LEARNER_ID  # the last argument of `promote_only`
         self._reporting: Task | None = None
-        self._logged: list[str] = []  # why newer rules are not in force
-        self._overdue_at: float | None = None
+        self._logged_reasons: list[str] = []  # why newer rules are not in force
+        self._overdue_at: int | None = None  # when newer rules that are not in force raise the alarm
+        self._overdue_alarm_raised = False
         self.timestamps = Timestamps(first, running, tasks, self, wall)
         first.peers.on(AskReport, self._receive)
         first.peers.on(Report, self._receive)
-        first.members.watch(lambda members: self._follow_table())
+        first.members.watch(lambda members: self._react_to_version_table())
 
     # -- any thread
 
@@ -116,8 +132,8 @@ class Versions:
         """
         found: set[int] = set()
         for kind in kinds:
-            told = [report.spans[kind][1] for report in (reports or {}).values() if kind in report.spans]
-            wanted = max([self.known.get(kind, UNVERSIONED)[1], *told])
+            reported_highs = [report.spans[kind][1] for report in (reports or {}).values() if kind in report.spans]
+            wanted = max([self.known.get(kind, UNVERSIONED)[1], *reported_highs])
             if self._first.agreed.versions.entries or wanted > 1:
                 highs = {
                     node: high for node, (_, high) in self._first.agreed.versions.spans(kind, self.members()).items()
@@ -158,12 +174,16 @@ class Versions:
         if not self.bootstrapped and first.members.now.members and self._engine.node.bootstrapped():
             self.bootstrapped = True
             self._update(first)
-        if self._goal is None and first.leadership.settled:
+        if self._catch_up_target is None and first.leadership.settled:
             reported_chosen, _, _ = self._engine.backlog()
-            self._goal = max(self._engine.chosen(), reported_chosen)
+            self._catch_up_target = max(self._engine.chosen(), reported_chosen)
         # A group that waits for disk space to open its files will still catch up. Until then its state is out of date.
         given_up = first.error is not None and not first.recovery.unopened
-        if self.bootstrapped and self._goal is not None and (first.applied + 1 >= self._goal or given_up):
+        if (
+            self.bootstrapped
+            and self._catch_up_target is not None
+            and (first.applied + 1 >= self._catch_up_target or given_up)
+        ):
             self.starting = False
             self._update(first)
 
@@ -173,11 +193,11 @@ class Versions:
             self.notice(self._first)
             self.classes.admit(group)
 
-    def add(self, group: GroupRuntime) -> None:
+    def start_timestamps(self, group: GroupRuntime) -> None:
         """Call this after a named group has restored its state, before it starts."""
         self.timestamps.update(group)
 
-    def learn(self, kind: str, group: str) -> None:
+    def ensure_class(self, kind: str, group: str) -> None:
         """Calls the factory of a kind again if it has raised an exception. The first ``group`` of a kind needs its class."""
         if kind in self._kinds.classes:
             return
@@ -187,7 +207,7 @@ class Versions:
             raise ConfigError(
                 f"group {group!r} was not made, because the kind {kind!r} has raised {error!r} on this node. Correct the kind"
             ) from error
-        self._follow_table()
+        self._react_to_version_table()
 
     # -- changes of the agreed state
 
@@ -196,8 +216,10 @@ class Versions:
         if kind == FIRST and self._is_new_cluster and self.bootstrapped and self.known[FIRST] != UNVERSIONED:
             # A new cluster has no old state, so it begins with the newest rules.
             status = self._engine.status()
+            log_is_empty = status.commits == 0 and status.first_instance == 0
             self._is_new_cluster = (
-                status.commits == status.first_instance == self._first.members.present().version == 0
+                log_is_empty
+                and self._first.members.present().version == 0
                 and (self._first.node_id, self._incarnation) in self.members()
             )
             if self._is_new_cluster:
@@ -214,7 +236,7 @@ class Versions:
 
     def _update(self, group: GroupRuntime) -> None:
         agreed = self._first.agreed
-        seen = (
+        state = (
             self.bootstrapped,
             self.starting,
             agreed.in_force,
@@ -223,38 +245,39 @@ class Versions:
             agreed.versions.classes,
             self._first.error,
         )
-        if seen == self._seen:
+        if state == self._last_state:
             self.timestamps.update(group)
             return
-        self._seen = seen
+        self._last_state = state
         self.timestamps.update_all()  # first: a version entry promises that this node stamps its batches
-        self._follow_table()
+        self._react_to_version_table()
 
     def tend(self) -> None:
         """Call this every second."""
-        self._follow_table()
+        self._react_to_version_table()
         if not self.starting:
-            self._tell_why_not_in_force()
+            self._warn_of_pending_upgrades()
 
-    def _tell_why_not_in_force(self) -> None:
+    def _warn_of_pending_upgrades(self) -> None:
         table, alarms = self._first.agreed.versions, self._first.alarms
         newer = self.in_use(kind for kind, (_, high) in self.known.items() if high > table.version_of(kind))
         reasons = list(self.waits_for(newer))
-        for reason in [reason for reason in reasons if reason not in self._logged]:
+        for reason in [reason for reason in reasons if reason not in self._logged_reasons]:
             logger.warning("%s", reason)
-        self._logged = reasons
+        self._logged_reasons = reasons
         if not reasons:
             self._overdue_at = None
+            self._overdue_alarm_raised = False
             alarms.end("upgrade-overdue")
         elif self._overdue_at is None:
             self._overdue_at = self._tasks.now() + OVERDUE_NS
-        elif self._tasks.now() >= self._overdue_at:
-            self._overdue_at = float("inf")
+        elif self._tasks.now() >= self._overdue_at and not self._overdue_alarm_raised:
+            self._overdue_alarm_raised = True
             alarms.sound("upgrade-overdue", "for an hour, %s", ". And ".join(reasons), level=logging.WARNING)
 
-    def _follow_table(self) -> None:
+    def _react_to_version_table(self) -> None:
         self.classes.follow(bootstrapped=self.bootstrapped, has_caught_up=not self.starting)
-        self._admit_learner()
+        self._choose_promotable_learner()
         if (self._reporting is None or self._reporting.done()) and self._must_report():
             self._reporting = self._tasks.start(self._report())
 
@@ -262,7 +285,8 @@ class Versions:
     def reported(self) -> bool:
         """Whether the first group has the version entry of this node, or needs none."""
         table, entry = self._first.agreed.versions, self._entry
-        if not (table.entries or table.classes or entry.classes) and set(self.known.values()) == {UNVERSIONED}:
+        nothing_recorded = not (table.entries or table.classes or entry.classes)
+        if nothing_recorded and set(self.known.values()) == {UNVERSIONED}:
             return True
         return table.has_entry(entry)
 
@@ -282,12 +306,13 @@ class Versions:
                 self._first.proposals.submit_cluster_record(NOBODY, self._entry.encode(), again)
             await self._tasks.sleep(again)
 
-    def _admit_learner(self) -> None:
+    def _choose_promotable_learner(self) -> None:
         """Lets a learner become a voter only if it knows the versions in force, and its classes are recorded.
 
         The engine admits one learner at a time. So the learners take turns, and a dead or slow learner holds up no other one.
         """
-        agreed, admitted = self._first.agreed, 0
+        agreed = self._first.agreed
+        admitted = ANY_LEARNER_ID
         if agreed.in_force > 1 or agreed.versions.kinds or agreed.versions.classes:
             learners = [(m.node_id, m.incarnation) for m in self._first.members.now.members if m.role == "learner"]
             unable = {
@@ -302,9 +327,9 @@ class Versions:
                 if learner[0] not in unable
                 and agreed.versions.has_classes(learner, self.in_use(agreed.versions.classes))
             ]
-            admitted = next((node for node in eligible if node > self._admitted), min(eligible, default=NO_NODE_ID))
-        if admitted != self._admitted and self.bootstrapped:
-            self._admitted = admitted
+            admitted = next((node for node in eligible if node > self._promotable), min(eligible, default=NO_NODE_ID))
+        if admitted != self._promotable and self.bootstrapped:
+            self._promotable = admitted
             self._engine.promote_only(admitted)
 
     # -- upgrades
@@ -374,7 +399,7 @@ class Versions:
         def held_back() -> list[int]:
             return self.held_back(self._all_kinds() if only is None else [only], self.reports(begun))
 
-        def changed() -> list[int]:
+        def stale_entries() -> list[int]:
             """Returns the nodes whose version entries name versions that they no longer have."""
             now: dict[int, Knows | Report] = {**self.reports(begun), self._entry.node: self._entry}
             return sorted(
@@ -384,22 +409,27 @@ class Versions:
             )
 
         await self._await_reports(lambda report: report.asked >= begun, deadline)
-        await self._poll(lambda: self.reported and not (held_back() or changed()), self._step_deadline(deadline))
+        await self._poll(lambda: self.reported and not (held_back() or stale_entries()), self._step_deadline(deadline))
         # Entries and members may change while a record is in flight. So loop until no version is left to raise.
         while True:
-            if changed():  # the report may be older than the entry
-                await self._poll(lambda: not changed(), self._step_deadline(deadline), ask=True)
-            nodes, kinds = held_back(), agreed.versions.kinds
-            if not (raised := agreed.versions.possible(members := self.members(), only)):
+            if stale_entries():  # the report may be older than the entry
+                await self._poll(lambda: not stale_entries(), self._step_deadline(deadline), ask=True)
+            nodes = held_back()
+            versions_before = agreed.versions.kinds
+            members = self.members()
+            raised = agreed.versions.possible(members, only)
+            if not raised:
                 break
-            if stale := changed():
+            if stale := stale_entries():
                 raise VersionRefused(f"the nodes {stale} have not reported their new code yet. Upgrade again")
             await self._commit(Raise(members, 0, only).encode(), deadline)
             for kind in [kind for kind, version in raised.items() if agreed.versions.version_of(kind) >= version]:
                 where = f" for the kind {kind!r}" if kind else ""
                 logger.warning("version %d of the rules is in force%s", agreed.versions.version_of(kind), where)
             table = self._first.applier.machines.system.table
-            if agreed.versions.kinds != kinds or (table and FIRST in [row.kind for row in table.rows.copy().values()]):
+            # A restored copy of the first group is a named group with the kind FIRST.
+            has_copy_of_first = table is not None and FIRST in [row.kind for row in table.rows.copy().values()]
+            if agreed.versions.kinds != versions_before or has_copy_of_first:
                 await self._wait_for_leaders(deadline)
         if nodes:
             held = [kind for kind in sorted(self._all_kinds()) if only in (None, kind) and self.held_back([kind])]
@@ -428,13 +458,13 @@ class Versions:
         proposed = False
         async for _ in self._tasks.attempts(deadline, first=POLL_SECONDS, most=POLL_SECONDS):
             if (refusal := self._first.state.refusal()) is not None:
-                raise (
-                    in_doubt(refusal) if proposed else refusal
-                )  # the record may be applied, and may have stopped the group
+                # A proposed record may be applied, and may have stopped the group.
+                raise in_doubt(refusal) if proposed else refusal
             try:
                 await self._first.proposals.commit(record, deadline)
             except PaxosError as error:
-                last, proposed = error, proposed or not isinstance(error, Refused)
+                last = error
+                proposed = proposed or not isinstance(error, Refused)
             else:
                 return
         raise OutcomeUnknown(f"the change of the version was not finished: {last}. You may repeat it")

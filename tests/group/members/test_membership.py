@@ -140,9 +140,10 @@ def test_a_repeated_removal_succeeds_after_the_member_is_gone() -> None:
     with pytest.raises(paxos.ChangeRefused, match="use promote"):
         validate_change(TABLE, MembershipChange(ChangeKind.REPLACE, 4, 8, "h:4"), ClusterView({}, {1, 2}, seen=True))
     assert [
-        MembershipChange(kind, 1, 2).goes for kind in (ChangeKind.REMOVE, ChangeKind.REMOVE_FORCED, ChangeKind.REPLACE)
+        MembershipChange(kind, 1, 2).outgoing_node
+        for kind in (ChangeKind.REMOVE, ChangeKind.REMOVE_FORCED, ChangeKind.REPLACE)
     ] == [1, 1, 2]
-    assert MembershipChange(ChangeKind.ADD, 1).goes == 0
+    assert MembershipChange(ChangeKind.ADD, 1).outgoing_node == 0
 
 
 def test_a_cluster_has_at_most_31_members() -> None:

@@ -37,11 +37,11 @@ def inside(cluster: Cluster) -> Members:
 def test_a_report_of_the_voters_erases_no_announcement(cluster: Cluster) -> None:
     groups, steps = leader_of(cluster).groups, leader_of(cluster).runtime.cluster.steps
     finish(cluster, ask(cluster, ChangeKind.ADD, 4))
-    assert cluster.run_until(lambda: bool(steps.held(4)), 10)
+    assert cluster.run_until(lambda: bool(steps.groups_needing(4)), 10)
     cluster.crash(cluster.replicas[3])
     finish(cluster, ask(cluster, ChangeKind.ADD, 5))
     assert cluster.run_until(lambda: 5 in groups.table.rows[GROUP].voters, 20)
-    assert steps.held(4) == ["one"]
+    assert steps.groups_needing(4) == ["one"]
 
 
 @pytest.mark.parametrize("kind", [ChangeKind.REPLACE, ChangeKind.ADD], ids=["replace", "add and remove"])

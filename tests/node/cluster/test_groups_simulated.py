@@ -695,7 +695,7 @@ def test_a_node_that_stops_before_its_promotion_in_a_group_can_be_removed(step: 
             cluster,
             lambda done: changes.request(done, MembershipChange.checked(ChangeKind.ADD, 4, 0, "node4:7101"), 10),
         )
-        assert cluster.run_until(lambda: bool(leader.runtime.cluster.steps.held(4)), 10)
+        assert cluster.run_until(lambda: bool(leader.runtime.cluster.steps.groups_needing(4)), 10)
         cluster.crash(cluster.replicas[3])
         assert cluster.run_until(lambda: (4 in inside.now.ids) == (step == "learner"), 10)
         assert [(info.joining, info.leaving) for info in leader.groups.infos()] == [((4,), ())]

@@ -74,7 +74,7 @@ def node_of(engine: Other, make: Callable[[GroupRow], Any] = mock_group) -> Node
     made = engine.runtime = node(engine, kinds={"ledger": Journal})
     made.groups._builder = Mock(named=make)
     made.cluster.versions.starting = False
-    made.cluster.steps._announced = Mock(return_value=True)  # type: ignore[method-assign]
+    made.cluster.steps._ensure_announced = Mock(return_value=True)  # type: ignore[method-assign]
     return made
 
 
@@ -300,7 +300,7 @@ def test_a_refused_change_of_members_does_not_stop_the_others() -> None:
     for side in (sides := named(runtime).values()):
         side.leads.return_value = True
         side.engine.change_members.side_effect = ConfigError("these bytes are not a table of members")
-    runtime.cluster.steps.follow_cluster({})
+    runtime.cluster.steps.reconcile({})
     assert [side.engine.change_members.call_count for side in sides] == [1, 1]
 
 
@@ -312,10 +312,10 @@ def test_a_group_whose_events_wait_follows_the_cluster_later() -> None:
     follow(engine)
     (side,) = named(runtime).values()
     side.applier.applying = True
-    runtime.cluster.steps.follow_cluster({1: None})
+    runtime.cluster.steps.reconcile({1: None})
     side.engine.change_members.assert_not_called()
     side.applier.applying, side.leads.return_value = False, True
-    runtime.cluster.steps.follow_cluster({})
+    runtime.cluster.steps.reconcile({})
     side.engine.change_members.assert_called_once()
 
 
@@ -334,9 +334,9 @@ def test_a_lost_request_for_another_host_is_repeated() -> None:
     side.members.read.return_value = (MembershipTable.decode(table((1, 0), (2, 0))), 5)
     submitted = engine.submitted
     engine.now = lambda: at  # type: ignore[method-assign]
-    runtime.cluster.steps.follow_cluster({})
+    runtime.cluster.steps.reconcile({})
     at += 3 * 10**9
-    runtime.cluster.steps.follow_cluster({})
+    runtime.cluster.steps.reconcile({})
     assert engine.submitted == submitted + 2
 
 
