@@ -12,7 +12,7 @@ The node takes no new events until the queue is empty. So each group gets its ev
 engine, which limits its size.
 
 Group 0 is the *first group*, which holds the members of the cluster and the table of all other groups. ``group.guard(f)`` calls
-``f`` so that the group handles an exception from it.
+``f``, and turns an unexpected exception into an alarm.
 """
 
 from __future__ import annotations
