@@ -94,7 +94,10 @@ def test_loading(report: Report, tmp_path: Path, tiny: bool) -> None:
 
     async def replace() -> None:
         recovery = node._runtime.groups.get("large").recovery
-        with patch.object(recovery, "older", return_value=[0]), patch.object(type(recovery._applier), "restored"):
+        with (
+            patch.object(recovery, "machines_behind", return_value=[0]),
+            patch.object(type(recovery._applier), "restored"),
+        ):
             ended = asyncio.get_running_loop().create_future()
             recovery.restore(recovery._retention.newest, ended.set_result)
             assert await ended is None

@@ -205,7 +205,7 @@ class GroupRuntime:
 
     def _files_fill_gap(self, first: int, first_logged: int) -> bool:
         """Whether the log begins after the instance ``first``, and the files of unapplied values cover the whole gap."""
-        return first < first_logged <= self.checkpoints.unapplied.end(first)
+        return first < first_logged <= self.checkpoints.unapplied.first_missing(first)
 
     def _start_engine(self, first: int, first_logged: int, recovered: Notify, *, from_files: bool) -> None:
         """Starts the engine. ``first`` is the next instance to apply. ``from_files``: suspend until the log is reached."""
@@ -284,7 +284,7 @@ class GroupRuntime:
             if type(event) is Chosen:
                 if self.id and self._find_tombstone(event.runs):
                     self.state.note_tombstone(event.instance, event.chain)
-                self.checkpoints.unapplied.take(event.instance, event.chain, event.runs)
+                self.checkpoints.unapplied.append_delivered(event.instance, event.chain, event.runs)
                 if self.applier.suspended:
                     self.applier.pass_over(event.instance, event.settled)
             elif type(event) is ChainAnswer and self.applier.marked is not None:
@@ -486,7 +486,7 @@ class GroupRuntime:
             self.maintenance.background.soon(self._follow_failure)
         if failed:
             if self.state.cause.compared:
-                self.checkpoints.retention.server.withdraw()
+                self.checkpoints.retention.checkpoint_sender.withdraw()
             self.proposals.end_all(self.state.failure)
             self._readiness.notify()
         if change is StateChange.DROP:
@@ -530,7 +530,7 @@ class GroupRuntime:
 
         def repeat_if_old(manifest: Manifest | None, error: BaseException | None) -> None:
             if manifest is not None and manifest.instance < needed:  # that checkpoint began before this call
-                self.checkpoints.make_later(done)
+                self.checkpoints.make_after_other_groups(done)
             else:
                 done(manifest, error)
 
@@ -587,6 +587,6 @@ class GroupRuntime:
         self.members.close()
         self.tasks.close(self.state.gone)
         self.maintenance.close(self.state.gone)
-        self.checkpoints.abandon()
-        if self.applier.marked is not None and self.checkpoints.release(self.applier.marked.close):
+        self.checkpoints.fail_waiting_callers()
+        if self.applier.marked is not None and self.checkpoints.try_unpin_state(self.applier.marked.close):
             self.applier.marked.close()

@@ -288,7 +288,7 @@ class NodeRuntime:
                 if group.handle(() if events is None else events, notice, until):
                     # New events stay with the engine, which limits their memory.
                     self._unhandled.appendleft((id_, REST))
-                if events is None and group.checkpoints.in_progress:
+                if events is None and group.checkpoints.running_or_postponed:
                     group.guard(group.checkpoints.start_if_due)
             if self._unhandled:
                 engine.report_alive()
@@ -316,7 +316,7 @@ class NodeRuntime:
         late: list[tuple[int, None]] = [
             (id_, None)
             for id_, group in self.groups.running.items()
-            if group.waits() or (group.checkpoints.in_progress and id_ not in self._scheduler.waiting)
+            if group.waits() or (group.checkpoints.running_or_postponed and id_ not in self._scheduler.waiting)
         ]
         checks_are_queued = any([events is None for _, events in self._unhandled])
         if not checks_are_queued:

@@ -13,7 +13,7 @@ from paxos.errors import CorruptCheckpoint, CorruptLog
 from paxos.group.checkpoints.checkpoint_store import SUSPECT, CheckpointStore
 from paxos.group.checkpoints.files import DATA, MANIFEST, PieceFile, file_name, found, parse_name
 from paxos.group.checkpoints.manifest import Manifest
-from paxos.group.checkpoints.unapplied import FILE, reach, unapplied_in
+from paxos.group.checkpoints.unapplied import FILE, oldest_contiguous, unapplied_in
 from paxos.group.system.folders import SET_ASIDE
 from paxos.group.system.group_table import group_of_file
 from paxos.group.system.kind_classes import FILE as CLASSES
@@ -313,7 +313,7 @@ class _CheckpointsCheck:
         """Finds the values that a failed state machine has not applied. The log does not have them any more."""
         if self.report.node is not None and any(name.startswith(FILE) for name in files.names()):
             ends, corrupt = unapplied_in(files, self.node.system().incarnation)
-            self.first_instance = reach(ends, self.first_instance)
+            self.first_instance = oldest_contiguous(ends, self.first_instance)
             for name in sorted(files.names()):
                 if name.startswith(FILE):
                     what = "values that no checkpoint has"

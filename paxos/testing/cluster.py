@@ -267,14 +267,14 @@ class _Manager(CheckpointManager):
             self._returned_at = self._engine.chosen()
         return first_instance
 
-    def _keep(self, manifest: Manifest) -> None:
+    def _register(self, manifest: Manifest) -> None:
         if self._returned_at not in (None, self._engine.chosen()):
             raise Violation(f"node {self._engine.node.node_id} took part in group {self._engine.id} without a state")
         self._returned_at = None
-        super()._keep(manifest)
+        super()._register(manifest)
         self._note_verified()
 
-    def hand_over(self) -> None:
+    def on_group_moved_away(self) -> None:
         node, members = self._engine.node.node_id, MembershipTable.decode(self._engine.membership())
         have = [
             each for each in members.voters if self._verified.get(each, 0) >= max(self.newest, self._engine.chosen())
@@ -283,7 +283,7 @@ class _Manager(CheckpointManager):
             raise Violation(
                 f"node {node} deletes group {self._engine.id} too early: only {have} of {members} have its state"
             )
-        super().hand_over()
+        super().on_group_moved_away()
 
     def restore(self, manifest: Manifest, machines: list[int]) -> None:
         super().restore(manifest, machines)
@@ -292,10 +292,12 @@ class _Manager(CheckpointManager):
             if isinstance(machine, Watched):
                 machine.restored(manifest.instance - 1)
 
-    def _is_made(self, openings: int, busy: int, manifest: Manifest | None, error: BaseException | None) -> None:
+    def _on_attempt_ended(
+        self, openings: int, busy: int, manifest: Manifest | None, error: BaseException | None
+    ) -> None:
         if isinstance(error, Violation):
             raise error
-        super()._is_made(openings, busy, manifest, error)
+        super()._on_attempt_ended(openings, busy, manifest, error)
 
 
 @contextmanager

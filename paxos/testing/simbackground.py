@@ -166,10 +166,10 @@ class SimMaker(Maker):
         on_disk = any(has_marks(machine) for machine in self._applied.by_id.values())
         return self._in_child and not calm and not on_disk
 
-    def make(self, cut: Cut, done: Made, newest: Manifest | None, *, here: bool) -> None:
+    def make(self, cut: Cut, done: Made, newest: Manifest | None, *, in_process: bool) -> None:
         rate = self._paced_rate
-        if here:
-            super().make(cut, done, newest, here=here)
+        if in_process:
+            super().make(cut, done, newest, in_process=in_process)
             return
         writing = Writing(self._store, cut)
         try:
@@ -195,7 +195,7 @@ class SimMaker(Maker):
 
         def finish() -> Manifest:
             with writing:
-                return self._store.prove(writing.commit())
+                return self._store.verify_or_remove(writing.commit())
 
         self._background.run(finish, done)
 

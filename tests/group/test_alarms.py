@@ -338,7 +338,7 @@ class Unhealed(Recycled):
 
     stopped = False
 
-    def make(self, done: Callable[[None, BaseException], object], *, here: bool) -> None:
+    def make(self, done: Callable[[None, BaseException], object], *, in_process: bool) -> None:
         done(None, paxos.StorageError("no room"))
 
 

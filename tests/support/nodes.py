@@ -197,7 +197,9 @@ class Cluster:
     async def checkpoints_made(self, *ids: int) -> None:
         """Waits while these nodes make checkpoints. A mirror has a low priority, so more writes would only hold it up."""
         groups = [group for id_ in ids or self.nodes for group in self.nodes[id_]._runtime.groups.snapshot().values()]
-        await until(lambda: not any(group.checkpoints.in_progress for group in groups), "the checkpoints are made")
+        await until(
+            lambda: not any(group.checkpoints.running_or_postponed for group in groups), "the checkpoints are made"
+        )
 
     async def level(self, what: str = "all nodes have caught up and have a vote") -> None:
         def there() -> bool:

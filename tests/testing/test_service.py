@@ -70,7 +70,7 @@ def test_the_checker_of_the_logs_finds_a_group_that_holds_them_back(monkeypatch:
     outcome = run(plan, seed, schedule=[])
     assert outcome.violation is None
     assert outcome.operations["values copied out of a log"]
-    monkeypatch.setattr("paxos.group.checkpoints.unapplied.Unapplied.begin", lambda *arguments: None)
+    monkeypatch.setattr("paxos.group.checkpoints.unapplied.Unapplied.start_copy", lambda *arguments: None)
     assert "needs its oldest part" in str(run(plan, seed, schedule=[]).violation)
 
 

@@ -681,9 +681,9 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "deleted-before-the-checkpoint-is-durable",
         "26: the log is deleted while the checkpoint is still being made",
-        "group/checkpoints/checkpoint_manager.py:_begin",
+        "group/checkpoints/checkpoint_manager.py:_start_maker",
         "        try:\n",
-        "        self._engine.trim_log_below(applied + 1)\n        try:\n",
+        "        self._engine.trim_log_below(instance)\n        try:\n",
     ),
     Mutant(
         "log-begins-without-a-write",
@@ -703,7 +703,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "restores-what-is-ahead",
         "16: a checkpoint replaces a state machine that has applied more instances than the checkpoint",
-        "group/applying/group_recovery.py:older",
+        "group/applying/group_recovery.py:machines_behind",
         " if instance < manifest.instance - 1]",
         "]",
         hunt="test group/applying/test_rescue.py::test_a_fetched_checkpoint_leaves_a_newer_stored_state_alone",
@@ -711,7 +711,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "checkpoint-of-states-apart",
         "16: a checkpoint is made while the state machines of a group have applied different instances",
-        "group/checkpoints/checkpoint_manager.py:refusal",
+        "group/checkpoints/checkpoint_manager.py:_why_state_is_unfit",
         "            if instance > applied:\n",
         "            if False:\n",
     ),

@@ -20,8 +20,8 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "unapplied-values-deleted",
         "26: the log is deleted although no checkpoint and no file has the values that a failed group has not applied",
-        "group/checkpoints/checkpoint_manager.py:_free_log_without_checkpoint",
-        "self.unapplied.begin(newest, state.applied + 1 if applies else None)",
+        "group/checkpoints/checkpoint_manager.py:_fetch_or_copy_values",
+        "self.unapplied.start_copy(newest, state.applied + 1 if applies else None)",
         "self._engine.trim_log_below(self._engine.chosen())",
         hunt="test node/cluster/test_groups_simulated.py::test_a_group_that_failed_everywhere_does_not_stop_the_others",
     ),
@@ -29,8 +29,8 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "hanging-group-holds-the-log",
         "liveness: a group whose state machine hangs keeps the log of all groups from getting shorter",
         "group/checkpoints/checkpoint_manager.py:_free_log_without_checkpoint",
-        "elif state.hangs or (",
-        "elif not state.hangs and (",
+        "if state.hangs or (",
+        "if not state.hangs and (",
         hunt="test group/applying/test_hanging_groups.py::test_a_group_that_hangs_on_all_nodes_holds_no_log",
     ),
     Mutant(
@@ -52,7 +52,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "copied-values-are-not-offered",
         "liveness: a new node cannot get the values that no log and no checkpoint has",
-        "group/applying/fetcher.py:_offer",
+        "group/applying/fetcher.py:_send_offer",
         "if table and",
         "if False and",
         hunt="test group/life_cycle/test_failed_groups.py::"
@@ -500,8 +500,8 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         "rescued-only-once",
         "17: a node that fails for a second time takes no checkpoint any more",
         "group/applying/fetcher.py:rescue",
-        "(self._searching is None or self._searching.done())",
-        "self._searching is None",
+        "(self._rescue_task is None or self._rescue_task.done())",
+        "self._rescue_task is None",
         hunt="test group/applying/test_rescue.py::test_a_node_is_rescued_each_time_that_it_fails",
     ),
     Mutant(
@@ -515,7 +515,7 @@ GROUPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "partly-covered-file-deleted",
         "26: a file of unapplied values is deleted although the checkpoint has only its first values",
-        "group/checkpoints/unapplied.py:covered",
+        "group/checkpoints/unapplied.py:remove_covered",
         "if end <= instance]",
         "if first < instance]",
         hunt="test group/checkpoints/test_unapplied.py::test_the_files_have_all_values_between_the_checkpoint_and_the_log",

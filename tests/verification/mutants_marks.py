@@ -221,7 +221,7 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "corrupt-checkpoint-is-not-replaced",
         "58: an idle node keeps no checkpoint for the repair of its state",
         "group/checkpoints/checkpoint_manager.py:open",
-        "self._tasks.start(self._replace_lost(lost))",
+        "self._tasks.start(self._replace_lost(expected))",
         "pass",
         hunt="test group/system/test_marks.py::test_a_checkpoint_that_the_start_finds_corrupt_is_replaced",
     ),

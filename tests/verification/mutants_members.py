@@ -537,7 +537,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "checkpoint-with-a-table-from-the-future",
         "15: a checkpoint holds a membership newer than its instances, which takes votes away",
         "group/checkpoints/checkpoint_manager.py:_begin",
-        "        if true_from(membership) > applied + 1:\n",
+        "        if true_from(membership) > instance:\n",
         "        if False:\n",
         hunt="test group/checkpoints/test_manifest_members.py::test_a_checkpoint_waits_until_its_membership_is_correct",
     ),

@@ -12,7 +12,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "writes-wait-for-a-hanging-checkpoint",
         "liveness: new values wait for a checkpoint that makes no progress",
-        "group/checkpoints/checkpoint_manager.py:_tell_engine",
+        "group/checkpoints/checkpoint_manager.py:_report_to_engine",
         "stalls = self.stalls",
         "stalls = False",
         hunt="test testing/test_campaign.py::test_a_checkpoint_that_hangs_holds_up_no_writes",

@@ -1,13 +1,24 @@
-"""Gets checkpoints from other nodes, and answers their requests. A group fetches a checkpoint in three cases:
+"""Decides when a group gets a checkpoint (Raft: snapshot) from another node, installs it, and answers such requests of others.
 
-- No log has the instances that it needs. If no checkpoint has them either, see ``unapplied_transfer``. A failed group also
-  fetches in this case, because it could not vote otherwise.
-- It cannot make a checkpoint, so the shared log cannot be trimmed. For example, ``snapshot`` raises, or a method hangs.
-- It has failed, and a checkpoint covers the failed instance (rule 17). The other nodes may have skipped the value while this
-  node was down. Or the instance needs old rules that the code of this node no longer has. The node does not ask the others to
-  make a checkpoint for this.
+Unlike Raft's InstallSnapshot, the node that needs a checkpoint pulls it, from any node. One fetch runs at a time::
 
-A group that has diverged from other nodes fetches nothing.
+    ask all nodes for offers --> transfer the best one --> restore the state machines --> the log continues after it
+              | no useful checkpoint
+              +--> fetch the values that a node has copied out of its log (``unapplied_transfer``), or try again later
+
+:mod:`paxos.group.checkpoints.transfer` moves the bytes. A group fetches in three cases:
+
+- ``catch_up``: no log has the instances that the group needs.
+- ``_start_fallback_fetch``: the group cannot make a checkpoint, so the log, which all groups of the node share, cannot be
+  trimmed. For example, ``snapshot`` raises, or a method hangs.
+- ``rescue``: the group has failed on this node, and applies no more values. A checkpoint beyond the failed instance lets it
+  resume (rule 17). The other nodes may have agreed to *skip* the value that fails while this node was down. Or the instance needs
+  old rules that the code of this node no longer has. The node does not ask the others to make a checkpoint for this. A failed
+  group also fetches if it has fallen behind the other logs, because it could not vote otherwise.
+
+A group that has diverged from other nodes (``differs``) fetches nothing, because its files are the evidence. A checkpoint is
+refused if it is from another cluster, or may contain the effects of a skipped value. For *suspended* groups, see
+:mod:`paxos.group.applying.group_recovery`.
 """
 
 from __future__ import annotations
@@ -68,19 +79,19 @@ class Fetcher:
         self._recovery = recovery
         self._rate = rate
         self._alarms = alarms
-        self._catching_up: Task | None = None  # fetches a checkpoint, or waits for the next attempt
-        self._in_vain = 0  # number of consecutive fetches that found no useful checkpoint
+        self._fetch_task: Task | None = None  # fetches a checkpoint, or waits for the next attempt
+        self._fruitless_fetches = 0  # number of consecutive fetches that found no useful checkpoint
         self._first_of_others = 0  # the logs of the other nodes begin here
         self._changed = Signal()
-        self._searching: Task | None = None
-        peers.on(AskOffer, self._offer)
+        self._rescue_task: Task | None = None
+        peers.on(AskOffer, self._send_offer)
         peers.on(AskCopy, self._send_copy)
-        checkpoints.when_unable(self._replace_making)
+        checkpoints.set_fetch_fallback(self._start_fallback_fetch)
 
     def close(self) -> None:
         """Ends the fetch that is in progress. Close the manager first, so that no new fetch begins."""
-        if self._catching_up is not None:
-            self._catching_up.cancel()
+        if self._fetch_task is not None:
+            self._fetch_task.cancel()
 
     # -- the three cases
 
@@ -88,10 +99,10 @@ class Fetcher:
         """Fetches a checkpoint from another node, because this node needs instances that no log has any more."""
         applier = self._applier
         if self._may_fetch() and (not applier.stopped or (applier.hangs and not applier.differs)):
-            self._catching_up = self._tasks.start(self._fetch_while_needed())
+            self._fetch_task = self._tasks.start(self._fetch_while_needed())
 
     def _may_fetch(self) -> bool:
-        return not self._checkpoints.closed and (self._catching_up is None or self._catching_up.done())
+        return not self._checkpoints.closed and (self._fetch_task is None or self._fetch_task.done())
 
     async def _fetch_while_needed(self) -> None:
         def needed() -> int:
@@ -110,28 +121,30 @@ class Fetcher:
         """
         return not self._applier.suspended and self._applier.applied + 1 < self._engine.first_instance()
 
-    def _replace_making(self, applies: bool) -> bool:
+    def _start_fallback_fetch(self, applies: bool) -> bool:
+        """The fallback of the checkpoint manager. Returns False if the last fetch found no useful checkpoint."""
         if self._may_fetch():
-            self._catching_up = self._tasks.start(self._fetch_instead_of_making(applies))
-        return not self._in_vain
+            self._fetch_task = self._tasks.start(self._fetch_instead_of_making(applies))
+        return self._fruitless_fetches == 0
 
     async def _fetch_instead_of_making(self, applies: bool) -> None:
         # Another node makes a checkpoint on request. The target is fixed: if it rose with the writes, no node could meet it.
         needed = self._applier.applied + 1 if applies else self._engine.chosen()
-        if (rescue := self._needed_for_rescue()) is not None and rescue > self._checkpoints.newest:
-            # This fetch replaces `_search`, so use its target: the other nodes may be unable to make a later checkpoint.
+        rescue = self._needed_for_rescue()
+        if rescue is not None and rescue > self._checkpoints.newest:
+            # This fetch replaces that of `rescue`, so use its target: the other nodes may be unable to make a later checkpoint.
             needed = rescue
         if self._checkpoints.running and (self._applier.hangs or self._checkpoints.pinned):
             needed = max(needed, self._applier.applied + 2)  # go past the instance whose files a hung snapshot occupies
-        for _ in range(REQUESTS_LEADER_IGNORES + 2):
+        for _ in range(REQUESTS_LEADER_IGNORES + 2):  # enough for the leader to make a checkpoint, and then to offer it
             if self._checkpoints.newest >= needed or await self._fetch(lambda: needed):
                 break
             await self._tasks.sleep(FETCH_AGAIN_SECONDS)
 
     def rescue(self) -> None:
         """Starts searching for a checkpoint that lets the group resume. Call this after the group has failed."""
-        if (self._searching is None or self._searching.done()) and not self._applier.differs:
-            self._searching = self._group_tasks.start(self._search())
+        if (self._rescue_task is None or self._rescue_task.done()) and not self._applier.differs:
+            self._rescue_task = self._group_tasks.start(self._search_for_rescue())
         self._changed.notify()
 
     def fell_behind(self, first_instance: int) -> None:
@@ -142,8 +155,10 @@ class Fetcher:
     def _is_behind(self) -> bool:
         return self._engine.chosen() < self._first_of_others
 
-    async def _search(self) -> None:
-        state, pause = self._applier.state, FIRST_PAUSE_SECONDS
+    async def _search_for_rescue(self) -> None:
+        """Asks for a checkpoint, with growing pauses, as long as the group is stopped and a checkpoint could help."""
+        state = self._applier.state
+        pause = FIRST_PAUSE_SECONDS
         # A diverged node fetches nothing: its log and checkpoints are needed to find out which node is right (rule 19).
         while state.stopped and not state.differs:
             await self._changed.until(lambda: state.cause.resumes_from is not None or self._is_behind())
@@ -154,7 +169,8 @@ class Fetcher:
 
     def _needed_for_rescue(self) -> int | None:
         """Returns the lowest instance of a checkpoint that lets a failed group apply or vote again. None: there is none."""
-        state, behind = self._applier.state, self._is_behind()
+        state = self._applier.state
+        behind = self._is_behind()
         if not state.stopped or state.differs or (state.cause.resumes_from is None and not behind):
             return None
         first = self._first_of_others if behind else self._engine.first_instance()
@@ -162,17 +178,17 @@ class Fetcher:
 
     async def _fetch_once(self, needed: int) -> None:
         ended: Future[bool] = Future()
-        self._catching_up = self._tasks.start(self._fetch(lambda: needed, urgent=self._is_behind()), ended)
+        self._fetch_task = self._tasks.start(self._fetch(lambda: needed, urgent=self._is_behind()), ended)
         await ended
 
     # -- a group that is being restored (rule 73), or returns to this node (rule 80)
 
-    def look_for(self, start: int, *, urgent: bool = False) -> None:
+    def fetch_at_least(self, start: int, *, urgent: bool = False) -> None:
         """Fetches a checkpoint of instance ``start`` or later, if another node has one. For ``urgent``, see ``_fetch``."""
         if self._may_fetch():
-            self._catching_up = self._tasks.start(self._fetch(lambda: start, urgent))
+            self._fetch_task = self._tasks.start(self._fetch(lambda: start, urgent))
 
-    def take(self, initial: Manifest) -> None:
+    def install_initial(self, initial: Manifest) -> None:
         """Installs the initial checkpoint that a tool has sent."""
         self._install_if_new(initial)
 
@@ -181,26 +197,29 @@ class Fetcher:
     async def _fetch(self, needed: Callable[[], int], urgent: bool = True) -> bool:
         """Fetches and installs a checkpoint of instance ``needed()`` or later. Returns False if no node has a useful one.
 
+        True means only that the caller need not try again: the restore may still run, or the group may have diverged.
         If ``urgent``, another node may make a checkpoint for this request.
         """
         transfer = self._transfer(needed)
-        self._checkpoints.note_fetching(True)
+        self._checkpoints.set_fetching(True)
         try:
-            manifest = await transfer.run(sorted(self._engine.node.peers()), self._in_vain if urgent else None)
-            for source, offer in sorted(transfer.offers.items()) if manifest is None else ():
-                if await self._fetch_copies(source, offer):
-                    return True
+            manifest = await transfer.run(
+                sorted(self._engine.node.peers()), self._fruitless_fetches if urgent else None
+            )
+            if manifest is None:
+                for source, offer in sorted(transfer.offers.items()):
+                    if await self._fetch_copies(source, offer):
+                        return True
         finally:
-            self._checkpoints.note_fetching(False)
+            self._checkpoints.set_fetching(False)
         if self._applier.differs:
             return True
-        manifest = self._unless_skipped(manifest)
-        if manifest is None and not urgent:
-            return False
+        manifest = self._refuse_if_skipped(manifest)
         if manifest is None:
-            self._in_vain += 1
+            if urgent:
+                self._fruitless_fetches += 1
             return False
-        self._in_vain = 0
+        self._fruitless_fetches = 0
         self._install(manifest)
         return True
 
@@ -210,7 +229,7 @@ class Fetcher:
     def _transfer(self, needed: Callable[[], int]) -> Fetch:
         return Fetch(self._peers, self._tasks, self._checkpoints.store, needed, self._free_space, self._rate)
 
-    def _unless_skipped(self, manifest: Manifest | None) -> Manifest | None:
+    def _refuse_if_skipped(self, manifest: Manifest | None) -> Manifest | None:
         """Returns a fetched checkpoint, unless it may contain the effects of a skipped value (rule 34)."""
         if manifest is None:
             return None
@@ -230,19 +249,24 @@ class Fetcher:
         return manifest
 
     async def _fetch_copies(self, source: int, offer: Offer) -> bool:
-        """Fetches values that another node has copied out of its log, if this node lacks them. Returns whether it did."""
+        """Fetches values that another node has copied out of its log, if this node lacks them. Returns whether it did.
+
+        The source has a checkpoint of ``offer.instance``, and files with the values from there up to ``offer.copied``.
+        """
         engine, applier, unapplied = self._engine, self._applier, self._checkpoints.unapplied
 
         def covered() -> int:
             # Ignore this node's log, because the installation will replace it.
-            return unapplied.end(self._checkpoints.newest)
+            return unapplied.first_missing(self._checkpoints.newest)
 
-        if applier.differs or not (
-            offer.copied > engine.chosen() or covered() < engine.first_instance() <= offer.copied
-        ):
+        if applier.differs:
+            return False
+        source_is_ahead = offer.copied > engine.chosen()
+        closes_gap_before_log = covered() < engine.first_instance() <= offer.copied
+        if not (source_is_ahead or closes_gap_before_log):
             return False
         if covered() < offer.instance:
-            manifest = self._unless_skipped(await self._transfer(lambda: offer.instance).run([source], None))
+            manifest = self._refuse_if_skipped(await self._transfer(lambda: offer.instance).run([source], None))
             if manifest is None or applier.differs:
                 return False
             applier.suspend()  # so that the checkpoint is adopted at once, however long its restore takes
@@ -283,7 +307,8 @@ class Fetcher:
             )  # fmt: skip
             self._retention.discard(manifest)
             return
-        applier, resumes_from = self._applier, self._applier.state.cause.resumes_from
+        applier = self._applier
+        resumes_from = applier.state.cause.resumes_from  # the lowest checkpoint with which a failed group can continue
         resumes = resumes_from is not None and manifest.instance >= resumes_from
         if self._checkpoints.pinned and not applier.stopped:
             applier.suspend()  # the running snapshot function may hang, and the log must keep advancing
@@ -293,17 +318,18 @@ class Fetcher:
             self._continue_after(manifest, None)
         elif applier.applying:
             applier.when_idle(partial(self._install_if_new, manifest))
-        elif not self._checkpoints.release(partial(self._install_if_new, manifest)):
-            return
-        elif self._recovery.older(manifest):
+        elif not self._checkpoints.try_unpin_state(partial(self._install_if_new, manifest)):
+            return  # a snapshot function still reads the state; the installation is repeated when it has ended
+        elif self._recovery.machines_behind(manifest):
             self._recovery.restore(manifest, partial(self._continue_after, manifest))
         else:
             self._continue_after(manifest, None)
 
     def _install_if_new(self, manifest: Manifest) -> None:
-        if manifest.instance > self._checkpoints.newest and not (
-            self._checkpoints.closed or self._applier.differs or self._skips.contains_skipped(manifest.instance)
-        ):
+        """Installs a checkpoint that had to wait. The checks are repeated, because the group may have changed meanwhile."""
+        if manifest.instance <= self._checkpoints.newest or self._checkpoints.closed or self._applier.differs:
+            return
+        if not self._skips.contains_skipped(manifest.instance):
             self._install(manifest)
 
     def _continue_after(self, manifest: Manifest, error: BaseException | None) -> None:
@@ -318,22 +344,26 @@ class Fetcher:
 
     # -- requests of other nodes
 
-    def _offer(self, node: int, question: AskOffer) -> None:
+    def _send_offer(self, node: int, question: AskOffer) -> None:
+        """Answers with the newest checkpoint and the copied values of this node. May also begin a new checkpoint."""
         leader = self._engine.leader_id() == self._engine.node.node_id
-        others = leader and any(up for peer, up in self._engine.node.peers().items() if peer != node)
+        leaves_it_to_followers = leader and any(up for peer, up in self._engine.node.peers().items() if peer != node)
+        ignored_requests = REQUESTS_LEADER_IGNORES if leaves_it_to_followers else 0
+        only_new_one_helps = self._retention.checkpoint_sender.newest < question.needed <= self._applier.applied + 1
         if (
-            self._retention.server.newest < question.needed <= self._applier.applied + 1
-            and question.number > (REQUESTS_LEADER_IGNORES if others else 0)
+            only_new_one_helps
+            and question.number > ignored_requests  # never true for number 0, which asks for no new checkpoint
             and self._checkpoints.supported
             and self._checkpoints.may_make()
         ):
             # Perhaps no node has a useful checkpoint. In an idle cluster no checkpoint becomes due, so the asking node
             # would wait forever. So this node makes a checkpoint now.
             self._checkpoints.make(lambda manifest, error: None)
-        newest, chosen = self._retention.server.newest, self._engine.chosen()
-        copied = min(self._checkpoints.unapplied.end(newest), chosen)
+        newest = self._retention.checkpoint_sender.newest
+        chosen = self._engine.chosen()
+        copied = min(self._checkpoints.unapplied.first_missing(newest), chosen)
         table = self._engine.membership() if copied > newest and not self._applier.differs else b""
-        proven = self._retention.proven and not self._applier.state.awaits_checkpoint
+        proven = self._retention.newest_is_verified and not self._applier.state.awaits_checkpoint
         # The requester can vote only once it has all instances up to this membership. So offer it only if they are chosen here.
         if table and true_from(table) <= chosen:
             self._peers.send(node, Offer(question, leader, newest, copied, table, proven))

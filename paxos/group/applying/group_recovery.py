@@ -1,11 +1,24 @@
 """Brings the state machines of a group to the instance from which the log of the node continues.
 
-At startup, the state machines restore a checkpoint if this is necessary, or faster than a replay of the log.
+``GroupRuntime`` calls this module at startup and while the group is suspended. ``Fetcher`` calls it for a fetched checkpoint.
 
-The values of a group may be trimmed from the log before its state machines have applied them, for example while a method hangs.
-The values are then in a fetched checkpoint, or in the files of :mod:`paxos.group.checkpoints.unapplied`. Such a group is
-*suspended*: it ignores all that the engine delivers. It first restores the checkpoint, and applies the files. Then the engine
-delivers the later instances again. A group is also suspended before a corrupt state is rebuilt.
+**At startup,** the state machines restore a checkpoint (Raft: snapshot) if this is necessary, or faster than a replay of the log.
+A *stored* state, which a state machine keeps on disk itself, usually needs no restore. It may have *marks*: records that it
+stores with each instance, and that bind it to the log. A flag on the disk is set during the restore of such a state, so that a
+half-restored state is never trusted after a crash.
+
+**Suspension.** The values of a group may be trimmed from the log before its state machines have applied them, for example while
+a method hangs. The values are then in a fetched checkpoint, or in the files of :mod:`paxos.group.checkpoints.unapplied`. Such a
+group is *suspended*: it applies nothing that the engine delivers. A group is also suspended before a corrupt state is rebuilt.
+Each call of ``advance`` does the first of these steps that applies::
+
+    1. a stored state is corrupt               --> begin its repair
+    2. a checkpoint is ahead of the state      --> restore it
+    3. the files have the next instance        --> apply some instances
+    4. otherwise                               --> end the suspension; the engine delivers the later instances again
+
+A *stopped* group has failed, and applies no more values. It leaves out steps 1 and 2, and in step 3 it reads only the records of
+the cluster, such as the decision to skip a value.
 """
 
 from __future__ import annotations
@@ -13,7 +26,7 @@ from __future__ import annotations
 import logging
 import sys
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 
@@ -54,13 +67,17 @@ class GroupRecovery:
     ) -> None:
         self._engine = engine
         self._background = background
-        self._applier, self._machines, self._state = applier, applier.machines, applier.state
-        self._checkpoints, self._retention = checkpoints, checkpoints.retention
+        self._applier = applier
+        self._machines = applier.machines
+        self._state = applier.state
+        self._checkpoints = checkpoints
+        self._retention = checkpoints.retention
         self.repair = repair  # None unless the group has marks
         self._directory = directory
         self._folders = folders
         self._alarms = alarms
-        self._foreign: Manifest | None = None  # checkpoint that was restored before the cluster was bootstrapped
+        # A checkpoint that was restored before the node knew its cluster; see `bootstrapped`.
+        self._unchecked_checkpoint: Manifest | None = None
         self._values: deque[tuple[int, int, Runs]] | None = None  # instances that were read from a file
         self._next = 0  # the instance after the last one that was taken from `_values`
         #: The chosen watermark of the log at the start. The engine's status reports it only after the engine's first step.
@@ -91,15 +108,15 @@ class GroupRecovery:
         if self._machines.stored():
             refuse_if_wrong(self._engine.files(), self._machines.last)
 
-    def _flags(self, ids: Iterable[int]) -> dict[int, Path]:
-        """Returns, for each state machine with ``last_applied``, the folder whose flag stands for its state."""
+    def _flag_folders(self, ids: Iterable[int]) -> dict[int, Path]:
+        """Returns, for each state machine with ``last_applied``, the folder that carries its "restoring" flag."""
         machines = self._machines.machines
         return {id_: self._folders.of(self._engine.id, id_) for id_ in ids if has_last_applied(machines[id_])}
 
     def _find_half_restored(self) -> None:
         """Distrusts ``last_applied`` after a restore that has not ended, so that the restore is repeated (rule 56)."""
         last = self._machines.last
-        for id_, folder in self._flags(last).items():
+        for id_, folder in self._flag_folders(last).items():
             if not self._folders.is_restoring(folder):
                 continue
             if last[id_] < 0:  # the state is empty
@@ -127,34 +144,38 @@ class GroupRecovery:
 
         Without ``restore``, a restore that needs another thread is left out. The caller must then call ``restore_newest``.
         """
-        log, last = self._engine.recovered(), self._applier.last()
+        log = self._engine.recovered()
+        last = self._applier.last()
         first_instance = self._checkpoints.open(last, restore)
-        needed, chosen = min(last.values()) + 1 < first_instance, self._retention.newest
-        if chosen is None or chosen.instance < first_instance:
-            if needed and self._engine.alone and not self._applier.stopped:
+        log_has_gap = min(last.values()) + 1 < first_instance  # a state machine needs instances that were trimmed
+        newest = self._retention.newest
+        if newest is None or newest.instance < first_instance:
+            if log_has_gap and self._engine.alone and not self._applier.stopped:
                 raise self._no_checkpoint(first_instance)
             return None
         if self._applier.stopped:
             return None  # the state machines are placeholders: the real ones could not be created or restored
-        # Restoring a checkpoint is faster than replaying the whole log. But the restore is unnecessary if a state
-        # machine stores its own state, and the log has all instances after that state.
         # If all stored states are as new as the checkpoint, only the state in memory is restored.
-        older = [id_ for id_, instance in last.items() if instance < chosen.instance - 1]
-        if (
-            not needed
-            and not self._machines.half_restored
-            and log.bootstrapped
-            and chosen.instance <= log.chosen
-            and (
-                not older or (any(last[id_] >= 0 for id_ in older if id_ != SYSTEM_ID) and self._machines.reach_back())
-            )
-        ):
+        behind = [id_ for id_, instance in last.items() if instance < newest.instance - 1]
+        log_reaches_checkpoint = log.bootstrapped and newest.instance <= log.chosen
+        can_replay = not log_has_gap and not self._machines.half_restored and log_reaches_checkpoint
+        if can_replay and self._prefers_replay(behind, last):
             return None
-        if restore or self._applier.restores_here(chosen):
-            self._read_checkpoint(chosen, older)
+        if restore or self._applier.restores_here(newest):
+            self._read_checkpoint(newest, behind)
         if not log.bootstrapped:
-            self._foreign = chosen
-        return chosen
+            self._unchecked_checkpoint = newest
+        return newest
+
+    def _prefers_replay(self, behind: list[int], last: Mapping[int, int]) -> bool:
+        """Returns whether to leave out an optional restore of the state machines that are ``behind`` the checkpoint.
+
+        Restoring a checkpoint is faster than replaying the whole log. But a stored state needs only the instances after it.
+        """
+        if not behind:
+            return True
+        has_stored_state = any(last[id_] >= 0 for id_ in behind if id_ != SYSTEM_ID)
+        return has_stored_state and self._machines.reach_back()
 
     def _no_checkpoint(self, first_instance: int) -> CorruptCheckpoint:
         corrupt, stored = self._retention.corrupt, self._machines.stored()
@@ -171,7 +192,7 @@ class GroupRecovery:
         Call this method after the cluster was bootstrapped, or after this node has joined.
         """
         cluster_token = self._engine.node.cluster_token()
-        manifest, self._foreign = self._foreign, None
+        manifest, self._unchecked_checkpoint = self._unchecked_checkpoint, None
         if manifest is None:
             return
         if manifest.cluster_token.hex() != cluster_token:
@@ -190,7 +211,7 @@ class GroupRecovery:
 
     def _read_checkpoint(self, manifest: Manifest, ids: list[int]) -> None:
         """Restores these state machines, on their thread."""
-        flags = self._flags(ids)
+        flags = self._flag_folders(ids)
         for id_, folder in flags.items():
             self._folders.note_restoring(folder, True)
             self._machines.half_restored.add(id_)
@@ -209,14 +230,15 @@ class GroupRecovery:
         assert self._retention.newest is not None
         self.restore(self._retention.newest, lambda error: None)
 
-    def older(self, manifest: Manifest) -> list[int]:
+    def machines_behind(self, manifest: Manifest) -> list[int]:
         """Returns the ids of the state machines that are behind this checkpoint. A stored state at least as new is kept."""
         return [id_ for id_, instance in self._applier.last().items() if instance < manifest.instance - 1]
 
     def restore(self, manifest: Manifest, then: Callable[[BaseException | None], object]) -> None:
         """Restores the state machines. Afterwards, calls ``then`` with the error or with None."""
-        older = self.older(manifest)
-        unread = manifest in self._retention.unverified and not self._machines.large().isdisjoint(older)
+        behind = self.machines_behind(manifest)
+        # The start may have skipped the data that this restore needs.
+        unread = manifest in self._retention.unverified and not self._machines.large().isdisjoint(behind)
         folders = FolderWatch(self._background)
 
         def progress() -> int:
@@ -229,13 +251,14 @@ class GroupRecovery:
                 if unread:  # verify first, so that a corrupt checkpoint leaves the state machines untouched
                     self._checkpoints.store.verify_data(manifest)
                     unread = False
-                self._read_checkpoint(manifest, older)
+                self._read_checkpoint(manifest, behind)
             except BaseException as error:  # the state machine may be restored only in part
                 return error
             return None
 
         def done(raised: BaseException | None, no_thread: BaseException | None) -> None:
-            if (error := raised or no_thread) is None:
+            error = raised or no_thread  # `work` returns its error; `no_thread` says that it could not run
+            if error is None:
                 self._applier.restored(manifest)
             elif unread and isinstance(error, CorruptCheckpoint):
                 self._restore_another(manifest, str(error))
@@ -263,9 +286,9 @@ class GroupRecovery:
 
     def _restore_another(self, corrupt: Manifest, why: str) -> None:
         """Rejects a corrupt checkpoint. The replay falls back on an older one, on the log, or on another node's checkpoint."""
-        self._retention.refuse(corrupt, why)
+        self._retention.mark_corrupt(corrupt, why)
         first_instance = self._engine.first_instance()
-        covered = self._checkpoints.unapplied.end(max(self._checkpoints.newest, self._applier.applied + 1))
+        covered = self._checkpoints.unapplied.first_missing(max(self._checkpoints.newest, self._applier.applied + 1))
         if self._engine.alone and covered < first_instance:
             self._applier.fail(self._no_checkpoint(first_instance))
         self._applier.suspend()
@@ -278,18 +301,18 @@ class GroupRecovery:
         if not applier.stopped and self._machines.corruption is None:
             self._applier.load_system()
         if not applier.stopped and self._machines.corruption is not None:
-            if not self._checkpoints.release(self._wake):
+            if not self._checkpoints.try_unpin_state(self._wake):
                 return
             assert self.repair is not None
             self.repair.begin(self._reopened)
         elif not applier.stopped and self._checkpoints.newest > applier.applied + 1:
-            if not self._checkpoints.release(self._wake):
+            if not self._checkpoints.try_unpin_state(self._wake):
                 return
             self.restore_newest()
         elif not self.apply_piece(read_records, until):
             # A file that is being verified or fetched will replace a part of the log. Stay suspended until it is done.
             if self._checkpoints.unapplied.stop_copying():
-                self._end()
+                self._end_suspension()
             return
         if not applier.applying:
             self._engine.poke()  # yield to the other groups before the next step
@@ -300,9 +323,10 @@ class GroupRecovery:
 
     def apply_piece(self, read_records: ReadRecords, until: int) -> bool:
         """Applies instances from the files of unapplied values, up to the time ``until``. False: they lack the next one."""
-        applier, first = self._applier, self._wanted()
-        if not self._values or self._values[0][0] != first:
-            self._values = deque(self._checkpoints.unapplied.values(first))
+        applier = self._applier
+        first = self._next_to_read()
+        if self._first_buffered() != first:
+            self._values = deque(self._checkpoints.unapplied.read_values(first))
         if not self._values:
             self._values = None
             return False
@@ -320,12 +344,21 @@ class GroupRecovery:
                 break
         return True
 
-    def _wanted(self) -> int:
-        """Returns the next instance to read. A halted group applies nothing, but must keep reading to see skip records."""
+    def _first_buffered(self) -> int | None:
+        """Returns the first instance in ``_values``, or None if there is none."""
+        if not self._values:
+            return None
+        instance, _, _ = self._values[0]
+        return instance
+
+    def _next_to_read(self) -> int:
+        """Returns the next instance to read. A stopped group applies nothing, but must keep reading to see skip records."""
         after = self._applier.applied + 1
         return max(after, self._next, self._checkpoints.newest) if self._applier.stopped else after
 
-    def _end(self) -> None:
-        applier, first_instance = self._applier, self._engine.first_instance()
+    def _end_suspension(self) -> None:
+        """Lets the engine deliver instances again. If the log lacks the next one, the group waits for a checkpoint."""
+        applier = self._applier
+        first_instance = self._engine.first_instance()
         self._state.change(StateChange.LOSE_STATE if applier.applied + 1 < first_instance else StateChange.RECOVER)
-        applier.continue_from(max(self._wanted(), first_instance if applier.stopped else 0))
+        applier.continue_from(max(self._next_to_read(), first_instance if applier.stopped else 0))

@@ -1,8 +1,44 @@
-"""Makes the checkpoints of a group when they are due, so that its log stays within the budget.
+"""Log compaction for one group: makes checkpoints when they are due, so that the log stays within its budget.
 
-A part of the log is deleted only after a durable and verified checkpoint covers it (rule 26). A corrupt checkpoint is replaced.
-If the group cannot make a checkpoint, it fetches one (:mod:`paxos.group.applying.fetcher`), or copies its values out of the log
-(``unapplied``).
+A *checkpoint* is what Raft calls a snapshot (Ongaro, "Consensus: Bridging Theory and Practice", 2014, chapter 5). Checkpoint n
+is the state after the instances below n. Each node makes its own. All groups of a node share one log, so a group that makes no
+checkpoint keeps the log of all groups from being trimmed.
+
+The node's ``CheckpointScheduler`` calls ``start_if_due``. Operators, backups and the scrub call ``make``. The manager
+coordinates the parts that do the work:
+
+- ``Schedule`` says when a checkpoint is due.
+- ``Maker`` writes and verifies it, in this process or in a *mirror*: a child process with its own copy of the state machines.
+- ``Retention`` knows the checkpoints on the disk, deletes old ones, and trims the log.
+
+A group makes one checkpoint at a time. All callers that wait for it get the same result::
+
+    idle -- make() --> _begin() -- must wait ----> postponed -- start_postponed() --> _begin() again
+                          |------- impossible ---> idle; the callers get an error
+                          |------- nothing new --> idle; the callers get the newest checkpoint
+                          v
+                       running --- durable and verified --> idle; the log is trimmed
+                          |------- failed ----------------> idle; an alarm, and automatic checkpoints pause
+                          |------- the mirror is unusable -> _begin() again, in this process
+                          v  no progress for STALL_SECONDS
+                       stalled: still running, but another node should lead
+                          v  no progress for HANG_SECONDS
+                       given up: the callers get an error; it counts as running until the maker has ended
+
+**Why no value is lost.** The log below an instance is trimmed only after durable files have all earlier instances, and this
+process has read these files back (rule 26). A checkpoint that seems corrupt is not deleted before it has been replaced, because
+it may be the last copy.
+
+**If the group cannot make a checkpoint,** it still has to release the shared log. It fetches a checkpoint from another node
+(:mod:`paxos.group.applying.fetcher`), or it copies its values from the log to files (``Unapplied``).
+
+The manager reads these conditions of the group:
+
+- *stopped*: the group has failed on this node, and applies no more values.
+- *hangs*: a method of a state machine does not return.
+- *suspended*: the state machines catch up from files instead of the log (:mod:`paxos.group.applying.group_recovery`).
+- *unproven*: a comparison of checksums is still outstanding, and may show that the state is wrong.
+- *differs*: this node has diverged from other nodes.
 """
 
 from __future__ import annotations
@@ -11,9 +47,10 @@ import errno
 import logging
 import os
 from collections.abc import Callable, Mapping
+from enum import Enum, auto
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from paxos.alarm import Alarms, ends_process
 from paxos.errors import CheckpointFailed, CorruptState, NodeClosed, StorageError, error_repr, error_text
@@ -44,24 +81,45 @@ MAKE_AGAIN_SECONDS: Final = 60.0
 #: A checkpoint that failed on a full disk is retried early once its size plus this many bytes have been freed.
 MORE_SPACE_BYTES: Final = 8 << 20
 
+# Reasons why a group makes no checkpoint, for alarms and errors.
 UNABLE: Final = "no checkpoint is possible: a state machine of this group has no snapshot() and restore()"
-
 BLOCKED: Final = f"snapshot() has not returned for {HANG_SECONDS:g} s. This node applies no values until it returns"
-
 HUNG: Final = "a method of its state machine has not returned"
 SUSPENDED: Final = "its state machine still applies values that are not in the log any more"
+
 #: The cost of a checkpoint, in ns: a fixed part, and a part for each byte of objects or of tables. The numbers are about four
 #: times the work of writing and restoring. The cost is estimated rather than measured, because a measurement would include the
 #: replay in a mirror and the waits for the disk.
-FIXED_COST_NS, OBJECT_BYTE_NS, TABLE_BYTE_NS = 20_000_000, 200, 20
+FIXED_COST_NS = 20_000_000
+OBJECT_BYTE_NS = 200
+TABLE_BYTE_NS = 20
+
+
+class MakeWhere(Enum):
+    """Which process may make a requested checkpoint."""
+
+    ANYWHERE = auto()  # a mirror, if the maker finds that worthwhile; otherwise this process
+    IN_PROCESS = auto()  # only this process, for example because a mirror would have to read a corrupt log
+
+
+class _Attempt(NamedTuple):
+    """A checkpoint that this process has begun."""
+
+    instance: int
+    state_bytes: int  # the size of the states on disk at that time
+
+
+_NO_ATTEMPT: Final = _Attempt(0, 0)
 
 
 class CheckpointManager:
     """Manages the checkpoints of one group. Use the manager only on the thread that applies values. Slow work runs in
     the background.
 
-    ``may_begin(mirror)`` says whether a checkpoint with or without a mirror may begin now. If not, the checkpoint is postponed
-    in favor of other groups, and ``start_postponed`` retries it. ``free()`` returns the free bytes on the volume.
+    - ``state`` has the state machines, and says how far they have applied the log.
+    - ``may_begin(mirror)`` asks the node's scheduler whether a checkpoint with or without a mirror may begin now. If not, the
+      checkpoint is postponed in favor of other groups.
+    - ``free()`` returns the free bytes on the volume.
     """
 
     def __init__(
@@ -80,7 +138,7 @@ class CheckpointManager:
         sizes: StoredSizes,
     ) -> None:
         self._engine = engine
-        self._rank = 1
+        self._rank = 1  # see `set_rank`
         self._free = free
         self._tasks = tasks
         self._state = state
@@ -88,22 +146,23 @@ class CheckpointManager:
         self._schedule = Schedule(engine, policy, directory, sizes, bool(self._state.machines.stored()))
         self._maker = maker
         self._alarms = alarms
-        server = CheckpointSender(peers, tasks.background, store, engine.now, self.on_corruption)
-        self.retention = Retention(engine, store, server, tasks, self._schedule, alarms)
+        sender = CheckpointSender(peers, tasks.background, store, engine.now, self.on_corruption)
+        self.retention = Retention(engine, store, sender, tasks, self._schedule, alarms)
         #: The values that are neither in a checkpoint nor in the log, because no checkpoint was possible.
         self.unapplied = Unapplied(engine, store.files, tasks.background, alarms, self.retention.trim_log)
         self._progress = Progress()  # of the checkpoint that is being made
         self.failures = FailureAlarms(alarms)
-        self._waiting: list[Made] = []
-        # None if no checkpoint is postponed. Otherwise the argument `here` for the postponed checkpoint.
-        self._postponed: bool | None = None
+        self._waiting: list[Made] = []  # the callers that wait for the running or the postponed checkpoint
+        self._postponed: MakeWhere | None = None  # the request that waits for its begin, if there is one
         self._check_at = 0  # time of the next check whether a checkpoint is due
-        self._begun = 0, 0  # the instance and `stored_bytes()` when this process last began a checkpoint
-        self._saved = 0  # how much of `state.busy` was spent on values that a checkpoint covers
+        self._last_attempt = _NO_ATTEMPT
+        self._covered_apply_ns = 0  # the part of `state.busy` that was spent on values that a checkpoint covers
         self._fetching = False
-        self._fetch_instead: Callable[[bool], bool] = lambda applies: False
+        self._fetch_instead: Callable[[bool], bool] = lambda applies: False  # see `set_fetch_fallback`
         self.closed = False
+        #: Whether all state machines have ``snapshot`` and ``restore``.
         self.supported = has_checkpoints(state.by_id)
+        #: How many fetched checkpoints were installed since the start.
         self.installed = 0
 
     @property
@@ -117,7 +176,7 @@ class CheckpointManager:
         return self.retention.store
 
     @property
-    def timed(self) -> bool:
+    def has_timed_policy(self) -> bool:
         """Whether the policy also triggers checkpoints by time or by instance count, regardless of the size of the log."""
         return bool(self._schedule.policy.instances or self._schedule.policy.seconds)
 
@@ -127,7 +186,7 @@ class CheckpointManager:
         return self._progress.running
 
     @property
-    def in_progress(self) -> bool:
+    def running_or_postponed(self) -> bool:
         """Whether ``start_if_due`` must be called, because a checkpoint is being made or has to wait."""
         return self._progress.running or self._postponed is not None
 
@@ -156,11 +215,11 @@ class CheckpointManager:
         """Whether a function returned by ``snapshot()`` is still copying the state. Safe on any thread."""
         return self._maker.pinned
 
-    def release(self, then: Callable[[], object]) -> bool:
+    def try_unpin_state(self, then: Callable[[], object]) -> bool:
         """Returns whether the state may be closed or replaced now (rule 61).
 
-        If a function returned by ``snapshot()`` is still copying the state, this method aborts that checkpoint and returns
-        False. ``then`` is called once the function has ended, even after ``close``.
+        ``snapshot()`` may *pin* the state, and return a function that writes it later. If such a function has not ended, this
+        method aborts that checkpoint and returns False. ``then`` is called once the function has ended, even after ``close``.
         """
         if not self._maker.pinned:
             return True
@@ -175,9 +234,9 @@ class CheckpointManager:
 
     def extra_budget(self) -> int:
         """Returns the part of ``budget`` that large states on disk have added."""
-        return self._schedule.extra()
+        return self._schedule.extra_budget()
 
-    def advance(self) -> tuple[int, int] | None:
+    def write_progress(self) -> tuple[int, int] | None:
         """Returns the bytes written so far and the estimated total for the running checkpoint. Safe on any thread.
 
         Returns None if no checkpoint is making progress. The count omits the bytes that a mirror writes.
@@ -187,10 +246,6 @@ class CheckpointManager:
             return None
         return taken, max(taken + 1, 0 if newest is None else newest.raw_size)
 
-    def oldest(self) -> int:
-        """Returns the instance of the oldest checkpoint on the disk, or 0."""
-        return min([each.instance for each in CheckpointStore(self._engine.files()).list()], default=0)
-
     def why_impossible(self, *, retry: bool = False) -> str | None:
         """Returns why this group cannot make a checkpoint. None: it can, though it may have to wait for other groups.
 
@@ -199,8 +254,12 @@ class CheckpointManager:
         if self._state.suspended:
             return HUNG if self._state.hangs else SUSPENDED
         failure = None if retry and self.may_make() else self.failures.last
-        if (why := self.refusal() or failure or (None if self.supported else UNABLE)) is not None:
+        if (why := self._why_state_is_unfit()) is not None:
             return why
+        if failure:
+            return failure
+        if not self.supported:
+            return UNABLE
         if self.stalls:
             return "its checkpoint makes no progress"
         if self._postponed is not None and true_from(self._engine.membership()) > self._state.applied + 1:
@@ -213,45 +272,51 @@ class CheckpointManager:
         """Finds and verifies the files. Returns the first instance available in the log or in ``unapplied``.
 
         ``last`` maps each state machine to its last applied instance. ``restore``: whether they are restored right at startup.
+
+        Reading gigabytes would delay the start. So large data that the start does not need is verified in the background.
         """
         log = self._engine.recovered()
         first_instance = self.unapplied.open(log.first_instance)
-        stored = self._state.machines.stored()
-        large = stored if restore else self._state.machines.large()
+        on_disk = self._state.machines.stored()
+        large = on_disk if restore else self._state.machines.large()
 
-        def unneeded(manifest: Manifest) -> set[int]:
+        def not_restored_now(manifest: Manifest) -> set[int]:
             if not log.bootstrapped or manifest.instance > log.chosen:
-                return set()  # the log will continue after this checkpoint
+                return set()  # the log will continue after this checkpoint, so all of it must be verified first
             return {id_ for id_ in large if not restore or last[id_] >= manifest.instance - 1}
 
-        self.retention.open(log.cluster_token if log.bootstrapped else None, unneeded if large else None)
+        self.retention.open(log.cluster_token if log.bootstrapped else None, not_restored_now if large else None)
         if self.retention.unverified:
-            self._tasks.start(self.retention.verify_rest(self._found_corruption))
-        if stored and self.newest < (lost := max([first_instance, *self.retention.corrupt])):
-            self._tasks.start(self._replace_lost(lost))
+            self._tasks.start(self.retention.verify_rest(self._on_late_verify_failed))
+        # A checkpoint should reach the beginning of the log, and be as new as each corrupt checkpoint.
+        expected = max([first_instance, *self.retention.corrupt])
+        if on_disk and self.newest < expected:
+            self._tasks.start(self._replace_lost(expected))
         return first_instance
 
-    def _found_corruption(self, manifest: Manifest, why: str) -> None:
-        """Handles corruption in a checkpoint that was not read at startup."""
+    def _on_late_verify_failed(self, manifest: Manifest, why: str) -> None:
+        """Handles corruption in the data that ``open`` has left to the background."""
         if self._state.applied + 1 >= manifest.instance:
             # A new checkpoint of the current state can replace the corrupt one.
             self.on_corruption(manifest.instance, why)
         else:
-            self.retention.refuse(manifest, why)
+            self.retention.mark_corrupt(manifest, why)
 
     def restore(self, manifest: Manifest, machines: list[int]) -> None:
         """Reads a checkpoint into these state machines. Call this on their thread."""
         with self._state.machines.restoring(machines, manifest.instance - 1, manifest.chain, manifest.cluster_token):
             restore_machines(self.store, manifest, self._state.by_id, machines)
         if self._state.applied >= 0:
-            unfreeze()
-        self._saved = self._state.busy
+            unfreeze()  # the garbage collector must be able to free the objects of the replaced state
+        self._covered_apply_ns = self._state.busy
 
     # -- making
 
     def start_if_due(self) -> bool:
-        """Makes a checkpoint if one is due, and returns whether it began one. Call this method often; it takes little
-        time."""
+        """Does the periodic work: watches the running checkpoint, frees the log, and requests a checkpoint if one is due.
+
+        Returns whether it requested one. Call this method often; most calls return at once.
+        """
         now = self._engine.now()
         if now < self._check_at or self.closed:
             return False
@@ -260,10 +325,15 @@ class CheckpointManager:
             self._progress.measure(now / 1e9, self._maker.progress())
             self._give_up_if_hanging()
         self.start_postponed()
-        if long_log := not self.retention.holds_log() and self._schedule.must_free_log():
+        archive_keeps_log = self.retention.run_deferred_trim()  # another checkpoint would not shorten the log then
+        long_log = not archive_keeps_log and self._schedule.must_free_log()
+        if long_log:
             self._free_log_without_checkpoint()
-        new = self._state.applied + 1 - self.newest
-        if new <= 0 or not (long_log or self.unapplied.size or self._schedule.timed_is_due(new)) or not self.may_make():
+        new_instances = self._state.applied + 1 - self.newest
+        if new_instances <= 0:
+            return False
+        is_due = long_log or self.unapplied.size > 0 or self._schedule.timed_is_due(new_instances)
+        if not is_due or not self.may_make():
             return False
         if self.supported:
             self.make(lambda manifest, error: None)
@@ -273,38 +343,43 @@ class CheckpointManager:
             self.failures.add(f"{UNABLE}: {', '.join(sorted(names))}")
         return False
 
-    def saving(self) -> float:
-        """Returns the ns that a checkpoint would save: replay time minus the checkpoint's cost, at least 0.
+    def replay_ns_saved(self) -> float:
+        """Returns the ns that a checkpoint would save at a restart: replay time minus the checkpoint's cost, at least 0.
 
         The result is scaled down on a node whose turn for checkpoints comes later, so that the nodes do not all begin at once.
         """
         state, newest = self._state, self.retention.newest
-        saving = state.busy - self._saved - FIXED_COST_NS
+        saving = state.busy - self._covered_apply_ns - FIXED_COST_NS
         if saving > 0 and newest is not None:
             saving -= newest.raw_size * (TABLE_BYTE_NS if state.machines.is_typed else OBJECT_BYTE_NS)
         if saving <= 0 or not self.supported or state.applied < self.newest:
             return 0
+        # A state on disk survives a restart, so a checkpoint would not shorten its replay.
         on_disk = all([stores_state(each) for id_, each in state.by_id.items() if id_ < FIRST_RESERVED_ID])
-        return 0 if on_disk else saving / self._schedule.lateness()
+        return 0 if on_disk else saving / self._schedule.stagger_factor()
 
     def stored_bytes(self) -> int:
         """Returns the size of the states on disk, as reported by the state machines. Safe on any thread."""
         return sum([unwrapped(each).stored_bytes() for each in self._state.by_id.values()])
 
-    def follow_shrinking(self) -> None:
+    def replace_if_state_shrank(self) -> None:
         """Replaces the checkpoints of an on-disk state after the state has shrunk a lot. Call this periodically."""
         newest = self.retention.newest
-        if newest is None or self.closed or not (size := self.stored_bytes()) or not self.may_make():
+        if newest is None or self.closed:
+            return
+        size_now = self.stored_bytes()
+        if not size_now or not self.may_make():
             return
         # Snapshots can be larger than their state, so `raw_size` is only a guess. A wrong guess costs at most one checkpoint.
-        then = self._begun[1] if self._begun[0] == newest.instance else newest.raw_size
-        if self._state.applied >= newest.instance and is_oversized(newest, then, size):
+        attempt = self._last_attempt
+        size_then = attempt.state_bytes if attempt.instance == newest.instance else newest.raw_size
+        if self._state.applied >= newest.instance and is_oversized(newest, size_then, size_now):
             self.make(lambda manifest, error: None)
         else:
             self.retention.remove_oversized()
 
     def start_postponed(self) -> None:
-        """Makes the checkpoint that had to wait, if there is one."""
+        """Tries again to begin the postponed checkpoint, if there is one."""
         if self._postponed is not None and not self._progress.running:
             self._begin(self._postponed)
 
@@ -315,101 +390,114 @@ class CheckpointManager:
             and not self._progress.running
             and self._postponed is None
             and not self.retention.doubted
-            and self.retention.proven
+            and self.retention.newest_is_verified
             and not self._fetching
             and not self._state.suspended
             and not self._state.unproven()
-            and self.refusal() is None
+            and self._why_state_is_unfit() is None
         )
 
-    def make(self, done: Made, *, here: bool = False) -> None:
+    def make(self, done: Made, *, in_process: bool = False) -> None:
         """Makes a checkpoint of the present state, or waits for the one that is in progress.
 
         When the checkpoint is durable, ``done`` is called with the manifest. If the checkpoint cannot be made, ``done``
-        is called with the error. Set ``here`` if the log on the disk is corrupt. The checkpoint is then made from the
-        state machines of this process.
+        is called with the error. A checkpoint that was already running may lack the newest instances.
+
+        Set ``in_process`` if the log on the disk is corrupt, because a mirror has to read the log. If a mirror is running, it
+        is aborted, and ``done`` gets that error.
         """
         self._waiting.append(done)
         if self._progress.running:
-            if here and self._maker.in_child:
+            if in_process and self._maker.in_child:
                 # The child process may wait forever for corrupt data.
                 self._progress.give_up()
                 self._maker.break_off(
                     "the log is corrupt, so the node makes another checkpoint without a child process"
                 )
             return
-        self._begin(here)
+        self._begin(MakeWhere.IN_PROCESS if in_process else MakeWhere.ANYWHERE)
 
-    def make_later(self, done: Made) -> None:
+    def make_after_other_groups(self, done: Made) -> None:
         """Like ``make``, but waiting groups get their turn first. Call this only when a checkpoint has just ended."""
         self._waiting.append(done)
-        self._postponed = bool(self._postponed)  # any value but None postpones a checkpoint
+        if self._postponed is None:
+            self._postponed = MakeWhere.ANYWHERE
 
-    def cover(self, manifest: Manifest) -> None:
+    def trim_covered_log(self, manifest: Manifest) -> None:
         """Lets the engine delete the log that a checkpoint covers."""
         if not self.closed:  # the group may have been dropped since the checkpoint was made
             self._engine.trim_log_below(manifest.instance)
 
-    def _begin(self, here: bool) -> None:
-        here = here or bool(self._postponed)
+    def _begin(self, where: MakeWhere) -> None:
+        """Starts a checkpoint, postpones it, or answers the waiting callers at once. No checkpoint may be running."""
+        if self._postponed is MakeWhere.IN_PROCESS:
+            where = MakeWhere.IN_PROCESS  # this request merges with the postponed one, and the stricter one counts
         self._postponed = None
-        if self._state.applying or self._state.suspended or not self.retention.proven:
-            self._postponed = here
+        state = self._state
+        if state.applying or state.suspended or not self.retention.newest_is_verified:
+            self._postponed = where
             return
-        applied, chain = self._state.applied, self._state.chain
-        if self.retention.newest is not None and applied + 1 == self.newest and not self._state.stopped:
+        instance = state.applied + 1  # of the new checkpoint
+        chain = state.chain
+        if self.retention.newest is not None and instance == self.newest and not state.stopped:
             self._answer_callers(self.retention.newest, None)  # nothing was applied since the newest checkpoint
             return
-        if self.supported and not self._state.stopped and self._state.unproven():
-            self._postponed = here
+        if self.supported and not state.stopped and state.unproven():
+            self._postponed = where
             return
-        if (why := UNABLE if not self.supported else self.refusal()) is not None:
+        why = self._why_state_is_unfit() if self.supported else UNABLE
+        if why is not None:
             self._alarms.log(logging.ERROR, "no checkpoint could be made: %s", why)
             self._answer_callers(None, StorageError(why))
             return
         assert chain is not None
         membership = self._engine.membership()
-        if true_from(membership) > applied + 1:
+        if true_from(membership) > instance:
             # The membership is newer than the applied instances, so this checkpoint must wait. Otherwise a node that
             # installs the checkpoint could not vote until it has learned the missing instances, and there might be no voter
             # that can send them.
-            self._postponed = here
+            self._postponed = where
             return
         # A corrupt checkpoint of the same instance occupies the file names that the new one needs, so deal with it first.
-        if self.retention.doubt_again(applied + 1):
-            self._tasks.start(self._replace_if_corrupt(applied + 1, after=0))
-        if applied + 1 in self.retention.doubted:
-            self._postponed = here
+        if self.retention.reconsider_corrupt(instance):
+            self._tasks.start(self._replace_if_corrupt(instance, after=0))
+        if instance in self.retention.doubted:
+            self._postponed = where
             return
-        mirror = not here and self._maker.needs_mirror(self.retention.newest)
+        mirror = where is MakeWhere.ANYWHERE and self._maker.needs_mirror(self.retention.newest)
         if not self._may_begin(mirror):
-            self._postponed = here
+            self._postponed = where
             return
-        self._schedule.note_begin()
+        self._start_maker(instance, chain, membership, mirror=mirror)
+
+    def _start_maker(self, instance: int, chain: int, membership: bytes, *, mirror: bool) -> None:
+        """Lets the maker write the checkpoint. Success and failure both end in ``_on_attempt_ended``."""
+        self._schedule.record_begin()
         self._progress.begin(self._engine.now() / 1e9)
-        made = partial(self._is_made, self._state.machines.openings(), self._state.busy)
+        on_end = partial(self._on_attempt_ended, self._state.machines.openings(), self._state.busy)
         # snapshot() may run on this thread and hang, so another thread must report that.
-        returned = self._tasks.background.watch(HANG_SECONDS, lambda: self.failures.add(BLOCKED))
+        stop_watchdog = self._tasks.background.watch(HANG_SECONDS, lambda: self.failures.add(BLOCKED))
         try:
-            self._begun = applied + 1, self.stored_bytes()
-            self._state.machines.skips.store()
-            self._tell_engine(brief=not mirror)
-            cut = Cut(applied + 1, chain, bytes.fromhex(self._engine.node.cluster_token()), membership)
-            self._maker.make(cut, made, self.retention.newest, here=not mirror)
+            self._last_attempt = _Attempt(instance, self.stored_bytes())
+            self._state.machines.skips.store()  # the list of skipped values must be durable before the checkpoint is
+            self._report_to_engine(starts_in_process=not mirror)
+            cut = Cut(instance, chain, bytes.fromhex(self._engine.node.cluster_token()), membership)
+            self._maker.make(cut, on_end, self.retention.newest, in_process=not mirror)
         except BaseException as error:  # snapshot() of the state machine may raise any exception
-            made(None, error)
+            on_end(None, error)
             if ends_process(error):
                 raise
         finally:
-            returned()
+            stop_watchdog()
 
-    def refusal(self) -> str | None:
-        """Returns the reason why no checkpoint is possible now, or None if a checkpoint is possible."""
+    def _why_state_is_unfit(self) -> str | None:
+        """Returns why the present state must not go into a checkpoint, or None if it may."""
         if self._state.stopped:
             return "the state machine of this node has failed, perhaps in the middle of an instance"
         applied, chain = self._state.applied, self._state.chain
         if applied < 0 or chain is None or not self._engine.node.bootstrapped():
             return "nothing has been applied since the start, so there is no state for a checkpoint"
+        # The cluster can decide to skip a value that makes a state machine fail. This state may still include its effects.
         if self._state.machines.skips.contains_skipped(applied + 1):
             return "the node has not yet applied the instance that has decided to skip a value"
         membership = self._engine.membership()
@@ -430,9 +518,16 @@ class CheckpointManager:
                 )
         return None
 
-    def _is_made(self, openings: int, busy: int, manifest: Manifest | None, error: BaseException | None) -> None:
+    def _on_attempt_ended(
+        self, openings: int, busy: int, manifest: Manifest | None, error: BaseException | None
+    ) -> None:
+        """Handles the result of the maker: either ``manifest`` or ``error`` is None.
+
+        The first two arguments are from the begin of the checkpoint. ``openings`` counts how often the states on disk had been
+        opened; a repair opens them again. ``busy`` is the time that the group had spent on applying values, in ns.
+        """
         self._progress.end()
-        self._schedule.note_end(manifest is not None)
+        self._schedule.record_end(manifest is not None)
         if self.closed:
             return
         if isinstance(error, MirrorDiffers):
@@ -445,47 +540,57 @@ class CheckpointManager:
                 error, level=logging.ERROR,
             )  # fmt: skip
         if isinstance(error, OtherCode | MirrorDiffers):
-            self._tell_engine()
-            self._begin(here=True)
+            self._report_to_engine()
+            self._begin(MakeWhere.IN_PROCESS)
             return
-        # The node may have replaced the corrupt state already, if another method has found the corruption, too.
-        if isinstance(error, CorruptState) and (
-            openings != self._state.machines.openings() or self._state.repair_if_corrupt(error)
-        ):
+        if isinstance(error, CorruptState) and self._ensure_repair(error, openings):
             self._alarms.log(logging.WARNING, "no checkpoint was made, because the stored state is corrupt: %s", error)
         elif manifest is None:
-            self._schedule.pause(MAKE_AGAIN_SECONDS)
-            if not self._progress.given_up:  # otherwise the reason was reported already
-                assert error is not None
-                self.failures.add(error_text(error) or error_repr(error), error)
-                if is_full_disk(error) or os.strerror(errno.ENOSPC) in error_text(error):  # a mirror sends only text
-                    self._tasks.start(self._repeat_with_space(self._begun))
+            self._pause_after_failure(error)
         else:
             self._alarms.log(
                 logging.INFO, "a checkpoint of instance %d is durable (%d bytes)", manifest.instance, manifest.stored
             )
             self.failures.clear()
-            self._keep(manifest)
-            self._saved = busy
-        self._tell_engine()
+            self._register(manifest)
+            self._covered_apply_ns = busy
+        self._report_to_engine()
         self._answer_callers(manifest, error)
 
-    async def _repeat_with_space(self, attempt: tuple[int, int]) -> None:
-        """Retries a checkpoint that failed on a full disk. Otherwise the alarm could last for weeks, until the next is due."""
+    def _ensure_repair(self, error: CorruptState, openings: int) -> bool:
+        """Has a corrupt state on disk rebuilt. Returns False if no repair takes care of the error."""
+        # Another method may have found the corruption, too. Then the node has replaced the state already.
+        already_replaced = openings != self._state.machines.openings()
+        return already_replaced or self._state.repair_if_corrupt(error)
+
+    def _pause_after_failure(self, error: BaseException | None) -> None:
+        self._schedule.pause(MAKE_AGAIN_SECONDS)
+        if self._progress.given_up:
+            return  # the node has aborted the checkpoint itself, so the error says nothing new
+        assert error is not None
+        self.failures.add(error_text(error) or error_repr(error), error)
+        if is_full_disk(error) or os.strerror(errno.ENOSPC) in error_text(error):  # a mirror sends only text
+            self._tasks.start(self._retry_after_full_disk(self._last_attempt))
+
+    async def _retry_after_full_disk(self, attempt: _Attempt) -> None:
+        """Retries a checkpoint that failed on a full disk. Otherwise the alarm could last for weeks, until the next is due.
+
+        The task ends as soon as another attempt begins. If that one also finds the disk full, it starts a new task.
+        """
         await self._tasks.sleep(READ_AGAIN_SECONDS)  # the space of the unfinished files must not count as newly freed
         enough = self._free() + self.size + MORE_SPACE_BYTES
-        while self._begun is attempt and self.failures.last is not None and not self.closed:
+        while self._last_attempt is attempt and self.failures.last is not None and not self.closed:
             if self._free() >= enough:
-                self._schedule.pause(0)
-            if self.newest >= attempt[0]:  # a checkpoint fetched from another node did fit on the disk
+                self._schedule.pause(0)  # ends the pause early
+            if self.newest >= attempt.instance:  # a checkpoint fetched from another node did fit on the disk
                 self.failures.clear()
-                self._tell_engine()
+                self._report_to_engine()
             elif self.may_make():
                 self.make(lambda manifest, error: None)
             await self._tasks.sleep(READ_AGAIN_SECONDS)
 
     def _give_up_if_hanging(self) -> None:
-        """Gives up the checkpoint that is being made if it hangs."""
+        """Gives up the running checkpoint if it hangs. In any case, updates the report to the engine."""
         if self._progress.still >= HANG_SECONDS:
             # Do not wait for the end of the child process. While it waits for a broken disk, it cannot even be killed.
             why = f"the checkpoint has made no progress for {HANG_SECONDS:g} s, so it was given up"
@@ -494,31 +599,40 @@ class CheckpointManager:
                 self.failures.add(why)
                 self._maker.break_off(why)
             self._answer_callers(None, CheckpointFailed(why))
-        self._tell_engine()
+        self._report_to_engine()
 
     def set_rank(self, rank: int) -> None:
-        """Sets the rank with which this node wants to lead, as long as its checkpoints work (rule 89)."""
-        self._rank = rank
-        self._tell_engine()
+        """Sets how much this node wants to lead the group; a higher rank is preferred (rule 89).
 
-    def _tell_engine(self, *, brief: bool = False) -> None:
-        """Tells the engine whether new values must wait for the checkpoint, and whether another node should lead.
-
-        The log may exceed its budget as long as the disk has space for the excess, and for a checkpoint of the current size.
-        A stalled checkpoint never makes new values wait.
-
-        The checkpoints of many small groups must keep up with the writes. So values also wait for a ``brief`` checkpoint if
-        the log is far above its budget. The next call of this method ends this wait, within a second.
+        The manager passes the rank on, because it reports rank 0 instead while the checkpoints are in trouble.
         """
+        self._rank = rank
+        self._report_to_engine()
+
+    def _report_to_engine(self, *, starts_in_process: bool = False) -> None:
+        """Reports to the engine whether it must apply back pressure, and whether another node should lead.
+
+        With back pressure, a leader proposes no new values while the log is at its budget. Without it, the log may exceed the
+        budget. A running checkpoint asks for back pressure in two cases:
+
+        - The disk lacks space for another log budget plus a checkpoint of the current size. A stalled checkpoint is exempt,
+          because the writes might wait forever.
+        - The checkpoint ``starts_in_process`` now, and a log of several groups is far above its budget. Otherwise the
+          checkpoints of many small groups could not keep up with the writes. The next report ends this case, within a second.
+        """
+        node = self._engine.node
         stalls = self.stalls
         budget = self._schedule.budget()
-        needed = self._schedule.policy.budget + self.size
-        wait = self._progress.running and not stalls and self._free() < needed
-        short = wait and self._engine.node.log_used() * 4 >= budget * 3  # values will soon have to wait
-        node = self._engine.node
-        wait = wait or (brief and node.log_used() * 2 >= budget * 3 and node.oldest_log_user() is not None)
-        is_troubled = short or stalls or self.failures.last is not None
-        self._engine.report_checkpoint(wait, 0 if is_troubled else self._rank, budget)
+        needed_space = self._schedule.policy.budget + self.size
+        disk_is_tight = self._progress.running and not stalls and self._free() < needed_space
+        writes_will_wait = disk_is_tight and node.log_used() * 4 >= budget * 3
+        lags_behind_writes = (
+            starts_in_process and node.log_used() * 2 >= budget * 3 and node.oldest_log_user() is not None
+        )
+        should_not_lead = writes_will_wait or stalls or self.failures.last is not None
+        self._engine.report_checkpoint(
+            disk_is_tight or lags_behind_writes, 0 if should_not_lead else self._rank, budget
+        )
 
     def _answer_callers(self, manifest: Manifest | None, error: BaseException | None) -> None:
         waiting, self._waiting = self._waiting, []
@@ -528,14 +642,14 @@ class CheckpointManager:
     def adopt(self, manifest: Manifest) -> None:
         """Registers a fetched checkpoint, and lets the log continue after it."""
         self.installed += 1
-        self._schedule.note_freed()
+        self._schedule.record_log_freed()
         self._engine.install(manifest.instance, manifest.chain, manifest.membership)
-        self._keep(manifest)
+        self._register(manifest)
         self._alarms.log(logging.WARNING, "installed the checkpoint of instance %d", manifest.instance)
 
-    def _keep(self, manifest: Manifest) -> None:
+    def _register(self, manifest: Manifest) -> None:
         """Registers a new checkpoint that is durable and verified."""
-        self.unapplied.covered(manifest.instance)
+        self.unapplied.remove_covered(manifest.instance)
         self._state.machines.covered(manifest.instance)
         self.retention.add(manifest)
 
@@ -546,18 +660,19 @@ class CheckpointManager:
 
         This node stops offering the checkpoint to other nodes, and reads it again later.
         """
-        if self.closed or not self.retention.doubt(instance, why):
+        if self.closed or not self.retention.mark_doubted(instance, why):
             return False
         self._tasks.start(self._replace_if_corrupt(instance, after=READ_AGAIN_SECONDS))
         return True
 
     async def _replace_if_corrupt(self, instance: int, after: float) -> None:
+        """Reads a doubted checkpoint again ``after`` some seconds. Makes a new one if it is corrupt and no newer one exists."""
         # The checkpoint is not set aside at once, because the disk may have failed only for a moment. The checkpoint may
         # also be the last copy of values that were deleted from the log.
         await self._tasks.sleep(after)
         await self.retention.read_again(instance)
         if self.newest < instance and not self._state.stopped:
-            self.make(lambda manifest, error: None, here=True)
+            self.make(lambda manifest, error: None, in_process=True)
         else:
             self.start_postponed()
 
@@ -570,61 +685,82 @@ class CheckpointManager:
 
     # -- if the group cannot make a checkpoint
 
-    def when_unable(self, fetch: Callable[[bool], bool]) -> None:
-        """Sets the fallback ``fetch(applies)``. It returns False after a failure. ``applies``: the group is applying values."""
+    def set_fetch_fallback(self, fetch: Callable[[bool], bool]) -> None:
+        """Sets the function that fetches a checkpoint from another node if this node cannot make one.
+
+        ``fetch(applies)`` only starts the fetch. ``applies`` says whether the group still applies values. The function returns
+        False if the last fetch found no useful checkpoint.
+        """
         self._fetch_instead = fetch
 
-    def note_fetching(self, fetching: bool) -> None:
+    def set_fetching(self, fetching: bool) -> None:
         """Records whether a checkpoint is being fetched. No automatic checkpoint begins during a fetch."""
         self._fetching = fetching
 
     def _free_log_without_checkpoint(self) -> None:
         """Lets the engine delete old log when a new checkpoint is either unnecessary or impossible."""
         engine, state = self._engine, self._state
-        if not self.retention.proven:
+        if not self.retention.newest_is_verified:
             return  # the checkpoint is not verified, so the log may be the only copy (rule 26)
-        # Do not wait for a stalled mirror: if it resumes, it can read the copied values.
         if self.running and not self.hangs and (state.applying or not self.stalls):
+            # The running checkpoint will probably free the log. A stalled mirror is not awaited: if it resumes, it can read the
+            # copied values.
             return
         # If the group disagrees with other nodes, all its values may be needed to find out which node is right.
-        newest, first_instance = 0 if state.differs else self.newest, engine.first_instance()
-        covered = self.unapplied.end(max(newest, first_instance))
-        complete = covered >= engine.chosen()
-        if first_instance < covered and (complete or covered > newest):
+        newest = 0 if state.differs else self.newest
+        first_instance = engine.first_instance()
+        # The log is not needed below this instance, because the checkpoint and the copied values reach up to it.
+        covered = self.unapplied.first_missing(max(newest, first_instance))
+        all_covered = covered >= engine.chosen()
+        if first_instance < covered and (all_covered or covered > newest):
             # Trim again: the engine forgets a trim at a restart, and may also have kept these instances for other nodes.
             self.retention.trim_log(covered)
-        used, budget = engine.node.log_used(), self._schedule.budget()
-        if complete:
-            self._schedule.note_freed()
-        elif state.suspended and used * 4 < budget * 3:
+        used = engine.node.log_used()
+        budget = self._schedule.budget()
+        if all_covered:
+            self._schedule.record_log_freed()
+            return
+        if state.suspended and used * 4 < budget * 3:
             return  # the state machine's method may be slow rather than hung
-        elif state.hangs or (engine.node.oldest_log_user() is not None and self.why_impossible() is not None):
-            # `oldest_log_user` is None if the node has only one group. That group delays no others, so it keeps its log. A hung
-            # group is the exception: it still accepts values, so they must be limited to its share of the disk.
-            applies = not (state.stopped or state.suspended)
-            fetches = not state.differs and (not applies or (self.supported and self.failures.last is not None))
-            if not (fetches and self._fetch_instead(applies)) and used >= budget:
-                # A running group copies only applied values. Unapplied values are still recent, and may take the fast path.
-                self.unapplied.begin(newest, state.applied + 1 if applies else None)
+        # The only group of a node delays no others, so it keeps its log. A hung group is the exception: it still accepts
+        # values, so they must be limited to its share of the disk.
+        shares_log = engine.node.oldest_log_user() is not None
+        if state.hangs or (shares_log and self.why_impossible() is not None):
+            self._fetch_or_copy_values(newest, log_is_full=used >= budget)
+
+    def _fetch_or_copy_values(self, newest: int, *, log_is_full: bool) -> None:
+        """Fetches a checkpoint if that may help. Otherwise copies the values from instance ``newest`` on out of a full log."""
+        state = self._state
+        applies = not (state.stopped or state.suspended)
+        own_attempt_failed = self.supported and self.failures.last is not None
+        fetch_may_help = not state.differs and (not applies or own_attempt_failed)
+        if fetch_may_help and self._fetch_instead(applies):
+            return
+        if log_is_full:
+            # A running group copies only applied values. Unapplied values are still recent, and may take the fast path.
+            self.unapplied.start_copy(newest, state.applied + 1 if applies else None)
 
     # -- the end
 
-    def hand_over(self) -> None:
-        """Call this before the state is deleted because the group has moved away. The simulator checks rule 80 here."""
+    def on_group_moved_away(self) -> None:
+        """Call this before the state is deleted because the group has moved to other nodes.
+
+        The simulator overrides this method to check that the new voters have verified checkpoints (rule 80).
+        """
         self._alarms.log(logging.INFO, "the new voters have checkpoints, so this node deletes its state of the group")
         self.failures.clear()
-        self._tell_engine()
+        self._report_to_engine()
 
     def close(self) -> None:
         """Stops making checkpoints, and sending them to other nodes."""
         self.closed = True
         self._maker.close()
         self.store.reading.break_off(CLOSED)
-        self._schedule.note_newest(None)
+        self._schedule.record_newest(None)
         self._fetch_instead = lambda applies: False  # breaks the reference cycle with the fetcher
-        self.retention.server.close()
+        self.retention.checkpoint_sender.close()
 
-    def abandon(self) -> None:
+    def fail_waiting_callers(self) -> None:
         """Ends all waiting requests for a checkpoint with NodeClosed."""
         waiting, self._waiting = self._waiting, []
         for done in waiting:

@@ -1,8 +1,13 @@
-"""The checkpoints of a group on disk: writing, listing, verifying, reading and removing them.
+"""The checkpoints (Raft: snapshots) of a group on disk: writing, listing, verifying, reading and removing them.
 
-Checkpoint n is the state of all state machines of the group after the instances 0 … n - 1. A checkpoint exists only if
-its manifest exists; see docs/internals/checkpoint-format.md. ``policy`` decides when checkpoints are made, and ``retention``
-decides which checkpoints are kept.
+Checkpoint n is the state of all state machines of the group after the instances 0 … n - 1. Each state machine writes one *stream*
+of bytes, and perhaps extra files. Each of these becomes a data file, which may be compressed, and is checksummed in *pieces*.
+The *manifest* has an *entry* for each data file, with these checksums. See docs/internals/checkpoint-format.md.
+
+A checkpoint exists only if its manifest exists. The manifest is written after the data files are durable, and is removed before
+them. So a crash never leaves half a checkpoint, only files that ``clean`` removes or that a transfer continues.
+
+This module has no policy: ``schedule`` decides when checkpoints are made, and ``retention`` decides which are kept.
 """
 
 from __future__ import annotations
@@ -75,7 +80,7 @@ class CheckpointStore:
         #: Tracks all long reads. After ``reading.break_off``, these reads raise CheckpointFailed.
         self.reading = CopyMonitor()
         self._busy: set[int] = set()  # instances of checkpoints that are being written, received or removed
-        self._pins: dict[object, range] = {}
+        self._pins: dict[object, range] = {}  # the instances that `pinned` protects, by a unique key
 
     # -- listing and verifying
 
@@ -109,7 +114,7 @@ class CheckpointStore:
         """Returns the manifests of the interrupted transfers that can be continued, newest first."""
         transfers = []
         for instance, there in sorted(found(self.files).items(), reverse=True):
-            if instance not in self._busy and (manifest := self._transfer(instance, there)) is not None:
+            if instance not in self._busy and (manifest := self._resumable_manifest(instance, there)) is not None:
                 transfers.append(manifest)
         return transfers
 
@@ -217,7 +222,7 @@ class CheckpointStore:
             self._busy.discard(manifest.instance)
             raise
 
-    def prove(self, manifest: Manifest, progress: Callable[[int, int], object] | None = None) -> Manifest:
+    def verify_or_remove(self, manifest: Manifest, progress: Callable[[int, int], object] | None = None) -> Manifest:
         """Reads a new checkpoint from the disk and verifies it. Returns its manifest. Removes the checkpoint if it is
         corrupt, or if ``progress`` aborts the work. For ``progress``, see :meth:`verify`."""
         try:
@@ -232,7 +237,8 @@ class CheckpointStore:
     @contextmanager
     def pinned(self, instances: range) -> Iterator[None]:
         """Protects the intact checkpoints of these instances: inside the ``with`` block, ``surplus`` does not return them."""
-        self._pins[pin := object()] = instances
+        pin = object()
+        self._pins[pin] = instances
         try:
             yield
         finally:
@@ -255,7 +261,7 @@ class CheckpointStore:
 
     def remove(self, instance: int) -> None:
         """Removes a checkpoint, even if it is corrupt. Its manifest is removed first, and its data files after that."""
-        self._idle(instance)
+        self._require_idle(instance)
         self._busy.add(instance)  # keeps other threads from writing a checkpoint of this instance
         try:
             if not erase(self.files, instance):
@@ -265,7 +271,7 @@ class CheckpointStore:
 
     def set_aside(self, instance: int) -> None:
         """Renames a checkpoint's files so that it can be replaced. Deleting them could destroy the last copy (rule 26)."""
-        self._idle(instance)
+        self._require_idle(instance)
         self._busy.add(instance)
         try:
             # Rename the manifest last, because a starting node removes data files without a manifest.
@@ -283,7 +289,7 @@ class CheckpointStore:
 
     def discard(self, instance: int) -> None:
         """Removes an unfinished transfer. Close the transfer first. Raises StorageError if the transfer is complete."""
-        self._idle(instance)
+        self._require_idle(instance)
         if file_name(instance, MANIFEST) in self.files.names():
             raise StorageError(f"checkpoint {instance} is finished, so it is not an unfinished transfer")
         erase(self.files, instance)
@@ -303,7 +309,7 @@ class CheckpointStore:
                 for name in [text for name, text in there.items() if name.kind not in (MANIFEST, DATA)]:
                     self.files.remove(name)
                     removed.append(name)
-            elif self._transfer(instance, there) is not None:
+            elif self._resumable_manifest(instance, there) is not None:
                 continue
             elif later is None:
                 removed += erase(self.files, instance)
@@ -316,7 +322,7 @@ class CheckpointStore:
 
     # -- helpers
 
-    def _transfer(self, instance: int, there: dict[Name, str]) -> Manifest | None:
+    def _resumable_manifest(self, instance: int, there: dict[Name, str]) -> Manifest | None:
         """Returns the manifest of a transfer that can be continued, or None."""
         if Name(instance, None, MANIFEST) in there or Name(instance, None, MANIFEST_PART) not in there:
             return None
@@ -333,12 +339,12 @@ class CheckpointStore:
         finally:
             self._busy.discard(instance)
 
-    def _idle(self, instance: int) -> None:
+    def _require_idle(self, instance: int) -> None:
         if instance in self._busy:
             raise StorageError(f"checkpoint {instance} is being written, received or removed: try again later")
 
     def _claim(self, instance: int) -> None:
-        self._idle(instance)
+        self._require_idle(instance)
         if file_name(instance, MANIFEST) in self.files.names():
             raise StorageError(f"checkpoint {instance} exists already")
         self._busy.add(instance)
@@ -362,7 +368,7 @@ class CheckpointWriter:
 
     def stream(self, machine: int, path: str = "") -> StreamWriter:
         """Opens the stream of a state machine, or its extra file ``path``. Close the stream after the last write."""
-        self._usable()
+        self._require_open()
         if (machine, path) in self._streams:
             raise StorageError(
                 f"checkpoint {self._head.instance} has {path or 'the stream'} of state machine {machine} already"
@@ -374,7 +380,7 @@ class CheckpointWriter:
 
     def commit(self) -> Manifest:
         """Completes the checkpoint, and makes it durable. After an ``OSError``, call ``abort()``."""
-        self._usable()
+        self._require_open()
         open_ = [stream for stream in self._streams.values() if stream.entry is None]
         if open_:
             raise StorageError(
@@ -408,7 +414,7 @@ class CheckpointWriter:
     def __exit__(self, *exception: object) -> None:
         self.abort()
 
-    def _usable(self) -> None:
+    def _require_open(self) -> None:
         if self._ended:
             raise StorageError(f"checkpoint {self._head.instance} was committed or aborted already: begin() another")
 
@@ -430,12 +436,15 @@ class StreamWriter:
         self._copy = copy
         self._file = file
         self._open = True
-        self._first: bytearray | None = bytearray()  # first bytes of the stream, until `_decide` chooses the codec
+        self._first: bytearray | None = bytearray()  # buffers the first bytes; None after `_choose_codec`
         self._codec = UNCOMPRESSED
         self._frame: zstandard.ZstdCompressionObj | None = None
         self._pending = bytearray()  # bytes of the next piece, which is not complete yet
-        self._pieces: list[int] = []
-        self._raw_size = self._stored = self._crc = self._unsynced = 0
+        self._pieces: list[int] = []  # the checksum of each piece
+        self._raw_size = 0  # bytes before the compression
+        self._stored = 0  # bytes in the file
+        self._crc = 0
+        self._unsynced = 0
 
     @property
     def what(self) -> str:
@@ -465,11 +474,11 @@ class StreamWriter:
         if not self._open:
             return
         try:
-            self._decide()
+            self._choose_codec()
             if self._frame is not None:
                 self._store_bytes(self._frame.flush())
             if self._pending:
-                self._piece(self._pending)
+                self._write_piece(self._pending)
         except BaseException:
             self.give_up()
             raise
@@ -513,9 +522,9 @@ class StreamWriter:
             return
         self._first += data
         if len(self._first) >= PIECE_BYTES:
-            self._decide()
+            self._choose_codec()
 
-    def _decide(self) -> None:
+    def _choose_codec(self) -> None:
         """Compresses the first piece as a test, and decides whether to compress the stream."""
         first, self._first = self._first, None
         if first is None:
@@ -539,10 +548,10 @@ class StreamWriter:
     def _store_bytes(self, data: Buffer) -> None:
         self._pending += data
         while len(self._pending) >= PIECE_BYTES:
-            self._piece(self._pending[:PIECE_BYTES])
+            self._write_piece(self._pending[:PIECE_BYTES])
             del self._pending[:PIECE_BYTES]
 
-    def _piece(self, data: bytearray) -> None:
+    def _write_piece(self, data: bytearray) -> None:
         self._pieces.append(checksum(data))
         self._crc = checksum(data, self._crc)
         self._file.append(data)

@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from paxos.errors import StorageError
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
-from paxos.group.checkpoints.unapplied import reach, unapplied_in, values_in
+from paxos.group.checkpoints.unapplied import oldest_contiguous, unapplied_in, values_in
 from paxos.group.system.answers import Runs
 from paxos.group.system.skip_list import SkipList
 from paxos.native.log._data_dir import segment_number
@@ -38,7 +38,7 @@ class ChosenLog(Struct, frozen=True):
 
     def oldest(self, first_instance: int) -> int:
         """Returns the oldest available instance. The log itself begins with ``first_instance``."""
-        return reach(unapplied_in(self.files, self.incarnation)[0], first_instance)
+        return oldest_contiguous(unapplied_in(self.files, self.incarnation)[0], first_instance)
 
     def since(self, first: int, oldest: int, checkpoints: Iterable[Manifest]) -> Iterator[tuple[int, Runs]]:
         """Like :meth:`instances`, for any ``first`` from ``oldest`` on. The ``checkpoints`` supply the chain checksums."""

@@ -1,4 +1,20 @@
-"""Makes checkpoints, either in a child process (the mirror) or in the node's own process."""
+"""Writes one checkpoint (Raft: snapshot) of a group, and blocks the applying of values as briefly as it can.
+
+``CheckpointManager`` decides when, and calls ``Maker.make``. There are three ways::
+
+                    on the thread that applies values       on another thread, or in the child
+    typed group     pin the rows                            write, commit, verify
+    mirror          take the checksums of the state         child: restore, replay the log, write, commit; then verify
+    in process      snapshot() writes the state             commit, verify
+                    or: snapshot() pins the state           its function writes the state; commit, verify
+
+A *typed group* keeps its state in the library's tables; other groups have state machines that apply bytes. The *mirror* is a
+child process with a second copy of such state machines (:mod:`paxos.group.checkpoints.mirror`). To *pin* a state is to keep its
+present version readable while later values are applied.
+
+Each way ends by reading the new checkpoint back from the disk. Only then is it reported as made, because the caller will trim
+the log (rule 26).
+"""
 
 from __future__ import annotations
 
@@ -22,7 +38,7 @@ from paxos.group.checkpoints.mirror import Mirror, MirrorDiffers, MirrorJob, Oth
 from paxos.group.checkpoints.progress import CopyMonitor
 from paxos.group.checkpoints.same_code import CodeFiles
 from paxos.group.checkpoints.snapshot import Cut, HeldSnapshot, Writing, hold
-from paxos.group.checkpoints.unapplied import reach, unapplied_in
+from paxos.group.checkpoints.unapplied import oldest_contiguous, unapplied_in
 from paxos.group.system.machines import Machines
 from paxos.group.system.records import Check
 from paxos.group.tasks.background import Background, Workers
@@ -52,7 +68,7 @@ class AppliedMachines(Protocol):
 
     applied: int
     applying: bool
-    busy: int
+    busy: int  # the ns that were spent on applying values
     machines: Machines
 
     @property
@@ -96,11 +112,7 @@ def _exceeds(objects: Iterable[object], limit: int) -> bool:
 class Maker:
     """Makes the checkpoints of one group.
 
-    The mirror reads the values from the log, so the node continues to apply values. Without a mirror, the state
-    machines write their state on the thread that applies values. The checkpoint is then completed and verified in the
-    background.
-    A state machine may also only pin its state, and return a function that writes it. That function runs on ``workers``.
-    A typed group never needs a mirror. Its rows are pinned, and all files are written in the background.
+    A function that ``snapshot()`` returns runs on ``workers``, because it may hang. All other slow work runs in ``background``.
 
     ``factory`` creates the state machines of the mirror. None: no mirror. A mirror is also impossible if the state
     machines keep their state in files, or if another process cannot create them. ``rate`` limits the bytes per second
@@ -154,27 +166,30 @@ class Maker:
         if self._factory is None:
             return False
         # A mirror restores the newest checkpoint, and then needs all later instances.
-        first, first_instance = newest.instance if newest is not None else 0, self._engine.first_instance()
+        first = newest.instance if newest is not None else 0
+        first_instance = self._engine.first_instance()
         if first < first_instance:
             there, _ = unapplied_in(self._store.files, self._engine.node.incarnation)
-            if first < reach(there, first_instance):
+            if first < oldest_contiguous(there, first_instance):
                 return False
         if newest is not None and newest.raw_size > SMALL_STATE_BYTES:
             return True
         self._large = self._large or _exceeds(self._applied.by_id.values(), SMALL_IN_MEMORY_BYTES)
         return self._large
 
-    def make(self, cut: Cut, done: Made, newest: Manifest | None, *, here: bool) -> None:
+    def make(self, cut: Cut, done: Made, newest: Manifest | None, *, in_process: bool) -> None:
         """Begins a checkpoint of the present state. Calls ``done`` after the checkpoint was made or has failed.
 
-        ``newest`` is the newest checkpoint of this node. If ``here`` is True, no mirror is used.
+        ``newest`` is the newest checkpoint of this node. If ``in_process`` is True, no mirror is used.
         """
-        self._large, self._copy, self._mirror = False, CopyMonitor(), None
+        self._large = False
+        self._copy = CopyMonitor()
+        self._mirror = None
         if self._applied.machines.is_typed:
             self._background.run(partial(self._write_held, cut, hold(self._applied.by_id)), done)
             return
-        if here or self._factory is None:
-            self._make_here(cut, done)
+        if in_process or self._factory is None:
+            self._make_in_process(cut, done)
             return
         factory = self._factory
 
@@ -191,7 +206,7 @@ class Maker:
         with Writing(self._store, cut, self._copy) as writing:
             writing.put(held)
             manifest = writing.commit()
-        return self._store.prove(manifest, self._copy.step)
+        return self._store.verify_or_remove(manifest, self._copy.step)
 
     def _mirror_job(self, cut: Cut, factory: StateMachineFactory, check: Check | None) -> MirrorJob:
         status = self._engine.status()
@@ -209,7 +224,7 @@ class Maker:
                 manifest = mirror.run()
             except CheckpointFailed as error:
                 # If the source files have changed, the child may fail before it gets to check them. So check them here, too.
-                file = str(error) if isinstance(error, OtherCode) else self._code and self._code.replaced()
+                file = str(error) if isinstance(error, OtherCode) else self._replaced_source_file()
                 if not file:
                     if isinstance(error, MirrorDiffers):
                         self._factory = None
@@ -222,11 +237,20 @@ class Maker:
                 raise OtherCode(file) from error
             finally:
                 self._store.files.relist()  # another process has written the files
-            return self._store.prove(manifest, self._copy.step)
+            return self._store.verify_or_remove(manifest, self._copy.step)
 
         self._background.run(work, done)
 
-    def _make_here(self, cut: Cut, done: Made) -> None:
+    def _replaced_source_file(self) -> str | None:
+        return None if self._code is None else self._code.replaced()
+
+    def _make_in_process(self, cut: Cut, done: Made) -> None:
+        """Makes the checkpoint without a mirror. The steps below run in this order:
+
+        1. ``take`` calls ``snapshot()`` on the thread of the state machines. ``taken`` gets its result.
+        2. ``finish`` commits and verifies the checkpoint. It runs in the background, or on a worker if the state is pinned.
+        3. After a worker, ``finished`` reports the result, and runs the callbacks of ``when_released``.
+        """
         copy = self._copy
         writing = self._writing = Writing(self._store, cut, copy)
 
@@ -236,7 +260,7 @@ class Maker:
                 if failure is not None:
                     raise failure
                 manifest = writing.commit()
-            return self._store.prove(manifest, copy.step)
+            return self._store.verify_or_remove(manifest, copy.step)
 
         def finished(manifest: Manifest | None, error: BaseException | None) -> None:
             if writing.pinned:  # the operating system refused to start a worker thread
@@ -246,8 +270,11 @@ class Maker:
             for call in calls:
                 call()
 
-        def hand_over(failure: BaseException | None) -> bool:
-            """Passes any functions that ``snapshot()`` returned to a worker thread, because they may hang forever."""
+        def pass_to_worker(failure: BaseException | None) -> bool:
+            """Passes any functions that ``snapshot()`` returned to a worker thread, because they may hang forever.
+
+            Returns whether it did. The functions must run even after a ``failure``, because only they can unpin the state.
+            """
             with self._closing:
                 if writing.pinned and copy.ended is None:
                     self._workers.run(partial(finish, failure), finished)
@@ -265,15 +292,15 @@ class Maker:
                 if ends_process(error):
                     writing.abort()
                     raise
-                return hand_over(error)
-            return hand_over(None)
+                return pass_to_worker(error)
+            return pass_to_worker(None)
 
-        def taken(handed_over: bool | None, error: BaseException | None) -> None:
+        def taken(on_worker: bool | None, error: BaseException | None) -> None:
             if error is not None:
                 done(None, error)
                 if ends_process(error):
                     raise error
-            elif not handed_over:
+            elif not on_worker:
                 self._background.run(finish, done)
 
         self._applied.run(take, taken)

@@ -5,10 +5,18 @@ The child has its own GIL and can use another core, so it does not delay the nod
 1. restores the newest checkpoint that verifies,
 2. reads all later values from the node's log (see ``chosen``) and from the files of ``unapplied``, and applies them,
 3. compares its chain checksum, and the checksums of its results and its state, with those of the node (rule 19),
-4. proves that it runs the code of the node,
-5. writes its state as a checkpoint, and ends.
+4. writes its state as a checkpoint, checks that the source files are still those that the node runs, commits, and ends.
 
-Only state machines of bytes have a mirror.
+The *chain checksum* covers all values up to an instance. The checks ensure that the checkpoint has the state that the node
+has, although another process has computed it. ``Maker`` starts the mirror. Only state machines that apply bytes have one; typed
+groups do not. The two processes exchange these messages over a pipe::
+
+    node (``Mirror``)                                  child (``_serve``)
+      |-- the module search path ----------------------->|
+      |-- pid, argv, main module, nice level ----------->|
+      |-- MirrorJob ------------------------------------>| imports the state machines
+      |<-------------------------------------- "begun" --| left out if the import or the first check of the code fails
+      |<-- "made", "other code", "other results" or "failed", with the manifest or the reason
 
 The child takes no lock and opens no socket. If the node ends, the child ends, too.
 
@@ -121,10 +129,10 @@ class MirrorJob(Struct, frozen=True):
 def why_no_mirror(factory: StateMachineFactory) -> str | None:
     """Returns why another process cannot create these state machines, or None if it can."""
     if isinstance(factory, Mapping):
-        found = (
-            (f"{why} (state machine {id_})" if (why := why_no_mirror(make)) else None) for id_, make in factory.items()
-        )
-        return next((why for why in found if why), None)
+        for id_, make in factory.items():
+            if why := why_no_mirror(make):
+                return f"{why} (state machine {id_})"
+        return None
     bare: Any = factory
     while isinstance(bare, partial):
         bare = bare.func

@@ -1,4 +1,24 @@
-"""The checkpoints that one group has on this node: which is the newest, which are corrupt, and which are deleted."""
+"""The checkpoints that one group has on this node: which is the newest, which are corrupt, and which are deleted.
+
+``CheckpointManager`` owns a ``Retention``, and tells it about each new checkpoint. ``Retention`` then offers the checkpoint to
+other nodes, deletes old checkpoints, and trims the log. A checkpoint on the disk is in one of these states::
+
+    unverified -- verify_rest(): intact ----> usable -- newer ones exist --> deleted
+        |                                     |    ^
+        | mark_corrupt()       mark_doubted() |    | read_again(): intact
+        v                                     v    |
+     corrupt -- reconsider_corrupt() -------> doubted -- read_again(): corrupt --> set aside
+
+- *unverified*: the start has skipped its large data. It is offered to other nodes, but the log that it covers stays.
+- *doubted*: one read has failed. The disk may have failed only for a moment, so the checkpoint will be read again.
+- *corrupt*: it did not verify at the start, or while the group had no state that could replace it. It keeps its files.
+- *set aside*: its files were renamed, so that a new checkpoint of the same instance can be written.
+
+A corrupt checkpoint may be the last copy of its values. So its files are deleted only after a verified checkpoint of the same or
+a later instance exists (rule 26).
+
+The *archive* is the continuous backup of the log. If it lags behind, a trim is deferred for it while the log has space.
+"""
 
 from __future__ import annotations
 
@@ -32,20 +52,20 @@ def is_oversized(manifest: Manifest, then: int, now: int) -> bool:
 
 
 class Retention:
-    """The checkpoints in ``store``. ``server`` offers them to other nodes. Use it on the applying thread only."""
+    """The checkpoints in ``store``. ``sender`` offers them to other nodes. Use it on the applying thread only."""
 
     __slots__ = (
         "_alarms",
-        "_archived",
+        "_archive_needs_from",
+        "_deferred_trim",
         "_engine",
-        "_held",
         "_removals",
         "_schedule",
         "_tasks",
+        "checkpoint_sender",
         "corrupt",
         "doubted",
         "newest",
-        "server",
         "store",
         "unverified",
     )
@@ -54,24 +74,24 @@ class Retention:
         self,
         engine: GroupEngine,
         store: CheckpointStore,
-        server: CheckpointSender,
+        sender: CheckpointSender,
         tasks: Tasks,
         schedule: Schedule,
         alarms: Alarms,
     ) -> None:
         self._engine = engine
         self.store = store
-        self.server = server
+        self.checkpoint_sender = sender
         self._tasks = tasks
         self._schedule = schedule
         self._alarms = alarms
         self._removals = 0  # how many removals of old checkpoints are in progress
-        self._archived: int | None = None  # the archive needs the log from this instance on
-        self._held = 0  # the instance of a trim that is deferred for the archive. 0: no trim is deferred
+        self._archive_needs_from: int | None = None  # the archive needs the log from this instance on
+        self._deferred_trim = 0  # the instance of a trim that is deferred for the archive. 0: no trim is deferred
         self.newest: Manifest | None = None
         #: The checkpoints not fully read at startup, newest first. The log that they cover must stay for now (rule 26).
         self.unverified: list[Manifest] = []
-        #: The instances of the checkpoints that were corrupt at the start. They stay until there is a new checkpoint.
+        #: The instances of the checkpoints that are known to be corrupt. They stay until there is a new checkpoint.
         self.corrupt: list[int] = []
         #: The instances of the checkpoints that seem corrupt, and will be read again.
         self.doubted: list[int] = []
@@ -82,7 +102,7 @@ class Retention:
         return self.newest.instance if self.newest is not None else 0
 
     @property
-    def proven(self) -> bool:
+    def newest_is_verified(self) -> bool:
         """Whether this process has verified the newest checkpoint, if there is one."""
         return not any([manifest is self.newest for manifest in self.unverified])
 
@@ -101,14 +121,17 @@ class Retention:
                     f"{manifest.cluster_token.hex()}) than the log (token {cluster_token}): give this node its own data "
                     "directory"
                 )
-            later = unneeded(manifest) if unneeded is not None and manifest.stored > READ_AT_ONCE_BYTES else ()
+            skipped: Container[int] = ()
+            if unneeded is not None and manifest.stored > READ_AT_ONCE_BYTES:
+                skipped = unneeded(manifest)
             try:
-                self.store.verify_data(manifest, without=later)
+                self.store.verify_data(manifest, without=skipped)
             except CorruptCheckpoint as error:
                 corrupt.append((manifest.instance, str(error)))
             else:
                 self._offer(manifest)  # each piece is verified when it is sent
-                self.unverified += [manifest] if later else []
+                if skipped:
+                    self.unverified.append(manifest)
         for instance, why in corrupt + self.store.corrupt:
             self._alarms.sound("checkpoint-corrupt", CORRUPT, instance, why, instance=instance)
             self.corrupt.append(instance)
@@ -140,18 +163,18 @@ class Retention:
             if file_name(manifest.instance, MANIFEST) in self.store.files.names():  # removal deletes the manifest first
                 raise
 
-    def refuse(self, manifest: Manifest, why: str) -> None:
+    def mark_corrupt(self, manifest: Manifest, why: str) -> None:
         """Stops using a corrupt checkpoint. It may be the last copy of its values, so it stays until there is a new one."""
         if manifest in self.unverified:
             self.unverified.remove(manifest)
-        if self.doubt(manifest.instance, why):
+        if self.mark_doubted(manifest.instance, why):
             self.corrupt.append(self.doubted.pop())
 
     def _offer(self, manifest: Manifest) -> None:
         if self.newest is None or manifest.instance > self.newest.instance:
             self.newest = manifest
-            self._schedule.note_newest(manifest)
-        self.server.offer(manifest)
+            self._schedule.record_newest(manifest)
+        self.checkpoint_sender.offer(manifest)
 
     def add(self, manifest: Manifest) -> None:
         """Registers a new checkpoint that is durable and verified. Deletes old checkpoints, and the part of the log
@@ -159,31 +182,38 @@ class Retention:
         self._offer(manifest)
         self.trim_log(manifest.instance)
         # The new checkpoint may come from another node, and replace a corrupt checkpoint of the same instance.
-        corrupt, self.corrupt = [instance for instance in self.corrupt if instance != manifest.instance], []
+        corrupt = [instance for instance in self.corrupt if instance != manifest.instance]
+        self.corrupt = []
         self._remove_surplus(manifest, corrupt)
 
     def remove_oversized(self) -> None:
         """Deletes the checkpoints made before the state shrank. The newest checkpoint must be verified (rule 26)."""
         if (newest := self.newest) is not None and not self._removals:
-            older = [each for each in self.server.offered if each.instance < newest.instance]
+            older = [each for each in self.checkpoint_sender.offered if each.instance < newest.instance]
             if large := [each.instance for each in older if is_oversized(each, each.raw_size, newest.raw_size)]:
                 self._remove_surplus(newest, [], large)
 
     def _remove_surplus(self, manifest: Manifest, corrupt: list[int], unwanted: Container[int] = ()) -> None:
-        fetched = self.server.in_progress(self._engine.now())
+        """Deletes old checkpoints in the background. Those that other nodes are fetching stay.
+
+        ``manifest`` is a verified checkpoint. A ``corrupt`` checkpoint that is newer than it is only set aside.
+        """
+        fetched = self.checkpoint_sender.in_progress(self._engine.now())
         gone: list[int] = []
 
         def remove() -> None:
             for instance in self.store.surplus(self._schedule.policy.kept, corrupt, fetched, unwanted):
-                is_replaced = instance <= manifest.instance or instance not in corrupt
-                (self.store.remove if is_replaced else self.store.set_aside)(instance)
+                if instance in corrupt and instance > manifest.instance:
+                    self.store.set_aside(instance)
+                else:
+                    self.store.remove(instance)
                 gone.append(instance)
             self.store.remove_replaced(manifest.instance)
 
         def removed(_: None, error: BaseException | None) -> None:
             self._removals -= 1
             for instance in gone:
-                self.server.forget(instance)
+                self.checkpoint_sender.forget(instance)
             if error is not None:
                 logger.error("an old checkpoint could not be removed: %s", error)
 
@@ -194,25 +224,30 @@ class Retention:
         """Lets the engine delete the log below ``instance``. Verified files must contain all earlier instances (rule 26)."""
         # Another node may be fetching an older checkpoint. That node will also need the instances after the older
         # checkpoint. So these instances stay in the log while the log is smaller than its budget.
-        fetched = self.server.in_progress(self._engine.now())
+        fetched = self.checkpoint_sender.in_progress(self._engine.now())
         if fetched and self._engine.node.log_used() < self._schedule.budget():
             instance = min(*fetched, instance)
-        self._held = max(self._held, instance)
-        self.holds_log()
+        self._deferred_trim = max(self._deferred_trim, instance)
+        self.run_deferred_trim()
 
-    def hold_from(self, instance: int) -> None:
+    def keep_log_for_archive(self, instance: int) -> None:
         """Keeps the log from this instance on for the archive, up to a limit (rule 74)."""
-        self._archived = instance
-        self.holds_log()
+        self._archive_needs_from = instance
+        self.run_deferred_trim()
 
-    def holds_log(self) -> bool:
-        """Frees the log that is no longer held for the archive. Returns whether a part is still held."""
-        if not self._held:
+    def run_deferred_trim(self) -> bool:
+        """Trims the log as far as the archive allows. Returns whether a part of the trim is still deferred."""
+        if not self._deferred_trim:
             return False
-        if self._archived is not None and self._archived < self._held and self._schedule.has_space_to_hold():
-            self._engine.trim_log_below(self._archived)
+        if (
+            self._archive_needs_from is not None
+            and self._archive_needs_from < self._deferred_trim
+            and self._schedule.has_space_for_archive()
+        ):
+            self._engine.trim_log_below(self._archive_needs_from)
             return True
-        instance, self._held = self._held, 0
+        instance = self._deferred_trim
+        self._deferred_trim = 0
         self._engine.trim_log_below(instance)
         return False
 
@@ -220,19 +255,19 @@ class Retention:
         """Deletes a fetched checkpoint that this node refuses."""
         self._remove_later("a checkpoint that was refused", partial(self.store.remove, manifest.instance))
 
-    def doubt(self, instance: int, why: str) -> bool:
+    def mark_doubted(self, instance: int, why: str) -> bool:
         """Stops using a checkpoint that seems corrupt, until ``read_again``. Returns False if the corruption was known."""
         if instance in self.corrupt or instance in self.doubted:
             return False
         self._alarms.sound("checkpoint-corrupt", CORRUPT, instance, why, instance=instance)
-        self.server.forget(instance)
+        self.checkpoint_sender.forget(instance)
         self.doubted.append(instance)
         if instance == self.newest_instance:
-            self.newest = self.server.best
+            self.newest = self.checkpoint_sender.best
         return True
 
     async def read_again(self, instance: int) -> None:
-        """Verifies a suspect checkpoint. Uses it again if it is intact, and sets it aside if the corruption is real."""
+        """Verifies a doubted checkpoint. Uses it again if it is intact, and sets it aside if the corruption is real."""
         reading = self._tasks.submit(partial(self._verify_or_set_aside, instance))
         error = await reading.error()
         self.doubted.remove(instance)
@@ -242,7 +277,7 @@ class Retention:
             logger.warning("the checkpoint of instance %d was read again and verifies, so it is kept", instance)
             self._offer(manifest)
 
-    def doubt_again(self, instance: int) -> bool:
+    def reconsider_corrupt(self, instance: int) -> bool:
         """Moves a checkpoint from ``corrupt`` to ``doubted``, for ``read_again``. Returns False if it is not in ``corrupt``."""
         if instance not in self.corrupt:
             return False

@@ -1,4 +1,12 @@
-"""The rules for when a checkpoint is due."""
+"""Says when a checkpoint of a group is due. ``CheckpointManager`` asks, and reports each checkpoint here.
+
+The main trigger is the size of the log. All groups of a node share one log, and its *budget* is the size that it should not
+exceed. A checkpoint is due at about half of the budget, so that it can end before the budget is reached. The budget is the option
+``log_budget``, lowered on a small volume, and raised for large states on disk. Two optional *timed* triggers count instances and
+seconds.
+
+The nodes of a cluster use slightly different thresholds, so that they do not all make their checkpoints at the same time.
+"""
 
 from __future__ import annotations
 
@@ -54,9 +62,9 @@ class StoredSizes:
         #: The total size of the newest checkpoints, in bytes. The next checkpoints will need as much disk space.
         self.total = 0
         #: Whether a group has warned that the volume is small. All groups share the volume.
-        self.told_small = False
+        self.warned_small_volume = False
 
-    def note(self, group: int, newest: Manifest | None) -> None:
+    def record(self, group: int, newest: Manifest | None) -> None:
         """Call this when a group has a new checkpoint, or with None when it has closed."""
         self.total -= self._groups.pop(group, 0)
         if newest is not None:
@@ -76,7 +84,7 @@ class Schedule:
         "_ended_at",
         "_engine",
         "_freed_at",
-        "_log_bytes",
+        "_needs_log_from_byte",
         "_paused_until",
         "_sizes",
         "_stores",
@@ -95,28 +103,30 @@ class Schedule:
         self._freed_at = self._ended_at  # time when this group last let the engine delete log
         self._begun_bytes = 0  # total bytes written to the log when the last checkpoint began
         # The group needs only the log written after this byte count. None: it may also need the log of earlier runs.
-        self._log_bytes: int | None = None
+        self._needs_log_from_byte: int | None = None
         self._paused_until = 0
 
-    def note_newest(self, manifest: Manifest | None) -> None:
+    def record_newest(self, manifest: Manifest | None) -> None:
         """Call this when the group has a newer checkpoint, or with None when it closes."""
         if self._stores:
-            self._sizes.note(self._engine.id, manifest)
+            self._sizes.record(self._engine.id, manifest)
 
-    def note_begin(self) -> None:
+    def record_begin(self) -> None:
         """Call this when a checkpoint begins."""
         self._begun_bytes = self._engine.node.log_written()
 
-    def note_end(self, made: bool) -> None:
+    def record_end(self, made: bool) -> None:
         """Call this when a checkpoint was made, or has failed."""
         self._ended_at = self._engine.now()
         if made:
-            self._log_bytes, self._freed_at = self._begun_bytes, self._ended_at
+            self._needs_log_from_byte = self._begun_bytes
+            self._freed_at = self._ended_at
             self._paused_until = 0  # the failure is over, and a pause would keep the shared log from shrinking
 
-    def note_freed(self) -> None:
+    def record_log_freed(self) -> None:
         """Call this if the group releases its part of the log without making a checkpoint."""
-        self._log_bytes, self._freed_at = self._engine.node.log_written(), self._engine.now()
+        self._needs_log_from_byte = self._engine.node.log_written()
+        self._freed_at = self._engine.now()
 
     def pause(self, seconds: float) -> None:
         """Makes ``paused`` true for ``seconds``, for example after a failure."""
@@ -129,9 +139,9 @@ class Schedule:
 
     def budget(self) -> int:
         """Returns the largest desired size of the log."""
-        return self._plain_budget() + self.extra()
+        return self._plain_budget() + self.extra_budget()
 
-    def extra(self) -> int:
+    def extra_budget(self) -> int:
         """Returns the bytes by which large states on disk raise the budget, as far as the volume has space."""
         sizes = self._sizes
         if sizes.total * 4 <= self.policy.budget:  # the log grows by that much between two checkpoints anyway
@@ -152,16 +162,20 @@ class Schedule:
             space = self._engine.node.log_capacity() // 2
         except OSError:
             return self.policy.budget  # the next write to the volume reports the problem
-        if space < self.policy.budget and not self._sizes.told_small:
-            self._sizes.told_small = True
+        if space < self.policy.budget and not self._sizes.warned_small_volume:
+            self._sizes.warned_small_volume = True
             logger.warning(
                 "the volume of %s is small for log_budget=%d: the log will take at most about %d bytes, half of the "
                 "space that is left. The node makes checkpoints more often", self._directory, self.policy.budget, space,
             )  # fmt: skip
         return min(self.policy.budget, max(space, 1))
 
-    def has_space_to_hold(self) -> bool:
-        """Returns whether the log has space to keep values for the archive. The limit is below the back-pressure threshold."""
+    def has_space_for_archive(self) -> bool:
+        """Returns whether the log has space to keep values that the archive, the continuous backup, has not copied yet.
+
+        The log may reach 5/4 of its budget on a volume with ample space, and otherwise 3/4. The limit is below the
+        back-pressure threshold.
+        """
         node, budget = self._engine.node, self.budget()
         try:
             ample = node.log_capacity() - self._sizes.total >= 4 * budget
@@ -169,8 +183,8 @@ class Schedule:
             ample = False  # the next write to the volume reports the problem
         return node.log_used() * 4 < budget * (5 if ample else 3)
 
-    def lateness(self) -> float:
-        """Returns the factor by which this node raises its checkpoint thresholds.
+    def stagger_factor(self) -> float:
+        """Returns the factor, from 1 to 1.5, by which this node raises its checkpoint thresholds.
 
         The nodes make their checkpoints one after another, so that not all nodes are busy at once. The leader is the
         last, because a busy leader delays all nodes.
@@ -182,22 +196,26 @@ class Schedule:
 
     def must_free_log(self) -> bool:
         """Returns whether the log is long, and this group may need an old part of it. All groups of a node share the log."""
-        node, budget, extra = self._engine.node, self._plain_budget(), self.extra()
-        used, oldest = node.log_used() - extra, node.oldest_log_user()
-        if used * 2 < budget or used * 2 < budget * self.lateness():
+        node = self._engine.node
+        budget = self._plain_budget()
+        extra = self.extra_budget()  # the thresholds apply to the part of the log above this allowance
+        used = node.log_used() - extra
+        oldest = node.oldest_log_user()  # the group that pins the oldest log; None on a node with one group
+        if used * 2 < budget or used * 2 < budget * self.stagger_factor():
             return False
         # Until a node hears from a peer, its log may be a stale copy, to which the node must not write on its own (rule 31).
         has_contact = oldest is not None or self._engine.leader_id() != 0
-        grown = node.log_written() - (self._log_bytes or 0) - extra
-        if self._log_bytes is None and has_contact:
-            grown = max(grown, used)
+        grown = node.log_written() - (self._needs_log_from_byte or 0) - extra  # since this group last released the log
+        if self._needs_log_from_byte is None and has_contact:
+            grown = max(grown, used)  # the log from before the restart counts, too
         if oldest not in (None, self._engine.id):
             return grown * 2 >= budget  # do not wait to become the oldest user: there may be thousands of groups
         # The log must have grown. Otherwise a large log that is kept for other nodes would cause one checkpoint after the
-        # other. A log above its budget keeps nothing for other nodes.
-        return grown * 8 >= budget or (
-            has_contact and used > self.policy.budget and self._engine.now() - self._freed_at >= TRIM_AGAIN_NS
-        )
+        # other.
+        if grown * 8 >= budget:
+            return True
+        # A log above its budget keeps nothing for other nodes, so another trim may shorten it even without growth.
+        return has_contact and used > self.policy.budget and self._engine.now() - self._freed_at >= TRIM_AGAIN_NS
 
     def timed_is_due(self, new: int) -> bool:
         """Returns whether a checkpoint is due although the log is short.
@@ -207,7 +225,7 @@ class Schedule:
         policy = self.policy
         if not (policy.instances or policy.seconds):
             return False
-        late = self.lateness()
-        return 0 < policy.instances * late <= new or (
-            0 < policy.seconds * late * 1e9 <= self._engine.now() - self._ended_at
-        )
+        factor = self.stagger_factor()
+        if policy.instances > 0 and new >= policy.instances * factor:
+            return True
+        return policy.seconds > 0 and self._engine.now() - self._ended_at >= policy.seconds * factor * 1e9

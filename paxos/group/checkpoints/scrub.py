@@ -184,9 +184,9 @@ class Scrub:
             self._alarms.renew("log-corrupt")
             manager = self._oldest_log_user()
             made: Future[Manifest] = Future()
-            manager.make(made.settle, here=True)
+            manager.make(made.settle, in_process=True)
             if (error := await made.error()) is None:
-                manager.cover(made.result())
+                manager.trim_covered_log(made.result())
             elif str(error) != told:
                 told = str(error)
                 self._alarms.sound(

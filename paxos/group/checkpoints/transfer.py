@@ -1,6 +1,8 @@
 """Transfers a checkpoint from one node to another. Implements the sender and the receiver.
 
-The receiver controls the transfer:
+This does the job of Raft's InstallSnapshot, but the receiver pulls, and any node can be the source. A checkpoint consists of data
+files, which are cut into *pieces*, and a *manifest*, which lists the checksum of each piece. ``Fetcher`` runs the receiver,
+``Fetch``, and answers the request of step 1 with an *offer*.
 
 1. It asks all other nodes for their newest checkpoint, and chooses one node as the source.
 2. It fetches the manifest in parts, one after the other.
@@ -97,8 +99,10 @@ class CheckpointSender:
     def in_progress(self, now: int) -> list[int]:
         """Returns the instances of the checkpoints that other nodes are fetching now."""
         for (instance, node), at in list(self._asked_for.items()):
-            waits = (link := self._peers.link(node)) is not None and link.queued > TRICKLE_BYTES
-            if now - at >= (KEEP_QUEUED_SECONDS if waits else KEEP_SECONDS) * SECOND or instance not in self._manifests:
+            link = self._peers.link(node)
+            data_is_queued = link is not None and link.queued > TRICKLE_BYTES
+            keep_seconds = KEEP_QUEUED_SECONDS if data_is_queued else KEEP_SECONDS
+            if now - at >= keep_seconds * SECOND or instance not in self._manifests:
                 del self._asked_for[instance, node]
         return sorted({instance for instance, _ in self._asked_for})
 
@@ -229,11 +233,12 @@ class Fetch:
         """Returns the manifest after the checkpoint is durable and verified on this node. Returns None if none of the nodes
         ``others`` has a useful checkpoint.
 
-        ``asked`` is the number of consecutive earlier transfers that found no useful checkpoint. With None, no node
-        makes a checkpoint for this transfer. If the task is cancelled, the received pieces are kept, so that a later
-        transfer can continue.
+        ``asked`` is the number of consecutive earlier transfers that found no useful checkpoint. The request carries this
+        count, and the other nodes use it to decide which of them makes a new checkpoint. With None, no node makes one.
+
+        If the task is cancelled, the received pieces are kept, so that a later transfer can continue.
         """
-        told: dict[int, str] = {}
+        last_warning: dict[int, str] = {}  # by source
         failed: set[int] = set()
         while True:
             asked = None if asked is None else asked + 1
@@ -243,7 +248,7 @@ class Fetch:
             if not useful:
                 return None
             if useful <= failed:
-                failed.clear()
+                failed.clear()  # all sources have failed, so try them again
             # Prefer the newest checkpoint. On a tie, avoid the leader, because a busy leader delays all nodes.
             instance, _, source = max(
                 (offers[node].instance, not offers[node].leader, node) for node in useful - failed
@@ -252,8 +257,8 @@ class Fetch:
                 return await self._fetch_from(source, instance)
             except _SourceFailed as why:
                 text = f"the checkpoint of instance {instance} cannot be fetched from node {source}: {why}"
-                if told.get(source) != text:  # on a full disk, the same error occurs several times a second
-                    told[source] = text
+                if last_warning.get(source) != text:  # on a full disk, the same error occurs several times a second
+                    last_warning[source] = text
                     logger.warning("%s; looking for another source", text)
                 failed.add(source)
             await self._tasks.sleep(OFFER_SECONDS)
@@ -271,7 +276,7 @@ class Fetch:
             manifest = await self._use_files(partial(self._open_files, instance, encoded))
             del encoded  # a manifest may be large
             incoming = self._incoming
-            if incoming is None:
+            if incoming is None:  # this node has the whole checkpoint already
                 return manifest
             logger.info(
                 "fetching the checkpoint of instance %d (%d bytes) from node %d", instance, manifest.stored, source

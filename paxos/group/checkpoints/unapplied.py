@@ -3,11 +3,23 @@
 All groups of a node share its log. If a state machine of a group fails or hangs on all nodes, nobody can make a checkpoint
 with its newest values. The log would then grow until the disk is full, and all groups would stop. So the node
 copies these values to a file beside its checkpoints. The node applies them after the hang or at its next start, and so does a
-mirror. The values are called *unapplied* because the state in the newest checkpoint does not include them.
+mirror, the child process that makes checkpoints. The values are called *unapplied* because the state in the newest checkpoint
+does not include them.
+
+``CheckpointManager`` starts a copy. The engine then delivers the chosen values again, and ``GroupRuntime`` passes them on::
+
+    idle -- start_copy() --> copying -- append_delivered(), last instance --> finishing -- synced, verified, renamed --> idle
+                                |  an error, no progress, or stop_copying()
+                                +--> idle; the unfinished ``.new`` file never counts
+
+The log is trimmed only after the file is durable and has been read back (rule 26). A file is deleted once a checkpoint covers it.
 
 The name of a file is ``unapplied-`` and its first instance, as 16 hexadecimal digits. A file consists of blocks, each with
-its size and its checksum. The first block holds the range of instances and the node's incarnation. After a log is set aside, the
-new log has another incarnation, so the file is ignored. Every later block holds the values of one instance.
+its size and its checksum. The first block holds the range of instances and the node's *incarnation*, the id of its log. If the
+log is replaced, the incarnation changes, so the file is ignored. Every later block holds one instance: the *chain checksum* over
+all values so far, and its values in *runs*. A run is a list of consecutive values for one state machine.
+
+The *end* of a range is the instance after its last one.
 """
 
 from __future__ import annotations
@@ -19,7 +31,7 @@ import struct
 from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import closing, contextmanager
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from paxos.alarm import Alarms
 from paxos.errors import CorruptCheckpoint, StorageError
@@ -40,6 +52,17 @@ _VALUES_AT: Final = _BLOCK.size + _HEAD.size
 FILE: Final = "unapplied-"
 #: Bytes that are collected before they are written.
 PIECE_BYTES: Final = 1 << 20
+
+
+class _ReadPosition(NamedTuple):
+    """Where a read has stopped, so that the next one need not scan the file from its beginning."""
+
+    file: int  # the first instance of the file
+    instance: int  # the next instance to read
+    offset: int  # the offset of its block
+
+
+_NOTHING_READ: Final = _ReadPosition(0, 0, _VALUES_AT)
 
 
 def _block(data: bytes) -> bytes:
@@ -99,7 +122,7 @@ def unapplied_in(files: Files, incarnation: str) -> tuple[dict[int, int], dict[s
     return there, corrupt
 
 
-def reach(there: Mapping[int, int], first_instance: int) -> int:
+def oldest_contiguous(there: Mapping[int, int], first_instance: int) -> int:
     """Returns the oldest instance from which the files and the log are contiguous. The log begins with ``first_instance``."""
     while before := [first for first, end in there.items() if first < first_instance <= end]:
         first_instance = min(before)
@@ -136,8 +159,26 @@ class Unapplied:
     """The values of one group that are in ``unapplied-`` files. Use this object on the applying thread only."""
 
     __slots__ = (
-        "_alarms", "_background", "_covered", "_end", "_engine", "_file", "_files", "_finishing", "_first", "_moves", "_next",
-        "_parts", "_read_to", "_sizes", "_there", "_told", "_trim_log", "_unwritten", "excused", "size",
+        "_alarms",
+        "_background",
+        "_copy_advanced",
+        "_covered",
+        "_end",
+        "_ends",
+        "_engine",
+        "_file",
+        "_files",
+        "_finishing",
+        "_first",
+        "_last_error",
+        "_next",
+        "_parts",
+        "_read_to",
+        "_sizes",
+        "_trim_log",
+        "_unwritten",
+        "excused",
+        "size",
     )  # fmt: skip
 
     def __init__(
@@ -153,22 +194,24 @@ class Unapplied:
         self._files = files
         self._background = background
         self._alarms = alarms
-        self._there: dict[int, int] = {}  # maps the first instance of each file to its end instance
+        self._ends: dict[int, int] = {}  # maps the first instance of each file to its end instance
         self._sizes: dict[int, int] = {}  # maps the first instance of each file to its size in bytes
         #: The bytes of all files.
         self.size = 0
-        #: The ``size`` at the program's last request for a checkpoint; see :mod:`paxos.node.checkpoints.log_budget`.
+        #: The ``size`` at the program's last request for a checkpoint. :mod:`paxos.node.checkpoints.log_budget` refuses new
+        #: values if the files are too large, but not while ``size`` equals this number.
         self.excused = 0
-        # Where `values` has stopped: the first instance of a file, an instance in it, and the offset of that instance.
-        self._read_to = 0, 0, _VALUES_AT
+        self._read_to = _NOTHING_READ
         self._covered = 0  # the instance of the newest checkpoint since startup
         self._file: OpenFile | None = None  # the file that is being written
         self._first = self._next = self._end = 0  # the first, next and end instance of `_file`
         self._parts: list[bytes] = []  # the write buffer of `_file`
         self._unwritten = 0  # the number of bytes in `_parts`
-        self._moves = False  # whether the file has got longer since the last call of `begin`
+        self._copy_advanced = False  # whether the file has got longer since the last call of `start_copy`
         self._finishing = False  # whether a complete file is being verified, or a file is being fetched
-        self._told = ""  # the last logged error, to suppress repeats: on a full disk, it recurs many times a second
+        self._last_error = (
+            ""  # the last logged error, to suppress repeats: on a full disk, it recurs many times a second
+        )
 
     def excuse(self) -> None:
         """Records the current ``size`` in ``excused``."""
@@ -176,8 +219,10 @@ class Unapplied:
 
     def add(self, first: int, end: int, size: int) -> None:
         """Registers a file that is durable and verified."""
-        self._there[first], self._sizes[first] = end, size
-        self.size, self._read_to = sum(self._sizes.values()), (0, 0, _VALUES_AT)
+        self._ends[first] = end
+        self._sizes[first] = size
+        self.size = sum(self._sizes.values())
+        self._read_to = _NOTHING_READ
 
     # -- at the start
 
@@ -193,7 +238,7 @@ class Unapplied:
                     corrupt[_name(first)] = error
             for name, why in corrupt.items():
                 self._report_corruption(f"the file {name}", why)
-        return reach(self._there, first_instance)
+        return oldest_contiguous(self._ends, first_instance)
 
     def _report_corruption(self, which: str, error: Exception) -> None:
         self._alarms.sound(
@@ -204,7 +249,7 @@ class Unapplied:
             error=error,
         )
 
-    def values(self, first: int) -> list[tuple[int, int, Runs]]:
+    def read_values(self, first: int) -> list[tuple[int, int, Runs]]:
         """Returns about ``PIECE_BYTES`` of the instances from ``first`` on, each as (instance, chain checksum, values).
 
         The list is empty if no file contains ``first``. No file stays open, because the caller may hang in the next instance.
@@ -213,7 +258,8 @@ class Unapplied:
         size = 0
         while size < PIECE_BYTES and (file := self.file_with(first)) is not None:
             start, end, _ = file
-            at = self._read_to[2] if self._read_to[:2] == (start, first) else _VALUES_AT
+            continues = self._read_to.file == start and self._read_to.instance == first
+            at = self._read_to.offset if continues else _VALUES_AT
             try:
                 with closing(_blocks(self._files, _name(start), at)) as blocks:
                     while size < PIECE_BYTES and first < end:
@@ -221,39 +267,42 @@ class Unapplied:
                         at += _BLOCK.size + len(data)
                         if _INSTANCE.unpack_from(data)[0] == first:
                             found.append(_unpack(data))
-                            first, size = first + 1, size + len(data)
-                self._read_to = start, first, at
+                            first += 1
+                            size += len(data)
+                self._read_to = _ReadPosition(start, first, at)
             except (OSError, CorruptCheckpoint, struct.error) as error:
                 self._report_corruption("a file", error)
-                del self._there[start]  # forget the corrupt file, as a restart would
+                del self._ends[start]  # forget the corrupt file, as a restart would
                 self.size -= self._sizes.pop(start)
         return found
 
     # -- while the node runs
 
-    def end(self, first: int) -> int:
+    def first_missing(self, first: int) -> int:
         """Returns the first instance from ``first`` on that is in no file."""
-        while ends := [end for start, end in self._there.items() if start <= first < end]:
+        while ends := [end for start, end in self._ends.items() if start <= first < end]:
             first = max(ends)
         return first
 
-    def begin(self, newest: int, end: int | None = None) -> None:
+    def start_copy(self, newest: int, end: int | None = None) -> None:
         """Copies the values from instance ``newest`` on that are in no file yet. Then the log can be deleted.
 
         ``newest`` is the instance of the newest checkpoint. The copy ends before the instance ``end``; None: after all chosen
-        instances. Call this repeatedly.
+        instances.
+
+        Call this repeatedly. A running copy that has not advanced since the last call is restarted.
         """
-        if self._finishing or (self._file is not None and self._moves):
-            self._moves = False
+        if self._finishing or (self._file is not None and self._copy_advanced):
+            self._copy_advanced = False
             return
-        self._give_up()
-        first = self.end(max(newest, self._engine.first_instance()))
+        self._abort_copy()
+        first = self.first_missing(max(newest, self._engine.first_instance()))
         end = self._engine.chosen() if end is None else end
         if first >= end:
             return
         self._first = self._next = first
         self._end = end
-        self._moves = True  # give the engine some time to deliver the first value
+        self._copy_advanced = True  # give the engine some time to deliver the first value
         self._parts, self._unwritten = [], 0
         try:
             self._file = self._create(first, end)
@@ -285,17 +334,18 @@ class Unapplied:
         self._files.sync_directory()
         return size
 
-    def take(self, instance: int, chain: int, runs: Runs) -> None:
+    def append_delivered(self, instance: int, chain: int, runs: Runs) -> None:
         """Appends an instance that the engine has delivered to the running copy, if it is the next instance expected."""
         if self._file is None or instance != self._next:
             return
-        self._moves = True
+        self._copy_advanced = True
         self._next += 1
         self._parts.append(_pack(instance, chain, runs))
         self._unwritten += len(self._parts[-1])
         if self._next < self._end and self._unwritten < PIECE_BYTES:
             return
-        data, self._parts, self._unwritten = b"".join(self._parts), [], 0
+        data = b"".join(self._parts)
+        self._parts, self._unwritten = [], 0
         try:
             self._file.append(data)
         except OSError as error:
@@ -305,15 +355,18 @@ class Unapplied:
             self._finish(self._file)
 
     def _finish(self, file: OpenFile) -> None:
-        first, end, name = self._first, self._end, _name(self._first)
-        self._file, self._finishing = None, True
+        """Commits the complete file in the background, and then trims the log."""
+        first, end = self._first, self._end
+        name = _name(first)
+        self._file = None
+        self._finishing = True
 
         def done(size: int | None, error: BaseException | None) -> None:
             self._finishing = False
             if size is None:
                 self._failed(error)
                 return
-            self._told = ""
+            self._last_error = ""
             self.add(first, end, size)
             where = self._files.path + ("" if self._files.path.endswith("-") else "/") + name
             self._alarms.log(logging.WARNING,
@@ -321,37 +374,38 @@ class Unapplied:
                 "log can get shorter", first, end - 1, where,
             )  # fmt: skip
             self._trim_log(end)  # trim only after the copy is durable and verified (rule 26)
-            self.covered(self._covered)
+            self.remove_covered(self._covered)  # a checkpoint may have covered the file meanwhile
 
         self._background.run(partial(self.commit, file, first, end), done)
 
     def stop_copying(self) -> bool:
         """Gives up an unfinished copy. Returns False while a file is being verified or fetched."""
-        self._give_up()
+        self._abort_copy()
         return not self._finishing
 
-    def _give_up(self) -> None:
+    def _abort_copy(self) -> None:
         """Closes an unfinished file. The next copy removes the file."""
-        file, self._file, self._parts = self._file, None, []
+        file, self._file = self._file, None
+        self._parts = []
         if file is not None:
             file.close()
 
     def _failed(self, error: BaseException | None) -> None:
-        self._give_up()
-        if str(error) != self._told:
-            self._told = str(error)
+        self._abort_copy()
+        if str(error) != self._last_error:
+            self._last_error = str(error)
             self._alarms.log(logging.ERROR, "the values could not be copied, so the log cannot be deleted: %s", error)
 
-    def covered(self, instance: int) -> None:
+    def remove_covered(self, instance: int) -> None:
         """Removes the files that are not needed any more, because a checkpoint of ``instance`` is durable."""
         self._covered = max(self._covered, instance)
-        gone = [first for first, end in self._there.items() if end <= instance]
+        gone = [first for first, end in self._ends.items() if end <= instance]
         names = [_name(first) for first in gone]
         if self._file is not None and self._first < instance:
-            self._give_up()
+            self._abort_copy()
             names.append(_name(self._first) + ".new")
         for first in gone:
-            del self._there[first]
+            del self._ends[first]
             self.size -= self._sizes.pop(first)
         for name in names:
             try:
@@ -363,8 +417,10 @@ class Unapplied:
 
     def file_with(self, instance: int) -> tuple[int, int, int] | None:
         """Returns (first instance, end, size without the first block) for a file that contains ``instance``, or None."""
-        found = ((first, end) for first, end in self._there.items() if first <= instance < end)
-        return next(((first, end, self._sizes[first] - _VALUES_AT) for first, end in found), None)
+        for first, end in self._ends.items():
+            if first <= instance < end:
+                return first, end, self._sizes[first] - _VALUES_AT
+        return None
 
     def read(self, first: int, offset: int, size: int) -> bytes:
         """Returns bytes of a file. ``offset`` counts from the end of its first block. Runs on a background thread."""
@@ -385,5 +441,5 @@ class Unapplied:
 
     def chain_reader(self, instance: int) -> Callable[[], int]:
         """Returns a function for a background thread that reads the chain checksum after ``instance`` from the files."""
-        there = self._there.copy()
+        there = self._ends.copy()
         return lambda: next(values_in(self._files, there, instance))[1]

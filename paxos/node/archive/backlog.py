@@ -151,7 +151,7 @@ class Backlog:
         self.groups[group.id] = Tracked(group, self._table.rows.get(group.id))
         self.pending.pop(group.id, None)
         self._new.append(group.id)
-        group.checkpoints.retention.hold_from(self.of(group.id).end)
+        group.checkpoints.retention.keep_log_for_archive(self.of(group.id).end)
 
     def of(self, id_: int) -> Coverage:
         """Returns the archive's coverage of a group. The history of a restored group begins with its first checkpoint."""
@@ -165,7 +165,7 @@ class Backlog:
         coverage = self._coverage[id_] = coverage.merged(self.of(id_))
         if (tracked := self.groups.get(id_)) is not None:
             if not tracked.group.closed:
-                tracked.group.checkpoints.retention.hold_from(coverage.end)
+                tracked.group.checkpoints.retention.keep_log_for_archive(coverage.end)
             self._settle(id_, tracked)
 
     def note_chosen(self, id_: int, chosen: int) -> None:

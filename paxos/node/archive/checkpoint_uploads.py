@@ -113,7 +113,7 @@ class CheckpointUploads:
         if (tracked := self._backlog.groups.get(id_)) is None:
             return False
         checkpoints = tracked.group.checkpoints
-        newer = [each for each in checkpoints.retention.server.offered if each.instance >= least]
+        newer = [each for each in checkpoints.retention.checkpoint_sender.offered if each.instance >= least]
         return len(newer) > 1 and self._free() < 2 * checkpoints.size
 
     def _needed(self, group: GroupRuntime) -> int:

@@ -91,7 +91,7 @@ class BackupStream(PartStream):
 
     def progress(self) -> tuple[int, int] | None:
         """Returns the current and the estimated final size of the awaited checkpoint, or None if none is making progress."""
-        return None if (group := self._taking.awaited) is None else group.checkpoints.advance()
+        return None if (group := self._taking.awaited) is None else group.checkpoints.write_progress()
 
     def _fetch(self) -> bytes:
         return next(self._parts, b"")

@@ -29,7 +29,7 @@ SHRINK_CHECK_SECONDS: Final = 10
 
 
 def _follow_shrinking(group: GroupRuntime) -> None:
-    group.checkpoints.follow_shrinking()
+    group.checkpoints.replace_if_state_shrank()
 
 
 def _start_if_due(group: GroupRuntime) -> None:
@@ -37,7 +37,7 @@ def _start_if_due(group: GroupRuntime) -> None:
 
 
 def _shorten_replay(group: GroupRuntime) -> None:
-    if group.checkpoints.saving() and group.checkpoints.may_make():
+    if group.checkpoints.replay_ns_saved() and group.checkpoints.may_make():
         group.checkpoints.make(lambda manifest, error: None)
 
 
@@ -57,7 +57,7 @@ class CheckpointScheduler:
         #: The ids of the groups whose checkpoint waits until others are made, and whether it needs a mirror. The
         #: group that has waited longest comes first.
         self.waiting: dict[int, bool] = {}
-        self._savings: dict[int, float] = {}  # by group; see `CheckpointManager.saving`
+        self._savings: dict[int, float] = {}  # by group; see `CheckpointManager.replay_ns_saved`
 
     def oldest_log_user(self) -> CheckpointManager:
         """Returns the checkpoint manager of the group that needs the oldest part of the log."""
@@ -85,7 +85,7 @@ class CheckpointScheduler:
             self._maintenance.add(
                 _follow_shrinking, [id_ for id_, group in self._running.items() if group.applier.marked]
             )
-        if self._running[0].checkpoints.timed:  # all groups have the same policy
+        if self._running[0].checkpoints.has_timed_policy:  # all groups have the same policy
             unsaved = [id_ for id_, group in self._running.items() if group.checkpoints.newest <= group.applied]
             # The maintenance budget must not delay timed checkpoints.
             self._maintenance.add(_start_if_due, unsaved, urgent=True)
@@ -97,7 +97,7 @@ class CheckpointScheduler:
 
     def _note_saving(self, group: GroupRuntime) -> bool:
         self._savings.pop(group.id, None)
-        if (saving := group.checkpoints.saving()) and group.checkpoints.may_make():
+        if (saving := group.checkpoints.replay_ns_saved()) and group.checkpoints.may_make():
             self._savings[group.id] = saving
         return saving > 0 and group.id not in self._savings  # check again later: the running checkpoint may fail
 

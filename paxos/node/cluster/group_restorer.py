@@ -83,7 +83,7 @@ class GroupRestorer:
         before, self._lacking = self._lacking, []
         for id_, start in self._table.restoring.copy().items():
             if (group := self._groups.running.get(id_)) is not None and group.checkpoints.newest < start:
-                group.fetcher.look_for(start)
+                group.fetcher.fetch_at_least(start)
                 self._lacking.append(group)
         for group in before + self._lacking:
             group.state.await_initial_checkpoint(group in self._lacking)
@@ -177,7 +177,7 @@ class GroupRestorer:
         def write() -> Manifest | None:
             try:
                 incoming.put(entry, piece, data)
-                return None if any(incoming.missing()) else group.checkpoints.store.prove(incoming.finish())
+                return None if any(incoming.missing()) else group.checkpoints.store.verify_or_remove(incoming.finish())
             except BaseException:
                 incoming.close()
                 raise
@@ -188,7 +188,7 @@ class GroupRestorer:
         self._find(ticket)  # the group may have ended meanwhile
         if 2 * group.engine.chosen() > start:
             raise ChangeRefused(f"group {group.name!r} has waited too long for its checkpoint")
-        group.fetcher.take(initial)
+        group.fetcher.install_initial(initial)
 
     async def finish(self, ticket: str, group: int, deadline: int) -> bool:
         """Opens the group as soon as a majority has the initial checkpoint. Returns False if the caller must ask again."""

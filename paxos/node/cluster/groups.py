@@ -295,7 +295,7 @@ class Groups:
 
     def _free(self, row: GroupRow, group: GroupRuntime) -> None:
         text = f"group {row.name!r} has moved away from this node: propose at another node of the group"
-        group.checkpoints.hand_over()
+        group.checkpoints.on_group_moved_away()
         group.state.move_away()
         self._close(group, partial(NotHere, text))
         group.engine.pause_delivery()

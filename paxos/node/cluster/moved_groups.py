@@ -117,8 +117,8 @@ class MovedGroups:
 
     async def _vote_after_checkpoint(self, group: GroupRuntime) -> None:
         checkpoints = group.checkpoints
-        while checkpoints.unapplied.end(checkpoints.newest) < (needed := max(group.engine.chosen(), 1)):
-            group.fetcher.look_for(needed, urgent=True)
+        while checkpoints.unapplied.first_missing(checkpoints.newest) < (needed := max(group.engine.chosen(), 1)):
+            group.fetcher.fetch_at_least(needed, urgent=True)
             await group.maintenance.sleep(PAUSE_SECONDS)
         self._unmarking.add(group.id)
         while (error := await group.maintenance.submit(partial(_unmark, group.engine.files())).error()) is not None:

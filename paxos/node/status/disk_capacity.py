@@ -38,7 +38,10 @@ class DiskCapacity:
         """Returns the bytes of all states on disk, and those of their checkpoints."""
         if (now := self._engine.now()) >= self._summed_until:
             groups = [group for group in list(self._running.values()) if group.applier.marked is not None]
-            found = [(group.checkpoints.stored_bytes(), group.checkpoints.retention.server.stored) for group in groups]
+            found = [
+                (group.checkpoints.stored_bytes(), group.checkpoints.retention.checkpoint_sender.stored)
+                for group in groups
+            ]
             # A state that has shrunk still has its large checkpoints for a while. Treat the excess like unrelated files.
             saved = sum([min(stored, self._policy.kept * size) for size, stored in found])
             self._sums = sum([size for size, _ in found]), saved

@@ -221,7 +221,7 @@ def test_a_group_that_differs_keeps_its_values_within_its_share(name: str) -> No
         assert BUDGET_BYTES < copied(sim, 3) < 2.8 * BUDGET_BYTES
         assert [alarm.group or "" for alarm in sim.alarms if "neither votes nor learns" in alarm.text] == [name]
         assert group.checkpoints.installed == 0
-        assert group.checkpoints.unapplied.values(0)
+        assert group.checkpoints.unapplied.read_values(0)
         assert await sim.at(3, "busy").propose(b"1") == 1
         await sim.restart(3)
         assert await sim.total(3, name) == 100

@@ -460,18 +460,18 @@ def test_a_leader_makes_a_checkpoint_only_at_the_third_request(tmp_path: Path) -
         manager = c.nodes[leader]._calls.group.checkpoints  # type: ignore[attr-defined]
         needed = (await c.nodes[leader].status()).applied
         for number, makes in ((1, False), (2, False), (3, True)):
-            c.nodes[leader]._calls.group.fetcher._offer(asker, AskOffer(number, needed))
+            c.nodes[leader]._calls.group.fetcher._send_offer(asker, AskOffer(number, needed))
             assert manager._progress.running == makes, number
         follower = c.nodes[other]._calls.group.checkpoints  # type: ignore[attr-defined]
-        c.nodes[other]._calls.group.fetcher._offer(asker, AskOffer(1, needed + 1))
+        c.nodes[other]._calls.group.fetcher._send_offer(asker, AskOffer(1, needed + 1))
         assert not follower._progress.running, "it has not applied so much itself"
-        c.nodes[other]._calls.group.fetcher._offer(asker, AskOffer(1, needed))
+        c.nodes[other]._calls.group.fetcher._send_offer(asker, AskOffer(1, needed))
         assert follower._progress.running
         await until(
             lambda: all(c.nodes[id_].status().result().checkpoint == needed for id_ in (other, leader)),
             "both have made a checkpoint",
         )
-        c.nodes[leader]._calls.group.fetcher._offer(asker, AskOffer(3, needed))
+        c.nodes[leader]._calls.group.fetcher._send_offer(asker, AskOffer(3, needed))
         assert not manager._progress.running, "the leader already has a new enough checkpoint"
 
     run(tmp_path, story)
@@ -517,7 +517,7 @@ def test_proposals_inside_an_installed_checkpoint_have_an_unknown_outcome(tmp_pa
         assert isinstance(passed[0].exception(), paxos.OutcomeUnknown)
         assert (await node.status()).pending == 0
         await node.propose(VALUE, timeout=DEADLINE)
-        assert node._calls.group.fetcher._in_vain == 0  # type: ignore[attr-defined]
+        assert node._calls.group.fetcher._fruitless_fetches == 0  # type: ignore[attr-defined]
 
     run(tmp_path, story)
 
@@ -570,8 +570,8 @@ def test_a_node_that_lacks_deleted_log_counts_its_requests(tmp_path: Path) -> No
         await c.write(10)
         for id_ in (other, leader):  # removes the checkpoints of both
             manager = c.nodes[id_]._calls.group.checkpoints  # type: ignore[attr-defined]
-            manager.retention.server.withdraw()
-            manager.retention.server._withdrawn = False
+            manager.retention.checkpoint_sender.withdraw()
+            manager.retention.checkpoint_sender._withdrawn = False
             manager.retention.newest = None
         c.nodes[other]._calls.group.checkpoints.supported = False  # type: ignore[attr-defined]
         await c.start(lost)

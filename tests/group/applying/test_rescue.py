@@ -346,13 +346,13 @@ def test_a_fetch_for_a_long_log_also_rescues() -> None:
         await sim.total(3, "g")
         await sim.poison("g", 3)
         fetcher: Any = sim.node(3)._runtime.groups.running[1].fetcher
-        fetcher._searching.cancel()  # it gets no turn while the other fetch repeats
+        fetcher._rescue_task.cancel()  # it gets no turn while the other fetch repeats
         await move_on(sim, "g", 1, 2)
         total = await sim.at(1, "g").execute(b"1")
         for node in (1, 2):
             sim.node(node)._runtime.groups.running[1].checkpoints.supported = False
         await sim.sleep(1)
-        fetcher._replace_making(False)  # as the manager does while the log is long
+        fetcher._start_fallback_fetch(False)  # as the manager does while the log is long
         assert await sim.total(3, "g") == total
 
     with Failing(tuning=paxos.Tuning(log_hold=1000)) as sim:

@@ -624,8 +624,8 @@ def test_a_checkpoint_that_fails_verification_after_its_commit_is_removed(
 
             patched.setattr(store, "verify", fail)
             with pytest.raises(type(error)):
-                store.prove(manifest)
+                store.verify_or_remove(manifest)
         assert kinds(store.files, 9) == []
     manifest = write(store, 9, SMALL)
-    assert store.prove(manifest) == manifest
+    assert store.verify_or_remove(manifest) == manifest
     assert store.list() == [manifest]

@@ -620,13 +620,13 @@ def test_the_budget_grows_by_the_sum_of_large_states_as_far_as_the_disk_has_room
 
     one, two, in_memory = group(1), group(2), group(3, False)
     node.log_capacity.return_value = 10**9
-    in_memory.note_newest(checkpoint(5000))
-    one.note_newest(checkpoint(200))
+    in_memory.record_newest(checkpoint(5000))
+    one.record_newest(checkpoint(200))
     assert one.budget() == 1000
-    two.note_newest(checkpoint(200))
+    two.record_newest(checkpoint(200))
     assert in_memory.budget() == 1400
-    one.note_newest(checkpoint(5000))
-    two.note_newest(None)
+    one.record_newest(checkpoint(5000))
+    two.record_newest(None)
     assert one.budget() == 6000
     for room, budget in ((11_000, 3000), (6000, 1000), (1000, 500)):
         node.log_capacity.return_value = room

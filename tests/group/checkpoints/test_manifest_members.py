@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from calls import Call, leader_of
 from campaign.workload import Registers
+from paxos.group.checkpoints.checkpoint_manager import MakeWhere
 from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.group.members.member_table import MembershipTable, true_from
@@ -46,14 +47,16 @@ def test_a_checkpoint_waits_until_its_membership_is_correct() -> None:
         assert other.group is not None
         manager = other.group.checkpoints
         manager._schedule.policy = CheckpointPolicy(budget=1 << 22, instances=1)
-        manager.make(lambda manifest, error: made.append(manifest), here=True)
+        manager.make(lambda manifest, error: made.append(manifest), in_process=True)
         assert made == []
         for _ in range(5):
             cluster.run(0.1)
             manager.start_if_due()  # a checkpoint is due all the time, but no further request joins the waiting one
         assert len(manager._waiting) == 1
         manager.make(lambda manifest, error: None)
-        assert manager._postponed is True, "the first request said how to make the checkpoint, and that still counts"
+        assert manager._postponed is MakeWhere.IN_PROCESS, (
+            "the first request said how to make the checkpoint, and that still counts"
+        )
         assert true_from(other.handle.group(0).membership()) > other.group.applied + 1
         cluster.world.pause_python(other.index, False)
         assert cluster.run_until(lambda: bool(made), 10)

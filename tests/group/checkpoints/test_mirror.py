@@ -290,10 +290,10 @@ def test_a_mirror_reads_the_values_that_were_copied_out_of_the_log(
             await group.propose(b"copied")
             checkpoints = nodes[1]._runtime.groups.get("a").checkpoints
             checkpoints._schedule.pause(3600)
-            checkpoints.unapplied.begin(0)
+            checkpoints.unapplied.start_copy(0)
             await until(lambda: group.status().result().first_instance, "the log has given up the value")
             await group.propose(b"logged")
-            monkeypatch.delattr("paxos.group.checkpoints.maker.Maker._make_here")
+            monkeypatch.delattr("paxos.group.checkpoints.maker.Maker._make_in_process")
             monkeypatch.setattr(Mirror, "run", lambda self: mirror._make_checkpoint(self._job))
             monkeypatch.setattr(chosen, "LogReader", reader := Mock(wraps=LogReader))
             first_instance = (await group.status()).first_instance

@@ -273,7 +273,7 @@ def test_a_checkpoint_is_kept_after_one_failed_read(calls: int | None) -> None:
         cluster.run(5.0)
         assert store.piece == read, "the scrub has read the checkpoint"
         if keeps.up:
-            assert (group.checkpoints.newest, group.checkpoints.retention.server.newest) == (made, made), (
+            assert (group.checkpoints.newest, group.checkpoints.retention.checkpoint_sender.newest) == (made, made), (
                 "the checkpoint stays, and is offered again"
             )
             assert life.cluster.replicas[group.node_id - 1].runtime.status(group).scrub_corruptions == 1

@@ -64,16 +64,16 @@ def opened(engine: Any, files: Files, corrupt: Callable[[], object] = lambda: No
 def kept(engine: Any, files: Files, corrupt: Callable[[], object] = lambda: None) -> Unapplied:
     """Copies VALUES to a file."""
     unapplied = opened(engine, files, corrupt)
-    unapplied.begin(4)
+    unapplied.start_copy(4)
     for value in VALUES:
-        unapplied.take(*value)
+        unapplied.append_delivered(*value)
     return unapplied
 
 
 def test_values_are_read_in_pieces(files: Files, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxos.group.checkpoints.unapplied.PIECE_BYTES", 60)
     unapplied = kept(Engine(), files)
-    pieces = [unapplied.values(first) for first in (4, 6, 8, 9, 5)]
+    pieces = [unapplied.read_values(first) for first in (4, 6, 8, 9, 5)]
     assert pieces == [VALUES[:2], VALUES[2:4], VALUES[4:], [], VALUES[1:3]]
 
 
@@ -103,7 +103,7 @@ def test_a_file_of_another_node_counts_only_after_it_was_verified(files: Files) 
     assert here.open(9) == 9
     receive(data)
     assert here.open(9) == 4
-    assert here.values(4) == VALUES
+    assert here.read_values(4) == VALUES
     assert opened(engine, files.part("g1-")).open(9) == 9  # these values belong to a log that was set aside
 
 
@@ -126,9 +126,9 @@ def test_no_corruption_of_a_file_goes_unnoticed(files: Files, monkeypatch: pytes
             unapplied = opened(engine, files)
             assert (unapplied.open(9), unapplied.size, sound.call_count) == (9, 0, 1)
             unapplied.add(4, 9, len(whole))  # as if the corruption had come after the start
-            found = unapplied.values(4)
+            found = unapplied.read_values(4)
             assert found == VALUES[: len(found)]
-            assert found == VALUES or (unapplied.end(4), unapplied.size, sound.call_count) == (4, 0, 2)
+            assert found == VALUES or (unapplied.first_missing(4), unapplied.size, sound.call_count) == (4, 0, 2)
 
 
 def test_the_files_have_all_values_between_the_checkpoint_and_the_log(files: Files) -> None:
@@ -142,24 +142,24 @@ def test_the_files_have_all_values_between_the_checkpoint_and_the_log(files: Fil
         if event == "copy" or not cut:
             end = cut + dice.randint(1, 5)
             for wanted in dice.choice([[end], [999, 999, end]]):  # the third call gives up a copy that does not move
-                unapplied.begin(newest, wanted)
+                unapplied.start_copy(newest, wanted)
             for value in log[max(0, cut - 1) : end + 1]:
-                unapplied.take(*value)
+                unapplied.append_delivered(*value)
                 if value[0] >= cut:
-                    unapplied.begin(newest, end)
+                    unapplied.start_copy(newest, end)
             assert (engine.covered.pop(), engine.covered, engine.after) == (end, [], cut - 1)
             cut = end
         elif event == "checkpoint":
             newest = dice.randint(newest, cut + 1)
             if newest > cut:
-                unapplied.begin(cut, 999)  # the checkpoint overtakes this copy
+                unapplied.start_copy(cut, 999)  # the checkpoint overtakes this copy
             cut = max(cut, newest)
-            unapplied.covered(newest)
+            unapplied.remove_covered(newest)
         else:
             unapplied = opened(engine, files)
             assert unapplied.open(cut) <= newest
-        assert list(unapplied.values(newest)) == log[newest:cut]
-        assert unapplied.end(newest) == cut
+        assert list(unapplied.read_values(newest)) == log[newest:cut]
+        assert unapplied.first_missing(newest) == cut
         assert all(unapplied.chain_reader(instance)() == chain for instance, chain, _ in log[newest:cut])
         assert unapplied.size == sum(Path(files.path, name).stat().st_size for name in files.names())
         assert bool(files.names()) == (newest < cut)

@@ -573,7 +573,7 @@ def test_a_state_behind_the_last_checkpoint_needs_only_the_log() -> None:
     async def story(sim: SimCluster) -> None:
         await sim.execute(b"a")
         sim.machine(1).commit_instance = Mock()  # so the restart loses the next value
-        side(sim, 1).checkpoints.retention.hold_from(0)  # as an archive does
+        side(sim, 1).checkpoints.retention.keep_log_for_archive(0)  # as an archive does
         await sim.execute(b"b")
         await sim.node(1).admin.checkpoint()
         await sim.node(1).close()

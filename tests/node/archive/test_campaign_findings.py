@@ -65,7 +65,7 @@ def test_a_node_that_a_checkpoint_makes_a_voter_promises_nothing_without_room() 
 @scene(tuning=paxos.Tuning(segment_bytes=1 << 16))
 async def test_no_gap_arises_while_another_node_has_the_values(sim: Archiving) -> None:
     node = await sim.uploader()
-    sim.cluster.replicas[node - 1].group.checkpoints.retention._archived = None  # as if it had no room
+    sim.cluster.replicas[node - 1].group.checkpoints.retention._archive_needs_from = None  # as if it had no room
     for item in range(1, 20):
         await sim.add(item, ballast=30_000)
         await sim.node(node).admin.checkpoint()

@@ -199,7 +199,7 @@ def test_a_long_log_is_an_alarm_that_names_the_group(monkeypatch: pytest.MonkeyP
         await sim.make("shop")
         await sim.at(1, "shop").propose(b"1")
         with monkeypatch.context() as patch:
-            patch.setattr("paxos.group.checkpoints.unapplied.Unapplied.begin", lambda *arguments: None)
+            patch.setattr("paxos.group.checkpoints.unapplied.Unapplied.start_copy", lambda *arguments: None)
             for _ in range(80):
                 await sim.node(1).propose(LARGE)
             await asyncio.sleep(20)
@@ -254,9 +254,9 @@ def test_values_wait_if_the_checkpoints_of_small_groups_fall_behind(monkeypatch:
             group.checkpoints._free = lambda: 1 << 40  # on a small disk, values always wait at the budget
         make = Maker.make
 
-        def slow(maker: Maker, cut: Any, done: Any, newest: Any, *, here: bool) -> None:
+        def slow(maker: Maker, cut: Any, done: Any, newest: Any, *, in_process: bool) -> None:
             later = partial(maker._background.later, 0.9)
-            make(maker, cut, lambda *outcome: later(partial(done, *outcome)), newest, here=here)
+            make(maker, cut, lambda *outcome: later(partial(done, *outcome)), newest, in_process=in_process)
 
         monkeypatch.setattr(Maker, "make", slow)
         await fill(sim, "0", 3)

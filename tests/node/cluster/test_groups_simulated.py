@@ -471,7 +471,10 @@ def test_few_groups_make_checkpoints_at_the_same_time(
         nonlocal most
         most = max(
             most,
-            sum(side.checkpoints.in_progress and side.checkpoints._postponed is None for side in node.sides.values()),
+            sum(
+                side.checkpoints.running_or_postponed and side.checkpoints._postponed is None
+                for side in node.sides.values()
+            ),
         )
         if not hangs:
             make_one(maker, *arguments, **options)

@@ -112,7 +112,9 @@ def test_the_state_stays_until_a_majority_has_verified_checkpoints(lack: str) ->
             await sim.at(2, "shop").propose(b"1")
             await sim.at(2, "shop").admin.checkpoint()
             await sim.start(1)
-        with patch.object(Retention, "proven", property(lambda self: lack == "old" or self is not slow.retention)):
+        with patch.object(
+            Retention, "newest_is_verified", property(lambda self: lack == "old" or self is not slow.retention)
+        ):
             await sim.sleep(10)
             assert not sim.is_free(1)
         slow.supported = True

@@ -60,7 +60,7 @@ def mock_group(row: GroupRow) -> Any:
     side.applier.when_idle = lambda call: call()
     side.applier.machines.machines = {}
     side.checkpoints.start_if_due.return_value = True
-    side.checkpoints.in_progress = False
+    side.checkpoints.running_or_postponed = False
     side.checkpoints.unapplied.size = 0
     side.members.now.members = side.members.now.learners = ()
     side.agreed.keys = KeyTable()
@@ -222,7 +222,7 @@ def turns(runtime: NodeRuntime, ticks: int) -> list[int]:
     for side in named(runtime).values():
         side.guard, side.closed, side.checks.step.return_value = runtime.first.guard, False, False
     for side in runtime.groups.running.values():
-        side.checkpoints.timed = side.checkpoints.saving.return_value = False
+        side.checkpoints.has_timed_policy = side.checkpoints.replay_ns_saved.return_value = False
     for _ in range(ticks):
         runtime.engine.now = lambda later=runtime.engine.now() + 10**9: later  # noqa: B008
         runtime.do_regular_work()

@@ -129,14 +129,14 @@ def test_keys_time_and_versions_are_restored(tmp_path: Path) -> None:
 
 
 def test_a_checkpoint_that_began_before_a_write_is_not_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    began, go_on, prove = threading.Event(), threading.Event(), CheckpointStore.prove
+    began, go_on, prove = threading.Event(), threading.Event(), CheckpointStore.verify_or_remove
 
     def slowly(*arguments: Any) -> Any:
         began.set()
         assert go_on.wait(DEADLINE)
         return prove(*arguments)
 
-    monkeypatch.setattr(CheckpointStore, "prove", slowly)
+    monkeypatch.setattr(CheckpointStore, "verify_or_remove", slowly)
     with running(tmp_path) as (node,), ThreadPoolExecutor(2) as pool:
         node.execute(b"early")
         early = pool.submit(node.admin.checkpoint)

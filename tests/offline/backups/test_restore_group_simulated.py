@@ -109,7 +109,7 @@ def test_a_node_that_takes_over_while_it_installs_the_checkpoint_is_not_ahead(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The event of the takeover waits for the restore. The engine hears of the checkpoint only in its next round."""
-    take = Fetcher.take
+    take = Fetcher.install_initial
 
     def take_and_lead(fetcher: Fetcher, seed: Any) -> None:
         take(fetcher, seed)
@@ -122,7 +122,7 @@ def test_a_node_that_takes_over_while_it_installs_the_checkpoint_is_not_ahead(
         await world.restore(await world.source())
         assert await world.balances() == {7}
 
-    monkeypatch.setattr(Fetcher, "take", take_and_lead)
+    monkeypatch.setattr(Fetcher, "install_initial", take_and_lead)
     world.run(main())
 
 
