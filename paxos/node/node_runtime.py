@@ -335,7 +335,7 @@ class NodeRuntime:
             self._comparisons.continue_with(changed)
             if self.archiver is not None:
                 self.first.guard(self.archiver.step, changed)
-            self.survey.note_log_writes()
+            self.survey.sample_log_writes()
             self.survey.check_other_clusters()
             self.first.guard(self.survey.capacity.report)
             self._scheduler.start_timed(changed)

@@ -1,6 +1,17 @@
 """The whole cluster as one node sees it, in plain data. ``paxos status`` and the status page show these data.
 
-``paxos help monitor`` describes their form in JSON. All texts are printable, but they are not escaped for HTML.
+    survey.py: the Facts of each member --+                  +--> outages: the first group takes no writes --> "down"
+    this node's members and groups -------+--> take_overview +--> other problems, or active alarms ---------> "degraded"
+                                                             +--> none of these -----------------------------> "healthy"
+
+The *first group* has the id 0 and the name "". Every node runs it, and it lists all other groups, the *named* ones. *Facts* are
+what a member reports about itself. They include its *troubles*: a short text for each group that does not work there.
+
+The overview needs no quorum and writes nothing, so it also works during an outage. In return, it is only the view of one node.
+The helpers below share two arguments. ``reached`` has this node and the members to which it is connected. ``facts`` has only
+those of them whose answer is recent.
+
+``paxos help monitor`` describes the form of the data in JSON. All texts are printable, but they are not escaped for HTML.
 """
 
 from __future__ import annotations
@@ -151,18 +162,21 @@ def take_overview(
 
 def _take(runtime: NodeRuntime, wait: float, every_group: bool, fresh_ns: int) -> Overview:
     engine, own = runtime.engine, runtime.engine.node_id
-    native, python = engine.stuck()
-    answers = runtime.survey.ask(0 if native or python else wait)
+    native_stuck, applying_stuck = engine.stuck()
+    answers = runtime.survey.ask(0 if native_stuck or applying_stuck else wait)
     status, members, now = runtime.first.engine.status(), runtime.first.members.now, engine.now()
-    mine = runtime.survey.own_facts(now)
-    reached = {own, *(node for node, up in status.peers.items() if up and node not in mine.connect_failures)}
-    facts = {node: told for node, told in answers.items() if node in reached and now - told.asked < fresh_ns}
-    facts = {node: told for node, told in facts.items() if runtime.survey.delay_ns[node] < FRESH_NS}
-    facts = dict(sorted({**facts, own: mine}.items()))
+    own_facts = runtime.survey.own_facts(now)
+    reached = {own, *(node for node, up in status.peers.items() if up and node not in own_facts.connect_failures)}
+    recent = {
+        node: reported
+        for node, reported in answers.items()
+        if node in reached and now - reported.asked < fresh_ns and runtime.survey.delay_ns[node] < FRESH_NS
+    }
+    facts = dict(sorted({**recent, own: own_facts}.items()))
     leader = status.leader_id if status.established and status.leader_id in reached else None
     configured, classes = runtime.cluster.addresses, runtime.cluster.versions.classes
     views = [
-        _member(
+        _member_view(
             member,
             configured.get(member.node_id, ""),
             member.node_id in reached,
@@ -171,38 +185,50 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool, fresh_ns: int) -
         )
         for member in members.members
     ]
-    infos = runtime.groups.infos() if every_group else _notable(runtime.groups, facts, reached)
-    groups = _groups(infos, facts, reached)
+    infos = runtime.groups.infos() if every_group else _groups_needing_attention(runtime.groups, facts, reached)
+    groups = _group_views(infos, facts, reached)
+    # A member names at most MOST_FACTS troubled groups, but it counts all. The first group does not count here.
     attention = max(
         sum(bool(group.problems or group.changes) for group in groups),
-        *(told.troubled - (0 in told.troubles) for told in facts.values()),
+        *(reported.troubled - (1 if 0 in reported.troubles else 0) for reported in facts.values()),
     )
-    outages = list(_outages(runtime, leader, facts, reached, native))
-    problems = outages + list(_problems(own, views, facts, native, python))
+    outages = list(_outages(runtime, leader, facts, reached, native_stuck))
+    problems = outages + list(_member_problems(own, views, facts, native_stuck, applying_stuck))
     problems += _unarchived(runtime.groups.table.rows.copy().values(), views)
     problems += _fatal_zones(runtime.groups, facts)
     problems += _poison_timers(runtime.groups.table.rows.copy(), facts)
-    alarms = sorted(_alarms(facts), key=lambda alarm: (not alarm.active, alarm.age))
+    alarms = sorted(_alarm_views(facts), key=lambda alarm: (not alarm.active, alarm.age))
     # Ignore the alarm `insecure`: only an option causes it, so the operator has accepted the risk.
-    degraded = problems or any(g.problems for g in groups) or any(a.active and a.kind != "insecure" for a in alarms)
+    has_alarm = any(alarm.active and alarm.kind != "insecure" for alarm in alarms)
+    degraded = bool(problems) or any(group.problems for group in groups) or has_alarm
     kinds = {row.kind for row in runtime.groups.table.rows.copy().values()}  # a kind without groups needs no upgrade
     waiting = list(waits_for(members, infos, reached)) if members.members else []
     waiting += runtime.cluster.versions.waits_for({"", *kinds})
     waiting += classes.mixed()
-    waiting += _paused(runtime.groups.table.rows.copy(), facts)
+    waiting += _paused_groups(runtime.groups.table.rows.copy(), facts)
     return Overview(
-        "down" if outages else "degraded" if degraded else "healthy", own, leader, members.version, members.pending,
-        views, problems, alarms, [*map(printable, waiting)],
-        len(runtime.groups.table.rows), attention, groups if every_group else groups[:MOST_FACTS], _slow(facts),
+        health="down" if outages else "degraded" if degraded else "healthy",
+        node_id=own,
+        leader=leader,
+        version=members.version,
+        pending=members.pending,
+        members=views,
+        problems=problems,
+        alarms=alarms,
+        waiting=[*map(printable, waiting)],
+        group_count=len(runtime.groups.table.rows),
+        attention=attention,
+        groups=groups if every_group else groups[:MOST_FACTS],
+        slow=_slow_calls(facts),
         cluster_id=id_of(status.cluster_token) if status.bootstrapped else None,
         cluster_age=age_of(status.cluster_token) if status.bootstrapped else None,
         replicas=runtime.groups.table.replicas or None,
         unused=[*map(printable, classes.drops.unused_names())] if classes.has_typed() else [],
-    )  # fmt: skip
+    )
 
 
-def _paused(rows: dict[int, GroupRow], facts: dict[int, Facts]) -> Iterator[str]:
-    ids = sorted({id_ for told in facts.values() for id_ in told.paused})
+def _paused_groups(rows: dict[int, GroupRow], facts: dict[int, Facts]) -> Iterator[str]:
+    ids = sorted({id_ for reported in facts.values() for id_ in reported.paused})
     if names := [rows[id_].name if id_ else "" for id_ in ids if not id_ or id_ in rows]:
         titles = ", ".join(map(group_title, names[:10]))
         if len(names) > 10:
@@ -213,7 +239,7 @@ def _paused(rows: dict[int, GroupRow], facts: dict[int, Facts]) -> Iterator[str]
 
 
 def _poison_timers(rows: dict[int, GroupRow], facts: dict[int, Facts]) -> Iterator[Problem]:
-    ids = {id_ for told in facts.values() for id_, trouble in told.troubles.items() if trouble == POISON_TIMER}
+    ids = {id_ for reported in facts.values() for id_, trouble in reported.troubles.items() if trouble == POISON_TIMER}
     for id_ in sorted(ids & {0, *rows}):
         name = printable(rows[id_].name) if id_ else ""
         yield Problem(
@@ -221,38 +247,49 @@ def _poison_timers(rows: dict[int, GroupRow], facts: dict[int, Facts]) -> Iterat
         )
 
 
-def _slow(facts: dict[int, Facts]) -> list[Problem]:
+def _slow_calls(facts: dict[int, Facts]) -> list[Problem]:
     # The first entry of each node comes first, so that a short list shows all nodes.
-    found = sorted((index, node, *each) for node, told in facts.items() for index, each in enumerate(told.slow))
+    found = sorted((index, node, *each) for node, reported in facts.items() for index, each in enumerate(reported.slow))
     return [
         Problem(f"node {node}: {printable(text)}", PARTS.get(cause, "Look at the problems and the log of this node"))
         for _, node, cause, text in found
     ]
 
 
-def _member(
+def _member_view(
     member: Member, configured: str, connected: bool, facts: Facts | None, classes: dict[str, int]
 ) -> MemberView:
     address = printable(member.address or configured)
     known = member.node_id, member.role, address, member.incarnation, member.replaces, connected
     if facts is None:
-        return MemberView(*known, False, classes)
+        return MemberView(*known, answers=False, classes=classes)
     return MemberView(
-        *known, True, classes, printable(facts.release), facts.lag, facts.leads, facts.disk_free, facts.log_write,
-        facts.certificate_expires or None, facts.links, facts.archive_lag,
-        facts.archive_id, facts.comparison_lag,
-        [replace(limit, name=printable(limit.name), group=printable(limit.group)) for limit in facts.limits],
-        printable(facts.zone),
-    )  # fmt: skip
+        *known,
+        answers=True,
+        classes=classes,
+        release=printable(facts.release),
+        lag=facts.lag,
+        leads=facts.leads,
+        disk_free=facts.disk_free,
+        log_write=facts.log_write,
+        certificate_expires=facts.certificate_expires or None,
+        links=facts.links,
+        archive_lag=facts.archive_lag,
+        archive_id=facts.archive_id,
+        comparison_lag=facts.comparison_lag,
+        limits=[replace(limit, name=printable(limit.name), group=printable(limit.group)) for limit in facts.limits],
+        zone=printable(facts.zone),
+    )
 
 
-def _alarms(facts: dict[int, Facts]) -> Iterator[AlarmView]:
-    peer_clocks = {node: told.wall - told.asked for node, told in facts.items()}
-    for node, told in facts.items():
+def _alarm_views(facts: dict[int, Facts]) -> Iterator[AlarmView]:
+    # The offset of each member's wall clock from the time of the poll. Equal offsets mean that two clocks agree.
+    peer_clocks = {node: reported.wall - reported.asked for node, reported in facts.items()}
+    for node, reported in facts.items():
         # The engine does not report that a clock was corrected. So end the alarm here if most clocks agree with this one.
         agreeing = sum(abs(wall - peer_clocks[node]) <= CLOCKS_AGREE_NS for wall in peer_clocks.values())
         ended = "clock-wrong" if 2 * agreeing > len(peer_clocks) else None
-        for alarm in told.alarms:
+        for alarm in reported.alarms:
             cause = received_name(alarm.cause)
             kind = kind_of(cause)
             yield AlarmView(
@@ -308,44 +345,47 @@ def _too_many_full(voters: Collection[int], facts: dict[int, Facts]) -> list[int
     return full if 2 * len(full) >= len(voters) else []
 
 
-def _problems(
-    own: int, members: list[MemberView], facts: dict[int, Facts], native: bool, python: bool
+def _member_problems(
+    own: int, members: list[MemberView], facts: dict[int, Facts], native_stuck: bool, applying_stuck: bool
 ) -> Iterator[Problem]:
-    if python:
+    """Yields the problems of single members and their connections. The two flags concern the threads of this node."""
+    if applying_stuck:
         yield Problem(
             f"the event loop or apply() of node {own} is blocked", "Follow its alarm. Ask another node about the rest"
         )
-    writes = [10 * told.log_write for told in facts.values() if told.log_write is not None]
-    slow_disk = max(SLOW_DISK_SECONDS / 5, min([SLOW_DISK_SECONDS, *writes]))
-    hindered: defaultdict[tuple[int, int], list[int]] = defaultdict(list)
-    for node, its in facts.items():
-        for failure in its.connect_failures.items():
-            hindered[failure].append(node)
-    for (peer, cause), nodes in sorted(hindered.items()):
+    # The threshold is ten times the fastest disk, but between a fifth of SLOW_DISK_SECONDS and all of it.
+    tenfold_writes = [10 * reported.log_write for reported in facts.values() if reported.log_write is not None]
+    slow_disk = max(SLOW_DISK_SECONDS / 5, min([SLOW_DISK_SECONDS, *tenfold_writes]))
+    # The nodes that fail to connect, by peer and cause.
+    failed_connects: defaultdict[tuple[int, int], list[int]] = defaultdict(list)
+    for node in facts:
+        for peer, cause in facts[node].connect_failures.items():
+            failed_connects[peer, cause].append(node)
+    for (peer, cause), nodes in sorted(failed_connects.items()):
         why, advice = explain(node_names(nodes), cause)
         yield Problem(f"{node_names(nodes)} cannot connect to node {peer}: {why}", advice)
     # A process answers at the addresses of these nodes, so the advice must not be to replace them.
-    alive = {peer for peer, _ in hindered} | {link.to for its in facts.values() for link in its.links}
+    alive = {peer for peer, _ in failed_connects} | {link.to for reported in facts.values() for link in reported.links}
     for member in members:
-        node, told = member.node_id, facts.get(member.node_id)
+        node, reported = member.node_id, facts.get(member.node_id)
         if not member.connected and node in alive:
             if node not in facts[own].connect_failures:
                 yield Problem(f"node {own} cannot reach node {node}, but another node can", _CHECK_NETWORK)
         elif not member.connected:
-            also = [other for other, its in facts.items() if node in its.unreached]
+            also = [other for other in facts if node in facts[other].unreached]
             yield Problem(
                 f"node {node} is down or cut off: {node_names(also or [own])} cannot reach it",
                 "Start it. If it runs, check the network and the firewall, and read its log. "
                 "If its machine is lost, and a majority still votes, use `paxos member replace`",
             )
-        elif told is None and not (native or python):
+        elif reported is None and not (native_stuck or applying_stuck):  # a stuck node gets no answers
             yield Problem(
                 f"node {node} has a connection, but does not answer",
                 f"It is paused, its event loop, apply() or disk hangs, or it cannot connect to node {own}. "
                 f"Ask it, or read its log. If node {own} has a new address: paxos member move {own} HOST:PORT",
             )
-        elif told is not None:
-            yield from _problems_of(node, told, facts.keys() - {own}, slow_disk)
+        elif reported is not None:
+            yield from _problems_of(node, reported, facts.keys() - {own}, slow_disk)
 
 
 def _unarchived(rows: Collection[GroupRow], members: list[MemberView]) -> Iterator[Problem]:
@@ -385,7 +425,7 @@ def _problems_of(node: int, facts: Facts, answering: Collection[int], slow_disk:
 def _fatal_zones(groups: Groups, facts: dict[int, Facts]) -> Iterator[Problem]:
     """Yields the zones whose loss would stop a group, although the cluster has the nodes for a better placement."""
     table, known = groups.table, groups.table.placement()
-    zones = {**known.zones, **{node: told.zone for node, told in facts.items() if told.zone}}
+    zones = {**known.zones, **{node: reported.zone for node, reported in facts.items() if reported.zone}}
     placement = Placement(zones, known.never_lead, known.load)
     voters = staying_voters(groups.first.members.now, table.leaving.copy())
     spread = {zones[node] for node in voters if node in zones}
@@ -400,8 +440,10 @@ def _fatal_zones(groups: Groups, facts: dict[int, Facts]) -> Iterator[Problem]:
         eligible = {node for node in voters if kind in table.kinds.get(node, ())}
         return placement.fatal_zone(hosts, eligible, len(hosts))
 
-    exposed: defaultdict[tuple[str, bool], list[str]] = defaultdict(list)
-    for row in table.rows.copy().values() if len(spread) > 1 else ():
+    if len(spread) <= 1:  # with one zone, no placement is better
+        return
+    exposed: defaultdict[tuple[str, bool], list[str]] = defaultdict(list)  # the names of groups, by zone and `pinned`
+    for row in table.rows.copy().values():
         if not row.everywhere and (zone := fatal_zone(row.hosts, row.kind)):
             exposed[zone, row.pinned].append(repr(row.name))
     for (zone, pinned), names in sorted(exposed.items()):
@@ -413,10 +455,14 @@ def _fatal_zones(groups: Groups, facts: dict[int, Facts]) -> Iterator[Problem]:
         )
 
 
-def _notable(groups: Groups, facts: dict[int, Facts], reached: Collection[int]) -> list[GroupInfo]:
+def _groups_needing_attention(groups: Groups, facts: dict[int, Facts], reached: Collection[int]) -> list[GroupInfo]:
     """Describes the groups that need attention. Checks only one group per placement, because there may be thousands."""
     table, rows = groups.table, groups.table.rows.copy()
-    ids = {*table.dropping.copy(), *table.joining.copy(), *(id_ for told in facts.values() for id_ in told.troubles)}
+    ids = {
+        *table.dropping.copy(),
+        *table.joining.copy(),
+        *(id_ for reported in facts.values() for id_ in reported.troubles),
+    }
     ids.update(table.restoring.copy())
     alike: defaultdict[object, list[GroupRow]] = defaultdict(list)
     for id_, row in rows.items():
@@ -438,8 +484,10 @@ def _changes(group: GroupInfo) -> list[str]:
 
 
 def _shortages(group: GroupInfo, facts: dict[int, Facts], reached: Collection[int]) -> list[str]:
+    """Describes why a group has too few working voters."""
     found = []
-    if 2 * len(lost := [node for node in group.voters if node not in reached]) >= len(group.voters):
+    lost = [node for node in group.voters if node not in reached]
+    if 2 * len(lost) >= len(group.voters):
         found.append(f"has no majority without {node_names(lost)}")
     if full := _too_many_full(group.voters, facts):
         found.append(f"takes no writes, because the log cannot grow on {node_names(full)}")
@@ -448,10 +496,10 @@ def _shortages(group: GroupInfo, facts: dict[int, Facts], reached: Collection[in
     return found
 
 
-def _groups(infos: list[GroupInfo], facts: dict[int, Facts], reached: Collection[int]) -> list[GroupView]:
+def _group_views(infos: list[GroupInfo], facts: dict[int, Facts], reached: Collection[int]) -> list[GroupView]:
     troubles: defaultdict[int, defaultdict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
-    for node, told in facts.items():
-        for id_, trouble in told.troubles.items():
+    for node, reported in facts.items():
+        for id_, trouble in reported.troubles.items():
             troubles[id_][printable(SHOWN_TROUBLES.get(trouble, trouble))].append(node)
     views = [
         GroupView(

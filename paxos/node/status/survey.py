@@ -1,6 +1,18 @@
-"""Collects the facts that only a member itself knows, such as its disk and its alarms; see :mod:`paxos.node.status.overview`.
+"""Polls the members for the facts that only they know, such as their disks and alarms, and answers their polls.
 
-A node asks the other members only for an overview, which each scrape of the metrics also takes. None of this goes into the log.
+:mod:`paxos.node.status.overview` turns the facts into the output of ``paxos status``.
+
+    this node                                  each connected member
+    ask() ------- AskFacts(asked) -----------> _answer: own_facts()
+    _on_facts <-- Facts(asked, ...) -----------+
+
+``asked`` is the time of the poll on the asker's clock. It comes back unchanged, so the asker can tell the age of an answer
+without comparing clocks. A node polls only for an overview, which each scrape of the metrics also takes. None of this goes into
+the log, and a lost message only makes the overview less complete.
+
+A *trouble* is a short text that says what is wrong with one group on one node. An *alarm* is a warning that the node has raised
+at some time. Many alarms are never ended explicitly, so ``_is_active`` checks whether their cause is still there. The group with
+the id 0 is the *first group*, which every node runs.
 """
 
 from __future__ import annotations
@@ -9,7 +21,7 @@ import threading
 from collections import Counter, deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from paxos.alarm import LIMITS, LastAlarm, sent_name, text_of_peer
 from paxos.errors import NodeClosed
@@ -37,6 +49,7 @@ MINUTE_NS: Final = 60 * 10**9
 #: An alarm about a single event is active for EVENT_LASTS_NS. An inactive alarm is shown until it is ALARM_SHOWN_NS old.
 EVENT_LASTS_NS, ALARM_SHOWN_NS = 10 * MINUTE_NS, 60 * MINUTE_NS
 
+#: The troubles that the overview recognizes.
 FAILED, HANGS, NO_VOTE = "has failed", "hangs", "has no leader and no vote"
 NOT_READY: Final = "is not ready"
 POISON_TIMER: Final = "has paused a deadly timer"
@@ -57,6 +70,22 @@ _WHILE_FAILED: Final = {
 def printable(text: str) -> str:
     """Replaces the characters that could control a terminal, or that UTF-8 cannot encode."""
     return text_of_peer(text.encode(errors="replace"))
+
+
+class _WriteSample(NamedTuple):
+    """A second in which the log was written."""
+
+    at: int  #: the time of the sample, in ns of the engine
+    totals_before: tuple[int, float]  #: the number and the seconds of all writes before this second
+
+
+class _RankedAlarm(NamedTuple):
+    """An alarm, and the keys that decide whether it is among the ``MOST_FACTS`` that are reported."""
+
+    inactive: bool
+    rank_in_cause: int  #: 1 for the newest alarm of its cause
+    age_ns: int
+    alarm: LastAlarm
 
 
 class Survey:
@@ -88,25 +117,24 @@ class Survey:
         self._groups = groups
         self._missing_voters = missing_voters
         self._first = groups.first
-        self._asked: int | None = None
+        self._polled_at: int | None = None
         self._answers: dict[int, Facts] = {}
         self.delay_ns: dict[int, int] = {}  # how long the newest answer of each member took
         self._changed = threading.Condition()
-        # For each second with log writes: its time, and the number and the seconds of all writes before it.
-        self._writes: deque[tuple[int, int, float]] = deque(maxlen=SECONDS_OF_WRITES)
-        self._written = 0, 0.0
+        self._writes: deque[_WriteSample] = deque(maxlen=SECONDS_OF_WRITES)
+        self._written = 0, 0.0  # the result of `_all_writes` at the last sample
         self._first.peers.on(AskFacts, self._answer)
-        self._first.peers.on(Facts, self._note)
+        self._first.peers.on(Facts, self._on_facts)
 
     def ask(self, wait: float) -> dict[int, Facts]:
         """Returns the newest answer of each member. Waits up to ``wait`` seconds for new ones from the connected members."""
         connected = [node for node, up in self._engine.peers().items() if up]
         with self._changed:
-            if self._asked is None or self._engine.now() - self._asked >= POLL_NS:
-                self._asked = self._engine.now()
+            if self._polled_at is None or self._engine.now() - self._polled_at >= POLL_NS:
+                self._polled_at = self._engine.now()
                 for node in connected:
-                    self._first.peers.send(node, AskFacts(self._asked))
-            asked, answers = self._asked, self._answers
+                    self._first.peers.send(node, AskFacts(self._polled_at))
+            asked, answers = self._polled_at, self._answers
             self._changed.wait_for(lambda: all(n in answers and answers[n].asked >= asked for n in connected), wait)
             return answers.copy()
 
@@ -114,19 +142,21 @@ class Survey:
         with suppress(NodeClosed):  # another thread closes the node
             self._first.peers.send(node, self.own_facts(question.asked))
 
-    def _note(self, node: int, facts: Facts) -> None:
+    def _on_facts(self, node: int, facts: Facts) -> None:
         with self._changed:
             known = self._answers.get(node)
             # An answer may come late, or belong to an earlier process of this node.
-            if self._asked is not None and (facts if known is None else known).asked <= facts.asked <= self._asked:
+            is_outdated = known is not None and facts.asked < known.asked
+            answers_own_poll = self._polled_at is not None and facts.asked <= self._polled_at
+            if answers_own_poll and not is_outdated:
                 self.delay_ns[node] = self._engine.now() - facts.asked
                 self._answers[node] = facts
                 self._changed.notify_all()
 
-    def note_log_writes(self) -> None:
+    def sample_log_writes(self) -> None:
         """Call this once a second. Samples the log write totals: a mean since startup would hide a newly slow disk."""
         if (written := self._all_writes()) != self._written:
-            self._writes.append((self._engine.now(), *self._written))
+            self._writes.append(_WriteSample(self._engine.now(), self._written))
             self._written = written
 
     def check_other_clusters(self) -> None:
@@ -147,14 +177,21 @@ class Survey:
             return 0
 
     def _all_writes(self) -> tuple[int, float]:
-        buckets, seconds = self._engine.histograms()[0]
-        return buckets[-1][1], seconds
+        """Returns the number and the total seconds of all log writes of this process."""
+        log_writes, _ = self._engine.histograms()
+        buckets, seconds = log_writes
+        _, count = buckets[-1]  # the buckets are cumulative
+        return count, seconds
 
     def _log_write(self) -> float | None:
+        """Returns the mean seconds of the recent log writes, or None if there were none."""
         now = self._engine.now()
-        before = next((each[1:] for each in self._writes.copy() if now - each[0] < MINUTE_NS), self._written)
+        recent = (sample.totals_before for sample in self._writes.copy() if now - sample.at < MINUTE_NS)
+        count_before, seconds_before = next(recent, self._written)
         count, seconds = self._all_writes()
-        return max(seconds - before[1], 0.0) / (count - before[0]) if count > before[0] else None
+        if count <= count_before:
+            return None
+        return max(seconds - seconds_before, 0.0) / (count - count_before)
 
     def own_facts(self, asked: int) -> Facts:
         """Returns the present facts of this node. Raises NodeClosed."""
@@ -166,11 +203,13 @@ class Survey:
             state, leadership = group.state, group.leadership
             if state.outside is not None or state.tombstoned or self._groups.has_moved(id_):
                 continue
-            lag = group.engine.backlog()[0] - group.applier.applied - 1
+            reported_chosen, _, _ = group.engine.backlog()
+            lag = reported_chosen - group.applier.applied - 1
             most_lag = max(most_lag, lag)
             if group.agreed.context.paused:
                 paused.append(id_)
-            leads += id_ != 0 and leadership.leader_id == own
+            if id_ != 0 and leadership.leader_id == own:
+                leads += 1
             if state.error is not None or state.hangs:
                 troubles[id_] = HANGS if state.hangs else FAILED
             elif not leadership.settled:
@@ -184,14 +223,29 @@ class Survey:
         worst = sorted(troubles, key=lambda id_: (troubles[id_] not in (FAILED, HANGS), id_))[:MOST_FACTS]
         links = sorted(engine.links().items())
         return Facts(
-            asked, self._wall(), __version__, most_lag, leads, self.disk_free(), self._first.engine.status().disk_full,
-            self._log_write(), self.certificates.expires,
-            sorted(node for node, up in engine.peers().items() if not up), self._alarms(troubles),
-            {id_: troubles[id_] for id_ in worst}, len(troubles), self._slow(),
-            [LinkFact(to, link.round_trip / 1e9 or None, link.queued) for to, link in links if link.connected],
-            self._connect_failures(), sorted(paused)[:MOST_FACTS], self.archive_lag(), self._archive_id(), self._comparison_lag(),
-            limits=fullest(self._groups.snapshot().values()), zone=self._zone,
-        )  # fmt: skip
+            asked=asked,
+            wall=self._wall(),
+            release=__version__,
+            lag=most_lag,
+            leads=leads,
+            disk_free=self.disk_free(),
+            disk_full=self._first.engine.status().disk_full,
+            log_write=self._log_write(),
+            certificate_expires=self.certificates.expires,
+            unreached=sorted(node for node, up in engine.peers().items() if not up),
+            alarms=self._alarms(troubles),
+            troubles={id_: troubles[id_] for id_ in worst},
+            troubled=len(troubles),
+            slow=self._slow(),
+            links=[LinkFact(to, link.round_trip / 1e9 or None, link.queued) for to, link in links if link.connected],
+            connect_failures=self._connect_failures(),
+            paused=sorted(paused)[:MOST_FACTS],
+            archive_lag=self.archive_lag(),
+            archive_id=self._archive_id(),
+            comparison_lag=self._comparison_lag(),
+            limits=fullest(self._groups.snapshot().values()),
+            zone=self._zone,
+        )
 
     def _slow(self) -> list[tuple[str, str]]:
         slow = self._first.proposals.slow.recent()
@@ -200,16 +254,19 @@ class Survey:
         return [(cause, printable(text)) for cause, text in found]
 
     def _alarms(self, troubles: dict[int, str]) -> list[AlarmFact]:
-        now, found = self._engine.now(), []
+        """Returns the alarms to report: the active ones first, and among them the newest of each cause first."""
+        now = self._engine.now()
+        found = []
         newer: Counter[tuple[str, bool]] = Counter()  # one cause in many groups must not crowd out the other causes
         for alarm in reversed(self._first.alarms.raised):
             age, active = max(now - alarm.at, 0), self._is_active(alarm, troubles)
             if active or age < ALARM_SHOWN_NS:
                 newer[alarm.cause, active] += 1
-                found.append((not active, newer[alarm.cause, active], age, alarm))
+                found.append(_RankedAlarm(not active, newer[alarm.cause, active], age, alarm))
+        found.sort(key=lambda each: (each.inactive, each.rank_in_cause, each.age_ns))
         return [
-            AlarmFact(sent_name(alarm.cause), alarm.group, printable(alarm.text), age / 1e9, not over)
-            for over, _, age, alarm in sorted(found, key=lambda each: each[:3])[:MOST_FACTS]
+            AlarmFact(sent_name(alarm.cause), alarm.group, printable(alarm.text), age_ns / 1e9, not inactive)
+            for inactive, _, age_ns, alarm in found[:MOST_FACTS]
         ]
 
     def _is_active(self, alarm: LastAlarm, troubles: dict[int, str]) -> bool:
@@ -223,9 +280,9 @@ class Survey:
             return FAILED in troubles.values()
         if alarm.cause in _WHILE_FAILED:
             return troubles.get(id_) == FAILED
-        return (group := self._groups.running.get(id_)) is not None and self._lasts(alarm, group)
+        return (group := self._groups.running.get(id_)) is not None and self._cause_persists(alarm, group)
 
-    def _lasts(self, alarm: LastAlarm, group: GroupRuntime) -> bool:
+    def _cause_persists(self, alarm: LastAlarm, group: GroupRuntime) -> bool:
         match alarm.cause:
             case "stuck":
                 return group.state.hangs or self._engine.stuck()[1]
