@@ -1,5 +1,13 @@
 """All messages between the Python sides of nodes. docs/internals/wire-format.md describes them.
 
+These are not the messages of Paxos. The native engine sends PREPARE, ACCEPT and the like itself. It carries the messages below as
+opaque bytes, to the same group at another node, without any guarantee of delivery. ``Peers`` (peers.py) sends them, and calls
+their handlers. Each section below names the module that uses its messages. To add a message, also list it in ``ALL``.
+
+An *instance* is a position in the log (Raft: index). A *checkpoint* is a snapshot. The *chosen watermark* is the first instance
+that is not known to be chosen (Raft: commit index). The *first group* exists in every cluster and lists all other groups,
+the *named* ones. The *kind* of a named group selects its state machine.
+
 A message is a MessagePack array: the name of its class, and then its fields. So the name of a class and the order of its
 fields belong to the wire format. A later release may append fields that have a default; this release ignores them.
 
@@ -38,6 +46,7 @@ class AnswerMessage(Message, frozen=True):
 
 
 # -- checkpoints: group/checkpoints/transfer.py
+# A lagging node pulls a checkpoint (Raft: InstallSnapshot). It asks for offers, then for the manifest, and then for the pieces.
 
 
 class AskOffer(Message, frozen=True):
@@ -98,7 +107,7 @@ class CopyPart(AnswerMessage, frozen=True):
 
 
 class AskChain(Message, frozen=True):
-    """Asks for the chain checksum after an instance."""
+    """Asks for the chain checksum after an instance: a running checksum over the chosen values up to there."""
 
     number: U32  # the number of the comparison
     instance: U64
@@ -150,6 +159,7 @@ class LatestChecksums(Message, frozen=True):
 
 
 # -- skipping a value: group/checks/skip_vote.py
+# An operator may skip a chosen value that the state machines fail to apply.
 
 
 class AskSkip(Message, frozen=True):
@@ -392,6 +402,7 @@ class ArchiveUpdate(Message, frozen=True, tag="ArchiveNews"):  # nodes send the 
     window: Annotated[float, Meta(ge=0)]  # the seconds of history that the sender wants to keep
 
 
+#: The messages that ``decode`` accepts.
 ALL: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskChain, Chain, ResultChecksums, AskSkip, SkipReply,
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
