@@ -113,7 +113,7 @@ class KvConnection(PortConnection, asyncio.Protocol):
         self._queue.clear()
         self._ready.clear()
         self.session.end_transaction()
-        self.account.leave_behind(self._batch_size + _FEW_BYTES if self._batch else 0)
+        self.account.report_left_behind(self._batch_size + _FEW_BYTES if self._batch else 0)
         self._clients.keep_count(self)
         super().connection_lost(exc)
 
@@ -132,13 +132,13 @@ class KvConnection(PortConnection, asyncio.Protocol):
     def _receive(self, data: bytes) -> None:
         if self._tunnel is not None and self._tunnel.ended:
             self._idle = False
-        paced = self._clients.budgets.alone is not self.account.share
+        paced = self._clients.budgets.sole_user is not self.account.share
         if (
             self._idle
             and not self._batch
             and self.account.unauthenticated is None
-            and not self.account.share.left_behind
-            and (most := self.account.time_slice(BATCH_VALUES) if paced else BATCH_VALUES)
+            and not self.account.share.left_behind_bytes
+            and (most := self.account.begin_step(BATCH_VALUES) if paced else BATCH_VALUES)
             and (fast_path := fast_path_commands(data, self.session.user.unchecked, most, self._batch_limit))
         ):
             values, size, writes = fast_path
@@ -148,16 +148,16 @@ class KvConnection(PortConnection, asyncio.Protocol):
             batcher = self._server.batcher
             (batcher.proposer if writes else batcher.reader).submit(self, values, size)
             if paced:
-                self.account.spend(len(values))
+                self.account.end_step(len(values))
             if size > _FEW_BYTES:
                 self._send_and_start()
         else:
             if len(data) > FEW_BYTES:
-                self.account.owe(len(data) * SECONDS_PER_BYTE)
+                self.account.add_estimated_work(len(data) * SECONDS_PER_BYTE)
             self._reader.feed(data)
-            self._take()
+            self._take_commands()
 
-    def _take(self) -> None:
+    def _take_commands(self) -> None:
         """Parses and queues received commands, up to a limit. The rest stay buffered as bytes, which need less memory."""
         self._taking = False
         if self._closing:
@@ -166,9 +166,11 @@ class KvConnection(PortConnection, asyncio.Protocol):
         max_value = self._server.max_value
         queue = self._queue
         account, unauthenticated = self.account, self.account.unauthenticated
-        paced = (self._clients.budgets.alone is not account.share or account.heavy) and unauthenticated is None
+        paced = (
+            self._clients.budgets.sole_user is not account.share or account.step_is_heavy
+        ) and unauthenticated is None
         if paced:
-            most = account.time_slice(_PAUSE_COMMANDS)
+            most = account.begin_step(_PAUSE_COMMANDS)
         else:
             most = unauthenticated.commands_left if unauthenticated else _PAUSE_COMMANDS
         try:
@@ -180,8 +182,8 @@ class KvConnection(PortConnection, asyncio.Protocol):
         for args in commands:
             self.commands += 1
             entry = dispatch(session, args) if session.user is account.user else self._enter(args)
-            if account.share.left_behind and type(entry) in (bytes, Transaction):
-                entry = Local(error_reply(full)) if (full := account.left_too_much(small=True)) else entry
+            if account.share.left_behind_bytes and type(entry) in (bytes, Transaction):
+                entry = Local(error_reply(full)) if (full := account.left_behind_refusal(small=True)) else entry
             if type(entry) is bytes:
                 size = len(entry)
                 if size > max_value:
@@ -198,19 +200,19 @@ class KvConnection(PortConnection, asyncio.Protocol):
                 self._unanswered += size_of(entry.reply)
         self._send_and_start()
         if paced:
-            account.spend(len(commands))
+            account.end_step(len(commands))
         elif len(commands) > MANY_COMMANDS:
             self._clients.budgets.begin_rounds()
         if unauthenticated is not None or session.user is not account.user or session.user is NOBODY:
             self._limit_unauthenticated(session.user, len(commands))
             if not self._closing:
                 self._send_and_start()  # charges the buffered bytes to the new user
-        if self._tunnel is not None and self._tunnel.ended and not (self._reader.more or account.waits):
+        if self._tunnel is not None and self._tunnel.ended and not (self._reader.more or account.is_waiting):
             self.finish()
 
     def _enter(self, args: list[bytes]) -> Entry:
         """Like ``dispatch``, for a connection that does not yet count toward its user's connection limit."""
-        if args[0].upper() not in (b"AUTH", b"HELLO") and (full := self.account.enter(self.session.user)):
+        if args[0].upper() not in (b"AUTH", b"HELLO") and (full := self.account.assign_user(self.session.user)):
             return Local(ErrorReply(f"ERR max number of clients reached: {full}"), close=True)
         return dispatch(self.session, args)
 
@@ -221,7 +223,7 @@ class KvConnection(PortConnection, asyncio.Protocol):
         transaction, self._transaction = self._transaction, None
         self._unanswered -= self._batch_size
         if self.gone:
-            self.account.leave_behind(0)
+            self.account.report_left_behind(0)
             return
         if transaction is not None:
             outcomes = transaction.replies(outcomes[0])
@@ -273,8 +275,8 @@ class KvConnection(PortConnection, asyncio.Protocol):
             arriving += self.session.multi.size
         unread = 0 if self._writable else self.transport.get_write_buffer_size() + sum(map(size_of, ready))
         held = arriving + self._unanswered + unread
-        if held > _FEW_BYTES or self.account.held:
-            self.account.hold(arriving, self._unanswered, unread)
+        if held > _FEW_BYTES or self.account.charged_bytes:
+            self.account.report_bytes(arriving, self._unanswered, unread)
         waiting = len(queue) + len(self._batch) + len(ready)
         self._idle = not (waiting or held or self._closing) and self._writable and self.session.multi is None
         if self._closing:
@@ -285,11 +287,11 @@ class KvConnection(PortConnection, asyncio.Protocol):
         share = 1 if self._reading else 2
         if waiting * share > _PAUSE_COMMANDS or self._unanswered * share > _PAUSE_BYTES or not self._writable:
             self._pause(True)
-        elif self._reader.more or self.account.waits:
+        elif self._reader.more or self.account.is_waiting:
             self._pause(True)
-            if not (self._taking or self.account.waits):
+            if not (self._taking or self.account.is_waiting):
                 self._taking = True
-                asyncio.get_running_loop().call_soon(self._take)
+                asyncio.get_running_loop().call_soon(self._take_commands)
         elif not self._reading and self not in self._clients.handshakes:
             self._pause(False)
 

@@ -131,7 +131,7 @@ TARGETS = {
     ),
     "serve": Target(
         "connections", (VALUES[0], *CALLS, *SYSTEM, *PORT, "remote/server/[ersv]*"), app_seeds.serve, 1024,
-        ("remote/server/server.py:_run", "len(args) < 5 or ", ""),
+        ("remote/server/server.py:_run", "len(args) < _ARGUMENTS or ", ""),
         ("nan", "inf", "-1", "1e308", "4294967295", "18446744073709551616", "null"), app_seeds.large_serve, nightly=True,
     ),
     "redis": Target(

@@ -70,7 +70,7 @@ def test_the_client_that_holds_the_most_memory_is_disconnected(caplog: pytest.Lo
         wires = [await connect() for _ in range(4)]
         for number, wire in enumerate(wires):
             wire.writer.write(b"*2\r\n$4\r\nECHO\r\n$50000\r\n" + bytes(20_000 + 1000 * number))
-            await until(lambda: len([one for one in kv.clients.connections if one.account.held]) == number + 1)  # noqa: B023
+            await until(lambda: len([one for one in kv.clients.connections if one.account.charged_bytes]) == number + 1)  # noqa: B023
         assert kv.clients.budgets.bytes.used > 80_000
         wires[0].writer.write(bytes(25_000))  # now this client holds the most, and all together too much
         answer = await wires[0].reply()

@@ -275,7 +275,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "refusal-ends-the-doubt",
         "18: a call is refused, although an earlier attempt may reach another leader",
-        "node/calls/keyed.py:_take",
+        "node/calls/keyed.py:_record_outcomes",
         "self.fail(index, VersionRefused(outcome.why))",
         "self._outcomes[index] = VersionRefused(outcome.why)",
         hunt="test typed/releases/test_mixed_calls.py::test_a_refusal_says_nothing_about_an_earlier_attempt",
@@ -331,7 +331,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "cancelled-call-repeated",
         "39: a batch gets its expiry after a call was cancelled, and proposes this call",
-        "node/calls/keyed.py:_waiting",
+        "node/calls/keyed.py:_unfinished",
         "if caller.done():",
         "if False:",
         hunt="test node/calls/test_keyed_batches.py::test_a_cancelled_call_makes_no_new_attempt",
@@ -404,7 +404,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
         "keys-count-for-no-user",
         "39: the keys of a client count like those of a node",
         "remote/server/repeated_writes.py:keyed",
-        "_share(user)",
+        "_quota_id(user)",
         "0",
         hunt="test group/system/test_caller_limits.py::test_the_user_decides_whose_keys_a_client_takes",
     ),

@@ -61,14 +61,14 @@ CAMPAIGN: Final[tuple[Mutant, ...]] = (
     _events(
         "news-wait-for-the-timer",
         "liveness: an event does not end the call that waits for it",
-        "remote/server/events.py:_note",
-        "if self._reply is not None and not self._answering:",
+        "remote/server/events.py:_on_feed_changed",
+        "if self._reply is not None and not self._update_scheduled:",
         "if False:",
     ),
     _events(
         "news-between-calls-wait",
         "liveness: an event between two calls of a client waits for the timer",
-        "remote/server/events.py:take",
+        "remote/server/events.py:handle_request",
         "elif self._changed or not self._feeds:",
         "elif not self._feeds:",
     ),
@@ -97,7 +97,7 @@ CAMPAIGN: Final[tuple[Mutant, ...]] = (
         "backlog-beyond-the-room-lost",
         "49: a late subscriber gets only the first MiB of the kept events",
         "group/events/publisher.py:_start",
-        "feed.put(entries, size, entry[0])",
+        "feed.put(entries, size, entry[_NUMBER_INDEX])",
         "feed.put(entries, size, self._log.end)",
     ),
     _events(

@@ -140,7 +140,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "any-expiry-of-a-client",
         "39: a client can make the group keep a caller for ever",
-        "remote/server/repeated_writes.py:_allowed",
+        "remote/server/repeated_writes.py:_checked_expiry",
         " <= latest.lifetime_start + FURTHEST_EXPIRY_NS",
         "",
         hunt="test remote/client/test_batches.py::test_a_node_refuses_an_expiry_that_is_far_away",
@@ -178,7 +178,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         hunt="clients",
         more=(
             (
-                "remote/server/repeated_writes.py:_allowed",
+                "remote/server/repeated_writes.py:_checked_expiry",
                 "Expiry(latest.lifetime_start, expires)",
                 "Expiry(latest.lifetime_start, latest.lifetime_start + 10**10)",
             ),
@@ -283,7 +283,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "connections-without-a-budget",
         "liveness: one user can take all connections of a node",
-        "remote/server/budgets.py:enter",
+        "remote/server/budgets.py:assign_user",
         "budgets.connections.available(share) < 1",
         "False",
         hunt="test remote/server/test_budgets.py::test_connections_leave_room_for_others_and_for_operators",
@@ -291,7 +291,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "subscriptions-without-a-budget",
         "liveness: one user can have any number of subscriptions",
-        "remote/server/events.py:_add",
+        "remote/server/events.py:_add_feed",
         "available < _weight(added.prefix)",
         "False",
         hunt="test group/events/test_hostile.py::test_the_feeds_of_one_user_are_limited",
@@ -300,7 +300,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "bytes-without-a-budget",
         "liveness: one user can fill the memory of a node with requests and replies",
         "remote/server/budgets.py:_update_pressure",
-        "held > max(self.bytes.available(share), 0)",
+        "used > max(self.bytes.available(share), 0)",
         "False",
         hunt="test remote/server/test_budgets.py::test_unread_replies_put_off_the_reads_of_only_their_user",
     ),

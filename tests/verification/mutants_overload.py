@@ -29,7 +29,7 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
     Mutant(
         "rest-forgets-its-doubt",
         "88: a node refuses a call with a key that an earlier attempt may run",
-        "node/calls/keyed.py:_continue",
+        "node/calls/keyed.py:_send_keyed_rest",
         "call.retry.inherit_doubt(before.retry)",
         "pass",
         hunt=_SPLIT + "test_a_rest_with_keys_keeps_its_expiry_and_its_doubt",
@@ -45,7 +45,7 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
     Mutant(
         "node-hides-its-doubt",
         "88: a node tells its client only of its last attempt",
-        "node/calls/keyed.py:_take",
+        "node/calls/keyed.py:_record_outcomes",
         "in_doubt(not_run_in_time())",
         "NotRun()",
         hunt=_SPLIT + "test_a_rest_with_keys_keeps_its_expiry_and_its_doubt",
@@ -61,7 +61,7 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
     Mutant(
         "hopeless-call-retried",
         "91: Overloaded comes only at the deadline",
-        "node/calls/proposing.py:_failed",
+        "node/calls/proposing.py:_back_off_or_raise",
         " or is_hopeless(error)",
         "",
         hunt=_QUEUE + "test_the_hopeless_part_of_a_burst_is_refused_at_half_time",

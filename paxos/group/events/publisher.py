@@ -1,8 +1,18 @@
-"""Hands the events of a group to the feeds of its subscribers on this node (rules 48 and 49).
+"""Hands the events of a group to its subscribers on this node. This is like the watchable store of etcd (rules 48 and 49).
 
-A feed starts only after a linearizable read. The read ensures that this node has reached the feed's cursor, even if another node
-issued that cursor. The feed first gets the past events from the event log, and then each new event. New events bypass the event
-log, so a feed of a quiet topic loses no events, however busy the other topics are.
+State machines emit events while they apply the log. Each event has a topic and a sequence number, which is the same on all nodes.
+The *event log* is a part of the replicated state, and keeps the latest events. A *feed* buffers the events of one subscriber,
+whose topics begin with a prefix. A *cursor* is a position in the events. It consists of a number and an *origin*, which names the
+group and the history in which that number is valid. node/calls/local_group.py and remote/server/events.py attach the feeds.
+
+    attach --> linearizable read --> waits in `_backlogged`, --> _start: gets the --> live: in `feeds`; _publish gives it
+      ^                              if it is far behind         past events          each new event
+      |                                                              |                    |
+      +---- the subscriber has consumed its events ---- detached <---+--------------------+  full, or an error
+
+The read ensures that this node has reached the feed's cursor, even if another node issued that cursor. ``_start`` runs between
+two instances, on the thread that applies the log. So no event is lost or repeated between the past events and the new ones. New
+events bypass the event log, so a feed of a quiet topic loses no events, however busy the other topics are.
 
 Waiting subscribers cause no extra messages between the nodes. The group relies on the usual liveness check of its leader.
 """
@@ -35,6 +45,11 @@ _SLICE_EVENTS: Final = 20_000
 _PAUSE_SECONDS: Final = 0.001
 #: Up to this many different prefix lengths, a publisher tries them all without first examining the topics.
 _FEW_LENGTHS: Final = 8
+#: The positions in an ``Entry``. It is a plain tuple, because one is made for each event.
+_NUMBER_INDEX: Final = 0
+_MACHINE_INDEX: Final = 2
+_TOPIC_INDEX: Final = 3
+_VALUE_INDEX: Final = 4
 
 
 class Arrival(NamedTuple):
@@ -54,19 +69,19 @@ class Publisher:
 
     # A node may have thousands of groups, and most of them have no subscribers.
     __slots__ = (
+        "_applied_at_check",
         "_applier",
         "_background",
+        "_backlogged",
         "_by_prefix",
         "_choice",
         "_engine",
         "_history",
-        "_late",
         "_leadership",
         "_lengths",
         "_log",
         "_origin",
         "_reads",
-        "_seen",
         "_stalled_since",
         "_state",
         "checks",
@@ -96,10 +111,10 @@ class Publisher:
         self._by_prefix: dict[bytes, dict[Feed, int | None]] = {}
         self._lengths: dict[int, int] = {}  # how many of the keys of `_by_prefix` have each length
         # The feeds that wait for a time slice. None: no call of `_run_slice` is scheduled.
-        self._late: deque[tuple[Feed, Future[None]]] | None = None
+        self._backlogged: deque[tuple[Feed, Future[None]]] | None = None
         self._history: object = None  # the inputs from which `_origin` was computed
         self._origin = ""
-        self._seen = -1  # the last applied instance at the last check
+        self._applied_at_check = -1  # the last applied instance at the last check
         self._stalled_since: int | None = None
 
     # -- cursors
@@ -111,10 +126,11 @@ class Publisher:
         each skip changes the origin.
         """
         system, node = self._applier.machines.system, self._engine.node
-        history = node.bootstrapped(), system.agreed.epoch, len(system.skipped)
+        bootstrapped, epoch, skips = node.bootstrapped(), system.agreed.epoch, len(system.skipped)
+        history = bootstrapped, epoch, skips
         if history != self._history:
             self._history = history
-            self._origin = origin_of(self._state.name, (node.cluster_token() if history[0] else "", *history[1:]))
+            self._origin = origin_of(self._state.name, (node.cluster_token() if bootstrapped else "", epoch, skips))
         return self._origin
 
     def cursor(self) -> str:
@@ -155,18 +171,18 @@ class Publisher:
             await read
         except NotAvailable:
             if self._state.serves:  # replace the read's error, whose advice does not suit a subscriber
-                raise self._cut_off() from None
+                raise self._cut_off_error() from None
             raise
-        if self._behind(feed) > _FEW_EVENTS:
-            if self._late is None:
-                self._late = deque()
+        if self._events_to_scan(feed) > _FEW_EVENTS:
+            if self._backlogged is None:
+                self._backlogged = deque()
                 self._background.soon(self._run_slice)
             admitted: Future[None] = Future()
-            self._late.append((feed, admitted))
+            self._backlogged.append((feed, admitted))
             await admitted
         self._start(feed, machine, arrival)
 
-    def _cut_off(self) -> PaxosError:
+    def _cut_off_error(self) -> PaxosError:
         return self._state.explain(
             NotAvailable(
                 "this node has no leader, or does not catch up with it. So it cannot tell the next event. No event was "
@@ -174,41 +190,45 @@ class Publisher:
             )
         )
 
-    def _behind(self, feed: Feed) -> int:
+    def _events_to_scan(self, feed: Feed) -> int:
         """Returns the number of events that must be searched to start this feed."""
         number = feed.reached()
         return self._log.end - number if feed.origin and self._log.begin <= number <= self._log.end else 0
 
     def _run_slice(self) -> None:
-        if not self._late:
-            self._late = None
+        """Starts some of the feeds that are far behind. ``set_result`` resumes ``_admit``, which does the work at once."""
+        if not self._backlogged:
+            self._backlogged = None
             return
         searched = 0
         try:
-            while self._late and searched < _SLICE_EVENTS:
-                feed, admitted = self._late.popleft()
+            while self._backlogged and searched < _SLICE_EVENTS:
+                feed, admitted = self._backlogged.popleft()
                 if not admitted.done():
-                    searched += _FEW_EVENTS + self._behind(feed)
+                    searched += _FEW_EVENTS + self._events_to_scan(feed)
                     admitted.set_result(None)
         finally:  # the pause begins after the work; otherwise the next time slice would be due at once
             self._background.later(_PAUSE_SECONDS, self._run_slice)
 
     def _start(self, feed: Feed, machine: int | None, arrival: Arrival) -> None:
+        """Gives a feed its past events. If they all fit, the feed becomes live. Otherwise it is detached."""
         if any(isinstance(unwrapped(each), NoMachine) for each in self._applier.by_id.values()):
             raise ConfigError(NoMachine.WHY)
-        self._publish()
+        self._publish()  # first bring the live feeds up to date, so that this feed gets no event twice
         number = self._checked_number(feed) if feed.origin else self._present_number(arrival)
         feed.start(self.origin(), number, self.classes().get)
         if feed.full:  # the feeds of a client share a budget
             feed.detach()
             return
-        entries, size, prefix = [], 0, feed.prefix
+        entries = []
+        size = 0
+        prefix = feed.prefix
         for entry in self._log.after(number):
-            if entry[3].startswith(prefix) and machine in (None, entry[2]):
+            if entry[_TOPIC_INDEX].startswith(prefix) and machine in (None, entry[_MACHINE_INDEX]):
                 entries.append(entry)
-                size += len(entry[3]) + len(entry[4]) + EVENT_OVERHEAD_BYTES
+                size += len(entry[_TOPIC_INDEX]) + len(entry[_VALUE_INDEX]) + EVENT_OVERHEAD_BYTES
                 if size >= FEED_BYTES:
-                    feed.put(entries, size, entry[0])
+                    feed.put(entries, size, entry[_NUMBER_INDEX])
                     feed.detach()
                     return
         feed.put(entries, size, self._log.end)
@@ -252,7 +272,8 @@ class Publisher:
 
     def _add(self, feed: Feed, machine: int | None) -> None:
         if not self.feeds:
-            self.number, self._stalled_since = self._log.end, None
+            self.number = self._log.end
+            self._stalled_since = None
             self._log.listen(lambda: self._background.soon(self._publish))
         self.feeds[feed] = machine
         if len(self.feeds) == 1:
@@ -292,10 +313,12 @@ class Publisher:
             for feed in list(self.feeds):  # each subscriber reattaches, which validates its cursor again
                 self._remove(feed)
             return
+        # Cut each topic to each length that some prefix has, and look the result up.
         matched: dict[bytes, list[Entry]] = {}
         for length in self._useful_lengths(unpublished):
             for entry in unpublished:
-                if (prefix := entry[3][:length]) in self._by_prefix and len(prefix) == length:
+                prefix = entry[_TOPIC_INDEX][:length]
+                if prefix in self._by_prefix and len(prefix) == length:
                     matched.setdefault(prefix, []).append(entry)
         end = self.number + len(unpublished)
         for prefix, entries in matched.items():
@@ -306,7 +329,7 @@ class Publisher:
                 elif machine is None:
                     feed.put(entries, size, end)
                     feed.wake()
-                elif own := [entry for entry in entries if entry[2] == machine]:
+                elif own := [entry for entry in entries if entry[_MACHINE_INDEX] == machine]:
                     feed.put(own, size_of(own), end)
                     feed.wake()
         self.number = end
@@ -315,26 +338,34 @@ class Publisher:
         """Returns the prefix lengths that can match these entries. A client could subscribe to thousands of overlong prefixes."""
         if len(self._lengths) <= _FEW_LENGTHS:
             return self._lengths
-        return [n for n in range(max([len(entry[3]) for entry in unpublished], default=0) + 1) if n in self._lengths]
+        return [
+            n
+            for n in range(max([len(entry[_TOPIC_INDEX]) for entry in unpublished], default=0) + 1)
+            if n in self._lengths
+        ]
 
     # -- the end of feeds
 
     def check(self) -> None:
         """Call this once a second while there are feeds. It removes closed feeds, and detects whether this node is cut off."""
         now, applied = self._engine.now(), self._applier.applied
-        follows_leader = self._leadership.now is not None and self._engine.backlog()[0] <= applied + 1
-        if follows_leader or applied != self._seen:
+        follows_leader = False
+        if self._leadership.now is not None:
+            reported_chosen, _, _ = self._engine.backlog()
+            follows_leader = reported_chosen <= applied + 1
+        if follows_leader or applied != self._applied_at_check:
             self._stalled_since = None
         elif self._stalled_since is None:
             self._stalled_since = now
-        self._seen, self.checks = applied, self.checks + 1
+        self._applied_at_check = applied
+        self.checks += 1
         stalled = 0.0 if self._stalled_since is None else (now - self._stalled_since) / 1e9
         for feed in [feed for feed in self.feeds if feed.closed or feed.timeout < stalled]:
-            self._remove(feed, self._cut_off())
+            self._remove(feed, self._cut_off_error())
 
     def end(self) -> None:
         """Ends all feeds with an error. Call this when the group stops accepting calls."""
         for feed in list(self.feeds):
             self._remove(feed, self._state.refusal(None, "subscribe"))
-        while self._late and (refusal := self._state.refusal(None, "subscribe")) is not None:
-            complete_with(self._late.popleft()[1], refusal)
+        while self._backlogged and (refusal := self._state.refusal(None, "subscribe")) is not None:
+            complete_with(self._backlogged.popleft()[1], refusal)

@@ -1,7 +1,25 @@
-"""Calls of ``execute`` without a key, and of ``execute_many``. See :mod:`paxos.group.system.caller_table`.
+"""Exactly-once writes without idempotency keys: ``execute`` without a key, and ``execute_many``.
 
-Calls that begin together share a batch. The node proposes the batch until its outcome is known. Usually the first attempt
-succeeds, and group/calls/_batches.pyx does all the work.
+Calls that begin together share a batch. A batch has a *name*: the id of its caller (this process, or a remote client), a sequence
+number, and the caller's watermark, which is the lowest number that it still waits for. The group applies each number once, and
+answers a duplicate with the stored results; see :mod:`paxos.group.system.caller_table`. So the node can propose a batch again
+until its outcome is known. These are the client sessions of Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 6.3.
+
+Usually the first attempt succeeds, and the compiled group/calls/_batches.pyx does all the work. This file has the other paths:
+
+    execute --> CallCollector --> first attempt, compiled --> all results: done
+                     |                  |
+                Sender.send       Sender.resume
+                     v                  v
+                 _send_new ----> _send_numbered ----> send_batch: the retry loop; see proposing.py
+                     ^                                    |
+                     +------------ _with_rest ------------+  the leader has run only some of the calls
+
+The *rest* of a batch are the calls that the leader has not run, say because the batch took too long (rule 88). That outcome is in
+the log, so no attempt of the old batch can still run them. They go into new batches, with new numbers.
+
+A ``Together`` is a batch of calls from this process. A ``Ticket`` reserves its number until it ends. A *chunk* is a list of
+values that are proposed together. Its first value is the *record*, which has the name and the expiry of the batch.
 """
 
 from __future__ import annotations
@@ -45,9 +63,10 @@ from paxos.node.node_runtime import NodeRuntime
 HEAD_BYTES: Final = Calls.LAYOUT.size
 _ANY_HEAD_BYTES: Final = 128  # an upper bound for the record of any batch, without its keys
 
-_Form = Callable[[Any], object] | None
+_Form = Callable[[Any], object] | None  # converts a result for its caller
 _Sending = Coroutine[Any, Any, list[object]]
 
+#: The errors for the values of a batch that have an answer code in place of a result.
 _MISSING: Final[dict[AnswerCode, tuple[type[PaxosError], str]]] = {
     AnswerCode.FENCED: (Fenced, "no node could apply this value, and an operator has skipped it"),
     AnswerCode.NOT_RUN: (NotRun, ""),
@@ -67,9 +86,11 @@ def checked(group: GroupRuntime, values: Sequence[bytes], machine: int, head: in
     if (refusal := group.state.refusal(machine)) is not None:
         raise refusal
     values = list(values)
-    if raw_size(values) < 0:
+    if raw_size(values) < 0:  # not all values are plain bytes
         values = [value if type(value) is bytes else memoryview(value).tobytes() for value in values]
-    if (size := max(map(len, values), default=0)) > (limit := group.proposals.max_value - head):
+    size = max(map(len, values), default=0)
+    limit = group.proposals.max_value - head
+    if size > limit:
         raise ValueTooLarge(
             f"value of {size} bytes is above the limit of {limit} (option max_value, less {head} bytes for the call)"
         )
@@ -112,6 +133,11 @@ async def answer_for(batch: Together | None, call: Proposing, attempt: Future[An
         batch.is_sent = False
 
 
+def _error_for(code: AnswerCode) -> PaxosError:
+    error_type, text = _MISSING[code]
+    return error_type(text)
+
+
 async def send_batch(
     call: Proposing,
     values: list[bytes],
@@ -124,27 +150,32 @@ async def send_batch(
     """Proposes a batch until its outcome is known, and returns the results. Raises PartialOutcome if any result is missing.
 
     ``name`` returns the caller id, the batch number and the current watermark. ``first`` is an attempt that has already begun.
-    Retries leave out the overdue calls of a mixed ``batch``. The number of results then shows which attempt was applied.
+    If the calls of a local ``batch`` have different deadlines, a retry leaves out those that are overdue. The number of results
+    then shows which attempt was applied.
     """
     answer = None if first is None else await answer_for(batch, call, first)
-    sent, shorter = values, {}  # the indexes of the calls in shorter attempts, by their lengths
+    sent = values
+    # The indexes of the calls in each attempt, by their count. Attempts only lose calls, so a count identifies the indexes.
+    indexes_by_count = {}
     while answer is None:
         if batch is not None:
             if batch.done():
                 raise timed_out_in_flight()  # cancelled calls need no retry
             indexes = still_wanted(batch.deadlines, call.group.engine.now() / 1e9)
-            sent, shorter[len(indexes)] = [values[index] for index in indexes], indexes
-        if len(sent) == 1:
+            indexes_by_count[len(indexes)] = indexes
+            sent = [values[index] for index in indexes]
+        if len(sent) == 1:  # a single value goes inside the record
             chunk = [Calls(0, machine, 0, *name(), expires, sent[0]).encode()]
         else:
             chunk = [Calls(0, machine, len(sent), *name(), expires, b"").encode(), *sent]
         answer = await answer_for(batch, call, call.propose(chunk, machine, sent))
     results = outcomes_of(call, answer)
-    if is_short := len(results) < len(values) and len(results) in shorter:
-        found = dict(zip(shorter[len(results)], results, strict=True))
+    calls_were_left_out = len(results) < len(values) and len(results) in indexes_by_count
+    if calls_were_left_out:
+        found = dict(zip(indexes_by_count[len(results)], results, strict=True))
         results = [found.get(index, timed_out_in_flight()) for index in range(len(values))]
-    if answer.code is not AnswerCode.DONE or is_short:
-        outcomes = [_MISSING[each][0](_MISSING[each][1]) if type(each) is AnswerCode else each for each in results]
+    if answer.code is not AnswerCode.DONE or calls_were_left_out:
+        outcomes = [_error_for(each) if type(each) is AnswerCode else each for each in results]
         raise PartialOutcome("some values have no result; see .outcomes", outcomes)
     return results
 
@@ -159,7 +190,8 @@ async def _send_new(
     batch: Together | None = None,
 ) -> list[object]:
     """Assigns an expiry and a number to a local batch, and sends the batch."""
-    call, length = Proposing(node, group, deadline, has_begun=is_rest), max(deadline - group.engine.now(), 0)
+    call = Proposing(node, group, deadline, has_begun=is_rest)
+    length = max(deadline - group.engine.now(), 0)
     if is_rest and not length:
         raise group.proposals.counted(not_run_in_time())
     # This batch has no keys, so the lifetime of keys does not limit its expiry.
@@ -181,6 +213,7 @@ async def _send_numbered(
     first: Future[Answer] | None = None,
     batch: Together | None = None,
 ) -> list[object]:
+    """Sends a batch that has its number. Releases the number at the end, so that the watermark can pass it."""
     numbers = call.group.proposals.numbers
     try:
         return await send_batch(call, values, machine, partial(numbers.name, ticket), expires, first, batch)
@@ -233,7 +266,8 @@ class Sender(FastSender):
         try:
             return await sending
         except PartialOutcome as error:
-            rest, deadlines = [at for at, each in enumerate(error.outcomes) if type(each) is NotRun], batch.deadlines
+            rest = [index for index, outcome in enumerate(error.outcomes) if type(outcome) is NotRun]
+            deadlines = batch.deadlines
             for indexes in batches_of_rest(rest, deadlines, self.group.proposals.batch_calls):
                 part = batch.move_out(indexes)
                 run_call(send_rest(part, int(deadlines[indexes[0]] * 1e9)), part)
@@ -243,7 +277,7 @@ class Sender(FastSender):
         outcomes = error.outcomes if isinstance(error, PartialOutcome) else None
         for index, completion in enumerate(batch.completions):
             if outcomes is None:
-                complete_with(completion, copied(error) if index else error)
+                complete_with(completion, copied(error) if index else error)  # each caller gets its own exception
             elif isinstance(outcome := outcomes[index], PaxosError):
                 complete_with(completion, outcome)
             else:

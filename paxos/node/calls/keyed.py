@@ -1,6 +1,19 @@
-"""Calls of ``execute`` with a key, and of ``abandon``. See :mod:`paxos.group.system.key_table`.
+"""Exactly-once writes with idempotency keys: ``execute`` with a key, and ``abandon``.
 
-Calls that begin together share a batch, like those without a key. Each call of a batch has its own outcome.
+The group applies the value of a key once, and answers a duplicate with the stored result; see
+:mod:`paxos.group.system.key_table`. It compares a fingerprint of the value, so it also detects a key that is used for another
+value. ``abandon`` fences a key: its value is never applied, unless it already was.
+
+Calls that begin together share a batch, like those without a key; execute.py explains the terms. But here each call has its own
+identity. So a retry may split a batch or leave out calls, and each call has its own outcome.
+
+    a call of this process:  CallCollector --> first attempt, compiled --> all results: done
+                                  +-----------------+--> _KeyedSender --+
+                                                                        +--> _KeyedBatch.send: the retry loop
+    a client's batch:        repeated_writes.py --> send_keyed ---------+
+
+A call is *in doubt* once one of its attempts has ended with an unknown outcome. That attempt may still be chosen. So a later
+refusal does not prove that the value was not executed, and ``Retry.for_caller`` turns it into OutcomeUnknown (rule 18).
 """
 
 from __future__ import annotations
@@ -76,7 +89,10 @@ def _chunk(
     requests: list[Request],
     values: list[bytes],
 ) -> list[bytes]:
-    """Returns the record of a batch and its values, or a record that contains its only value."""
+    """Returns the record of a batch and its values, or a record that contains its only value.
+
+    The keys count against the quota of ``user``. The number 0 stands for nodes and operators.
+    """
     owner = group.proposals.machines[machine].commands_of
     digests = fingerprints(machine, owner, requests)
     if len(values) == 1:
@@ -102,23 +118,29 @@ class _KeyedBatch:
 
     async def send(self, expiry: Expiry, attempt: Future[Answer] | None = None) -> list[object]:
         """Retries until each call has an outcome, like ``send_batch``. ``attempt`` is a first try of all calls, if begun."""
-        count = most = len(self._values)
-        while sent := (range(count) if attempt else self._waiting()[:most]):
+        count = len(self._values)
+        most = count  # the number of calls in one attempt
+        while True:
+            sent = range(count) if attempt else self._unfinished()[:most]
+            if not sent:
+                break
             try:
-                answer = await answer_for(self._local, self._call, attempt or self._propose(sent, expiry))
+                answer = await answer_for(
+                    self._local, self._call, self._propose(sent, expiry) if attempt is None else attempt
+                )
                 if answer is not None:
                     results = outcomes_of(self._call, answer)
                     if answer.code is AnswerCode.DONE and len(sent) == count:
                         return results
-                    self._take(sent, results)
+                    self._record_outcomes(sent, results)
             except Exception as error:
                 # Split oversized batches: clients do not know this node's limits. OutcomeUnknown has the refusal in `__cause__`.
                 if isinstance(error.__cause__ or error, ValueTooLarge) and len(sent) > 1:
                     most = len(sent) // 2
-                elif not self._outcomes:
+                elif not self._outcomes:  # all calls fail alike
                     raise self._call.retry.for_caller(error)  # noqa: B904 (it has its cause)
                 else:
-                    for index in self._waiting():  # anything but a PaxosError would look like a result
+                    for index in self._unfinished():  # anything but a PaxosError would look like a result
                         self.fail(index, copied(error) if isinstance(error, PaxosError) else in_doubt(error))
             attempt = None
         outcomes = [self._outcomes[index] for index in range(count)]
@@ -126,7 +148,7 @@ class _KeyedBatch:
             raise PartialOutcome("some values have no result; see .outcomes", outcomes)
         return outcomes
 
-    def _waiting(self) -> Sequence[int]:
+    def _unfinished(self) -> Sequence[int]:
         """Returns the indexes of the calls that need another attempt."""
         # A cancelled call makes no new attempt, because its caller may have abandoned the key long ago.
         for index, caller in enumerate(self._local.completions if self._local else ()):
@@ -142,15 +164,16 @@ class _KeyedBatch:
         chunk = _chunk(self._call.group, self._machine, *expiry, self._user, requests, values)
         return self._call.propose(chunk, self._machine, values)
 
-    def _take(self, indexes: Sequence[int], outcomes: list[object]) -> None:
-        """Notes the outcomes of an attempt."""
+    def _record_outcomes(self, indexes: Sequence[int], outcomes: list[object]) -> None:
+        """Stores the outcomes of an attempt. ``indexes`` are the calls that it contained."""
         for index, outcome in zip(indexes, outcomes, strict=True):
             if outcome is AnswerCode.NOT_RUN:
                 # A client must learn of this node's doubt. It then sends the call again, too.
-                tells_doubt = self._call.retry.doubt and not self._local
-                self._outcomes[index] = in_doubt(not_run_in_time()) if tells_doubt else NotRun()
+                reports_doubt = self._call.retry.doubt and not self._local
+                self._outcomes[index] = in_doubt(not_run_in_time()) if reports_doubt else NotRun()
             elif type(outcome) is AnswerCode:
-                self.fail(index, _error(outcome, self._requests[index][0]))
+                key, _ = self._requests[index]
+                self.fail(index, _error(outcome, key))
             elif type(outcome) is Refusal:  # an earlier attempt may still reach a leader that takes the call
                 self.fail(index, VersionRefused(outcome.why))
             else:
@@ -167,7 +190,8 @@ class _KeyedSender(Sender):
     __slots__ = ()
 
     def __init__(self, node: NodeRuntime, group: GroupRuntime) -> None:
-        (size, count), largest = limits(group), group.proposals.max_value
+        size, count = limits(group)
+        largest = group.proposals.max_value
         count = min(count, (largest - KeyedCalls.LAYOUT.size) // KeyedCalls.CALL_BYTES)  # the record is a value, too
         super().__init__(node, group, (size, count, largest - HEAD_BYTES, KeyedCalls.CALL_BYTES))
 
@@ -182,10 +206,10 @@ class _KeyedSender(Sender):
         self, call: Proposing, batch: Together, ticket: Ticket | None, expiry: Expiry, first: Future[Answer] | None
     ) -> list[object]:
         sending = _KeyedBatch(call, batch.requests, batch.values, batch.machine, batch).send(expiry, first)
-        return await self._with_rest(sending, batch, partial(self._continue, call, expiry))
+        return await self._with_rest(sending, batch, partial(self._send_keyed_rest, call, expiry))
 
-    async def _continue(self, before: Proposing, expiry: Expiry, rest: Together, deadline: int) -> list[object]:
-        """An earlier attempt may still run these calls. So they keep their expiry and their doubt."""
+    async def _send_keyed_rest(self, before: Proposing, expiry: Expiry, rest: Together, deadline: int) -> list[object]:
+        """Sends the calls that the leader has not run. An earlier attempt may still run them, so they keep expiry and doubt."""
         if self.group.engine.now() >= deadline:
             raise before.retry.for_caller(self.group.proposals.counted(not_run_in_time()))
         call = Proposing(self.node, self.group, deadline, has_begun=True)
@@ -250,7 +274,8 @@ def abandon(node: NodeRuntime, group: GroupRuntime, completion: Completion, key:
 
 async def send_abandon(call: Proposing, key: bytes, expiry: Expiry, user: int) -> Outcome:
     """Proposes to abandon a key until the outcome is known."""
-    record, answer = AbandonKey(*expiry, user, key_checksum(key)).encode(), None
+    record = AbandonKey(*expiry, user, key_checksum(key)).encode()
+    answer = None
     while answer is None:
         answer = await call.answer(call.propose([record]))
     if answer.code in (AnswerCode.EXPIRED, AnswerCode.FULL):

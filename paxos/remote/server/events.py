@@ -1,4 +1,21 @@
-"""The node's side of :mod:`paxos.remote.rpc.events`."""
+"""Serves the subscriptions of remote clients by long polling. :mod:`paxos.remote.rpc.events` describes the messages.
+
+This is like the server side of etcd's watch streams. A *feed* buffers the events of one subscription. A *channel* multiplexes all
+feeds that one client has in one group. Each connection of server.py has one :class:`Channels`, and passes it the calls EVENTS.
+
+    client -- EVENTS: feeds to add and remove --> _Channel -- attach --> Publisher of the group
+                                                     |  ^                    |
+    client <-- Update: the events of the feeds ------+  +--- _RemoteFeed <---+ put, wake
+
+A channel has at most one waiting call. It answers that call when a feed has changed, when the next call arrives, or at a tick of
+the timer. These last answers are heartbeats, and they also advance the cursors of feeds that got no events.
+
+The node need not keep anything for a slow or lost client. The client has the cursor of each feed, which is its position in the
+group's events. If a feed is full or the channel ends, the client subscribes again after that cursor.
+
+``call``, ``close`` and ``end_all`` are called in the event loop. All else runs on the *applying thread*, which applies the log
+and publishes the events. So the channels need no lock.
+"""
 
 from __future__ import annotations
 
@@ -36,6 +53,8 @@ _START_SECONDS: Final = 2.0
 _IDLE_TICKS: Final = 20
 #: Once a result has this many bytes, no further feed adds its events.
 _RESULT_BYTES: Final = 4 << 20
+#: The bytes of a reference to an event that several feeds share, in memory or in a result.
+_REFERENCE_BYTES: Final = 8
 #: The errors that concern only one feed. All others end its channel.
 _OF_ONE_FEED: Final = EventsLost, Overloaded, ConfigError, TypeError
 
@@ -43,21 +62,21 @@ _OF_ONE_FEED: Final = EventsLost, Overloaded, ConfigError, TypeError
 class Channels:
     """The channels of one connection. ``background`` is the node's. ``here``: the connection runs on the applying thread.
 
-    ``budget`` is the node's budget of subscriptions. ``grown`` is called when ``held`` has grown by a step.
+    ``budget`` is the node's budget of subscriptions. ``on_growth`` is called when ``memory_bytes`` has grown by a step.
     """
 
     def __init__(
-        self, background: Background, here: bool, budget: Budget, account: Account, grown: Callable[[], None]
+        self, background: Background, here: bool, budget: Budget, account: Account, on_growth: Callable[[], None]
     ) -> None:
-        self.budget, self.account, self._grown = budget, account, grown
+        self.budget, self.account, self._on_growth = budget, account, on_growth
         self.background = background
         self._here = here
         self.by_id: dict[int, _Channel] = {}
         #: The bytes of the events in all feeds, as if no feeds shared an event.
-        self.waiting = 0
+        self.queued_bytes = 0
         #: An upper bound for the memory that these events really use.
-        self.held = 0
-        self._last: Sequence[Entry] = ()
+        self.memory_bytes = 0
+        self._last_entries: Sequence[Entry] = ()  # the events that were last added to a feed
         self._closed = False
         self._ticking = False  # whether `_tick` will be called
         self._ticks = 0
@@ -72,8 +91,8 @@ class Channels:
             raise ConfigError(f"the argument {data!r:.100} is not valid: {error}") from None
         if (refusal := group.state.refusal(None, "subscribe")) is not None:
             raise refusal
-        self.account.owe(len(request.added) * SUBSCRIPTION_SECONDS)
-        self._on_applying_thread(partial(self._take, group, reply, request, group.publisher.arrival()))
+        self.account.add_estimated_work(len(request.added) * SUBSCRIPTION_SECONDS)
+        self._on_applying_thread(partial(self._dispatch, group, reply, request, group.publisher.arrival()))
 
     def _on_applying_thread(self, call: Callable[[], None]) -> None:
         if self._here:
@@ -81,7 +100,7 @@ class Channels:
         else:
             self.background.soon(call)
 
-    def _take(self, group: GroupRuntime, reply: Completion, request: Request, arrival: Arrival) -> None:
+    def _dispatch(self, group: GroupRuntime, reply: Completion, request: Request, arrival: Arrival) -> None:
         channel = self.by_id.get(request.channel)
         if request.first and not self._closed:
             if channel is not None:
@@ -90,25 +109,25 @@ class Channels:
         if channel is None or channel.group is not group:
             complete_with(reply, NotAvailable("this node has ended the channel: begin it again"))
         else:
-            channel.take(reply, request, arrival)
+            channel.handle_request(reply, request, arrival)
 
-    def count(self, entries: Sequence[Entry], size: int) -> None:
+    def add_event_bytes(self, entries: Sequence[Entry], size: int) -> None:
         """Accounts for events added to a feed. Events shared with the previous feed cost only their references."""
-        before = self.held
-        self.waiting += size
-        self.held += 8 * len(entries) if entries == self._last else size
-        self._last = entries
-        if self.held // _STEP_BYTES > before // _STEP_BYTES:
-            self._grown()
+        before = self.memory_bytes
+        self.queued_bytes += size
+        self.memory_bytes += _REFERENCE_BYTES * len(entries) if entries == self._last_entries else size
+        self._last_entries = entries
+        if self.memory_bytes // _STEP_BYTES > before // _STEP_BYTES:
+            self._on_growth()
 
-    def release(self, size: int) -> None:
+    def release_event_bytes(self, size: int) -> None:
         """Subtracts the bytes that have left a feed."""
-        self.waiting -= size
-        self._last = ()
-        if self.held > self.waiting:
-            self.held = self.waiting
+        self.queued_bytes -= size
+        self._last_entries = ()
+        if self.memory_bytes > self.queued_bytes:
+            self.memory_bytes = self.queued_bytes
 
-    def hold(self) -> None:
+    def schedule_tick(self) -> None:
         """Call this when a channel leaves a call waiting for an update."""
         if not self._ticking:
             self._ticking = True
@@ -116,13 +135,15 @@ class Channels:
 
     def _tick(self) -> None:
         """Answers at least one call, to show the client that this node works. Other idle channels wait at almost no cost."""
-        self._ticking, self._ticks = False, self._ticks + 1
-        waiting = [channel for channel in self.by_id.values() if channel.waits]
+        self._ticking = False
+        self._ticks += 1
+        waiting = [channel for channel in self.by_id.values() if channel.has_waiting_call]
+        # The channels take turns. Each one has its turn once in `phases` ticks.
         phases = min(len(waiting), _IDLE_TICKS)
         for index, channel in enumerate(waiting):
-            channel.answer_if_due((index + self._ticks) % phases == 0)
+            channel.answer_if_due(has_turn=(index + self._ticks) % phases == 0)
         if waiting:
-            self.hold()
+            self.schedule_tick()
 
     def close(self) -> None:
         """Ends all channels, because the connection has ended."""
@@ -149,15 +170,17 @@ class _RemoteFeed(Feed):
 
     @property
     def full(self) -> bool:
-        held = self._owner.held
-        return super().full or held >= MOST_HELD_BYTES or (held >= _STEP_BYTES and self._owner.account.share.tight)
+        used = self._owner.memory_bytes
+        if super().full or used >= MOST_HELD_BYTES:
+            return True
+        return used >= _STEP_BYTES and self._owner.account.share.short_of_bytes
 
     def put(self, entries: Sequence[Entry], size: int, number: int) -> None:
         super().put(entries, size, number)
-        self._owner.count(entries, size)
+        self._owner.add_event_bytes(entries, size)
 
     def take_all(self) -> list[Entry]:
-        self._owner.release(self._put - self._taken)
+        self._owner.release_event_bytes(self._put - self._taken)
         return super().take_all()
 
     def wake(self) -> None:
@@ -172,26 +195,28 @@ class _Channel:
         self._owner, self._id = owner, id_
         self.group = group
         self._share = owner.account.share
-        self._weight = self._counted = 0  # the weight of the feeds, and the amount charged to the budget
+        self._weight = 0  # the number of subscriptions that the feeds count as
+        self._charged = 0  # the amount that is charged to the budget
         self._feeds: dict[int, _RemoteFeed] = {}
         self._changed: OrderedDict[_RemoteFeed, None] = OrderedDict()  # in order, so that each feed gets its turn
         self._reply: Completion | None = None  # the completion of the pending call
-        self._told = 0  # the last `Update.number` sent to the client
+        self._sent_number = 0  # the last `Update.number` sent to the client
         self._error: BaseException | None = None  # the error to report to the next call
-        self._answering = False  # whether `_send_update` will be called
+        self._update_scheduled = False  # whether `_send_update` will be called
 
-    def take(self, reply: Completion, request: Request, arrival: Arrival) -> None:
+    def handle_request(self, reply: Completion, request: Request, arrival: Arrival) -> None:
         """Adds and removes feeds as the call requests. Then answers the call, or holds it until there is an update."""
         if self._reply is not None:
             self._answer()
         self._reply = reply
         for id_ in request.removed:
-            self._forget(id_)
+            self._remove_feed(id_)
         try:
-            for added in request.added if self._error is None else ():
-                self._add(added, arrival)
+            if self._error is None:
+                for added in request.added:
+                    self._add_feed(added, arrival)
         except PaxosError as error:
-            self._error = self._error or error
+            self._keep_first_error(error)
         if self._error is not None:
             self.end(self._error)
         elif request.first:
@@ -200,18 +225,27 @@ class _Channel:
         elif self._changed or not self._feeds:
             self._answer()
         else:
-            self._owner.hold()
-        if not self._feeds and not request.added:
+            self._owner.schedule_tick()
+        if not self._feeds and not request.added:  # the client has no more use for this channel
             self._owner.by_id.pop(self._id, None)
-            self._count(0)
+            self._charge_weight(0)
 
-    def _count(self, weight: int) -> None:
+    def _keep_first_error(self, error: BaseException) -> BaseException:
+        """Records an error that ends the channel, unless there is an earlier one. Returns the one that counts."""
+        if self._error is None:
+            self._error = error
+        return self._error
+
+    def _charge_weight(self, weight: int) -> None:
         """Charges a change of weight to the budget. An open channel without feeds is charged as one subscription."""
         self._weight += weight
-        before, self._counted = self._counted, max(self._weight, self._owner.by_id.get(self._id) is self)
-        self._owner.budget.add(self._share, self._counted - before)
+        is_open = self._owner.by_id.get(self._id) is self
+        charge = max(self._weight, 1 if is_open else 0)
+        self._owner.budget.add(self._share, charge - self._charged)
+        self._charged = charge
 
-    def _add(self, added: Added, arrival: Arrival) -> None:
+    def _add_feed(self, added: Added, arrival: Arrival) -> None:
+        """Adds a feed. If the user has too many, the feed begins with that error. An error that is raised ends the channel."""
         if len(added.prefix) > LONGEST_TOPIC_BYTES or added.id in self._feeds:
             raise ConfigError(f"the feed {added.id} has too long a prefix, or its id is in use")
         budget = self._owner.budget
@@ -219,8 +253,8 @@ class _Channel:
         refusal = budget.refusal(self._share) if available < _weight(added.prefix) else None
         if refusal and available <= -_MOST_REFUSED_FEEDS:
             raise refusal
-        feed = self._feeds[added.id] = _RemoteFeed(added, self._owner, self._note)
-        self._count(_weight(added.prefix))
+        feed = self._feeds[added.id] = _RemoteFeed(added, self._owner, self._on_feed_changed)
+        self._charge_weight(_weight(added.prefix))
         if refusal:
             feed.detach(refusal)
         else:
@@ -228,30 +262,31 @@ class _Channel:
                 lambda done, feed: self.group.publisher.attach(feed, done, _START_SECONDS, arrival, added.classes)
             )
 
-    def _forget(self, id_: int) -> None:
+    def _remove_feed(self, id_: int) -> None:
         if (feed := self._feeds.pop(id_, None)) is not None:
             feed.close()
             feed.take_all()
-            self._count(-_weight(feed.prefix))
+            self._charge_weight(-_weight(feed.prefix))
             self._changed.pop(feed, None)
 
-    def _note(self, feed: _RemoteFeed) -> None:
+    def _on_feed_changed(self, feed: _RemoteFeed) -> None:
+        """Queues a feed that has new events or was detached, and schedules the answer to the waiting call."""
         self._changed[feed] = None
         if feed.error is not None and not isinstance(feed.error, _OF_ONE_FEED):
-            self._error = self._error or feed.error
+            first_error = self._keep_first_error(feed.error)
             if self._reply is not None and self.group.closed:  # end it now: a closed node runs no background work
-                self.end(self._error)
-        if self._reply is not None and not self._answering:
-            self._answering = True  # defer the answer, so that the other feeds get their events first
+                self.end(first_error)
+        if self._reply is not None and not self._update_scheduled:
+            self._update_scheduled = True  # defer the answer, so that the other feeds get their events first
             self._owner.background.soon(self._send_update)
 
     def end(self, error: BaseException) -> None:
         """Removes the channel. A call that waits gets the error."""
         if self._owner.by_id.get(self._id) is self:
             del self._owner.by_id[self._id]
-            self._count(0)
+            self._charge_weight(0)
         for id_ in list(self._feeds):
-            self._forget(id_)
+            self._remove_feed(id_)
         reply, self._reply = self._reply, None
         if reply is not None:
             complete_with(reply, error)
@@ -259,17 +294,17 @@ class _Channel:
     # -- answers
 
     @property
-    def waits(self) -> bool:
+    def has_waiting_call(self) -> bool:
         """Whether a call of the client waits here."""
         return self._reply is not None
 
-    def answer_if_due(self, is_next: bool) -> None:
-        """Answers the waiting call if the cursors of the client are out of date, or if this channel ``is_next``."""
-        if self._reply is not None and (is_next or self._told != self.group.publisher.number):
+    def answer_if_due(self, has_turn: bool) -> None:
+        """Answers the waiting call if the cursors of the client are out of date, or if this channel has its turn."""
+        if self._reply is not None and (has_turn or self._sent_number != self.group.publisher.number):
             self._answer()
 
     def _send_update(self) -> None:
-        self._answering = False
+        self._update_scheduled = False
         if self._reply is not None and self._error is not None:
             self.end(self._error)
         elif self._reply is not None and self._changed:
@@ -283,16 +318,17 @@ class _Channel:
             feed, _ = self._changed.popitem(last=False)
             entries = feed.take_all()
             for entry in entries:
-                if entry[0] not in indexes:
-                    indexes[entry[0]] = len(update.entries)
+                number, _, _, topic, value = entry
+                if number not in indexes:
+                    indexes[number] = len(update.entries)
                     update.entries.append(entry)
-                    size += len(entry[3]) + len(entry[4])
-            size += 8 * len(entries)
+                    size += len(topic) + len(value)
+            size += _REFERENCE_BYTES * len(entries)
             update.feeds.append(_update_of(feed, entries, [indexes[entry[0]] for entry in entries]))
             if not feed.attached:
-                self._forget(feed.id)
-        if not self._changed:
-            update.number = self._told = self.group.publisher.number
+                self._remove_feed(feed.id)
+        if not self._changed:  # otherwise some feeds still have unsent events below this number
+            update.number = self._sent_number = self.group.publisher.number
         self._send(update)
 
     def _send(self, update: Update) -> None:

@@ -61,4 +61,4 @@ class NewGroups:
             complete_with(done, error)
         finally:
             pause = min(_PAUSE_FACTOR * (loop.time() - began), _LONGEST_PAUSE_SECONDS) if new else 0
-            budgets_of(self._runtime).give_way(share, pause, lock.release)
+            budgets_of(self._runtime).call_after_rivals(share, pause, lock.release)

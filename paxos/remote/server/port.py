@@ -47,7 +47,7 @@ class PortClients(Generic[_C]):
         self.listeners.append(Listener(sock, make, self._full, self.warn))
 
     def _full(self, starting: int) -> bool:
-        return len(self.connections) + starting >= self.most or self.budgets.full(starting)
+        return len(self.connections) + starting >= self.most or self.budgets.is_full(starting)
 
     def stop_listening(self) -> None:
         """Accepts no more clients. Those that are connected stay connected."""
@@ -81,7 +81,7 @@ class PortConnection(asyncio.BaseProtocol, ABC):
         self._reader = RequestReader(largest)
         self._tunnel: Tunnel | None = None
         self._reading = True
-        self._taking = False  # whether `_take` will be called soon
+        self._taking = False  # whether `_take_commands` will be called soon
         self._closing = False  # True: take no more commands, and close after the last reply
         self.gone = False  # whether the connection has ended
 
@@ -90,7 +90,7 @@ class PortConnection(asyncio.BaseProtocol, ABC):
         """Handles decrypted bytes from the client."""
 
     @abstractmethod
-    def _take(self) -> None:
+    def _take_commands(self) -> None:
         """Takes commands from ``_reader``, as far as ``account`` allows it."""
 
     @abstractmethod
@@ -102,7 +102,7 @@ class PortConnection(asyncio.BaseProtocol, ABC):
         self.transport = cast("asyncio.Transport", transport)
         peer = transport.get_extra_info("peername")
         self.address = address_text(*peer[:2]) if isinstance(peer, tuple) else self.no_address
-        self.account = Account(self._clients.budgets, self.gate.port.clients, self._take, self._reject)
+        self.account = Account(self._clients.budgets, self.gate.port.clients, self._take_commands, self._reject)
         self._clients.connections.add(self)
         if (certificates := self.gate.certificates) is not None:
             self._tunnel = Tunnel(certificates.context, self.transport)
@@ -122,7 +122,7 @@ class PortConnection(asyncio.BaseProtocol, ABC):
         if (tunnel := self._tunnel) is not None and not (tunnel.open or shaken):
             self._pause(True)
             self._clients.handshakes.add(self, lambda: tunnel.shake(data), lambda: self.data_received(data, True))
-            self.account.hold(len(data), 0, 0)
+            self.account.report_bytes(len(data), 0, 0)
             return
         if (unauthenticated := self.account.unauthenticated) is not None:
             # The rest is taken only if the first part authenticates.

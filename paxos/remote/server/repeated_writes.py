@@ -1,4 +1,18 @@
-"""The node's side of the writes that a client retries; see :mod:`paxos.remote.client.write_attempts`.
+"""The node's side of exactly-once writes from remote clients; see :mod:`paxos.remote.client.write_attempts` for the other side.
+
+A client that gets no reply sends its write again, perhaps to another node. The group removes the duplicates when it applies the
+log, as with client sessions in Raft (Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 6.3). So the node keeps no
+state about a write. It checks the request, and proposes it under the identity that the client has given it. server.py calls:
+
+    LIMITS    limits       executes nothing; the client learns the group's time, and the sizes of batches
+    BATCH     begin_batch  values without keys, identified by a *name*: the client's secret, a sequence number, and the
+                           lowest number for which the client still waits (its watermark)
+    KEYED     keyed        values that are identified by one idempotency key each
+    ABANDON   abandon      ensures that the value of a key is never applied, unless it already was
+
+The group cannot remember identities for ever. So each write has an *expiry*, after which its attempts have no effect. It is a
+*steady time*: a time of the group's replicated clock. The client chooses it once for all attempts. The node may refuse an expiry,
+but must never change it (rule 39).
 
 Each reply is a list. It begins with the :class:`Limits` for the next writes. The outcomes of the values follow.
 """
@@ -39,26 +53,36 @@ def begin_batch(
     node: NodeRuntime, group: GroupRuntime, reply: Completion, timeout: float, more: float, user: User, expiry: bytes,
     machine: int, name: bytes, values: list[bytes], admit: Admit,
 ) -> None:  # fmt: skip
-    """Executes values without keys. If one of them is bad, none is proposed, and the reply has the error of each."""
+    """Executes values without keys. If one of them is bad, none is proposed, and the reply has the error of each.
+
+    ``more``: the seconds by which the write may exceed ``timeout``. ``expiry`` is a decimal number, which ``BEGUN`` may follow.
+    """
     if len(name) != NAME.size or not 0 < len(values) <= MOST_VALUES:
         raise PaxosError(f"a batch needs a name of {NAME.size} bytes, and 1 to {MOST_VALUES} values")
     secret, number, watermark = NAME.unpack(name)
     caller = _client_name(user.name, user.operator, secret)
     digits = expiry.removesuffix(BEGUN)
+    has_begun = digits != expiry
     batch = _Batch(
-        sender_of(node, group), reply, values, machine, (caller, number, watermark), int(digits), timeout, more, digits != expiry
+        sender_of(node, group), reply, values, machine, (caller, number, watermark), int(digits), timeout, more, has_begun
     )  # fmt: skip
     if not batch.attempt(FURTHEST_EXPIRY_NS):
         run_call(batch.check_and_send(admit), reply)
 
 
 class _Batch(ClientBatch):
-    """Does for a client's batch what its first attempt cannot do."""
+    """A client's batch without keys. The compiled base class makes the first attempt, if the batch needs no special work.
+
+    attempt() -- declines ------------------------------> check_and_send: validates, proposes, retries
+        +------- proposes -- all results are there -----> finish: replies
+                     +------ any other outcome ---------> resume: handles that outcome, and retries
+    """
 
     __slots__ = ()
 
     def finish(self, results: list[object]) -> None:
-        outcomes, (size, count) = Outcomes.of_results(results), self.sender.client_limits
+        outcomes = Outcomes.of_results(results)
+        size, count = self.sender.client_limits
         outcomes.insert(0, _packed_limits(self.sender.group, self.lifetime_start, self.key_expiry, size, count, False))
         self.reply.set_result(outcomes)
 
@@ -70,16 +94,19 @@ class _Batch(ClientBatch):
 
     async def check_and_send(self, admit: Admit) -> Outcomes:
         call, group = self._proposing(), self.sender.group
-        accepted, refusals = _checked(group, self.values, self.machine, admit)
+        accepted, refusals = _validate_values(group, self.values, self.machine, admit)
         latest = await call.choose_expiry(FOREVER_NS)
-        _allowed(self.expiry, latest)
+        _checked_expiry(self.expiry, latest)
         if refusals:
             return _reply(group, latest, Outcomes(map(refusals.get, range(len(self.values)))), refused=True)
         return await self._send(call, accepted, latest, None)
 
     def _proposing(self) -> Proposing:
-        node, group, deadline = self.sender.node, self.sender.group, self.arrived_at + nanoseconds(self.timeout)
-        return Proposing(node, group, deadline, self.arrived_at, self.more, not self.timeout, self.has_begun)
+        deadline = self.arrived_at + nanoseconds(self.timeout)
+        mixed = not self.timeout  # a client sends the timeout 0 if the calls of the batch have different deadlines
+        return Proposing(
+            self.sender.node, self.sender.group, deadline, self.arrived_at, self.more, mixed, self.has_begun
+        )
 
     async def _send(
         self, call: Proposing, values: list[bytes], latest: Expiry, first: Future[Answer] | None
@@ -101,7 +128,7 @@ async def keyed(
     latest = await call.choose_expiry(FOREVER_NS)
     try:
         results = await send_keyed(
-            call, args[:count], args[count:], machine, _allowed(expires, latest), _share(user), admit
+            call, args[:count], args[count:], machine, _checked_expiry(expires, latest), _quota_id(user), admit
         )
     except PartialOutcome as error:
         return _reply(call.group, latest, Outcomes.of_partial(error))
@@ -111,16 +138,18 @@ async def keyed(
 async def abandon(call: Proposing, user: User, expires: int, key: bytes) -> Outcomes:
     """Abandons a key. The reply says whether the key's value was applied."""
     latest = await call.choose_expiry(FOREVER_NS)
-    outcome = await send_abandon(call, key, _allowed(expires, latest), _share(user))
+    outcome = await send_abandon(call, key, _checked_expiry(expires, latest), _quota_id(user))
     return _reply(call.group, latest, Outcomes([outcome.applied]))
 
 
-def _share(user: User) -> int:
-    """Returns the field ``user`` of a record with keys."""
-    return 0 if user.operator else zlib.crc32(user.name) or 1
+def _quota_id(user: User) -> int:
+    """Returns the number under which the group counts the keys of a user. It is the field ``user`` of a record with keys."""
+    if user.operator:
+        return 0  # the number of nodes and operators, for which the group reserves some keys
+    return max(zlib.crc32(user.name), 1)
 
 
-def _allowed(expires: int, latest: Expiry) -> Expiry:
+def _checked_expiry(expires: int, latest: Expiry) -> Expiry:
     """Returns the expiry that a client has chosen, or refuses it."""
     # Shortening the expiry instead would be unsafe, because all attempts must have the same expiry (rule 39).
     if not 0 <= expires <= latest.lifetime_start + FURTHEST_EXPIRY_NS:
@@ -128,7 +157,7 @@ def _allowed(expires: int, latest: Expiry) -> Expiry:
     return Expiry(latest.lifetime_start, expires)
 
 
-def _checked(
+def _validate_values(
     group: GroupRuntime, values: list[bytes], machine: int, admit: Admit
 ) -> tuple[list[bytes], dict[int, PaxosError]]:
     """Returns the values to propose, and the errors of the bad ones by their indexes."""

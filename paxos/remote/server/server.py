@@ -4,10 +4,23 @@ A client sends commands of the Redis protocol::
 
     CALL number group name timeout argument...
 
-An empty group name means the first group. The reply is a list of the number and the result, or the error. For a named group, the
-group's id comes after the result. The client sends this id in its next calls, after the name and a zero byte. The server replies
-as soon as a result is ready. So a read need not wait for a proposal that was sent before it, and the replies may arrive out of
-order.
+The client chooses the number, to match the reply. The timeout is in seconds. For a write, a space and a second number may
+follow: the seconds by which the write may exceed its timeout while it makes progress.
+
+An empty group name means the *first group*, which every cluster has. The reply is a list of the number and the result, or the
+error. For a named group, the group's id comes after the result. The client sends this id in its next calls, after the name and a
+zero byte. The server replies as soon as a result is ready. So a read need not wait for a proposal that was sent before it, and
+the replies may arrive out of order.
+
+The way of a call through one connection:
+
+    socket --> _reader --> _todo --> _run --> handler in _CALLS --> the group --> _Reply --> outbox --> socket
+               parses      waits     checks   parses the arguments                encodes    batches
+                             ^       rights                                          |
+                             +--------- defer_read: too many replies are unread -----+
+
+The connection runs in an event loop. The group completes a ``_Reply`` on the *applying thread*, which applies the log to the
+state machines. That may be the thread of the event loop, or another one.
 
 Each connection has a budget for its calls in flight, and one for the replies that its client has not read. While a budget is used
 up, the connection starts no calls. Reads that are already in flight are deferred and restarted later. A write cannot be
@@ -80,6 +93,8 @@ from paxos.remote.server.rpc_handlers import serve_rpc
 from paxos.remote.server.users import DEFAULT, NOBODY, digest_of
 from paxos.remote.server.waves import FEW_GROUPS, WAVE_GROUPS, pause_after
 
+# The positions of the words in a CALL. The arguments come after them.
+_NUMBER, _GROUP, _NAME, _TIMEOUT, _ARGUMENTS = range(1, 6)
 _RECEIVE_BYTES: Final = 1 << 18  # bytes that a connection receives at once
 _CALLS_AT_ONCE: Final = 1024  # the most calls that one connection starts before it yields to the event loop
 #: The budgets of one connection, in bytes: for its calls in flight, and for replies that wait for the client.
@@ -87,6 +102,8 @@ _CALL_BYTES: Final = 64 << 20
 _REPLY_BYTES: Final = 4 << 20
 #: The most bytes in one reply, and in all waiting results of the writes of one connection.
 _RESULT_BYTES: Final = 2 * MAX_VALUE_BYTES
+#: The argument ``shape`` of READ. ``read_many`` without a cursor sends b"0". A batch consists of separate calls of ``read``.
+_ONE_QUERY, _BATCH_OF_READS, _MANY_WITH_CURSOR = b"1", b"2", b"3"
 
 
 class Server(PortClients["_Connection"]):
@@ -120,11 +137,13 @@ class Server(PortClients["_Connection"]):
         """Begins a user's next wave of writes. The user may first have to pause, so that other users get their turn."""
         writes = [ended for ended in share.wave.values() if not ended()]
         share.wave.clear()
-        if len(writes) > FEW_GROUPS and share.paused is None and self.budgets.has_rival(share):
-            share.pause()
+        if len(writes) > FEW_GROUPS and share.paused_writers is None and self.budgets.has_rival(share):
+            share.pause_writes()
             wave = self.spawn(pause_after(writes, self.runtime.tasks.background.soon))
             wave.add_done_callback(
-                lambda _: self.budgets.give_way(share, 0 if wave.cancelled() else wave.result(), share.go_on)
+                lambda _: self.budgets.call_after_rivals(
+                    share, 0 if wave.cancelled() else wave.result(), share.resume_writes
+                )
             )
 
     async def stop(self) -> None:
@@ -158,7 +177,7 @@ class Server(PortClients["_Connection"]):
 
 
 class _Connection(PortConnection, asyncio.BufferedProtocol):
-    """The connection to one client. ``put_off`` may be used on any thread."""
+    """The connection to one client. ``defer_read`` may be used on any thread."""
 
     def __init__(self, server: Server, gate: Gate) -> None:
         super().__init__(server, gate, MAX_VALUE_BYTES)
@@ -166,7 +185,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         self.owes_cluster = False  # whether HELLO named no cluster, so the node must name it later
         self._todo: deque[list[bytes]] = deque()  # new or deferred calls that wait to start
         self.backup = BackupSender(server.calls.open_backup)
-        self.signs = LifeSigns(server.loop, server.runtime, self._send_sign)
+        self.signs = LifeSigns(server.loop, server.runtime, self._send_life_sign)
         self._loading_users = False  # whether ACL LOAD is in progress
         self.user = gate.first_user()
         self._digest = b""  # the hash of the password with which the client has authenticated
@@ -178,7 +197,11 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             server.loop, server.here, self._todo, self.transport, writer, self.account, self._after_flush
         )
         self.channels = Channels(
-            server.runtime.tasks.background, server.here, server.budgets.subscriptions, self.account, self._count_soon
+            server.runtime.tasks.background,
+            server.here,
+            server.budgets.subscriptions,
+            self.account,
+            self._report_bytes_soon,
         )
         self._limit_unauthenticated(self.user, 0)
 
@@ -187,7 +210,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         self.signs.close()
         self.channels.close()
         self._todo.clear()
-        self.account.leave_behind(self.outbox.asked)
+        self.account.report_left_behind(self.outbox.asked)
         super().connection_lost(exc)
         self.outbox.exhaust(_RESULT_BYTES)  # so that calls in flight build no more replies
 
@@ -201,16 +224,16 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         known = self.account.unauthenticated is None
         if known and nbytes > FEW_BYTES:
-            self.account.owe(nbytes * SECONDS_PER_BYTE)
+            self.account.add_estimated_work(nbytes * SECONDS_PER_BYTE)
         if known and self._tunnel is None:  # this fast path saves a copy and two calls
             self._reader.feed(self.server.buffer[:nbytes])
-            self._take()
+            self._take_commands()
         else:
             self.data_received(bytes(self.server.buffer[:nbytes]))
 
     def _receive(self, data: bytes) -> None:
         self._reader.feed(data)
-        self._take()
+        self._take_commands()
         if self._tunnel is not None and self._tunnel.ended:
             self.end()
 
@@ -239,9 +262,10 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         if user is NOBODY:
             return "this node needs a password"
         rule = "~*" if right in user.commands else f"+{right.decode().lower()}"
-        return self._lacks(f"the right {rule}")
+        return self._log_refusal(f"the right {rule}")
 
-    def _lacks(self, what: str) -> str:
+    def _log_refusal(self, what: str) -> str:
+        """Logs that the user lacks a right. Returns the text for the client."""
         why = f"the user {self.user.name.decode()} lacks {what} {self.gate.source}"
         self.server.warn(f"{self.address} was refused: {why}")
         return why
@@ -252,29 +276,32 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             raise AccessDenied(why + (": give connect() user= and password=" if self.user is NOBODY else ""))
         if right == EVERYBODY:
             return
-        name, group = args[3].decode(), args[2].partition(b"\0")[0]
-        arguments = RPCS[name].parse(args[5]) if name in RPCS and args[5:] else {}
+        name, group = args[_NAME].decode(), args[_GROUP].partition(b"\0")[0]
+        arguments = RPCS[name].parse(args[_ARGUMENTS]) if name in RPCS and args[_ARGUMENTS:] else {}
         if not self.user.keys and (what := lacking_group(self.user, name, group.decode(), arguments)):
-            raise AccessDenied(self._lacks(what))
+            raise AccessDenied(self._log_refusal(what))
         if arguments.get("voters") is not None:  # a group on one node keeps the operator from removing that node
             right = RPCS["SETVOTERS"].right
             if (why := self._denial(right)) is not None:
                 raise AccessDenied(f"{why}. Only an operator chooses voters: leave out voters=")
         if "data" in arguments:  # do not log this call: it contains the state of a group
             return
-        if right not in FOR_PROGRAMS and (name, args[6:]) != ("BACKUP", [b"NEXT"]):
+        if right not in FOR_PROGRAMS and (name, args[_ARGUMENTS + 1 :]) != ("BACKUP", [b"NEXT"]):
             # Re-encode the arguments, because the log line is truncated and padding could hide one.
-            told = [msgspec.json.encode(arguments)] if name in RPCS else args[5:]
-            self._log(args[3], *([b"GROUP", group] if group else []), *told)
+            logged = [msgspec.json.encode(arguments)] if name in RPCS else args[_ARGUMENTS:]
+            self._log_operator_call(args[_NAME], *([b"GROUP", group] if group else []), *logged)
 
     def authorize_built_in(self, right: bytes, group: GroupRuntime, classes: bytes) -> None:
-        """Raises an error unless the user may make a call of ``tables`` (rule 65). Plain bytes come without ``classes``."""
+        """Raises an error unless the user may make a built-in call, which reads or changes rows through ``tables`` (rule 65).
+
+        ``classes`` names the client's state machine classes. It is empty if the client sends plain bytes.
+        """
         if not classes:  # a program with all rights may pass on the bytes of an untrusted caller
             raise InvalidValue(NOT_AS_BYTES)
         if (why := self._denial(right)) is not None:
             raise AccessDenied(why)
         if what := lacking_group(self.user, "READ", group.name, {}):  # the user may have changed since the call began
-            raise AccessDenied(self._lacks(what))
+            raise AccessDenied(self._log_refusal(what))
 
     def admit(self, group: GroupRuntime, machine: int, classes: bytes, value: bytes) -> bytes:
         """Returns the bytes to propose for a value of this client, or raises its refusal."""
@@ -282,21 +309,21 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             group.proposals.check_commands((value,), machine)
             return value
         self.authorize_built_in(CHANGE, group, classes)
-        self._log(CHANGE, *([b"GROUP", group.name.encode()] if group.id else []))
+        self._log_operator_call(CHANGE, *([b"GROUP", group.name.encode()] if group.id else []))
         return with_user(value, self.user.name)
 
     def shown(self, error: BaseException) -> BaseException:
         """Returns the error without any data that the user may not read. May be called on any thread."""
         return error if self.user.reads_all else error_without_data(error)
 
-    def _log(self, *args: bytes) -> None:
+    def _log_operator_call(self, *args: bytes) -> None:
         """Logs an operator call and who made it. ``repr`` keeps a client from forging log lines."""
         text = b" ".join(arg[:1000] for arg in args[:16]).decode("utf-8", "backslashreplace")
         logger.info("the user %s at %s asks for %r", self.user.name.decode(), self.address, text)
 
     async def _load_users(self) -> None:
         """Runs ``ACL LOAD``. Closes the other connections whose password is no longer valid or whose user has lost a right."""
-        self._log(b"ACL", b"LOAD")
+        self._log_operator_call(b"ACL", b"LOAD")
         await self.gate.reload()
         for one in [one for one in self.server.connections if one.gate is self.gate]:
             one.user = self.gate.renewed(one.user, one._digest) or NOBODY
@@ -310,72 +337,92 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
     # -- calls and commands
 
     def _has_capacity(self) -> bool:
-        if (paused := self.account.share.paused) is not None and self._todo and _is_write(self._todo[0]):
-            paused[self._take_soon] = None
+        """Whether the next call may start. If it is a write that must wait for the next wave, also registers for that wave."""
+        paused_writers = self.account.share.paused_writers
+        if paused_writers is not None and self._todo and _is_write(self._todo[0]):
+            paused_writers[self._take_commands_soon] = None
             return False
         return self.outbox.held < _REPLY_BYTES and self.outbox.asked < _CALL_BYTES and not self._loading_users
 
-    def _take(self) -> None:
-        """Starts calls while the budgets allow it, and decides whether to read from the client."""
-        todo, closing, account = self._todo, self.transport.is_closing, self.account
+    def _take_commands(self) -> None:
+        """Runs one step of the connection: parses commands, starts them, charges the user, and pauses or resumes the socket.
+
+        This runs for every request. So it is one function, and it calls the budgets only if they have something to do.
+        """
+        todo, is_closing, account = self._todo, self.transport.is_closing, self.account
         self._taking = True
+
+        # 1. Ask for a time slice. A user that has the node to itself needs none. `most` is 0 if the connection must wait.
+        is_sole_user = self.server.budgets.sole_user is account.share
+        paced = (not is_sole_user or account.step_is_heavy) and account.unauthenticated is None
+        most = account.begin_step(_CALLS_AT_ONCE) if paced else _CALLS_AT_ONCE
+
+        # 2. Parse the commands that have arrived.
         arrived: list[list[bytes]] = []
-        paced = (self.server.budgets.alone is not account.share or account.heavy) and account.unauthenticated is None
-        most = account.time_slice(_CALLS_AT_ONCE) if paced else _CALLS_AT_ONCE
-        partial = self._reader.held if todo or not most else 0
+        unparsed_bytes = self._reader.held if todo or not most else 0
         try:
             if len(todo) < most:
                 arrived = self._reader.commands(
                     account.unauthenticated.commands_left if account.unauthenticated else most
                 )
                 todo += arrived
-                partial = self._reader.held
-                if partial or not arrived:
+                unparsed_bytes = self._reader.held
+                if unparsed_bytes or not arrived:
                     self.signs.arriving()
         except ProtocolError as error:
             self._refuse(str(error))
-        # The calls in `todo` are already in memory, so they wait only for a time slice, not for the user's byte budget.
-        count = len(todo) if most or account not in account.share.for_time_slice else 0
-        light = not account.heavy  # a long pipeline is already heavy here, so the loop does not split it
+
+        # 3. Start them. They are already in memory, so they wait only for a time slice, not for the user's byte budget.
+        waits_for_time = not most and account in account.share.waiting_for_time
+        count = 0 if waits_for_time else len(todo)
+        # The step ends after a call that makes it heavy. A long pipeline is heavy from the start, and is not split.
+        stops_when_heavy = most > 0 and not account.step_is_heavy
         for _ in range(count if count < _CALLS_AT_ONCE else _CALLS_AT_ONCE):
-            if closing() or not self._has_capacity() or (light and account.heavy and most):
+            if is_closing() or not self._has_capacity() or (stops_when_heavy and account.step_is_heavy):
                 break
             self._run(todo.popleft())
         self._taking = False
+
+        # 4. Charge the user.
         if account.unauthenticated is not None:
             self._limit_unauthenticated(self.user, len(arrived))
         if paced:
-            account.spend(len(arrived))
+            account.end_step(len(arrived))
         elif count > MANY_COMMANDS:
             self.server.budgets.begin_rounds()
-        if account.held or todo or partial + self.outbox.asked > FEW_BYTES:
-            self._count()
-        if closing():
+        if account.charged_bytes or todo or unparsed_bytes + self.outbox.asked > FEW_BYTES:
+            self._report_bytes()
+        if is_closing():
             return
-        # Keep reading unless a call has to wait, so that the node notices when the client has gone.
-        reading = not (todo or self._reader.more or account.waits)
+
+        # 5. Keep reading unless a call has to wait, so that the node notices when the client has gone.
+        reading = not (todo or self._reader.more or account.is_waiting)
         if reading is not self._reading:
             self._pause(not reading)
         if not reading:
-            self._take_soon()
+            self._take_commands_soon()
 
-    def _count(self) -> None:
+    def _report_bytes(self) -> None:
         """Charges this connection's buffered bytes to its account, which may close the connection as a result."""
-        waiting = sum(map(size_of_call, self._todo.copy()))
-        sizes = self._reader.held, self.outbox.asked + waiting, self.outbox.held, self.channels.held
-        self.account.hold(*(sizes if sum(sizes) > FEW_BYTES else (0, 0, 0, 0)))
-        if waiting and self.account.share.clogged:  # restarted reads would only be deferred again
-            self.account.wait_for_capacity()
+        todo_bytes = sum(map(size_of_call, self._todo.copy()))
+        arriving, calls = self._reader.held, self.outbox.asked + todo_bytes
+        unread, events = self.outbox.held, self.channels.memory_bytes
+        if arriving + calls + unread + events > FEW_BYTES:
+            self.account.report_bytes(arriving, calls, unread, events)
+        else:
+            self.account.report_bytes(0, 0, 0, 0)
+        if todo_bytes and self.account.share.must_defer_reads:  # restarted reads would only be deferred again
+            self.account.wait_for_bytes()
 
-    def _count_soon(self) -> None:
-        self.server.loop.call_soon_threadsafe(self._count)
+    def _report_bytes_soon(self) -> None:
+        self.server.loop.call_soon_threadsafe(self._report_bytes)
 
-    def _take_soon(self) -> None:
-        if not (self._taking or self.account.waits) and self._has_capacity():
+    def _take_commands_soon(self) -> None:
+        if not (self._taking or self.account.is_waiting) and self._has_capacity():
             self._taking = True
-            self.server.loop.call_soon(self._take)
+            self.server.loop.call_soon(self._take_commands)
 
-    def _send_sign(self, number: bytes) -> None:
+    def _send_life_sign(self, number: bytes) -> None:
         if not self.gone and (number != b"0" or self.outbox.held < _REPLY_BYTES):
             self.outbox.answer(b":%b\r\n" % number, 0)
 
@@ -402,61 +449,75 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             self.end()
 
     def _run(self, args: list[bytes]) -> None:
-        if len(args) < 5 or args[0] != b"CALL" or args[3] not in _CALLS or not args[1].isdigit():
-            self._start_command(args)
+        """Starts one command. For a CALL, it checks the user's limits and rights first. An error becomes the reply."""
+        if len(args) < _ARGUMENTS or args[0] != b"CALL" or args[_NAME] not in _CALLS or not args[_NUMBER].isdigit():
+            self._run_plain_command(args)
             return
-        right, run = _CALLS[args[3]]
+        right, run = _CALLS[args[_NAME]]
         cost = self.outbox.charge(args)
-        reply_class = _Ordinary if right in (WRITE, ANY_USER, CREATE) else _Reply
-        reply = _Read(self, args, cost) if args[3] == b"READ" else reply_class(self, args[1], cost)
+        reply_class = _CancellableReply if right in (WRITE, ANY_USER, CREATE) else _Reply
+        reply = _ReadReply(self, args, cost) if args[_NAME] == b"READ" else reply_class(self, args[_NUMBER], cost)
         try:
-            if self.user is not self.account.user and right != EVERYBODY and (full := self.account.enter(self.user)):
-                raise full
-            if self.account.share.left_behind and (full := self.account.left_too_much(self.outbox.asked <= FEW_BYTES)):
-                prompt = args[3] in (b"AUTH", b"HELLO", b"PING", b"STATUS") and not args[2]
-                repairs = self.user.operator and right not in (READ, WRITE)
-                if self.outbox.asked > FEW_BYTES or not (repairs or prompt):
-                    raise full
+            # The connection does not count for its user yet, or that user had too many connections at the last call.
+            if self.user is not self.account.user and right != EVERYBODY:
+                refusal = self.account.assign_user(self.user)
+                if refusal is not None:
+                    raise refusal
+            if self.account.share.left_behind_bytes:
+                self._check_left_behind(right, args)
+            # A read or a write needs no further checks if the user has that right for all groups.
             if not (self.user.keys and right in (READ, WRITE) and right in self.user.unchecked):
                 self._authorize(right, args)
-            args[4], _, more = args[4].partition(b" ")
-            timeout = float(args[4])
+            args[_TIMEOUT], _, more = args[_TIMEOUT].partition(b" ")
+            timeout = float(args[_TIMEOUT])
             if right == WRITE:
                 if more:
-                    self.signs.watch(reply, args[1], timeout, float(more))
+                    self.signs.watch(reply, args[_NUMBER], timeout, float(more))
                 share = self.account.share
                 # A share outlasts its connections. It must not hold a huge name, or a reply, which keeps the node alive.
-                share.wave[args[2][:300]] = partial(_has_ended, ref(reply))
+                share.wave[args[_GROUP][:300]] = partial(_has_ended, ref(reply))
                 if len(share.wave) >= WAVE_GROUPS:
                     self.server.end_wave(share)
-            if args[2] and right != EVERYBODY:  # an unauthenticated client must not learn which groups exist
-                self._call_named(reply, args)
+            if args[_GROUP] and right != EVERYBODY:  # an unauthenticated client must not learn which groups exist
+                self._run_in_named_group(reply, args)
             else:
-                run(self, self.server.runtime.first, reply, timeout, *args[5:])
+                run(self, self.server.runtime.first, reply, timeout, *args[_ARGUMENTS:])
         except Exception as error:
             reply.set_exception(error)
 
-    def _call_named(self, reply: _Reply, args: list[bytes]) -> None:
+    def _check_left_behind(self, right: bytes, args: list[bytes]) -> None:
+        """Raises Overloaded if the user's closed connections have left too many calls behind, unless this call is exempt."""
+        refusal = self.account.left_behind_refusal(small=self.outbox.asked <= FEW_BYTES)
+        if refusal is None:
+            return
+        answered_at_once = args[_NAME] in (b"AUTH", b"HELLO", b"PING", b"STATUS") and not args[_GROUP]
+        may_repair = self.user.operator and right not in (READ, WRITE)
+        if self.outbox.asked > FEW_BYTES or not (may_repair or answered_at_once):
+            raise refusal
+
+    def _run_in_named_group(self, reply: _Reply, args: list[bytes]) -> None:
         """Runs a call for a named group; see :mod:`paxos.node.cluster.lookups`."""
-        runtime, call, timeout = self.server.runtime, _CALLS[args[3]].run, float(args[4])
-        name, _, number = args[2].decode().partition("\0")
+        runtime, call, timeout = self.server.runtime, _CALLS[args[_NAME]].run, float(args[_TIMEOUT])
+        name, _, number = args[_GROUP].decode().partition("\0")
         id_, row = int(number or 0), runtime.groups.table.find(name)
-        if row and row.placement and runtime.groups.is_arriving(row) and args[3].decode() not in RPCS:
+        if row and row.placement and runtime.groups.is_arriving(row) and args[_NAME].decode() not in RPCS:
             raise NotHere(f"group {name!r} is still moving to this node: call the nodes {list(row.voters)}")
-        if args[3] in _LOCAL or (args[3] == b"READ" and args[7:9] == [b"stale", b""]):
+        # The third and the fourth argument of READ are its consistency and its limit of staleness.
+        accepts_any_state = args[_NAME] == b"READ" and args[_ARGUMENTS + 2 : _ARGUMENTS + 4] == [b"stale", b""]
+        if args[_NAME] in _LOCAL or accepts_any_state:
             local = runtime.groups.get(name, id_)
-            reply.tell(Reference(name, local.id))
-            call(self, local, reply, timeout, *args[5:])
+            reply.include_group_id(Reference(name, local.id))
+            call(self, local, reply, timeout, *args[_ARGUMENTS:])
         elif id_ and (found := runtime.lookups.find(name, id_)) is not None:
-            call(self, found, reply, timeout, *args[5:])
+            call(self, found, reply, timeout, *args[_ARGUMENTS:])
         else:
 
             def begin(group: GroupRuntime, completion: Completion, left: float) -> None:
-                call(self, group, completion, left, *args[5:])
+                call(self, group, completion, left, *args[_ARGUMENTS:])
 
-            runtime.lookups.call(reply.tell(Reference(name, id_)), reply, timeout, begin)
+            runtime.lookups.call(reply.include_group_id(Reference(name, id_)), reply, timeout, begin)
 
-    def _start_command(self, args: list[bytes]) -> None:
+    def _run_plain_command(self, args: list[bytes]) -> None:
         """Starts a command other than CALL. The connection's next command or call starts only after the reply."""
         name = args[0].upper()
         if name == b"AUTH" and 2 <= len(args) <= 3:
@@ -489,21 +550,22 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         self._loading_users = False
         self.outbox.answer(data, 0)
 
-    def put_off(self, args: list[bytes], cost: int) -> None:
+    def defer_read(self, args: list[bytes], cost: int) -> None:
         """Defers a read without replying. The read restarts when the client has consumed its pending replies."""
         if not self.gone:
             self._todo.append(args)
         self.outbox.answer(b"", cost)
 
     def _after_flush(self, is_open: bool) -> None:
+        """The outbox calls this after it has written replies. That may have freed capacity for the calls that wait."""
         if not is_open:
             if self.gone:
-                self.account.leave_behind(self.outbox.asked)
+                self.account.report_left_behind(self.outbox.asked)
             return
-        if self.account.held or self.outbox.buffered or self._todo:
-            self._count()
+        if self.account.charged_bytes or self.outbox.buffered or self._todo:
+            self._report_bytes()
         if self._todo or not self._reading:
-            self._take_soon()
+            self._take_commands_soon()
 
     def end(self) -> None:
         """Ends the connection after the last reply."""
@@ -528,7 +590,7 @@ class _Reply:
         self._ended = False
         self._reference: Reference | None = None
 
-    def tell(self, reference: Reference) -> Reference:
+    def include_group_id(self, reference: Reference) -> Reference:
         """Makes the reply include the id of the group that answers the call. Returns ``reference``."""
         self._reference = reference
         return reference
@@ -566,10 +628,11 @@ class _Reply:
         self._send(encode(self._connection.shown(error)))
 
     def set_raised(self, error: BaseException, /) -> None:
-        if type(self) is _Read and type(error) is VersionRefused:  # the client will ask a node with another class
+        """Sends an exception that the state machine has raised."""
+        if type(self) is _ReadReply and type(error) is VersionRefused:  # the client will ask a node with another class
             self.set_exception(error)
             return
-        may_see = type(self) is _Read or self._connection.user.reads_all
+        may_see = type(self) is _ReadReply or self._connection.user.reads_all
         self._send(encode(Raised.of(error) if may_see else hidden(PaxosError, error)))
 
     def _send(self, data: bytes) -> None:
@@ -583,7 +646,7 @@ class _Reply:
             self._connection.outbox.answer(b"*3\r\n:%b\r\n%b:%d\r\n" % (self._number, data, self._reference.id), cost)
 
 
-class _Ordinary(_Reply):
+class _CancellableReply(_Reply):
     """Acts as the future of a call that is cancelled when its connection closes. Operator calls are not cancelled.
 
     Without the cancellation, each new connection could leave behind a full budget of calls that have no time limit.
@@ -599,20 +662,25 @@ class _Ordinary(_Reply):
         return self._ended
 
 
-class _Read(_Reply):
-    """Acts as the future of a read. The node calls ``done`` before it runs a query, and skips a read that is done."""
+class _ReadReply(_Reply):
+    """Acts as the future of a read. The node calls ``done`` before it runs a query, and skips a read that is done.
+
+    So ``done`` is the place for back-pressure: if too many replies are unread, it ends this attempt and queues the read again.
+    """
 
     __slots__ = ("_args",)
 
     def __init__(self, connection: _Connection, args: list[bytes], cost: int) -> None:
-        super().__init__(connection, args[1], cost)
+        super().__init__(connection, args[_NUMBER], cost)
         self._args = args
 
     def done(self) -> bool:
-        if not self._ended and (self._connection.outbox.held >= _REPLY_BYTES or self._connection.account.share.clogged):
+        if not self._ended and (
+            self._connection.outbox.held >= _REPLY_BYTES or self._connection.account.share.must_defer_reads
+        ):
             self._ended = True
             cost, self._cost = self._cost, 0
-            self._connection.put_off(self._args, cost)
+            self._connection.defer_read(self._args, cost)
         return self._ended
 
     def _too_large(self, size: int) -> PaxosError:
@@ -635,7 +703,7 @@ def _add_answers(most: int, size: int, answers: Sequence[object]) -> int:
 
 
 def _is_write(args: list[bytes]) -> bool:
-    return len(args) > 3 and args[3] in _CALLS and _CALLS[args[3]].right == WRITE
+    return len(args) > _NAME and args[_NAME] in _CALLS and _CALLS[args[_NAME]].right == WRITE
 
 
 def _identity(server: Server) -> Identity:
@@ -648,6 +716,9 @@ def _identity(server: Server) -> Identity:
 
 
 # ---- the calls ----
+# `_CALLS` has a handler for each name. It gets the connection, the group, the reply, the timeout, and the words of the call's
+# arguments. It completes the reply, now or later, or it raises the error. `_limits`, `_batch`, `_keyed` and `_abandon` serve the
+# exactly-once writes of repeated_writes.py.
 
 
 def _machine(group: GroupRuntime, machine: bytes, classes: bytes, values: Sequence[bytes]) -> int:
@@ -758,14 +829,15 @@ def _read(
         queries = tuple(map(Permitted, queries))
     if group.state.waits_for is not None and group.agreed.has_begun and group.applier.readable() < 0:
         raise group.state.explain(NotAvailable("this node answers no queries now, so ask another one"))
-    # `shape` is 1 for one query, 0 for `read_many`, 3 for `read_many` plus a cursor, and 2 for a batch of separate calls. If a
-    # batch's answers are too large, the client retries each call alone, and the retries wait for buffer space.
-    most = _REPLY_BYTES if shape == b"2" else _RESULT_BYTES
-    done = Then(reply, lambda answers: [final(answers), group.publisher.cursor().encode()]) if shape == b"3" else reply
+    # If a batch's answers are too large, the client retries each call alone, and the retries wait for buffer space.
+    most = _REPLY_BYTES if shape == _BATCH_OF_READS else _RESULT_BYTES
+    done = reply
+    if shape == _MANY_WITH_CURSOR:
+        done = Then(reply, lambda answers: [final(answers), group.publisher.cursor().encode()])
     group.reads.submit(
-        done, queries, shape == b"1", into, consistency.decode(), float(staleness) if staleness else None,
+        done, queries, shape == _ONE_QUERY, into, consistency.decode(), float(staleness) if staleness else None,
         timeout, client.server.here and not group.applier.applying,
-        partial(_add_answers, most) if len(queries) > 1 else None, shape != b"2",
+        partial(_add_answers, most) if len(queries) > 1 else None, shape != _BATCH_OF_READS,
     )  # fmt: skip
 
 

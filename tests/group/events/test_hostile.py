@@ -128,13 +128,13 @@ def test_the_feeds_of_one_connection_share_a_budget(monkeypatch: pytest.MonkeyPa
         await node.execute(Board.say("a", 10))
         await send(client, Request(8, True, [Added(id_, b"", before, None, ()) for id_ in range(20)], []))
         await sim.sleep(1)
-        assert 2500 <= channels(sim).held < 2580  # the feeds share the events
+        assert 2500 <= channels(sim).memory_bytes < 2580  # the feeds share the events
         await client.close()
 
         client = await sim.connect()  # subscribers that take their events only need more turns
         subscriptions = [client.events(after=before) for _ in range(20)]
         await node.execute(Board.say("a", 10))
         assert await asyncio.gather(*[numbers(each, 20) for each in subscriptions]) == [[*range(1, 21)]] * 20
-        assert channels(sim).waiting == 0
+        assert channels(sim).queued_bytes == 0
 
     simulated(story, nodes=1)

@@ -49,7 +49,7 @@ class Group:
             self.time,
             here,
             Budget("subscriptions", 64),
-            SimpleNamespace(owe=lambda seconds: None, share=Share()),
+            SimpleNamespace(add_estimated_work=lambda seconds: None, share=Share()),
             lambda: None,
         )
 
@@ -310,7 +310,7 @@ def test_a_call_waits_for_news_and_carries_each_event_once(group: Group) -> None
     group.emit(b"1")
     reply = group.call(removed=(1, 99))
     group.emit(b"1")
-    assert (reply.done(), group.channels.budget.used, group.channels.waiting, len(group.publisher.feeds)) == (
+    assert (reply.done(), group.channels.budget.used, group.channels.queued_bytes, len(group.publisher.feeds)) == (
         False,
         2,
         0,
@@ -418,7 +418,7 @@ def test_the_limits_of_a_connection_are_exact(group: Group) -> None:
         with pytest.raises(ConfigError, match=text):
             group.channels.call(group, Future(), b"x" * size)
     group.channels.budget.add(group.channels.account.share, 47)
-    group.channels.held = group.channels.waiting = publishing.MOST_HELD_BYTES - 1
+    group.channels.memory_bytes = group.channels.queued_bytes = publishing.MOST_HELD_BYTES - 1
     group.open(1, 2, 3)
     assert (group.channels.budget.used, len(group.publisher.feeds)) == (49, 2)
     group.emit(b"1", b"2")

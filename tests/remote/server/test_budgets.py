@@ -199,7 +199,7 @@ def test_halves_of_requests_wait(port: str, stalls: bool, tmp_path: Path, monkey
         wires = [await ports.bare(port, "a") for _ in range(8)]
         for _, writer in wires:  # together, they are above the share
             writer.write(b"*3\r\n$4\r\nAUTH\r\n$1\r\na\r\n$2000000\r\n" + bytes(2_000_000))
-        await until(lambda: any(len(share.for_capacity) > 3 for share in ports.budgets.bytes.held))
+        await until(lambda: any(len(share.waiting_for_bytes) > 3 for share in ports.budgets.bytes.used_by))
         assert await (await ports.client("b")).read(bytes(300_000)) == bytes(300_000)
         assert (await (await ports.client("a")).status()).node_id == 1
         if stalls:
@@ -221,17 +221,17 @@ def test_unread_replies_put_off_the_reads_of_only_their_user(tmp_path: Path, mon
     async def body(ports: Ports) -> None:
         await ports.bare("serve", "a")
         (slow,) = ports.node._server.connections
-        slow.account.hold(0, 0, 2 << 20)
+        slow.account.report_bytes(0, 0, 2 << 20)
         read = asyncio.ensure_future((await ports.client("a")).read(b"large", timeout=DEADLINE))
-        await until(lambda: read.done() or bool(slow.account.share.for_capacity))
+        await until(lambda: read.done() or bool(slow.account.share.waiting_for_bytes))
         assert Large.reads == 0
-        slow.account.hold(0, 0, 0)
+        slow.account.report_bytes(0, 0, 0)
         assert await read == LARGE
 
         wires = [await ports.bare("serve", "a") for _ in range(8)]
         for _, writer in wires:
             writer.write(reads(100, "", "linearizable"))
-        await until(lambda: any(share.for_capacity for share in ports.budgets.bytes.held))
+        await until(lambda: any(share.waiting_for_bytes for share in ports.budgets.bytes.used_by))
         assert await (await ports.client("b")).read(b"large") == LARGE
         await asyncio.gather(*[reader.readexactly(100 * len(LARGE)) for reader, _ in wires])
 
@@ -240,12 +240,12 @@ def test_unread_replies_put_off_the_reads_of_only_their_user(tmp_path: Path, mon
 
 @pytest.mark.parametrize("port", ["serve", "redis"])
 def test_a_flood_shares_the_time_with_another_user(port: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def spend(account: budgets.Account, commands: int) -> None:  # so no clock decides
-        account.share.spent += commands * budgets._COMMAND_SECONDS
+    def end_step(account: budgets.Account, commands: int) -> None:  # so no clock decides
+        account.share.spent_seconds += commands * budgets._COMMAND_SECONDS
         taken.extend(account.share.name * commands)
 
     taken: list[str] = []
-    monkeypatch.setattr(budgets.Account, "spend", spend)
+    monkeypatch.setattr(budgets.Account, "end_step", end_step)
     monkeypatch.setattr(budgets, "_ACTIVE_SECONDS", DEADLINE)
     monkeypatch.setattr(budgets, "_LONG_ROUND_SECONDS", DEADLINE)
 
@@ -271,7 +271,7 @@ def test_writes_to_many_groups_pause_only_for_another_user(tmp_path: Path, monke
         await pauses.acquire()
         return 0
 
-    monkeypatch.setattr(server._Connection, "_call_named", lambda _, reply, words: begun.append(reply))
+    monkeypatch.setattr(server._Connection, "_run_in_named_group", lambda _, reply, words: begun.append(reply))
     monkeypatch.setattr(server, "pause_after", pause_after)
     monkeypatch.setattr(budgets, "_ACTIVE_SECONDS", 0)
 
@@ -287,7 +287,9 @@ def test_writes_to_many_groups_pause_only_for_another_user(tmp_path: Path, monke
         for writer in (first, second):
             writer.write(writes(32))
         for count in (84, 100):
-            await until(lambda: any(len(share.paused or ()) == 2 for share in ports.budgets.connections.held))
+            await until(
+                lambda: any(len(share.paused_writers or ()) == 2 for share in ports.budgets.connections.used_by)
+            )
             assert (await (await ports.client("a")).status()).node_id == 1
             assert len(begun) == count
             pauses.release()
@@ -296,7 +298,7 @@ def test_writes_to_many_groups_pause_only_for_another_user(tmp_path: Path, monke
             reply.set_result(None)
         pauses.release()
         await until(lambda: len(begun) == 132)
-        assert all(share.paused is None for share in ports.budgets.connections.held)
+        assert all(share.paused_writers is None for share in ports.budgets.connections.used_by)
 
     with_ports(tmp_path, body)
 
@@ -353,11 +355,13 @@ def test_a_user_rests_after_a_heavy_step_only_for_another_user(
         (rival,) = {one.account.share for one in ports.node._server.connections} - {share}
         rival.wave[b""] = lambda: False
         writer.write(call)
-        await until(lambda: share.rests)
+        await until(lambda: share.resting)
         writer.write(b"PING\r\n")
         assert await other.read(b"x") == b"x"
-        await until(lambda: bool(share.for_time_slice))
-        assert [account.time_slice(9) for account in [*share.for_time_slice]] == [0], "no command starts during a rest"
+        await until(lambda: bool(share.waiting_for_time))
+        assert [account.begin_step(9) for account in [*share.waiting_for_time]] == [0], (
+            "no command starts during a rest"
+        )
         rival.wave.clear()  # the rest ends, because the other user wants nothing more
         await pong(reader)
 
@@ -390,12 +394,12 @@ def test_a_connection_that_changes_its_user_leaves_no_bytes_with_the_first_one()
         account = budgets.Account(budgets.Budgets(), "serve", Mock(), Mock())
         first, second = Mock(operator=False), Mock(operator=False)
         first.name, second.name = b"a", b"b"
-        account.enter(first)
+        account.assign_user(first)
         share = account.share
-        account.hold(1, 20, 300)
-        account.enter(second)
-        account.hold(1, 20, 300)
-        assert [(each.arriving, each.unread) for each in (share, account.share)] == [(0, 0), (1, 300)]
+        account.report_bytes(1, 20, 300)
+        account.assign_user(second)
+        account.report_bytes(1, 20, 300)
+        assert [(each.arriving_bytes, each.unread_bytes) for each in (share, account.share)] == [(0, 0), (1, 300)]
 
     asyncio.run(main())
 
@@ -469,9 +473,9 @@ def test_users_get_half_as_much_time_as_slow_work_has_taken(
     shared = budgets.Budgets()
     account = budgets.Account(shared, "serve", Mock(), Mock())
     loop.time.return_value = 100
-    account.time_slice(1)
+    account.begin_step(1)
     loop.time.return_value += own
-    account.spend(1)
+    account.end_step(1)
     account._wait_for_time_slice()
     loop.time.return_value += other
     shared._next_round()

@@ -71,7 +71,9 @@ def test_calls_count_until_the_node_lets_go_of_them(site: Site, monkeypatch: pyt
     with paxos.connect_sync(site.at, user="a", password="a") as client:
         assert client.status().node_id == 1
     site.open(2)
-    wait_until(lambda: not any(each.left_behind for each in site.budgets._shares.values()), "all calls have ended")
+    wait_until(
+        lambda: not any(each.left_behind_bytes for each in site.budgets._shares.values()), "all calls have ended"
+    )
     assert b"Overloaded" not in site.leave("a", (*read, LARGE))
 
 
