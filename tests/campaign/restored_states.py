@@ -18,7 +18,7 @@ from campaign.restarts import copy_as
 from campaign.sql_writers import SimDatabase
 from campaign.workload import Registers
 from paxos.errors import PaxosError, StateMachineFailed
-from paxos.group.system.machines import Machines, ValueHeld
+from paxos.group.system.machines import Machines, ValueBlocked
 from paxos.group.system.records import WriteSet
 from paxos.machine.statemachine import StateMachine
 from paxos.offline.backups.archive_reader import ArchiveSource
@@ -60,7 +60,7 @@ def check_state(cluster: Cluster, source: ArchiveSource, code: Any, settled: boo
     hits: Counter[str] = Counter()
 
     def apply_one(id_: int, instance: int, values: list[bytes]) -> Sequence[object]:
-        results, history = Machines._apply_one(copy.state, id_, instance, values), histories[id_]
+        results, history = Machines._apply_to_machine(copy.state, id_, instance, values), histories[id_]
         if instance < len(history):  # a group may be dropped before any node has applied its last values
             hits["instances compared"] += 1
             old_values, old = history[instance]
@@ -84,12 +84,12 @@ def check_state(cluster: Cluster, source: ArchiveSource, code: Any, settled: boo
         if copy.state.is_typed:
             write_sets_of(copy.state.system).watchers.append(compare_write_set)
         else:
-            copy.state._apply_one = apply_one  # type: ignore[method-assign]
+            copy.state._apply_to_machine = apply_one  # type: ignore[method-assign]
         try:
             for instance, runs in source.instances(copy.next):
                 copy.apply(instance, runs)
         except StateMachineFailed as error:
-            if settled or not isinstance(error.__cause__, Poisoned | ValueHeld):
+            if settled or not isinstance(error.__cause__, Poisoned | ValueBlocked):
                 raise Violation(str(error)) from error
             return hits
         if copy.next != source.end:

@@ -16,7 +16,7 @@ DISK: Final[tuple[Mutant, ...]] = (
     _files(
         "replay-loses-results-in-silence",
         "57: a replay from marks forgets the results of keys, but has their checksum",
-        "group/system/marked_machines.py:_apply_one",
+        "group/system/marked_machines.py:_apply_to_machine",
         "[_result(stored) for stored in mark.results]",
         "[_NOT_KEPT for _ in mark.results]",
     ),

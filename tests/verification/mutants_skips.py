@@ -145,9 +145,9 @@ SKIPS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "agreed-value-applied",
         "33: a restarted node applies a value that it has agreed to skip",
-        "group/system/machines.py:apply",
-        "(held := self.skips.undecided(instance)) is not None",
-        "(held := None) is not None",
+        "group/system/machines.py:_block_if_skip_is_undecided",
+        "self.skips.undecided(instance)",
+        "None",
         hunt="explore skip",
     ),
     Mutant(
@@ -210,7 +210,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "poison-timer-tries-again",
         "64: a poison timer pauses only as long as one that has raised",
         "typed/write_sets/timers.py:_pause",
-        "isinstance(error, ValueHeld)",
+        "isinstance(error, ValueBlocked)",
         "False",
         hunt=POISON + "test_a_poison_timer_pauses_until_it_is_resumed",
     ),

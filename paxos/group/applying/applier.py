@@ -165,28 +165,27 @@ class Applier(Receiver):
 
     def go_to_marks(self, *, at_start: bool = False) -> None:
         """Sets the applied position to the marks of the stored states. Call this after opening them."""
-        last = self.machines.last.values()
+        last = self.machines.last_loaded.values()
         self.applied, self.chain = min(last), None
         self._claimed = max(last) if at_start else min(self._claimed, max(last))
         self.machines.results.jump_to(self.applied + 1)
 
     def load_system(self) -> None:
         """Prepares the system state for a replay from marks."""
-        if self.machines.load_system():
+        if self.marked is not None and self.marked.load_system():
             self.restores += 1
 
     def readable(self) -> int:
         """Returns the number of instances that are visible to a read. -1: the read must wait."""
         write_sets = self.machines.system.write_sets
         waits = write_sets is not None and write_sets.waits
-        return -1 if waits or (self.marked is not None and self._lacks_goal()) else self.applied + 1
+        return -1 if waits or (self.marked is not None and self.marked.is_catching_up()) else self.applied + 1
 
-    def _lacks_goal(self) -> bool:
-        return self.machines.corruption is not None or self.machines.goal >= 0
-
-    def _note_progress(self) -> None:
-        if 0 <= self.machines.goal <= self.applied and self.machines.reach_goal():
-            self.restores += 1
+    def _finish_replay_at_target(self, marked: MarkedMachines) -> None:
+        if 0 <= marked.replay_target <= self.applied:
+            table_has_changed = marked.finish_replay()
+            if table_has_changed:
+                self.restores += 1
 
     def repair_if_corrupt(self, error: BaseException) -> bool:
         """Handles an error of a state machine. Returns True if the error reports a corrupt state; a repair then follows."""
@@ -211,7 +210,7 @@ class Applier(Receiver):
         ):
             if self._unanswered or (self.marked is not None and not self.marked.fast_path):
                 return
-            self.since = max(self.machines.last.values())
+            self.since = max(self.machines.last_loaded.values())
             self.intake = Intake.FAST if self.machines.skips.last <= self.applied else Intake.GENERAL
             if self.machines.is_typed:
                 return  # a write set has its own callers, keys and time
@@ -234,11 +233,13 @@ class Applier(Receiver):
         self, instance: int, values: list[bytes], index: int | None, error: BaseException, settled: Settled
     ) -> None:
         if index is not None:
-            self.machines.blame(instance, index, values[index])
+            self.machines.record_failed_value(instance, index, values[index])
         if self.marked is not None:
             self.marked.note_begun(instance)
         self.machines.results.note_failure(instance, self.machines.results.tally.total)
-        self.machines.complete_table(instance, ())  # an instance on the fast path has no records about the cluster
+        self.machines.finish_table_records(
+            instance, ()
+        )  # an instance on the fast path has no records about the cluster
         self._engine.poke()  # wake the group to handle the failure, because the fast path produces no event
         self._not_applied(instance, error, settled)
 
@@ -275,7 +276,7 @@ class Applier(Receiver):
         if self.intake is Intake.REWINDING:
             self.intake = Intake.GENERAL
         if self.marked is not None:
-            self._note_progress()
+            self._finish_replay_at_target(self.marked)
         if self._unanswered:
             settled = self._unanswered.pop(instance, settled)
         if not settled:
@@ -318,7 +319,7 @@ class Applier(Receiver):
     def go_on_after_skip(self, instance: int) -> None:
         """Applies values again, if the group has stopped only to wait for a skip in ``instance`` (rule 33)."""
         has_other_cause = self.state.tombstoned or self.state.cause.resumes_from != instance + 1
-        if not has_other_cause and self.machines.end_hold():
+        if not has_other_cause and self.machines.rewind_blocked_instance():
             self.state.change(StateChange.RESUME)
             self.suspend()  # the instances that the group has dropped may have left the log
 
@@ -358,7 +359,7 @@ class Applier(Receiver):
         After a crash, the log may not say that its last record was chosen. A leader can confirm that. But stale reads and
         checkpoints must work without other nodes, so they wait at most ``LEADER_WAIT_SECONDS`` for a leader.
         """
-        if self.marked is not None and self._lacks_goal():
+        if self.marked is not None and self.marked.is_catching_up():
             return True
         if (proof := self._proof) is None:
             return False
@@ -397,7 +398,7 @@ class Applier(Receiver):
 
     def last(self) -> dict[int, int]:
         """Returns the last instance that each state machine has applied."""
-        return {id_: max(instance, self.applied) for id_, instance in self.machines.last.items()}
+        return {id_: max(instance, self.applied) for id_, instance in self.machines.last_loaded.items()}
 
     def begin_replay(self, chosen: int) -> None:
         """Prepares for the replay. ``chosen`` is the number of chosen instances in the log at startup."""
@@ -419,9 +420,11 @@ class Applier(Receiver):
     def restored(self, manifest: Manifest) -> None:
         """Call this after the state machines have restored a checkpoint."""
         last = manifest.instance - 1
-        self.machines.last.update({id_: max(instance, last) for id_, instance in self.machines.last.items()})
+        self.machines.last_loaded.update(
+            {id_: max(instance, last) for id_, instance in self.machines.last_loaded.items()}
+        )
         self.close_fast_path()
-        if min(self.machines.last.values()) == last:
+        if min(self.machines.last_loaded.values()) == last:
             self.applied, self.chain = last, manifest.chain
         for instance in [instance for instance in self._unanswered if instance <= self.applied]:
             self._end_without_results(self._unanswered.pop(instance))
@@ -438,9 +441,11 @@ class Applier(Receiver):
             self.state.change(StateChange.RESUME)
             self._engine.deliver_after(self.applied)  # the failed group has dropped the later instances
         self._engine.poke()  # reads may wait for these instances
+        if self.marked is None:
+            return
         try:
-            self.machines.check_chain(last, manifest.chain)
+            self.marked.check_chain(last, manifest.chain)
         except CorruptState as error:
             self.repair_if_corrupt(error)
         else:
-            self._note_progress()
+            self._finish_replay_at_target(self.marked)

@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 from paxos.errors import group_title
-from paxos.group.system.machines import Machines, ValueHeld
+from paxos.group.system.machines import Machines, ValueBlocked
 from paxos.logger import logger
 from paxos.native.engine._running import SIZE, UNLOGGED_INSTANCE, VALUE, CallSlots, RunningCall
 from paxos.native.log import quarantine_mark
@@ -145,9 +145,9 @@ class _Inquiry(msgspec.Struct):
         return self.suspect.position
 
     def check(self, phase: int, part: int) -> None:
-        """Raises ValueHeld before a call that must not run."""
+        """Raises ValueBlocked before a call that must not run."""
         if self.suspect.call[1:3] != (phase, part):
             return
         self.is_met = True
         if self.suspect.twice:
-            raise ValueHeld(_WHY % ("this call" if phase == VALUE else "a timer"))
+            raise ValueBlocked(_WHY % ("this call" if phase == VALUE else "a timer"))

@@ -106,7 +106,7 @@ class GroupRecovery:
         self.chosen_at_start = self._engine.recovered().chosen
         self._machines.skips.begin(self._applier.last())
         if self._machines.stored():
-            refuse_if_wrong(self._engine.files(), self._machines.last)
+            refuse_if_wrong(self._engine.files(), self._machines.last_loaded)
 
     def _flag_folders(self, ids: Iterable[int]) -> dict[int, Path]:
         """Returns, for each state machine with ``last_applied``, the folder that carries its "restoring" flag."""
@@ -115,7 +115,7 @@ class GroupRecovery:
 
     def _find_half_restored(self) -> None:
         """Distrusts ``last_applied`` after a restore that has not ended, so that the restore is repeated (rule 56)."""
-        last = self._machines.last
+        last = self._machines.last_loaded
         for id_, folder in self._flag_folders(last).items():
             if not self._folders.is_restoring(folder):
                 continue
@@ -243,7 +243,7 @@ class GroupRecovery:
 
         def progress() -> int:
             grown = folders.changes(partial(bytes_below, self._directory / STATE))
-            return self._checkpoints.store.reading.steps + grown + self._machines.freeing_steps()
+            return self._checkpoints.store.reading.steps + grown + self._machines.deletion_progress()
 
         def work() -> BaseException | None:
             nonlocal unread

@@ -226,7 +226,7 @@ class ThreadApplier(Applier):
         def call() -> T:
             self.thread = threading.current_thread()
             try:
-                with self.machines.held():
+                with self.machines.keep_files_open():
                     return work()
             finally:
                 self.thread = None

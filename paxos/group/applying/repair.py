@@ -83,7 +83,7 @@ class Repair:
                 applier.go_to_marks()
                 then()
 
-        applier.run_apart(work, done, marked.freeing_steps)
+        applier.run_apart(work, done, marked.deletion_progress)
 
     def _give_up(self, error: BaseException, why: str) -> None:
         text = f"the stored state is corrupt: {error}. {why}"

@@ -650,7 +650,7 @@ class CheckpointManager:
     def _register(self, manifest: Manifest) -> None:
         """Registers a new checkpoint that is durable and verified."""
         self.unapplied.remove_covered(manifest.instance)
-        self._state.machines.covered(manifest.instance)
+        self._state.machines.note_checkpoint(manifest.instance)
         self.retention.add(manifest)
 
     # -- corruption

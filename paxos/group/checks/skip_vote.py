@@ -44,7 +44,7 @@ from paxos.group.checkpoints.checkpoint_manager import CheckpointManager
 from paxos.group.members.known_members import electorate
 from paxos.group.members.member_table import MembershipTable
 from paxos.group.system.answers import Runs
-from paxos.group.system.machines import ValueHeld, checks_in
+from paxos.group.system.machines import ValueBlocked, checks_in
 from paxos.group.system.records import SKIPS_ID, SYSTEM_ID, Skip
 from paxos.group.system.skip_list import ValueId, record_in, value_of
 from paxos.group.tasks.completion import Completion, complete, nanoseconds
@@ -362,7 +362,7 @@ def _has_skipped(value: ValueId) -> str:
 
 def _cause_of(error: BaseException | None) -> str:
     """Names the user's method that has raised an error, and the class of the error."""
-    if isinstance(error, ValueHeld):
+    if isinstance(error, ValueBlocked):
         return str(error)
     frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__ if error else None)]
     own = [each.f_code.co_qualname for each in frames if not each.f_globals.get("__name__", "").startswith("paxos.")]

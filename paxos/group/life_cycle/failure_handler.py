@@ -18,7 +18,7 @@ from paxos.errors import (
 from paxos.group.life_cycle.group_state import GroupState
 from paxos.group.members.member_table import MembershipTable, node_names
 from paxos.group.system.folders import SET_ASIDE, is_full_disk, lacks_descriptors
-from paxos.group.system.machines import Machines, ValueHeld
+from paxos.group.system.machines import Machines, ValueBlocked
 from paxos.group.system.marked_machines import MarkedMachines
 from paxos.group.system.results import TYPED_CAUSE, OtherResults, ways_on
 from paxos.group.system.skip_list import ValueId
@@ -55,7 +55,7 @@ class FailureHandler:
             self.diverge(error.instance, self.explain(error), own=error.own)
             return
         # Ctrl-C counts as a failure, too, because only a part of the instance may have been applied.
-        self._state.set_table_at(self._machines.table_at)
+        self._state.set_table_at(self._machines.table_applied_through)
         self.fail(instance, error, None if self._is_too_old(error) else instance + 1, self._machines.failed)
         if ends_process(error):
             raise error
@@ -63,7 +63,7 @@ class FailureHandler:
     def restore_failed(self, applied: int, checkpoint: int, error: BaseException) -> None:
         """Handles an error that was raised during a restore. ``checkpoint`` is the instance of the checkpoint."""
         self._state.set_table_at(None)  # the table of groups may be only partly restored
-        self._machines.forget_hold()
+        self._machines.forget_rewind_point()
         retired = isinstance(error, UnknownVersion) and not self._is_too_old(error)
         # After a fault of the disk, the same checkpoint may do: a fetch verifies it, and replaces it if it is corrupt.
         resumes_from = checkpoint + 1 if retired else checkpoint if isinstance(error, CorruptCheckpoint) else None
@@ -135,7 +135,7 @@ class FailureHandler:
             )  # fmt: skip
             self._state.fail(error, text, resumes_from)
             return
-        if isinstance(error, ValueHeld):
+        if isinstance(error, ValueBlocked):
             text = f"the state machine has stopped at instance {instance}{which}: {error}"
             if self._machines.skips.undecided(instance) is None:
                 text += ". A restart lets it try again"

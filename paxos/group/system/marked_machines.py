@@ -207,6 +207,8 @@ class MarkedMachines(Machines):
         self._table = table
         self._new_system = self._system_state(io.BytesIO())
         self._system_to_load = b""
+        #: Reads and checkpoints wait until this instance is applied, because the state is unverified or was rewound. -1: none.
+        self.replay_target = -1
         #: The times at which corruption was recently found.
         self.repairs: tuple[int, ...] = ()
         self._rebuilds = False  # whether the replay is building the state again
@@ -242,7 +244,7 @@ class MarkedMachines(Machines):
             if not marks:
                 self._end_doubt(files)
             self._oldest = max(self._oldest, min(marks, default=0))
-            self.goal = max(self.goal, self._last[id_])
+            self.replay_target = max(self.replay_target, self._last[id_])
             if len(self._machines) == 1 and (whole := [mark for mark in marks.values() if mark.system]):
                 self._system_to_load, self._last[SYSTEM_ID] = whole[-1].system, whole[-1].instance - 1
                 self._until_whole = max(self._whole_after, 2 * len(whole[-1].system))
@@ -296,7 +298,7 @@ class MarkedMachines(Machines):
         except OSError as error:  # the flag remains in memory
             self._alarms.log(logging.ERROR, "cannot note whether %s is ahead of the log: %s", files.folder, error)
 
-    def reach_back(self) -> bool:
+    def can_replay_without_checkpoint(self) -> bool:
         first = self._last[SYSTEM_ID] + 1
         return all([first in marks and marks[first].results is not None for marks in self._stored.values() if marks])
 
@@ -366,6 +368,7 @@ class MarkedMachines(Machines):
         return aside
 
     def load_system(self) -> bool:
+        """Loads the system state from which the replay starts. Returns whether the table of groups has changed."""
         if not self._system_to_load:
             return False
         self.system.restore(reader := io.BytesIO(self._system_to_load))
@@ -400,14 +403,14 @@ class MarkedMachines(Machines):
             _raise_caught()
             self._commit_all(instance, sum([sum(map(len, values)) for _, values in runs]), whole)
         except BaseException:
-            self.complete_table(instance, ())
+            self.finish_table_records(instance, ())
             raise
         return results
 
     @property
     def fast_path(self) -> bool:
         """Whether the next instance may take the fast path. It must neither need a stored mark nor store the system state."""
-        return self.goal < 0 and self._until_whole > 0
+        return self.replay_target < 0 and self._until_whole > 0
 
     def commit_applied(self, instance: int, chain: int, values: list[bytes], results: list[object]) -> bool:
         """Commits an instance that the fast path has given to the only state machine. Returns ``fast_path``."""
@@ -478,14 +481,15 @@ class MarkedMachines(Machines):
         return mark
 
     def check_chain(self, instance: int, chain: int) -> None:
+        """Raises CorruptState if a stored state was built from values that differ from the chosen ones, up to this instance."""
         for id_, marks in self._stored.items():
             if (mark := marks.get(instance)) is not None and mark.chain != chain:
                 raise CorruptState(f"its values up to instance {instance} are not those in the log")
             if mark is not None and mark is self._files[id_].unproven:
                 self._end_doubt(self._files[id_])
 
-    def _apply(self, instance: int, runs: Runs) -> list[Sequence[object]]:
-        results = super()._apply(instance, runs)
+    def _apply_instance(self, instance: int, runs: Runs) -> list[Sequence[object]]:
+        results = super()._apply_instance(instance, runs)
         # Emit the stored events now: `apply` may next compare the checksum of the results, which covers the events.
         if self._due_events:
             self._emit_stored()
@@ -493,9 +497,9 @@ class MarkedMachines(Machines):
                 raise CorruptState(f"the events in the mark of instance {instance} do not follow the earlier ones")
         return results
 
-    def _apply_one(self, id_: int, instance: int, values: list[bytes]) -> Sequence[object]:
+    def _apply_to_machine(self, id_: int, instance: int, values: list[bytes]) -> Sequence[object]:
         if (mark := self._present.get(id_)) is None:
-            return super()._apply_one(id_, instance, values)
+            return super()._apply_to_machine(id_, instance, values)
         if instance <= self._last[id_]:
             if mark.results is None or len(mark.results) != len(values):
                 raise CorruptState(
@@ -504,7 +508,7 @@ class MarkedMachines(Machines):
             if values:
                 self.results.add_total(mark.total if mark.revision == self.results.revision else None)
             return [_result(stored) for stored in mark.results]
-        results = super()._apply_one(id_, instance, values)
+        results = super()._apply_to_machine(id_, instance, values)
         self._keep_results(mark, results)
         return results
 
@@ -533,17 +537,17 @@ class MarkedMachines(Machines):
 
     # -- checkpoints
 
-    def freeing_steps(self) -> int:
+    def deletion_progress(self) -> int:
         return self._folders.steps
 
-    def covered(self, instance: int) -> None:
+    def note_checkpoint(self, instance: int) -> None:
         if self._too_large:
             self._oldest = max(self._oldest, instance - 1)
 
     @contextmanager
     def restoring(self, ids: Container[int], instance: int, chain: int, cluster_token: bytes) -> Iterator[None]:
         replaced = {id_: files for id_, files in self._files.items() if id_ in ids}
-        with self.held():
+        with self.keep_files_open():
             for id_, files in replaced.items():
                 files.close()
                 if files.ahead and files.unproven is not None:
@@ -593,13 +597,13 @@ class MarkedMachines(Machines):
         """Sets the folders aside. Deletes a state that is still being rebuilt, because it cannot be the last copy."""
         for id_ in self._files:
             self._stored[id_] = {}
-            self._replace(id_, error, keep=not self._rebuilds, confirmed=self.goal < 0)
+            self._replace(id_, error, keep=not self._rebuilds, confirmed=self.replay_target < 0)
 
     def start_again(self, applied: int) -> None:
         """Rewinds the group to before instance 0. In-memory state machines must then restore a checkpoint."""
         # Reads have seen the instances up to `applied`. The table of groups may also include the failed instance.
         begun = [mark.instance for mark in self._present.values()]
-        self.goal = max(applied, *begun, self.goal if self._rebuilds else 0)
+        self.replay_target = max(applied, *begun, self.replay_target if self._rebuilds else 0)
         self.corruption, self._rebuilds, self._lacks_checkpoint = None, True, self.has_memory
         if self._table is not None:
             self.system.use_table(GroupTable())  # replay into a scratch table: other groups still use the real one
@@ -617,11 +621,11 @@ class MarkedMachines(Machines):
 
     def reopen(self, applied: int) -> None:
         """Discards the open transactions, and rewinds to the stored marks, as a starting node does. Keeps the folders."""
-        error, rebuilds, goal = self.corruption, self._rebuilds, self.goal
+        error, rebuilds, goal = self.corruption, self._rebuilds, self.replay_target
         for files in self._files.values():
             files.close()
         self.start_again(applied)
-        self.corruption, self._rebuilds, self.goal = error, rebuilds, max(goal, self.goal)
+        self.corruption, self._rebuilds, self.replay_target = error, rebuilds, max(goal, self.replay_target)
         self.open_all(None)
         self.corruption = None
 
@@ -629,10 +633,15 @@ class MarkedMachines(Machines):
         """Returns the last instance applied to the table of groups. None: the table cannot advance without the state."""
         if self._table is None or self.system.table is not self._table or self.system.torn:
             return None
-        return applied if self.table_at is None else self.table_at
+        return applied if self.table_applied_through is None else self.table_applied_through
 
-    def reach_goal(self) -> bool:
-        self.goal, self._rebuilds = -1, False
+    def is_catching_up(self) -> bool:
+        """Returns whether the state must not be used, because a repair is pending or ``replay_target`` is not applied yet."""
+        return self.corruption is not None or self.replay_target >= 0
+
+    def finish_replay(self) -> bool:
+        """Call this when ``replay_target`` is applied. Returns whether the table of groups has changed."""
+        self.replay_target, self._rebuilds = -1, False
         for files in self._files.values():
             if files.aside is not None:
                 self._folders.note_replaced(files.aside)
@@ -649,7 +658,7 @@ class MarkedMachines(Machines):
     # -- the end; any thread
 
     @contextmanager
-    def held(self) -> Iterator[None]:
+    def keep_files_open(self) -> Iterator[None]:
         with self._lock:
             if self._closed and not self._holders:
                 raise NodeClosed("the state machines have closed their files")

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, Final
 
 from paxos.alarm import is_from_signal
-from paxos.group.system.machines import ValueHeld
+from paxos.group.system.machines import ValueBlocked
 from paxos.group.system.records import TimerPauses
 from paxos.group.system.timers import NEVER_SECONDS, UNTIL_RESUMED, checked_wake_at, maintenance_bases
 from paxos.machine.context import Context
@@ -83,7 +83,7 @@ class Timers:
         return name in self.pauses and self._context.steady < self.pauses[name][0]
 
     def _begin(self, name: str, owner: type) -> None:
-        """Notes the timer for the next process. Raises ValueHeld if two processes have died in it."""
+        """Notes the timer for the next process. Raises ValueBlocked if two processes have died in it."""
         self._running.begin_timer(self._phase, zlib.crc32(name.encode(), self._id), owner.__name__)
 
     def _due(self, name: str, owner: Any) -> float:
@@ -110,7 +110,7 @@ class Timers:
     def _pause(self, name: str, method: str, error: BaseException) -> None:
         if is_from_signal(error) or isinstance(error, NotUndone):
             raise error
-        if isinstance(error, ValueHeld):
+        if isinstance(error, ValueBlocked):
             self._failed(f"the timer of {name or type(self._state.machine).__name__} pauses", error)
             self.pauses[name] = UNTIL_RESUMED
             return

@@ -23,7 +23,7 @@ from paxos.errors import SchemaDiffers
 from paxos.group.calls.proposals import give_back
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.kind_classes import KindClasses
-from paxos.group.system.machines import ValueHeld
+from paxos.group.system.machines import ValueBlocked
 from paxos.group.system.records import CALLS_ID, SYSTEM_ID, WRITE_SET_ID_BYTES, Calls, KeyedCalls, SchemaStep
 from paxos.group.system.timers import how_to_resume
 from paxos.machine.statemachine import urgent_calls
@@ -216,7 +216,7 @@ class WriteSetMaker(WriteSetLoop):
         self._alarmed[what] = now
         if instance is None:
             text = f"{what}: {error}. Nothing was changed, and the callers try again"
-        elif isinstance(error, ValueHeld):
+        elif isinstance(error, ValueBlocked):
             text = f"{what}: {error}. Commands go on. {how_to_resume(self._applier.state.name)}"
         else:
             text = (

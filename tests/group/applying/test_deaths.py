@@ -16,7 +16,7 @@ import paxos
 from disk_machines import Table
 from marks import long_cases
 from paxos.group.applying.deaths import Deaths
-from paxos.group.system.machines import ValueHeld
+from paxos.group.system.machines import ValueBlocked
 from paxos.native.engine._running import SIZE, TIMER, VALUE, CallSlots, RunningCall
 from paxos.native.log._data_dir import DataDir
 from paxos.testing import SimCluster
@@ -202,7 +202,7 @@ def test_suspects_take_turns_and_only_the_one_that_began_last_is_blamed(tmp_path
         groups[1].running.run(5, call, (1,))
 
     with contextlib.closing(folder):
-        for error in Killed, Killed, ValueHeld:
+        for error in Killed, Killed, ValueBlocked:
             with pytest.raises(error):
                 live()
         assert {id_: each.twice for id_, each in Deaths(folder.files()).suspects.items()} == {0: True, 1: False}

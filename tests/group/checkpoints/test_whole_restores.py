@@ -142,7 +142,9 @@ def test_the_log_is_not_replayed_into_a_part_of_a_snapshot(tmp_path: Path) -> No
     with pytest.raises(paxos.PaxosError, match="Move its files to another place"):
         lone.rows()
     with lone.open() as node:
-        assert node._runtime.first.applier.machines.last[0] == -1, "even the earliest checkpoint would be restored"
+        assert node._runtime.first.applier.machines.last_loaded[0] == -1, (
+            "even the earliest checkpoint would be restored"
+        )
     assert lone.disk.rows == ROWS[:1]
     lone.disk = Disk()
     assert lone.rows() == lone.rows() == ROWS

@@ -391,7 +391,7 @@ def test_a_node_that_only_lags_keeps_no_copy() -> None:
         await sim.crash(3)
         await outrun(sim)
         node = await sim.start(3)
-        assert side(sim, 3).applier.marked.goal >= side(sim, 3).engine.chosen()
+        assert side(sim, 3).applier.marked.replay_target >= side(sim, 3).engine.chosen()
         assert (await node.read(None, timeout=WAIT))[0] == b"a"
         assert "restore" in sim.machine(3).calls
         assert not alarms(sim, 3)

@@ -116,7 +116,7 @@ def test_values_wait_behind_other_events_of_their_group(make_engines: MakeEngine
 
 def test_values_that_a_state_machine_has_applied_take_the_long_way(make_engines: MakeEngines) -> None:
     s = Sides(make_engines)
-    s.groups[1].applier.machines.last[0] = (
+    s.groups[1].applier.machines.last_loaded[0] = (
         s.groups[1].applied + 1
     )  # as after a restart, if the machine stores its own state
     s.groups[1].handle((), Mock())
