@@ -212,7 +212,7 @@ class GroupRuntime:
         recovered(self)
         self.applier.started(self.engine.start(first - 1))
         if self.applier.marked is not None:
-            self.applier.marked.ask_log(first_logged)
+            self.applier.marked.request_log_chains(first_logged)
             self.publisher.update_wakeup_delay()
         if from_files:
             self.applier.suspend()
@@ -288,7 +288,7 @@ class GroupRuntime:
                 if self.applier.suspended:
                     self.applier.pass_over(event.instance, event.settled)
             elif type(event) is ChainAnswer and self.applier.marked is not None:
-                self.applier.marked.log_has(event.instance, event.logged)
+                self.applier.marked.on_log_chain(event.instance, event.logged)
         return [event for event in new if type(event) is not Chosen] if self.applier.suspended else new
 
     def _queue(self, new: Sequence[EngineEvent]) -> bool:

@@ -243,7 +243,7 @@ class _GroupBuilder:
             machines = Machines(*common)
         else:
             shared = platform.shared.get(name)
-            machines = MarkedMachines(*common, engine, self._folders, alarms, platform.whole_after, shared)
+            machines = MarkedMachines(*common, engine, self._folders, alarms, platform.mark_snapshot_after, shared)
         self.deaths.watch(id_, name, machines)
 
         # Timeouts must fire even during a slow `apply`. So proposals and reads use the background of the node.

@@ -84,7 +84,7 @@ class Platform:
     scrub_pause: float = PASS_PAUSE_SECONDS
     restore_stride: int = STRIDE_INSTANCES
     """Smaller in simulations, whose checker needs memory for each instance below an initial checkpoint."""
-    whole_after: int | None = None
+    mark_snapshot_after: int | None = None
     """Overrides the bytes between two marks that include the system state; see :mod:`paxos.group.system.marked_machines`."""
     parts: tuple[int, int] | None = None
     """Overrides the size limits for large values; see :class:`paxos.group.calls.large_values.LargeValueBudget`."""

@@ -74,7 +74,7 @@ EPOCH_NS: Final = 1_800_000_000 * SECOND
 SCRUB_PAUSE_SECONDS: Final = 0.5
 
 #: Bytes after which a mark includes the whole system state. The seed picks one value, so that short runs have such marks too.
-WHOLE_AFTER_BYTES: Final = (1 << 12, 1 << 15, 1 << 22)
+MARK_SNAPSHOT_AFTER_BYTES: Final = (1 << 12, 1 << 15, 1 << 22)
 
 #: The options that both the engine and the Python side of a node use, with their defaults in a simulation.
 SHARED_OPTIONS: Final = {"max_value": 1 << 16, "batch_bytes": 1 << 16, "batch_values": 4096}
@@ -454,7 +454,7 @@ class SimReplica:
             directory=self.folder.path, addresses={}, simulated=True, strict=not self.copy,
             manager=partial(_Manager, self),
             scrub_pause=SCRUB_PAUSE_SECONDS, parts=cluster.parts, free_space=lambda: cluster.free_bytes,
-            whole_after=WHOLE_AFTER_BYTES[cluster.seed % len(WHOLE_AFTER_BYTES)],
+            mark_snapshot_after=MARK_SNAPSHOT_AFTER_BYTES[cluster.seed % len(MARK_SNAPSHOT_AFTER_BYTES)],
             restore_stride=RESTORE_STRIDE_INSTANCES, call_clock=lambda _: self.call_clock, call_slots=self.call_slots,
         )  # fmt: skip
 

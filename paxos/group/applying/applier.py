@@ -235,7 +235,7 @@ class Applier(Receiver):
         if index is not None:
             self.machines.record_failed_value(instance, index, values[index])
         if self.marked is not None:
-            self.marked.note_begun(instance)
+            self.marked.note_failed_instance(instance)
         self.machines.results.note_failure(instance, self.machines.results.tally.total)
         self.machines.finish_table_records(
             instance, ()

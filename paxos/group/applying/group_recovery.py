@@ -96,7 +96,7 @@ class GroupRecovery:
             except Exception as error:
                 # A wrong state is set aside only at startup. So if the state is suspect, fail instead of waiting for disk space.
                 suspect = wrong is not None or marked.skips.stored_in(sys.maxsize) is not None
-                if not is_full_disk(error) or suspect or marked.has_memory:
+                if not is_full_disk(error) or suspect or marked.has_state_in_memory:
                     raise
                 self._unopened_at = self._engine.recovered().first_instance
                 self._applier.fail(error)  # the repair will retry when the disk has space
@@ -135,8 +135,8 @@ class GroupRecovery:
         first_instance, self._unopened_at = self._unopened_at, None
         if first_instance is not None and (marked := self._applier.marked) is not None:
             self._applier.go_to_marks(at_start=True)
-            marked.doubt(range(first_instance, self._checkpoints.newest))
-            marked.ask_log(first_instance)
+            marked.assume_ahead_of_log(range(first_instance, self._checkpoints.newest))
+            marked.request_log_chains(first_instance)
         self._applier.load_system()
 
     def open_checkpoints(self, *, restore: bool) -> Manifest | None:

@@ -73,13 +73,13 @@ class Repair:
                 # The repr of an OSError omits the file name.
                 raised = f"{type(failure).__name__}: {error_text(failure)}"
                 self._give_up(error, f"The repair has raised {raised}. Remove the cause")
-            elif marked.has_memory and not has_checkpoint:
+            elif marked.has_state_in_memory and not has_checkpoint:
                 self._give_up(
                     error, "Other state machines of the group are in memory, and have no checkpoint to go back to"
                 )
             else:
                 if isinstance(error, CorruptState):
-                    marked.start_again(seen)
+                    marked.rewind_to_start(seen)
                 applier.go_to_marks()
                 then()
 
@@ -106,12 +106,12 @@ class Repair:
             if not self._lacks_space():
                 return
             pause = SPACE_CHECK_SECONDS
-            if self._marked.has_memory and not self._checkpoints.newest:
+            if self._marked.has_state_in_memory and not self._checkpoints.newest:
                 continue  # only a checkpoint can rewind a state in memory
             if await self._tasks.submit(self._marked.has_space) and self._lacks_space():
                 assert self._state.error is not None
                 self._alarms.log(logging.WARNING, "the disk has space again, so this node applies values again")
-                self._marked.note_broken_off(self._state.error)
+                self._marked.require_repair(self._state.error)
                 self._applier.suspend()  # the recovery opens the files again, and continues after their last commit
                 self._state.change(StateChange.RETRY)
                 pause = RETRY_SECONDS

@@ -1,12 +1,31 @@
-"""Marks bind a state on disk to its history, and recover the system state after a restart (rules 56, 57 and 58).
+"""Runs state machines that keep their state on disk: opens, verifies, commits and repairs their files (rules 56 to 58).
 
-A state machine with ``open_files`` stores a mark with each instance. It never applies a marked instance again. But the system
-state is in memory, and has to replay the log. During that replay, the marks stand in for the state machine: each mark supplies
-the results and the events of its instance.
+Like an on-disk state machine in dragonboat, a state machine with ``open_files`` stores its applied index in the same transaction
+as its changes. Here it stores a whole *mark* with each instance: see :class:`Mark`. The applier, the recovery and the repair in
+paxos/group/applying call this module. Marks solve two problems.
 
-Periodically, a mark also contains the whole system state before its instance, and the replay begins at that mark. A group with
-several state machines never stores the system state in marks, because each state machine may have lost different instances. The
-replay of such a group begins at a checkpoint.
+**1. The files may not belong to this log** (rule 56). A mark names the cluster, the log, the group, and the *chain checksum*,
+which covers all values up to its instance. The state is unverified until the log or a checkpoint reaches the newest mark with the
+same chain checksum. Until then, reads and checkpoints wait. A state that does not fit is *set aside*: its folder is renamed and
+kept, because it may be the last copy of some values.
+
+**2. The system state is only in memory** (rule 57). This is the library's own state, such as idempotency keys and events. After a
+restart it must replay instances that the state machine has stored already, and must not apply again. The marks stand in for the
+state machine there: each mark supplies the results and the events of its instance.
+
+    snapshot of the system state           newest mark = replay_target
+       |---- results and events come from marks ----|---- apply_batch runs, and commits new marks ---->
+       |<-------------- reads wait ---------------->|
+
+Periodically, a mark also contains a snapshot of the system state before its instance. The replay begins there, so older marks can
+be deleted. A group with several state machines never stores such snapshots, because each state machine may have lost different
+instances. The replay of such a group begins at a checkpoint.
+
+**Repair** (rule 58). CorruptState concerns one node, so it must never become the result of a value. The node sets the folder
+aside, and builds the state again from a checkpoint and the log. Reads wait until the state is as new as before.
+
+    corrupt files:   note_corruption -> empty_folders -> rewind_to_start -> load_system -> replay -> finish_replay
+    full disk:       require_repair --> reopen ---------------------------> load_system -> replay -> finish_replay
 """
 
 from __future__ import annotations
@@ -43,11 +62,11 @@ T = TypeVar("T")
 
 FORMAT: Final = 1
 #: A mark includes the system state after this many bytes of values and marks, or twice that state's size if that is more.
-WHOLE_AFTER_BYTES = 4 << 20
+MARK_SNAPSHOT_AFTER_BYTES = 4 << 20
 #: The fixed cost of replaying one instance, expressed in bytes of values.
 INSTANCE_COST_BYTES: Final = 1024
 #: The largest system state in a mark, since writes wait while it is stored. Above this size, the replay begins at a checkpoint.
-LARGEST_WHOLE_BYTES = 32 << 20
+LARGEST_MARK_SNAPSHOT_BYTES = 32 << 20
 #: A group rebuilds a corrupt state at most MOST_REPAIRS times in REPAIRS_WITHIN_NS. Beyond that, the files are not the cause.
 MOST_REPAIRS: Final = 3
 REPAIRS_WITHIN_NS: Final = 3600 * 10**9
@@ -94,7 +113,7 @@ class _TooLarge(Exception):
 
 class _Bounded(io.BytesIO):
     def write(self, data: bytes, /) -> int:  # type: ignore[override]
-        if self.tell() + len(data) > LARGEST_WHOLE_BYTES:
+        if self.tell() + len(data) > LARGEST_MARK_SNAPSHOT_BYTES:
             raise _TooLarge
         return super().write(data)
 
@@ -103,25 +122,27 @@ class _Files:
     """One state machine with marks, and its folder."""
 
     def __init__(self, machine: StateMachine, folder: Path, shared: SharedFolder | None) -> None:
-        self.machine, self.folder, self._shared = machine, folder, shared
+        self.machine = machine
+        self.folder = folder
+        self._shared = shared  # lets other processes read the folder
         self.is_open = False
         #: The file that publishes this node's lease to other processes.
         self.lease: Path | None = None
         self.openings = 0
         #: The marks passed to a new state. None: the state is not new, or enough marks were read back.
-        self.given: dict[int, bytes] | None = None
+        self.marks_to_read_back: dict[int, bytes] | None = None
         #: The events of the present instance.
         self.events: list[_Event] = []
         #: The newest mark found at startup. It is reset to None once the log or a checkpoint has reached its instance.
-        self.unproven: Mark | None = None
-        #: Whether the log lacks some values up to the mark ``unproven``. If so, the state may be the last copy of these values.
-        self.ahead = False
+        self.unverified_mark: Mark | None = None
+        #: Whether the log lacks some values up to the mark ``unverified_mark``. If so, the state may be the last copy of these values.
+        self.is_ahead_of_log = False
         #: The path of the state that the present repair has set aside, if the log had confirmed all of it.
-        self.aside: Path | None = None
+        self.set_aside_path: Path | None = None
 
     def open(self) -> None:
         self.openings += 1
-        self.given = None
+        self.marks_to_read_back = None
         self.is_open = True  # set first: `open_files` may raise after it has opened some of its files
         self.machine.open_files(self.folder)
         if self._shared is not None:
@@ -141,7 +162,8 @@ class _Files:
 
     def marks(self) -> dict[int, bytes]:
         """Returns the stored marks in the order of their instances. Raises ConfigError if they are not pairs."""
-        found, marks = self.machine.marks(), {}
+        found = self.machine.marks()
+        marks = {}
         for pair in found if isinstance(found, Iterable) else [found]:
             try:
                 instance, mark = pair
@@ -155,9 +177,11 @@ class _Files:
 
     def read_back(self, instance: int, mark: bytes, oldest: int) -> None:
         """Raises ConfigError unless a new state returns its marks, even on another thread (as happens after a restore)."""
-        assert self.given is not None
-        self.given[instance] = mark
-        given, self.given = self.given, self.given if len(self.given) < MARKS_READ_BACK else None
+        assert self.marks_to_read_back is not None
+        self.marks_to_read_back[instance] = mark
+        given = self.marks_to_read_back
+        if len(given) >= MARKS_READ_BACK:
+            self.marks_to_read_back = None  # this is the last time
         stored = self.marks()
         if (error := _error_on_a_thread(self.marks)) is not None:
             raise ConfigError(
@@ -188,7 +212,7 @@ class MarkedMachines(Machines):
         engine: GroupEngine,
         folders: Folders,
         alarms: Alarms,
-        whole_after: int | None = None,
+        mark_snapshot_after: int | None = None,
         shared: SharedFolder | None = None,
     ) -> None:
         super().__init__(machines, last, skips, results, table, first_epoch)
@@ -196,25 +220,27 @@ class MarkedMachines(Machines):
         self._files = {
             id_: _Files(each, folders.of(engine.id, id_), shared) for id_, each in machines.items() if has_marks(each)
         }
-        self._cluster_token, self._incarnation = b"", bytes.fromhex(engine.node.incarnation)
-        # The stored marks that the replay has not reached yet.
-        self._stored: dict[int, dict[int, Mark]] = {id_: {} for id_ in self._files}
-        self._present: dict[int, Mark] = {}  # the marks of the present instance, stored or new
+        self._cluster_token = b""  # empty until the cluster is bootstrapped
+        self._incarnation = bytes.fromhex(engine.node.incarnation)
+        # By state machine and instance: the stored marks that the replay has not reached yet.
+        self._stored_marks: dict[int, dict[int, Mark]] = {id_: {} for id_ in self._files}
+        self._current_marks: dict[int, Mark] = {}  # by state machine: the mark of the present instance, stored or new
         self._due_events: deque[tuple[_Event, int]] = deque()  # (event, machine) from stored marks, to re-emit
-        self._oldest = 0  # the first instance whose mark a replay may need
-        self._until_whole = self._whole_after = whole_after or WHOLE_AFTER_BYTES  # bytes
-        self._too_large = len(machines) > 1  # whether only checkpoints have the system state
-        self._table = table
-        self._new_system = self._system_state(io.BytesIO())
-        self._system_to_load = b""
+        self._oldest_needed = 0  # the first instance whose mark a replay may need
+        self._snapshot_after_bytes = mark_snapshot_after or MARK_SNAPSHOT_AFTER_BYTES
+        self._bytes_until_snapshot = self._snapshot_after_bytes  # at 0 or below, the next new mark gets a snapshot
+        self._replays_from_checkpoint = len(machines) > 1  # True while the marks get no snapshots
+        self._table = table  # the real table of groups; during a repair, `system.table` is a scratch table
+        self._initial_system = self._system_state(io.BytesIO())  # the snapshot before instance 0
+        self._system_to_load = b""  # the snapshot for the next `load_system`, if any
         #: Reads and checkpoints wait until this instance is applied, because the state is unverified or was rewound. -1: none.
         self.replay_target = -1
         #: The times at which corruption was recently found.
         self.repairs: tuple[int, ...] = ()
-        self._rebuilds = False  # whether the replay is building the state again
+        self._is_rebuilding = False  # whether the replay is building the state again
         self._lacks_checkpoint = False  # whether the in-memory state machines must still be rewound to a checkpoint
         self._lock = threading.Lock()  # protects the next two fields
-        self._holders = 0
+        self._file_users = 0
         self._closed = False
         #: Whether the files are closed for good. May be read on any thread.
         self.ended = False
@@ -222,32 +248,43 @@ class MarkedMachines(Machines):
     # -- startup
 
     def open_all(self, wrong: str | None) -> None:
-        """Opens the files, and sets ``last``. Sets a state aside if its marks do not fit, or if ``wrong`` gives a reason."""
+        """Opens the files, and sets ``last_loaded`` and ``replay_target`` from the marks.
+
+        Sets a state aside if its marks do not fit. ``wrong`` is the reason why an earlier run has found the state wrong, if any.
+        """
         log = self._engine.recovered()
         self._cluster_token = bytes.fromhex(log.cluster_token) if log.bootstrapped else b""
         for id_, files in self._files.items():
             self._folders.prepare(files.folder)
             if files.lease is None:  # this node may be elected again before its old lease is over
                 self._folders.revoke_lease(files.folder)
-            files.ahead |= self._folders.is_ahead(files.folder)  # on a full disk, the flag may exist only in memory
+            files.is_ahead_of_log |= self._folders.is_ahead(
+                files.folder
+            )  # on a full disk, the flag may exist only in memory
             try:
                 files.open()
                 marks = self._read_marks(id_)
-                if marks and (why := wrong or self.skips.stored_in(max(marks))) is not None:
-                    raise CorruptState(why)
+                if marks:
+                    why_unusable = wrong or self.skips.stored_in(max(marks))
+                    if why_unusable is not None:
+                        raise CorruptState(why_unusable)
             except CorruptState as error:
-                self._replace(id_, error)
+                self._replace_folder(id_, error)
                 marks = {}
-            self._stored[id_], files.given = marks, None if marks else {}
+            self._stored_marks[id_] = marks
+            files.marks_to_read_back = None if marks else {}
             self._last[id_] = max(marks, default=-1)
-            files.unproven = marks.get(self._last[id_])
+            files.unverified_mark = marks.get(self._last[id_])
             if not marks:
-                self._end_doubt(files)
-            self._oldest = max(self._oldest, min(marks, default=0))
+                self._clear_unverified(files)
+            self._oldest_needed = max(self._oldest_needed, min(marks, default=0))
             self.replay_target = max(self.replay_target, self._last[id_])
-            if len(self._machines) == 1 and (whole := [mark for mark in marks.values() if mark.system]):
-                self._system_to_load, self._last[SYSTEM_ID] = whole[-1].system, whole[-1].instance - 1
-                self._until_whole = max(self._whole_after, 2 * len(whole[-1].system))
+            with_snapshot = [mark for mark in marks.values() if mark.system]
+            if len(self._machines) == 1 and with_snapshot:
+                newest = with_snapshot[-1]
+                self._system_to_load = newest.system
+                self._last[SYSTEM_ID] = newest.instance - 1
+                self._bytes_until_snapshot = max(self._snapshot_after_bytes, 2 * len(newest.system))
 
     def share_lease(self) -> None:
         """Publishes the lease in a file beside the first folder. Safe while another thread applies values."""
@@ -259,48 +296,53 @@ class MarkedMachines(Machines):
         except OSError as error:
             self._alarms.log(logging.WARNING, "no file can show the lease, so readers must ask for it: %s", error)
 
-    def ask_log(self, first_instance: int) -> None:
-        """Asks whether the log has the values of the stored states. ``log_has`` gets the answers before any fetch ends.
+    def request_log_chains(self, first_instance: int) -> None:
+        """Asks the log for its chain checksum at each unverified mark, to learn whether it has the values of that state.
 
-        Only a checkpoint removes values from the log. So an earlier run has already checked a state below ``first_instance``.
+        ``on_log_chain`` gets the answers before any fetch of a checkpoint ends. Only a checkpoint removes values from the
+        log. So an earlier run has already checked a state below ``first_instance``, where the log begins.
         """
         for files in self._files.values():
-            if (mark := files.unproven) is not None and mark.instance >= first_instance:
+            if (mark := files.unverified_mark) is not None and mark.instance >= first_instance:
                 self._engine.ask_chain(mark.instance)
 
-    def doubt(self, instances: range) -> None:
-        """Treats states at these instances as ahead of the log: a checkpoint may replace them before ``log_has`` runs."""
+    def assume_ahead_of_log(self, instances: range) -> None:
+        """Treats states at these instances as ahead of the log: a checkpoint may replace them before ``on_log_chain`` runs."""
         for files in self._files.values():
-            if files.unproven is not None and files.unproven.instance in instances:
-                files.ahead = True
-                self._note_ahead(files)
+            if files.unverified_mark is not None and files.unverified_mark.instance in instances:
+                files.is_ahead_of_log = True
+                self._store_ahead_flag(files)
 
-    def log_has(self, instance: int, chain: int) -> None:
+    def on_log_chain(self, instance: int, chain: int) -> None:
         """Receives the chain checksum of the chosen and accepted values in the log. Safe while another thread applies.
 
         Accepted values are included, because after a crash the log rarely says that its last values were chosen.
         """
         for files in self._files.values():
-            if (mark := files.unproven) is not None and mark.instance == instance and mark.chain != chain:
-                files.ahead = True
-                self._note_ahead(files)
+            if (mark := files.unverified_mark) is not None and mark.instance == instance and mark.chain != chain:
+                files.is_ahead_of_log = True
+                self._store_ahead_flag(files)
 
-    def _end_doubt(self, files: _Files) -> None:
+    def _clear_unverified(self, files: _Files) -> None:
         """Call this when a stored state is confirmed to match the log, or has been removed from its folder."""
-        files.unproven = None
-        if files.ahead:
-            files.ahead = False
-            self._note_ahead(files)
+        files.unverified_mark = None
+        if files.is_ahead_of_log:
+            files.is_ahead_of_log = False
+            self._store_ahead_flag(files)
 
-    def _note_ahead(self, files: _Files) -> None:
+    def _store_ahead_flag(self, files: _Files) -> None:
         try:
-            self._folders.note_ahead(files.folder, files.ahead)
+            self._folders.note_ahead(files.folder, files.is_ahead_of_log)
         except OSError as error:  # the flag remains in memory
             self._alarms.log(logging.ERROR, "cannot note whether %s is ahead of the log: %s", files.folder, error)
 
     def can_replay_without_checkpoint(self) -> bool:
-        first = self._last[SYSTEM_ID] + 1
-        return all([first in marks and marks[first].results is not None for marks in self._stored.values() if marks])
+        first = (
+            self._last[SYSTEM_ID] + 1
+        )  # the replay begins here, and needs a mark with results from each stored state
+        return all(
+            [first in marks and marks[first].results is not None for marks in self._stored_marks.values() if marks]
+        )
 
     def _read_marks(self, id_: int) -> dict[int, Mark]:
         marks = {}
@@ -311,11 +353,12 @@ class MarkedMachines(Machines):
                 mark = marks[instance] = _decode(data[4:])
             except msgspec.DecodeError as error:
                 raise CorruptState(f"the mark of instance {instance} cannot be read: {error}") from None
-            if (why := self._violation(mark, id_, instance)) is not None:
+            if (why := self._why_foreign(mark, id_, instance)) is not None:
                 raise CorruptState(f"the mark of instance {instance} {why}")
         return marks
 
-    def _violation(self, mark: Mark, id_: int, instance: int) -> str | None:
+    def _why_foreign(self, mark: Mark, id_: int, instance: int) -> str | None:
+        """Returns why the mark does not belong to this node, state machine and instance, or None if it does."""
         if mark.format != FORMAT:
             return f"has the format {mark.format}, but this release knows {FORMAT}"
         if mark.cluster_token and self._cluster_token and mark.cluster_token != self._cluster_token:
@@ -329,18 +372,21 @@ class MarkedMachines(Machines):
             )
         return None
 
-    def _replace(self, id_: int, error: CorruptState, *, keep: bool = True, confirmed: bool = False) -> None:
-        """Gives a state machine an empty folder."""
+    def _replace_folder(self, id_: int, error: CorruptState, *, keep: bool = True, confirmed: bool = False) -> None:
+        """Gives a state machine an empty folder. The old one is set aside if ``keep`` is true, and deleted otherwise.
+
+        ``confirmed``: the old state was verified against the log, so it is not the last copy of any value.
+        """
         files = self._files[id_]
         self._close_corrupt(files)
         if keep:
             aside = self._set_aside(id_, error_text(error))
             if confirmed:
-                files.aside = aside
+                files.set_aside_path = aside
                 self._folders.remove_replaced(files.folder)
         else:
             self._folders.empty(files.folder)
-        self._end_doubt(files)
+        self._clear_unverified(files)
         for _ in range(MOST_REPAIRS - 1):  # the disk may also spoil the first writes to the new folder
             try:
                 files.open()
@@ -371,7 +417,8 @@ class MarkedMachines(Machines):
         """Loads the system state from which the replay starts. Returns whether the table of groups has changed."""
         if not self._system_to_load:
             return False
-        self.system.restore(reader := io.BytesIO(self._system_to_load))
+        reader = io.BytesIO(self._system_to_load)
+        self.system.restore(reader)
         self._system_to_load = b""
         self.agreed.check_restored([SYSTEM_ID])
         if self.system.table is not None:
@@ -388,20 +435,21 @@ class MarkedMachines(Machines):
 
     def apply_marked(self, chain: int, instance: int, runs: Runs) -> list[Sequence[object]]:
         """Like ``apply``, but also commits the instance. Raises CorruptState if a stored state does not fit the log."""
-        present, last = self._present, self._last
+        present, last = self._current_marks, self._last
         self._prepare_marks()
         for id_, files in self._files.items():
             files.events = []  # a failed instance may have left stale events
             if instance > last[id_]:
                 present[id_] = self._new_mark(id_, instance, chain, [])
             else:
-                present[id_] = self._stored_mark(id_, instance, chain)
-        whole = self._whole() if self._until_whole <= 0 and instance > max(last.values()) else b""
-        caught_corruption()
+                present[id_] = self._take_stored_mark(id_, instance, chain)
+        snapshot_is_due = self._bytes_until_snapshot <= 0 and instance > max(last.values())
+        snapshot = self._snapshot_for_mark() if snapshot_is_due else b""
+        caught_corruption()  # forgets an earlier error, so that `_raise_caught` sees only those of this instance
         results = self.apply(instance, runs)
         try:
             _raise_caught()
-            self._commit_all(instance, sum([sum(map(len, values)) for _, values in runs]), whole)
+            self._commit_all(instance, sum([sum(map(len, values)) for _, values in runs]), snapshot)
         except BaseException:
             self.finish_table_records(instance, ())
             raise
@@ -410,7 +458,7 @@ class MarkedMachines(Machines):
     @property
     def fast_path(self) -> bool:
         """Whether the next instance may take the fast path. It must neither need a stored mark nor store the system state."""
-        return self.replay_target < 0 and self._until_whole > 0
+        return self.replay_target < 0 and self._bytes_until_snapshot > 0
 
     def commit_applied(self, instance: int, chain: int, values: list[bytes], results: list[object]) -> bool:
         """Commits an instance that the fast path has given to the only state machine. Returns ``fast_path``."""
@@ -418,16 +466,17 @@ class MarkedMachines(Machines):
         if self.agreed.has_timers:
             watched(self.agreed.plan_wake)
         (id_,) = self._files
-        mark = self._present[id_] = self._new_mark(id_, instance, chain, None)
-        self._keep_results(mark, results)
+        mark = self._current_marks[id_] = self._new_mark(id_, instance, chain, None)
+        self._put_results_in_mark(mark, results)
         self._commit_all(instance, sum(map(len, values)), b"")
         return self.fast_path
 
-    def note_begun(self, instance: int) -> None:
+    def note_failed_instance(self, instance: int) -> None:
         """Call this after an instance has failed on the fast path. The repair must then reach that instance."""
-        self._present.update({id_: self._new_mark(id_, instance, 0, None) for id_ in self._files})
+        self._current_marks.update({id_: self._new_mark(id_, instance, 0, None) for id_ in self._files})
 
     def _prepare_marks(self) -> None:
+        """Raises CorruptState if no instance may be committed. Fetches the cluster token for new marks, once it exists."""
         if (found := self.results.take_corruption()) is not None:
             raise found
         if self._lacks_checkpoint:
@@ -435,16 +484,19 @@ class MarkedMachines(Machines):
         if not self._cluster_token and self._engine.node.bootstrapped():
             self._cluster_token = bytes.fromhex(self._engine.node.cluster_token())
 
-    def _commit_all(self, instance: int, size: int, whole: bytes) -> None:
-        if whole:
-            self._oldest = instance
-        weight = INSTANCE_COST_BYTES + size
-        for id_, mark in self._present.items():
+    def _commit_all(self, instance: int, value_bytes: int, snapshot: bytes) -> None:
+        """Commits the instance in each state machine that has not stored it yet. ``snapshot`` is usually empty."""
+        if snapshot:
+            self._oldest_needed = instance
+        replay_cost = INSTANCE_COST_BYTES + value_bytes
+        for id_, mark in self._current_marks.items():
             if instance > self._last[id_]:
                 files = self._files[id_]
-                mark.system, mark.events, files.events = whole, files.events, []
-                weight += self._commit(mark) - len(whole)
-        self._until_whole -= weight
+                mark.system = snapshot
+                mark.events = files.events
+                files.events = []
+                replay_cost += self._commit(mark) - len(snapshot)
+        self._bytes_until_snapshot -= replay_cost
 
     def _comparable(self, end: int) -> bool:
         return self.corruption is None and super()._comparable(end)
@@ -453,27 +505,33 @@ class MarkedMachines(Machines):
         return Mark(FORMAT, self._cluster_token, self._incarnation, self._engine.id, id_, instance, chain, results)
 
     def _commit(self, mark: Mark) -> int:
+        """Lets the state machine commit its transaction together with the mark. Returns the size of the mark in bytes."""
         data = _encode(mark)
         data = checksum(data).to_bytes(4, "little") + data
-        files, oldest = self._files[mark.machine], min(self._oldest, mark.instance)
+        files = self._files[mark.machine]
+        oldest = min(self._oldest_needed, mark.instance)
         files.machine.commit_instance(mark.instance, data, oldest)
-        if files.given is not None:
+        if files.marks_to_read_back is not None:
             files.read_back(mark.instance, data, oldest)
         return len(data)
 
-    def _whole(self) -> bytes:
+    def _snapshot_for_mark(self) -> bytes:
         """Returns the system state for a mark, or no bytes if it is too large or there are several state machines."""
-        whole = b""
+        snapshot = b""
         if len(self._machines) == 1:
             with suppress(_TooLarge):
-                whole = self._system_state(_Bounded())
-        self._too_large = not whole
-        self._until_whole = max(self._whole_after, 2 * len(whole)) if whole else 8 * LARGEST_WHOLE_BYTES
-        return whole
+                snapshot = self._system_state(_Bounded())
+        self._replays_from_checkpoint = not snapshot
+        if snapshot:
+            self._bytes_until_snapshot = max(self._snapshot_after_bytes, 2 * len(snapshot))
+        else:  # a failed attempt is expensive, so the next one comes much later
+            self._bytes_until_snapshot = 8 * LARGEST_MARK_SNAPSHOT_BYTES
+        return snapshot
 
-    def _stored_mark(self, id_: int, instance: int, chain: int) -> Mark:
+    def _take_stored_mark(self, id_: int, instance: int, chain: int) -> Mark:
+        """Verifies and returns the stored mark of an instance that is replayed. Queues its events."""
         self.check_chain(instance, chain)
-        mark = self._stored[id_].pop(instance, None)
+        mark = self._stored_marks[id_].pop(instance, None)
         if mark is None or mark.results is None:
             raise CorruptState(f"it lacks the mark of instance {instance}, which no checkpoint of this node replaces")
         if mark.events:
@@ -482,39 +540,39 @@ class MarkedMachines(Machines):
 
     def check_chain(self, instance: int, chain: int) -> None:
         """Raises CorruptState if a stored state was built from values that differ from the chosen ones, up to this instance."""
-        for id_, marks in self._stored.items():
+        for id_, marks in self._stored_marks.items():
             if (mark := marks.get(instance)) is not None and mark.chain != chain:
                 raise CorruptState(f"its values up to instance {instance} are not those in the log")
-            if mark is not None and mark is self._files[id_].unproven:
-                self._end_doubt(self._files[id_])
+            if mark is not None and mark is self._files[id_].unverified_mark:
+                self._clear_unverified(self._files[id_])
 
     def _apply_instance(self, instance: int, runs: Runs) -> list[Sequence[object]]:
         results = super()._apply_instance(instance, runs)
         # Emit the stored events now: `apply` may next compare the checksum of the results, which covers the events.
         if self._due_events:
-            self._emit_stored()
+            self._emit_stored_events()
             if self._due_events:
                 raise CorruptState(f"the events in the mark of instance {instance} do not follow the earlier ones")
         return results
 
     def _apply_to_machine(self, id_: int, instance: int, values: list[bytes]) -> Sequence[object]:
-        if (mark := self._present.get(id_)) is None:
+        if (mark := self._current_marks.get(id_)) is None:  # a state machine without marks
             return super()._apply_to_machine(id_, instance, values)
-        if instance <= self._last[id_]:
+        if instance <= self._last[id_]:  # a replay: the mark stands in for the state machine
             if mark.results is None or len(mark.results) != len(values):
                 raise CorruptState(
                     f"it has applied other values of instance {instance} than the cluster, which skips some"
                 )
             if values:
                 self.results.add_total(mark.total if mark.revision == self.results.revision else None)
-            return [_result(stored) for stored in mark.results]
+            return [_unpack_result(stored) for stored in mark.results]
         results = super()._apply_to_machine(id_, instance, values)
-        self._keep_results(mark, results)
+        self._put_results_in_mark(mark, results)
         return results
 
-    def _keep_results(self, mark: Mark, results: Sequence[object]) -> None:
+    def _put_results_in_mark(self, mark: Mark, results: Sequence[object]) -> None:
         mark.results = [
-            each if type(each) is bytes and len(each) <= MAX_RESULT_BYTES else _stored(each) for each in results
+            each if type(each) is bytes and len(each) <= MAX_RESULT_BYTES else _pack_result(each) for each in results
         ]
         if self.results.revision is not None:
             tally = Tally(True)  # the group's tally also counts events, but a replay adds those separately
@@ -523,16 +581,19 @@ class MarkedMachines(Machines):
 
     def _emit(self, id_: int, topic: bytes, data: bytes) -> None:
         if self._due_events:
-            self._emit_stored()
+            self._emit_stored_events()
         self.system.events.add(id_, topic, data)
         if (files := self._files.get(id_)) is not None:
             files.events.append((self.system.events.end, topic, data))
 
-    def _emit_stored(self) -> None:
+    def _emit_stored_events(self) -> None:
         """Adds the stored events that are next by number. Events of other state machines may be interleaved with them."""
         due, log = self._due_events, self.system.events
-        while due and due[0][0][0] == log.end + 1:
-            (_, topic, data), id_ = due.popleft()
+        while due:
+            (number, topic, data), id_ = due[0]
+            if number != log.end + 1:
+                break
+            due.popleft()
             log.add(id_, topic, data)
 
     # -- checkpoints
@@ -541,8 +602,8 @@ class MarkedMachines(Machines):
         return self._folders.steps
 
     def note_checkpoint(self, instance: int) -> None:
-        if self._too_large:
-            self._oldest = max(self._oldest, instance - 1)
+        if self._replays_from_checkpoint:
+            self._oldest_needed = max(self._oldest_needed, instance - 1)
 
     @contextmanager
     def restoring(self, ids: Container[int], instance: int, chain: int, cluster_token: bytes) -> Iterator[None]:
@@ -550,18 +611,20 @@ class MarkedMachines(Machines):
         with self.keep_files_open():
             for id_, files in replaced.items():
                 files.close()
-                if files.ahead and files.unproven is not None:
-                    self._set_aside(id_, f"{NEVER_COMPARED} (up to instance {files.unproven.instance})")
-                self._end_doubt(files)
-                self._stored[id_] = {}
+                if files.is_ahead_of_log and files.unverified_mark is not None:
+                    self._set_aside(id_, f"{NEVER_COMPARED} (up to instance {files.unverified_mark.instance})")
+                self._clear_unverified(files)
+                self._stored_marks[id_] = {}
                 self._folders.begin_restore(files.folder)
                 files.open()
             yield
             if SYSTEM_ID in ids:
-                self._system_to_load, self._lacks_checkpoint = b"", False
+                self._system_to_load = b""
+                self._lacks_checkpoint = False
                 self._due_events.clear()
             if replaced:
-                self._oldest, self._until_whole = instance, 0
+                self._oldest_needed = instance
+                self._bytes_until_snapshot = 0
             for id_, files in replaced.items():
                 self._commit(
                     msgspec.structs.replace(self._new_mark(id_, instance, chain, None), cluster_token=cluster_token)
@@ -577,17 +640,17 @@ class MarkedMachines(Machines):
         return sum(files.openings for files in self._files.values())
 
     @property
-    def has_memory(self) -> bool:
+    def has_state_in_memory(self) -> bool:
         """Whether a state machine of the group has its state in memory. Only a checkpoint can rewind that state."""
         return not all([stores_state(each) for each in self._machines.values()])
 
     def note_corruption(self, error: CorruptState) -> None:
-        """Sets ``corruption``. A repair then calls ``empty_folders``, ``start_again`` and ``load_system``."""
+        """Sets ``corruption``. A repair then calls ``empty_folders``, ``rewind_to_start`` and ``load_system``."""
         now = self._engine.now()
         self.repairs = (*[at for at in self.repairs if now - at < REPAIRS_WITHIN_NS], now)
-        self.note_broken_off(error)
+        self.require_repair(error)
 
-    def note_broken_off(self, error: BaseException) -> None:
+    def require_repair(self, error: BaseException) -> None:
         """Sets ``corruption``, unless a repair is pending. After a full disk, a repair calls ``reopen`` and ``load_system``."""
         self.corruption = self.corruption or error
         self.system.events.withdraw_unpublished()  # the events may come from an instance that was not committed
@@ -596,23 +659,27 @@ class MarkedMachines(Machines):
     def empty_folders(self, error: CorruptState) -> None:
         """Sets the folders aside. Deletes a state that is still being rebuilt, because it cannot be the last copy."""
         for id_ in self._files:
-            self._stored[id_] = {}
-            self._replace(id_, error, keep=not self._rebuilds, confirmed=self.replay_target < 0)
+            self._stored_marks[id_] = {}
+            self._replace_folder(id_, error, keep=not self._is_rebuilding, confirmed=self.replay_target < 0)
 
-    def start_again(self, applied: int) -> None:
+    def rewind_to_start(self, applied: int) -> None:
         """Rewinds the group to before instance 0. In-memory state machines must then restore a checkpoint."""
         # Reads have seen the instances up to `applied`. The table of groups may also include the failed instance.
-        begun = [mark.instance for mark in self._present.values()]
-        self.replay_target = max(applied, *begun, self.replay_target if self._rebuilds else 0)
-        self.corruption, self._rebuilds, self._lacks_checkpoint = None, True, self.has_memory
+        begun = [mark.instance for mark in self._current_marks.values()]
+        self.replay_target = max(applied, *begun, self.replay_target if self._is_rebuilding else 0)
+        self.corruption = None
+        self._is_rebuilding = True
+        self._lacks_checkpoint = self.has_state_in_memory
         if self._table is not None:
             self.system.use_table(GroupTable())  # replay into a scratch table: other groups still use the real one
         self._last.update({id_: machine.last_applied() for id_, machine in self.machines.items()})
         self._last.update(dict.fromkeys(self.half_restored, -1))
-        self._system_to_load, self._oldest, self._until_whole = self._new_system, 0, 0
+        self._system_to_load = self._initial_system
+        self._oldest_needed = 0
+        self._bytes_until_snapshot = 0
         self._due_events.clear()
         self.results.jump_to(0)
-        self.results.take_corruption()
+        self.results.take_corruption()  # discards an error that concerns the old files
         self.forget_failure()
 
     def has_space(self) -> bool:
@@ -621,11 +688,14 @@ class MarkedMachines(Machines):
 
     def reopen(self, applied: int) -> None:
         """Discards the open transactions, and rewinds to the stored marks, as a starting node does. Keeps the folders."""
-        error, rebuilds, goal = self.corruption, self._rebuilds, self.replay_target
+        error, was_rebuilding, old_target = self.corruption, self._is_rebuilding, self.replay_target
         for files in self._files.values():
             files.close()
-        self.start_again(applied)
-        self.corruption, self._rebuilds, self.replay_target = error, rebuilds, max(goal, self.replay_target)
+        self.rewind_to_start(applied)
+        # The folders are kept, so no new rebuild begins. And the repair stays pending if `open_all` raises.
+        self.corruption = error
+        self._is_rebuilding = was_rebuilding
+        self.replay_target = max(old_target, self.replay_target)
         self.open_all(None)
         self.corruption = None
 
@@ -641,46 +711,50 @@ class MarkedMachines(Machines):
 
     def finish_replay(self) -> bool:
         """Call this when ``replay_target`` is applied. Returns whether the table of groups has changed."""
-        self.replay_target, self._rebuilds = -1, False
+        self.replay_target = -1
+        self._is_rebuilding = False
         for files in self._files.values():
-            if files.aside is not None:
-                self._folders.note_replaced(files.aside)
-                files.aside = None
-        for marks in self._stored.values():
+            if files.set_aside_path is not None:
+                self._folders.note_replaced(files.set_aside_path)
+                files.set_aside_path = None
+        for marks in self._stored_marks.values():
             marks.clear()
         if self._table is None or self.system.table is None or self.system.table is self._table:
             return False
-        self.system.table.snapshot(copy := io.BytesIO())
+        # The scratch table of the repair has caught up, so its content replaces that of the real table.
+        copy = io.BytesIO()
+        self.system.table.snapshot(copy)
         self._table.restore(io.BytesIO(copy.getvalue()))
         self.system.use_table(self._table)
         return True
 
-    # -- the end; any thread
+    # -- closing; these methods may be called on any thread
 
     @contextmanager
     def keep_files_open(self) -> Iterator[None]:
         with self._lock:
-            if self._closed and not self._holders:
+            if self._closed and not self._file_users:
                 raise NodeClosed("the state machines have closed their files")
-            self._holders += 1
+            self._file_users += 1
         try:
             yield
         finally:
             with self._lock:
-                self._holders -= 1
-                closes = self._closed and not self._holders
+                self._file_users -= 1
+                closes = self._closed and not self._file_users
             if closes:
                 self._close_files()
 
     def leave_open(self) -> None:
         """Keeps the files open forever, because an abandoned thread may still use them."""
         with self._lock:
-            self._holders += 1
+            self._file_users += 1
 
     def close(self) -> None:
-        """Closes the files, as soon as nobody holds them."""
+        """Closes the files, as soon as no thread is inside ``keep_files_open``."""
         with self._lock:
-            closes, self._closed = not (self._closed or self._holders), True
+            closes = not self._closed and not self._file_users
+            self._closed = True
         if closes:
             self._close_files()
 
@@ -732,13 +806,13 @@ def _error_on_a_thread(function: Callable[[], object]) -> Exception | None:
     return errors[0] if errors else None
 
 
-def _stored(result: object) -> _Stored:
+def _pack_result(result: object) -> _Stored:
     if result is None:
         return None
     return 0 if (data := packed(result)) is None else [data]
 
 
-def _result(stored: _Stored) -> object:
+def _unpack_result(stored: _Stored) -> object:
     if isinstance(stored, list):
         return msgspec.msgpack.decode(stored[0])
     return _NOT_KEPT if isinstance(stored, int) else stored

@@ -238,7 +238,7 @@ def test_marks_may_be_buffers_in_any_order(tmp_path: Path, monkeypatch: pytest.M
         def marks(self) -> Any:
             return [(instance, memoryview(mark)) for instance, mark in super().marks()][::-1]
 
-    monkeypatch.setattr(marks, "WHOLE_AFTER_BYTES", 4000)
+    monkeypatch.setattr(marks, "MARK_SNAPSHOT_AFTER_BYTES", 4000)
     for row in (1, 2, 3):
         with paxos.SyncNode.open(tmp_path, node_id=1, cluster=book(1), state_machine=Loose) as node:
             assert node.execute(b"a", timeout=DEADLINE) == row
@@ -513,8 +513,8 @@ def test_a_state_with_a_skipped_value_is_built_again() -> None:
 def test_results_and_events_survive_a_restart(
     monkeypatch: pytest.MonkeyPatch, machine: Any, name: str, base: str
 ) -> None:
-    monkeypatch.setattr(cluster, "WHOLE_AFTER_BYTES", [4000 if base in ("mark", "too large") else 1 << 30])
-    monkeypatch.setattr(marks, "LARGEST_WHOLE_BYTES", 100 if base == "too large" else 1 << 20)
+    monkeypatch.setattr(cluster, "MARK_SNAPSHOT_AFTER_BYTES", [4000 if base in ("mark", "too large") else 1 << 30])
+    monkeypatch.setattr(marks, "LARGEST_MARK_SNAPSHOT_BYTES", 100 if base == "too large" else 1 << 20)
 
     async def story(sim: SimCluster) -> None:
         await sim.node(1).create_group("g", kind="notes", timeout=WAIT)
@@ -627,7 +627,7 @@ def test_the_checksums_of_results_survive_a_restart() -> None:
 
 @pytest.mark.parametrize("seed", [0, *long_cases(1, 2, 3, 4, 5)])
 def test_several_state_machines_lose_different_instances(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
-    monkeypatch.setattr(cluster, "WHOLE_AFTER_BYTES", [4000])
+    monkeypatch.setattr(cluster, "MARK_SNAPSHOT_AFTER_BYTES", [4000])
 
     async def story(sim: SimCluster) -> None:
         node = sim.node(1)
@@ -841,7 +841,7 @@ def test_corruption_ends_the_replay_of_unapplied_values() -> None:
 
 
 def test_the_fast_path_leaves_whole_marks_and_repairs_to_the_general_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cluster, "WHOLE_AFTER_BYTES", [10 * marks.INSTANCE_COST_BYTES])
+    monkeypatch.setattr(cluster, "MARK_SNAPSHOT_AFTER_BYTES", [10 * marks.INSTANCE_COST_BYTES])
 
     async def story(sim: SimCluster) -> None:
         node, general = sim.node(1), []
@@ -1024,7 +1024,7 @@ def test_a_failed_commit_stops_the_group_and_loses_nothing() -> None:
 
 
 @pytest.mark.parametrize(
-    ("machine", "method", "nodes", "checkpoint", "whole_after"),
+    ("machine", "method", "nodes", "checkpoint", "mark_snapshot_after"),
     [
         (Notes, "commit_instance", 1, False, 1),
         *long_cases(
@@ -1036,9 +1036,9 @@ def test_a_failed_commit_stops_the_group_and_loses_nothing() -> None:
     ],
 )
 def test_a_state_goes_on_when_a_full_disk_has_room(
-    monkeypatch: pytest.MonkeyPatch, machine: Any, method: str, nodes: int, checkpoint: bool, whole_after: int
+    monkeypatch: pytest.MonkeyPatch, machine: Any, method: str, nodes: int, checkpoint: bool, mark_snapshot_after: int
 ) -> None:
-    monkeypatch.setattr(cluster, "WHOLE_AFTER_BYTES", [whole_after])
+    monkeypatch.setattr(cluster, "MARK_SNAPSHOT_AFTER_BYTES", [mark_snapshot_after])
     full: set[tuple[Path, str]] = set()
     room: list[bool] = []
     monkeypatch.setattr(Folders, "has_space", lambda *_: bool(room))
@@ -1146,7 +1146,9 @@ def test_a_group_that_starts_on_a_full_disk_waits_for_room(monkeypatch: pytest.M
         assert list(alarms(sim, 3)) == ["disk-full"]
         if case == "outrun":
             await until(sim, lambda: side(sim, 3, "g").engine.first_instance() > 10)
-            monkeypatch.setattr(marks.MarkedMachines, "log_has", lambda *_: None)  # its answer comes after the restore
+            monkeypatch.setattr(
+                marks.MarkedMachines, "on_log_chain", lambda *_: None
+            )  # its answer comes after the restore
         full.clear()
         await until(sim, lambda: side(sim, 3, "g").error is None)
         await sim.node(3).group("g").execute(b"c", timeout=WAIT)
