@@ -210,7 +210,7 @@ class GroupRuntime:
     def _start_engine(self, first: int, first_logged: int, recovered: Notify, *, from_files: bool) -> None:
         """Starts the engine. ``first`` is the next instance to apply. ``from_files``: suspend until the log is reached."""
         recovered(self)
-        self.applier.started(self.engine.start(first - 1))
+        self.applier.set_chain_from_log(self.engine.start(first - 1))
         if self.applier.marked is not None:
             self.applier.marked.request_log_chains(first_logged)
             self.publisher.update_wakeup_delay()
@@ -286,7 +286,7 @@ class GroupRuntime:
                     self.state.note_tombstone(event.instance, event.chain)
                 self.checkpoints.unapplied.append_delivered(event.instance, event.chain, event.runs)
                 if self.applier.suspended:
-                    self.applier.pass_over(event.instance, event.settled)
+                    self.applier.save_waiting_proposals(event.instance, event.settled)
             elif type(event) is ChainAnswer and self.applier.marked is not None:
                 self.applier.marked.on_log_chain(event.instance, event.logged)
         return [event for event in new if type(event) is not Chosen] if self.applier.suspended else new
@@ -308,7 +308,7 @@ class GroupRuntime:
         while self._events:
             event = self._events.popleft()
             if type(event) is Chosen:
-                self.applier.pass_over(event.instance, event.settled)
+                self.applier.save_waiting_proposals(event.instance, event.settled)
             elif type(event) is ChunkFailed:
                 self.proposals.settle(event.number, event.code)
             elif type(event) is PeerMessage:  # the other nodes resend the messages that are dropped here
@@ -316,7 +316,7 @@ class GroupRuntime:
             elif type(event) in (LeaderChanged, LeadershipChosen, MembershipChanged, FellBehind, LogMessage):
                 self._handle_event(event)
             else:
-                self.applier.keep(event)
+                self.applier.defer_event(event)
         self.guard(self.members.refresh)
 
     def _read_records(self, instance: int, runs: Runs) -> None:
@@ -369,7 +369,7 @@ class GroupRuntime:
             event = events.popleft()
             if type(event) is Chosen:
                 if applier.suspended:
-                    applier.pass_over(event.instance, event.settled)
+                    applier.save_waiting_proposals(event.instance, event.settled)
                 elif not self.state.stopped:
                     applier.apply(event.instance, event.chain, event.runs, event.settled)
                     goes_on = events and not (applier.applying or applier.suspended)

@@ -262,7 +262,7 @@ class _GroupBuilder:
         readers = own if applier.marked is None else {id_: ReadGuard(machine, applier) for id_, machine in own.items()}
         reads = Reads(
             engine, state, readers, applier.readable, platform.background, self._read_tokens, proposals,
-            proposals.call_failed, applier.holds_stale_reads,
+            proposals.call_failed, applier.stale_reads_must_wait,
         )  # fmt: skip
         reads.running = machines.running
 

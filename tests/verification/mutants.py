@@ -588,7 +588,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "no-op-does-not-advance",
         "16: an instance without values does not count as applied",
-        "group/applying/applier.py:_applied",
+        "group/applying/applier.py:_finish_instance",
         "= instance, chain",
         "= instance if results else self.applied, chain",
     ),
@@ -718,7 +718,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "chain-unknown-taken-for-nought",
         "19: a checkpoint is made although its chain checksum is not known",
-        "group/applying/applier.py:started",
+        "group/applying/applier.py:set_chain_from_log",
         "if chain:",
         "if True:",
         hunt="test group/test_group.py::test_an_unknown_chain_checksum_stays_unknown_until_the_next_instance",

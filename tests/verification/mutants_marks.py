@@ -109,8 +109,8 @@ MARKS: Final[tuple[Mutant, ...]] = (
         "fast-path-loses-callers-after-corruption",
         "58: a caller gets no result if the fast path finds the state corrupt",
         "group/applying/applier.py:raised",
-        "self._not_applied(instance, error, settled)",
-        "self._not_applied(instance, error, ())",
+        "self._handle_apply_error(instance, error, settled)",
+        "self._handle_apply_error(instance, error, ())",
         hunt="test group/system/test_marks.py::test_the_fast_path_leaves_whole_marks_and_repairs_to_the_general_one",
     ),
     Mutant(

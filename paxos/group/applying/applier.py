@@ -1,4 +1,29 @@
-"""Applies the chosen instances of a group in order, and tracks the position of its state machines."""
+"""The apply loop of a group: applies the chosen instances in order, and answers the callers whose proposals they contain.
+
+``applied`` is what Raft calls the applied index. The native engine delivers the chosen instances on one of two paths:
+
+- The *fast path*: the compiled base class ``Receiver`` calls the only state machine itself. Only simple instances can take it.
+- The *general path*: ``GroupRuntime`` gets an event and calls :meth:`Applier.apply`, which uses
+  :mod:`paxos.group.system.machines`.
+
+``intake`` says what happens to a delivered instance:
+
+    GENERAL <-- close_fast_path / open_fast_path --> FAST
+       | suspend: a restore, a repair or a hang begins (also from FAST)
+       v
+    SUSPENDED    Delivered instances are dropped. group_recovery.py brings the state up to the log.
+       | continue_from: the engine delivers again from an earlier instance
+       v
+    REWINDING    Later instances that were already queued are dropped. When the next one is applied: GENERAL.
+
+**Invariant** (rule 16). Only the instance ``applied + 1`` is ever applied. A dropped instance comes again, or a checkpoint
+replaces it. With each instance, the engine passes ``settled``: the proposals of this process in it. It does so only in the first
+delivery, so the applier saves them when it drops an instance. ``chain`` is the *chain checksum* of all values so far.
+
+If a state machine raises an exception, the group stops applying but still votes (rule 17); see
+:mod:`paxos.group.life_cycle.failure_handler`. A corrupt state on disk is rebuilt instead (rule 58). Such a state has *marks*,
+which record its applied position; see :mod:`paxos.group.system.marked_machines`.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +33,7 @@ import threading
 from collections.abc import Callable, MutableMapping, Sequence
 from functools import partial
 from types import MethodType
-from typing import ClassVar, Final, TypeVar
+from typing import ClassVar, Final, NamedTuple, TypeVar
 
 from paxos.alarm import Alarms
 from paxos.errors import CorruptState
@@ -41,6 +66,17 @@ LEFT_BEHIND: Final = (
 )
 
 
+class _Verification(NamedTuple):
+    """How far the replay after a restart must get before the state counts as verified; see :meth:`Applier.unproven`."""
+
+    own_end: int
+    """The number of chosen instances in this node's log at startup."""
+    cluster_end: float
+    """The number of chosen instances in the cluster. After a crash, it is infinite until a leader is found."""
+    deadline: int
+    """After this time, in ns on the engine's clock, reaching ``own_end`` is enough."""
+
+
 class Applier(Receiver):
     """Runs the state machines of one group on the applying thread. Use it on that thread only.
 
@@ -50,13 +86,23 @@ class Applier(Receiver):
 
     #: Whether the methods of the state machines run on other threads.
     own_thread: ClassVar[bool] = False
-    #: Whether ``run_apart`` uses another thread.
+    #: Whether ``run_apart``, and thus a restore, uses a worker thread. *Apart* means off the applying thread.
     restores_apart: ClassVar[bool] = False
 
     # A node may have thousands of groups. Slots pack the attributes into few cache lines.
     __slots__ = (
-        "_alarms", "_claimed", "_engine", "_proof", "_proposals", "_unanswered",
-        "failures", "machines", "marked", "restores", "state", "thread",
+        "_alarms",
+        "_claimed",
+        "_engine",
+        "_proposals",
+        "_saved_proposals",
+        "_verification",
+        "failures",
+        "machines",
+        "marked",
+        "restores",
+        "state",
+        "thread",
     )  # fmt: skip
 
     def __init__(
@@ -71,6 +117,7 @@ class Applier(Receiver):
         write_sets = machines.system.write_sets
         agreed = machines.agreed
         marked = machines if isinstance(machines, MarkedMachines) else None
+        # The fast path calls this after each instance: to commit the mark, or to schedule the next timer.
         after_values = (
             self._commit if marked is not None else agreed.plan_wake if agreed.has_timers and not write_sets else None
         )
@@ -84,12 +131,11 @@ class Applier(Receiver):
         # The highest instance that a state machine claims to have applied before this process started.
         self._claimed = max(last.values())
         self.applied = min(last.values())
-        # While the replayed state is unverified (see `unproven`): the instance count of the recovered log, the instance count
-        # that the first leader reported, and the deadline for that report. None once the replay has passed all checksums.
-        self._proof: tuple[int, float, int] | None = None
+        self._verification: _Verification | None = None  # None: the replay is verified, or needs no verification
         #: How often the state machines were restored from a checkpoint.
         self.restores = 0
-        self._unanswered: dict[int, Settled] = {}  # this node's proposals in deferred instances; see `pass_over`
+        # By instance: the proposals of this process in instances that were dropped, and will be applied later.
+        self._saved_proposals: dict[int, Settled] = {}
         #: The worker thread that is currently running a state machine method, or None.
         self.thread: threading.Thread | None = None
         #: The same object as ``machines`` if a state machine has marks, else None.
@@ -112,7 +158,10 @@ class Applier(Receiver):
         done: Callable[[T | None, BaseException | None], object],
         progress: Callable[[], int] = int,
     ) -> None:
-        """Like ``run``, for work that replaces the whole state. It does not count as hung while ``progress()`` keeps changing."""
+        """Like ``run``, for work that replaces the whole state. Subclasses run it on a worker thread.
+
+        The work does not count as hung while ``progress()`` keeps changing. The default always returns 0.
+        """
         self.run(work, done)
 
     def restores_here(self, manifest: Manifest) -> bool:
@@ -132,7 +181,7 @@ class Applier(Receiver):
         """Receives new events, and returns those that the group must handle now. Subclasses may buffer the rest."""
         return events
 
-    def keep(self, event: EngineEvent) -> None:
+    def defer_event(self, event: EngineEvent) -> None:
         """Buffers an event until a hung method returns. ``admit`` then returns the event again."""
         raise NotImplementedError("only a method on its own thread can hang while the group handles events")
 
@@ -147,14 +196,18 @@ class Applier(Receiver):
         """Returns the number of instances that a stale read will see at least, if it begins now."""
         return self.applied + 1
 
-    def pass_over(self, instance: int, settled: Settled) -> None:
-        """Saves the waiting proposals of a deferred instance, because the engine lists them only in its first delivery."""
-        if settled:
-            self._unanswered[instance] = settled
-            waiting = self._proposals.waiting
-            if len(self._unanswered) > 2 * len(waiting):  # prune: during a long hang, most proposals time out
-                entries = self._unanswered.items()
-                self._unanswered = {at: each for at, each in entries if any([seq in waiting for seq, *_ in each])}
+    def save_waiting_proposals(self, instance: int, settled: Settled) -> None:
+        """Saves the proposals of an instance that is dropped for now, because the engine lists them only once."""
+        if not settled:
+            return
+        self._saved_proposals[instance] = settled
+        waiting = self._proposals.waiting
+        if len(self._saved_proposals) > 2 * len(waiting):  # prune: during a long hang, most proposals time out
+            self._saved_proposals = {
+                at: proposals
+                for at, proposals in self._saved_proposals.items()
+                if any([seq in waiting for seq, *_ in proposals])
+            }
 
     def continue_from(self, instance: int) -> None:
         """Ends a suspension. The engine delivers the values again from ``instance`` on."""
@@ -163,10 +216,11 @@ class Applier(Receiver):
 
     # -- a state on disk
 
-    def go_to_marks(self, *, at_start: bool = False) -> None:
+    def set_position_from_marks(self, *, at_start: bool = False) -> None:
         """Sets the applied position to the marks of the stored states. Call this after opening them."""
         last = self.machines.last_loaded.values()
-        self.applied, self.chain = min(last), None
+        self.applied = min(last)
+        self.chain = None
         self._claimed = max(last) if at_start else min(self._claimed, max(last))
         self.machines.results.jump_to(self.applied + 1)
 
@@ -179,7 +233,9 @@ class Applier(Receiver):
         """Returns the number of instances that are visible to a read. -1: the read must wait."""
         write_sets = self.machines.system.write_sets
         waits = write_sets is not None and write_sets.waits
-        return -1 if waits or (self.marked is not None and self.marked.is_catching_up()) else self.applied + 1
+        if waits or (self.marked is not None and self.marked.is_catching_up()):
+            return -1
+        return self.applied + 1
 
     def _finish_replay_at_target(self, marked: MarkedMachines) -> None:
         if 0 <= marked.replay_target <= self.applied:
@@ -208,9 +264,10 @@ class Applier(Receiver):
             and self.intake in _IN_ORDER
             and not self.machines.half_restored
         ):
-            if self._unanswered or (self.marked is not None and not self.marked.fast_path):
+            if self._saved_proposals or (self.marked is not None and not self.marked.fast_path):
                 return
             self.since = max(self.machines.last_loaded.values())
+            # The fast path knows nothing of skipped values, so it stays closed until all skip records are applied.
             self.intake = Intake.FAST if self.machines.skips.last <= self.applied else Intake.GENERAL
             if self.machines.is_typed:
                 return  # a write set has its own callers, keys and time
@@ -232,6 +289,7 @@ class Applier(Receiver):
     def raised(
         self, instance: int, values: list[bytes], index: int | None, error: BaseException, settled: Settled
     ) -> None:
+        """Receives an exception from the fast path. ``index`` is the position of the value that caused it, if known."""
         if index is not None:
             self.machines.record_failed_value(instance, index, values[index])
         if self.marked is not None:
@@ -241,7 +299,7 @@ class Applier(Receiver):
             instance, ()
         )  # an instance on the fast path has no records about the cluster
         self._engine.poke()  # wake the group to handle the failure, because the fast path produces no event
-        self._not_applied(instance, error, settled)
+        self._handle_apply_error(instance, error, settled)
 
     # -- the general path
 
@@ -251,7 +309,9 @@ class Applier(Receiver):
             self._end_without_results(settled)
             return
         if instance > self.applied + 1 and self.intake not in _IN_ORDER:
-            self.pass_over(instance, settled)  # it comes again, from the engine or from the files of unapplied values
+            self.save_waiting_proposals(
+                instance, settled
+            )  # it comes again, from the engine or from the files of unapplied values
             return
         self.applying = True
         try:
@@ -260,25 +320,28 @@ class Applier(Receiver):
             apply = self.machines.apply if self.marked is None else partial(self.marked.apply_marked, chain)
             results = self.timed(apply, instance, runs)
         except BaseException as error:
-            self._not_applied(instance, error, settled)
+            self._handle_apply_error(instance, error, settled)
             return
         finally:
             self.applying = False
-        self._applied(instance, chain, results, settled)
+        self._finish_instance(instance, chain, results, settled)
 
     def _end_without_results(self, settled: Settled) -> None:
         """Ends the proposals in an instance whose results this node never learns, such as one in a restored checkpoint."""
         for seq, *_ in settled:
             self._proposals.settle(seq, UNKNOWN_CODE)
 
-    def _applied(self, instance: int, chain: int, results: Sequence[Sequence[object]], settled: Settled) -> None:
+    def _finish_instance(
+        self, instance: int, chain: int, results: Sequence[Sequence[object]], settled: Settled
+    ) -> None:
+        """Advances the applied position, and answers the callers whose proposals the instance contains."""
         self.applied, self.chain = instance, chain
         if self.intake is Intake.REWINDING:
             self.intake = Intake.GENERAL
         if self.marked is not None:
             self._finish_replay_at_target(self.marked)
-        if self._unanswered:
-            settled = self._unanswered.pop(instance, settled)
+        if self._saved_proposals:
+            settled = self._saved_proposals.pop(instance, settled)
         if not settled:
             return
         # This instance contains a proposal of this process. So no state machine can have applied it before the process
@@ -293,30 +356,34 @@ class Applier(Receiver):
     # -- failures
 
     def apply_cluster_records(self, instance: int, runs: Runs, settled: Settled) -> None:
-        """Handles an instance in a stopped group. Only the table of groups is updated, so that other groups can change."""
+        """Handles an instance in a stopped group. Only the table of groups is updated, so that other groups can change.
+
+        The first group holds that table. ``state.table_at`` is the last instance in it, or None if it cannot advance.
+        """
         state, system = self.state, self.machines.system
         if state.table_at is None or state.differs or instance <= state.table_at:
             return
         is_next = instance == state.table_at + 1  # False if the log resumes after a checkpoint that was not restored
-        state.set_table_at(None)
+        state.set_table_at(None)  # it stays None unless all records of the next instance are applied
         if is_next:
             results = system.apply_cluster_records(instance, runs)
             if not system.torn:
                 state.set_table_at(instance)
-                self._proposals.answer_all(results, self._unanswered.pop(instance, settled))
+                self._proposals.answer_all(results, self._saved_proposals.pop(instance, settled))
 
     @property
     def table_applied(self) -> int:
         """The last instance whose records were applied to the table of groups."""
         return self.applied if self.state.table_at is None else self.state.table_at
 
-    def _not_applied(self, instance: int, error: BaseException, settled: Settled) -> None:
+    def _handle_apply_error(self, instance: int, error: BaseException, settled: Settled) -> None:
+        """Starts a repair, after which the instance comes again, or stops the group."""
         if self.repair_if_corrupt(error):
-            self.pass_over(instance, settled)
+            self.save_waiting_proposals(instance, settled)
         else:
             self.failures.apply_failed(instance, error)
 
-    def go_on_after_skip(self, instance: int) -> None:
+    def resume_after_skip(self, instance: int) -> None:
         """Applies values again, if the group has stopped only to wait for a skip in ``instance`` (rule 33)."""
         has_other_cause = self.state.tombstoned or self.state.cause.resumes_from != instance + 1
         if not has_other_cause and self.machines.rewind_blocked_instance():
@@ -354,22 +421,29 @@ class Applier(Receiver):
         return self.machines.machines
 
     def unproven(self) -> bool:
-        """Returns whether checksums may still prove the state wrong (rule 19). Any thread may call it.
+        """Returns whether the state is not verified yet, so that reads and checkpoints must wait. Any thread may call it.
+
+        After a restart, the replay may give other results than the first execution, for example because the code has changed.
+        Later records in the log carry the checksums of that execution (rule 19). So the replay must first reach these records.
 
         After a crash, the log may not say that its last record was chosen. A leader can confirm that. But stale reads and
         checkpoints must work without other nodes, so they wait at most ``LEADER_WAIT_SECONDS`` for a leader.
         """
         if self.marked is not None and self.marked.is_catching_up():
             return True
-        if (proof := self._proof) is None:
+        verification = self._verification  # read only once, because another thread may reset it
+        if verification is None:
             return False
-        (own, reported, until), end = proof, self.applied + 1
-        if end < own or (end < reported and self._engine.now() < until and self.machines.results.unrecorded):
+        end = self.applied + 1
+        if end < verification.own_end:
             return True
-        self._proof = None
+        waits_for_cluster = end < verification.cluster_end and self._engine.now() < verification.deadline
+        if waits_for_cluster and self.machines.results.unrecorded:
+            return True
+        self._verification = None
         return False
 
-    def holds_stale_reads(self) -> bool:
+    def stale_reads_must_wait(self) -> bool:
         """Returns whether even a stale read must wait. Any thread may call it."""
         write_sets = self.machines.system.write_sets
         return (write_sets is not None and write_sets.waits) or self.unproven()
@@ -404,15 +478,24 @@ class Applier(Receiver):
         """Prepares for the replay. ``chosen`` is the number of chosen instances in the log at startup."""
         results = self.machines.results
         if chosen and results.revision is not None:
-            orderly = results.tail_end == chosen
-            self._proof = chosen, chosen if orderly else math.inf, self._engine.now() + int(LEADER_WAIT_SECONDS * 1e9)
+            closed_cleanly = (
+                results.tail_end == chosen
+            )  # the last process has saved its checksums up to the end of the log
+            self._verification = _Verification(
+                own_end=chosen,
+                cluster_end=chosen if closed_cleanly else math.inf,
+                deadline=self._engine.now() + int(LEADER_WAIT_SECONDS * 1e9),
+            )
 
     def leader_found(self) -> None:
-        """Call this when a leader has taken over."""
-        if (proof := self._proof) is not None and proof[1] == math.inf:
-            self._proof = proof[0], max(self._engine.chosen(), self._engine.backlog()[0]), proof[2]
+        """Call this when a leader has taken over. The first leader tells how far the replay must get."""
+        verification = self._verification
+        if verification is not None and verification.cluster_end == math.inf:
+            own_chosen = self._engine.chosen()
+            reported_chosen, _, _ = self._engine.backlog()
+            self._verification = verification._replace(cluster_end=max(own_chosen, reported_chosen))
 
-    def started(self, chain: int) -> None:
+    def set_chain_from_log(self, chain: int) -> None:
         """Sets the chain checksum after the last applied instance, as read from the log. 0: the log does not have it."""
         if chain:
             self.chain = chain
@@ -420,18 +503,17 @@ class Applier(Receiver):
     def restored(self, manifest: Manifest) -> None:
         """Call this after the state machines have restored a checkpoint."""
         last = manifest.instance - 1
-        self.machines.last_loaded.update(
-            {id_: max(instance, last) for id_, instance in self.machines.last_loaded.items()}
-        )
+        loaded = self.machines.last_loaded  # a state on disk that is newer than the checkpoint was not restored
+        loaded.update({id_: max(instance, last) for id_, instance in loaded.items()})
         self.close_fast_path()
-        if min(self.machines.last_loaded.values()) == last:
+        if min(loaded.values()) == last:
             self.applied, self.chain = last, manifest.chain
-        for instance in [instance for instance in self._unanswered if instance <= self.applied]:
-            self._end_without_results(self._unanswered.pop(instance))
+        for instance in [instance for instance in self._saved_proposals if instance <= self.applied]:
+            self._end_without_results(self._saved_proposals.pop(instance))
         self.machines.results.jump_to(self.applied + 1)
         self.restores += 1
         self.state.change(StateChange.RECOVER)
-        if self.state.cause.resumes_from is not None:
+        if self.state.cause.resumes_from is not None:  # the group has failed, and a checkpoint can end that
             self._alarms.log(
                 logging.WARNING, "a checkpoint has replaced the failed state, so this node applies values again"
             )

@@ -101,7 +101,7 @@ class GroupRecovery:
                 self._unopened_at = self._engine.recovered().first_instance
                 self._applier.fail(error)  # the repair will retry when the disk has space
             else:
-                self._applier.go_to_marks(at_start=True)
+                self._applier.set_position_from_marks(at_start=True)
                 self._applier.load_system()
         self.chosen_at_start = self._engine.recovered().chosen
         self._machines.skips.begin(self._applier.last())
@@ -134,7 +134,7 @@ class GroupRecovery:
         """Continues after a repair has opened the files. Runs the checks that startup skipped because the disk was full."""
         first_instance, self._unopened_at = self._unopened_at, None
         if first_instance is not None and (marked := self._applier.marked) is not None:
-            self._applier.go_to_marks(at_start=True)
+            self._applier.set_position_from_marks(at_start=True)
             marked.assume_ahead_of_log(range(first_instance, self._checkpoints.newest))
             marked.request_log_chains(first_instance)
         self._applier.load_system()

@@ -282,7 +282,7 @@ class ThreadApplier(Applier):
                 self.applied if applies else max(self.applied, self._engine.first_instance() - 1)
             )
 
-    def keep(self, event: EngineEvent) -> None:
+    def defer_event(self, event: EngineEvent) -> None:
         self._deferred.append(event)
 
     def admit(self, events: Sequence[EngineEvent]) -> Sequence[EngineEvent]:
@@ -333,10 +333,10 @@ class ThreadApplier(Applier):
             if self.state.error is not None:
                 return  # the group has stopped in the meantime, and has ended all calls
             if results is not None:
-                self._applied(instance, chain, results, settled)
+                self._finish_instance(instance, chain, results, settled)
                 return
             assert error is not None
-            self._not_applied(instance, error, settled)
+            self._handle_apply_error(instance, error, settled)
 
         apply = self.machines.apply if self.marked is None else partial(self.marked.apply_marked, chain)
         self._has_instance = True

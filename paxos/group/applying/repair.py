@@ -80,7 +80,7 @@ class Repair:
             else:
                 if isinstance(error, CorruptState):
                     marked.rewind_to_start(seen)
-                applier.go_to_marks()
+                applier.set_position_from_marks()
                 then()
 
         applier.run_apart(work, done, marked.deletion_progress)

@@ -348,7 +348,7 @@ class SkipVote:
         logger.info("%s", _has_skipped(value))
         if applied:
             self._diverged(instance, Diverged(f"{_has_skipped(value)}, but this node has applied it. {RESTART}"))
-        self._applier.go_on_after_skip(value.instance)
+        self._applier.resume_after_skip(value.instance)
         if self._applier.stopped:
             self._alarms.sound(
                 "value-skipped", "%s. %s", _has_skipped(value), RESTART, level=logging.WARNING, instance=value.instance,
