@@ -309,9 +309,8 @@ class Applier(Receiver):
             self._end_without_results(settled)
             return
         if instance > self.applied + 1 and self.intake not in _IN_ORDER:
-            self.save_waiting_proposals(
-                instance, settled
-            )  # it comes again, from the engine or from the files of unapplied values
+            # The instance comes again, from the engine or from the files of unapplied values.
+            self.save_waiting_proposals(instance, settled)
             return
         self.applying = True
         try:

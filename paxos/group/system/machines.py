@@ -376,7 +376,7 @@ class Machines:
         return True
 
     def forget_rewind_point(self) -> None:
-        """Makes ``rewind_blocked_instance`` fail. Call this if something else, such as a failed restore, may have changed the state."""
+        """Makes ``rewind_blocked_instance`` fail. Call this if a failed restore may have changed the state."""
         self._rewind_point = None
 
     # -- checksums; see results.py. ``end`` is always the next instance to apply
@@ -407,7 +407,7 @@ class Machines:
 
     # -- hooks for files on disk. They do nothing here; MarkedMachines in marked_machines.py overrides them
 
-    def can_replay_without_checkpoint(self) -> bool:
+    def marks_allow_replay(self) -> bool:
         """Returns whether the states on disk let the log be replayed from the present system state, without a checkpoint."""
         return True
 

@@ -135,7 +135,7 @@ class _Files:
         self.events: list[_Event] = []
         #: The newest mark found at startup. It is reset to None once the log or a checkpoint has reached its instance.
         self.unverified_mark: Mark | None = None
-        #: Whether the log lacks some values up to the mark ``unverified_mark``. If so, the state may be the last copy of these values.
+        #: Whether the log lacks some values up to ``unverified_mark``. If so, the state may be their last copy.
         self.is_ahead_of_log = False
         #: The path of the state that the present repair has set aside, if the log had confirmed all of it.
         self.set_aside_path: Path | None = None
@@ -336,7 +336,7 @@ class MarkedMachines(Machines):
         except OSError as error:  # the flag remains in memory
             self._alarms.log(logging.ERROR, "cannot note whether %s is ahead of the log: %s", files.folder, error)
 
-    def can_replay_without_checkpoint(self) -> bool:
+    def marks_allow_replay(self) -> bool:
         first = (
             self._last[SYSTEM_ID] + 1
         )  # the replay begins here, and needs a mark with results from each stored state
