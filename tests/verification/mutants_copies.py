@@ -68,8 +68,8 @@ COPIES: Final[tuple[Mutant, ...]] = (
     Mutant(
         "slow-restore-hangs",
         "liveness: a restore that makes progress is taken for a hang",
-        "group/applying/own_thread.py:_begins_to_hang",
-        "if self._seen not in (0, seen):",
+        "group/applying/own_thread.py:_detect_hang",
+        "if self._last_progress not in (0, previous):",
         "if False:",
         hunt="test group/checkpoints/test_copies.py::test_a_restore_hangs_only_without_progress",
     ),

@@ -4,8 +4,16 @@ Only ``apply_batch``, and the methods that write or restore a snapshot, run ther
 callbacks of its group wait until it has returned. So no other code of the group uses its state machines, keys and
 results at the same time. The other groups go on.
 
-Calls still time out meanwhile. Only the applier notices that its state machine is slow. So the applier applies back-pressure: it
-tells the engine when to pause the delivery of values.
+    idle --- run(work) ---> a method runs on a worker --- it returns ---> deferred callbacks, then deferred events ---> idle
+                                 | stuck_limit has passed                        ^
+                                 v                                               | it returns
+                               it hangs: events that need no state machine are handled again
+
+The *applying thread* is the one thread of a node that handles the events of all its groups. ``WorkerThreads`` is the node's pool.
+``ThreadApplier`` and ``StoringApplier`` replace the plain :class:`paxos.group.applying.applier.Applier` of a group.
+
+Calls still time out while a method runs. Only the applier notices that its state machine is slow. So the applier applies
+back-pressure: it tells the engine when to pause the delivery of values.
 
 After ``stuck_limit``, the method *hangs*. The group then behaves like a failed group until the method returns: it leads only as a
 last resort, follows changes of the members, and lets the log be trimmed. See :mod:`paxos.group.applying.group_recovery` for how
@@ -73,7 +81,7 @@ class WorkerThreads:
         self._threads: set[threading.Thread] = set()
         self._busy = 0  # how many calls run, or wait for a thread
         self._begun: dict[threading.Thread, float] = {}  # the time at which each running method began
-        self._timer = False  # whether `_replace_slow_threads` is scheduled
+        self._check_is_scheduled = False  # whether `_replace_slow_threads` is scheduled
 
     def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
         """Runs ``work`` on a thread. Then runs ``done(result, None)`` or ``done(None, error)`` on the applying thread.
@@ -102,16 +110,18 @@ class WorkerThreads:
         except Exception as error:
             return error
         finally:
-            if 0 < len(self._threads) < self._busy and not self._timer:
-                self._timer = True
+            if 0 < len(self._threads) < self._busy and not self._check_is_scheduled:
+                self._check_is_scheduled = True
                 self._background.later(LONG_SECONDS, self._replace_slow_threads)
         return None
 
     def _replace_slow_threads(self) -> None:
         with self._lock:
-            self._timer, now = False, time.monotonic()
+            self._check_is_scheduled = False
+            now = time.monotonic()
             if self._threads:  # otherwise the node has closed
-                self._add_threads(MOST_THREADS + sum([now - begun >= LONG_SECONDS for begun in self._begun.values()]))
+                slow = sum([now - begun >= LONG_SECONDS for begun in self._begun.values()])
+                self._add_threads(MOST_THREADS + slow)
 
     def _run(self) -> None:
         thread = threading.current_thread()
@@ -128,7 +138,8 @@ class WorkerThreads:
             with self._lock:
                 self._busy -= 1
                 del self._begun[thread]
-                if surplus := len(self._threads) > self._busy + MOST_THREADS:
+                surplus = len(self._threads) > self._busy + MOST_THREADS
+                if surplus:
                     self._threads.discard(thread)
             self._background.soon(partial(done, result, error))
             del task, work, done, result, error  # an idle thread must not keep a group in memory
@@ -147,7 +158,9 @@ class WorkerThreads:
 
     def run_all(self, calls: Sequence[Callable[[], object]], seconds: float) -> None:
         """Runs calls concurrently, even after ``close``. Waits up to ``seconds`` for them, and starts no call after that."""
-        until, waiting, threads = time.monotonic() + min(seconds, threading.TIMEOUT_MAX), deque(calls), []
+        until = time.monotonic() + min(seconds, threading.TIMEOUT_MAX)
+        waiting = deque(calls)
+        threads = []
 
         def work() -> None:
             while time.monotonic() < until:
@@ -197,13 +210,14 @@ class ThreadApplier(Applier):
         self._begun = 0  # time when the present method began, or last made progress
         self._progress: Callable[[], int] | None = None  # progress function of the running method; None while idle
         self._has_instance = False  # whether the present method applies an instance
-        self._seen = self._looked = 0  # the last result of `_progress`, and when it was sampled
+        self._last_progress = 0  # the last result of `_progress`
+        self._sampled_at = 0  # the time of that result
         self._deferred: list[EngineEvent] = []  # events that have arrived during the present method
         self._deferred_bytes = 0
         self._paused = False  # whether the engine's delivery of chosen values is paused
-        self._calls: deque[Callable[[], object]] = deque()  # callbacks that wait for the end of the present method
-        self._first: Callable[[], object] | None = None  # runs before the callbacks in `_calls`
-        self._continue: Callable[[], object] | None = None  # runs after the callbacks in `_calls`
+        self._callbacks: deque[Callable[[], object]] = deque()  # callbacks that wait for the end of the present method
+        self._before_callbacks: Callable[[], object] | None = None  # runs before the callbacks in `_callbacks`
+        self._after_callbacks: Callable[[], object] | None = None  # runs after the callbacks in `_callbacks`
 
     def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
         """Calls ``work``, which uses the state machines, on a worker. Then calls ``done`` on the applying thread.
@@ -232,7 +246,8 @@ class ThreadApplier(Applier):
                 self.thread = None
 
         def returned(result: T | None, error: BaseException | None) -> None:
-            self.applying, self._progress = False, None
+            self.applying = False
+            self._progress = None
             if self.state.closed:
                 # The checksum may include an instance that `applied` will never reach, so no replay could reproduce it.
                 self.machines.results.void()
@@ -242,54 +257,57 @@ class ThreadApplier(Applier):
             try:
                 done(result, error)
             finally:
-                self._catch_up()
+                self._run_deferred_callbacks()
 
         self._workers.run(call, returned)
 
     def when_idle(self, call: Callable[[], object]) -> None:
         if self._progress is None:
             call()
-        elif call not in self._calls:
-            self._calls.append(call)
+        elif call not in self._callbacks:
+            self._callbacks.append(call)
 
     def before_next_instance(self, first: Callable[[], object], last: Callable[[], object]) -> None:
-        self._first, self._continue = first, last
+        self._before_callbacks = first
+        self._after_callbacks = last
 
-    def _catch_up(self) -> None:
+    def _run_deferred_callbacks(self) -> None:
         """Runs the work that was deferred while a state machine method was running."""
         if self.state.hangs:
             self.state.set_hanging(False)
-        # `_first` lets the node see the applied instance before callers do. Run it now: a callback may start a long snapshot.
-        if self._first is not None and not self.applying:
-            call, self._first = self._first, None
+        # This call lets the node see the applied instance before callers do. Run it now: a callback may start a long snapshot.
+        if self._before_callbacks is not None and not self.applying:
+            call, self._before_callbacks = self._before_callbacks, None
             call()
         # Apply the next values last. Otherwise a steady stream of values would starve reads and checkpoints.
-        while self._calls and not self.applying:
-            self._guard(self._calls.popleft())
-        if self._continue is not None and not self.applying:
-            call, self._continue = self._continue, None
+        while self._callbacks and not self.applying:
+            self._guard(self._callbacks.popleft())
+        if self._after_callbacks is not None and not self.applying:
+            call, self._after_callbacks = self._after_callbacks, None
             call()
         if not self.applying and not self.state.closed:
-            self._end_pause()
+            self._resume_delivery()
             if self.suspended:
                 self._engine.poke()
 
-    def _end_pause(self) -> None:
+    def _resume_delivery(self) -> None:
         if self._paused:
             self._paused = False
-            applies = not (self.stopped or self.suspended)  # otherwise the log may lack the next instance
-            self._engine.deliver_after(
-                self.applied if applies else max(self.applied, self._engine.first_instance() - 1)
-            )
+            if self.stopped or self.suspended:  # the log may have been trimmed beyond the next instance
+                self._engine.deliver_after(max(self.applied, self._engine.first_instance() - 1))
+            else:
+                self._engine.deliver_after(self.applied)
 
     def defer_event(self, event: EngineEvent) -> None:
         self._deferred.append(event)
 
     def admit(self, events: Sequence[EngineEvent]) -> Sequence[EngineEvent]:
+        """Buffers the events while a method runs. Returns them after the method has returned, or when it begins to hang."""
         if self.state.hangs:
             return events
-        if not self.applying or self._begins_to_hang():
-            deferred, self._deferred, self._deferred_bytes = self._deferred, [], 0
+        if not self.applying or self._detect_hang():
+            deferred, self._deferred = self._deferred, []
+            self._deferred_bytes = 0
             return [*deferred, *events] if deferred else events
         for event in events:
             if type(event) is ChunkFailed:
@@ -304,11 +322,15 @@ class ThreadApplier(Applier):
             self._engine.pause_delivery()
         return ()
 
-    def _begins_to_hang(self) -> bool:
+    def _detect_hang(self) -> bool:
+        """If the running method has exceeded ``stuck_limit``, marks the group as hanging and returns True."""
         now = self._engine.now()
-        if self._progress is not None and now - max(self._begun, self._looked) >= self._stuck_ns // PROGRESS_CHECKS:
-            seen, self._seen, self._looked = self._seen, self._progress(), now
-            if self._seen not in (0, seen):
+        sample_is_due = now - max(self._begun, self._sampled_at) >= self._stuck_ns // PROGRESS_CHECKS
+        if self._progress is not None and sample_is_due:
+            previous = self._last_progress
+            self._last_progress = self._progress()
+            self._sampled_at = now
+            if self._last_progress not in (0, previous):  # work that cannot measure its progress always reports 0
                 self._begun = now
         if (waited := self._engine.now() - self._begun) <= self._stuck_ns:
             return False
@@ -320,7 +342,7 @@ class ThreadApplier(Applier):
         self.state.set_hanging(True)
         self.suspend()
         # Resume delivery: the group must see any tombstone, and the engine trims only delivered values.
-        self._end_pause()
+        self._resume_delivery()
         return True
 
     def apply(self, instance: int, chain: int, runs: Runs, settled: Settled) -> None:
@@ -361,27 +383,30 @@ class StoringApplier(ThreadApplier):
     own_thread = False
     run = Applier.run
     apply = Applier.apply
-    _behind = False  # whether `admit` is working off a backlog of events in batches
+    _has_backlog = False  # whether `admit` is working off a backlog of events in batches
 
     def restores_here(self, manifest: Manifest) -> bool:
         return manifest.raw_size <= SMALL_TABLES_BYTES and not self.machines.stored()
 
     def admit(self, events: Sequence[EngineEvent]) -> Sequence[EngineEvent]:
         """Returns the buffered events in batches. Applying the whole backlog of a long restore would block the node."""
-        if self._behind and not (self._deferred or self.applying):
-            self._behind = False
-            self._end_pause()
-        most, admitted = len(events) + EVENTS_AFTER_RESTORE, super().admit(events)
-        if len(admitted) > most and not (self.applying or self.suspended):
-            admitted, self._deferred, self._behind = admitted[:most], [*admitted[most:]], True
-        if self._behind and not self.applying:
+        if self._has_backlog and not (self._deferred or self.applying):
+            self._has_backlog = False
+            self._resume_delivery()
+        limit = len(events) + EVENTS_AFTER_RESTORE  # more than have arrived, so that the backlog shrinks
+        admitted = super().admit(events)
+        if len(admitted) > limit and not (self.applying or self.suspended):
+            self._deferred = [*admitted[limit:]]
+            self._has_backlog = True
+            admitted = admitted[:limit]
+        if self._has_backlog and not self.applying:
             self._engine.poke()
         return admitted
 
     def open_fast_path(self) -> None:
-        if not self._behind:
+        if not self._has_backlog:
             super().open_fast_path()
 
-    def _end_pause(self) -> None:
-        if not self._behind or self.state.hangs:
-            super()._end_pause()
+    def _resume_delivery(self) -> None:
+        if not self._has_backlog or self.state.hangs:
+            super()._resume_delivery()

@@ -507,7 +507,7 @@ def test_a_drop_is_in_force_when_it_returns_although_a_snapshot_of_the_first_gro
         drop = asyncio.create_task(node.drop_group("plain", timeout=DEADLINE))
         await until(applying.reached.is_set, "the first group applies the drop")
         checkpoint = asyncio.create_task(node.admin.checkpoint())
-        await until(lambda: node._calls.group.applier._calls, "the checkpoint waits")  # type: ignore[attr-defined]
+        await until(lambda: node._calls.group.applier._callbacks, "the checkpoint waits")  # type: ignore[attr-defined]
         applying.open.set()
         try:
             await drop
