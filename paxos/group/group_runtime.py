@@ -499,7 +499,7 @@ class GroupRuntime:
         """Notifies the components that handle a failure. Runs deferred: the group may fail on the thread that opens the node."""
         self.last_resort.follow_changes()
         if self.state.error is not None:
-            if self.applier.machines.results.objects:
+            if self.applier.machines.results.contradicts_own_tail:
                 self.tasks.start(self._object())
             self.fetcher.rescue()
             self.skip_vote.follow_failure()

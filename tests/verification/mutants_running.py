@@ -106,7 +106,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "other-scope-compared",
         "19: a release that gives a second state machine a digest accuses its node",
-        "group/system/results.py:_take",
+        "group/system/results.py:_take_digests",
         " or scope != self.scope()",
         "",
         hunt="test group/system/test_results.py::test_a_release_that_adds_a_digest_accuses_nobody",

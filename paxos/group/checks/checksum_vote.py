@@ -311,7 +311,7 @@ class ChecksumVote:
 
     def send_objection(self) -> None:
         """Warns the peers if the replay contradicts the last run's checksums. They may run the same code, but have saved none."""
-        if self._results.objects and (tail := self._results.tail) is not None:
+        if self._results.contradicts_own_tail and (tail := self._results.tail) is not None:
             self._tell_all(Objection(tail.revision, [tail.checksums[-1]], tail.checksums[-1].end, tail.scope))
 
     def _on_objection(self, node: int, objection: Objection) -> None:

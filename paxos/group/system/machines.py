@@ -177,7 +177,7 @@ class Machines:
             self.results.void()
         results = self._apply_instance(instance, runs)
         if instance == self.results.tally.stop_at:  # only around the position of the last restart
-            self.results.note(instance + 1, not runs, self._comparable(instance + 1))
+            self.results.check_near_restart(instance + 1, not runs, self._comparable(instance + 1))
         return results
 
     def _block_if_skip_is_undecided(self, instance: int, runs: Runs) -> None:

@@ -1,13 +1,24 @@
 """Checks each repeated execution of the log against the checksums that the log records (rule 19).
 
-The chain checksum finds values that differ. This check finds equal values whose effects differ. The cause is a state machine that
-is not deterministic, changed code, or another setting of the process. A typed group applies its write sets without the
-user's code. There the cause is corrupt memory, or a fault of this library.
+The purpose is that of etcd's corruption check: to find replicas whose states differ. The *chain checksum* of the protocol covers
+the values in the log, so it finds values that differ. This check finds equal values whose effects differ. The cause is a state
+machine that is not deterministic, changed code, or another setting of the process. A typed group applies its write sets without
+the user's code. There the cause is corrupt memory, or a fault of this library.
 
-:class:`paxos.group.system.records.Check` records divide the log into ranges. Each range has two checksums: one of all its
-results, and one of the digests of the state at its end. A record carries the checksums on which a majority of the voters has
-agreed, for the range that it ends or for the one before. :mod:`paxos.group.checks.checksum_vote` writes the records. This
-module applies them, in a node, a mirror and a replay alike.
+:class:`paxos.group.system.records.Check` records divide the log into *ranges*. Each range has two checksums: one of all its
+results, and one of the state at its end. The latter comes from the optional method ``digest()`` of the state machines; the
+*scope* says which of them take part.
+
+    log:  ... | Check . . . . . . | Check . . . . . . |  next instance
+              |<- closed range -->|<-- open range --->|
+                                  first               end
+
+A record closes the open range. It carries the checksums on which a majority of the voters has agreed, for that range or for the
+one before. :mod:`paxos.group.checks.checksum_vote` writes the records. This module applies them, for ``Machines``: in a node, in
+the *mirror* process that makes its checkpoints, and in an offline replay. A copy that differs raises OtherResults, and stops.
+
+No record covers the last instances before a shutdown. So the node saves their checksums, the *tail*, and compares its replay with
+them after the restart.
 
 A checksum is None if this copy of the state cannot know it. None is never compared.
 """
@@ -26,7 +37,7 @@ from paxos.machine._checksums import Tally, checksum_of
 from paxos.machine.statemachine import StateMachine, has_marks, unwrapped
 
 _LONGEST_JSON_BYTES: Final = 1024  # bytes of the JSON text in a snapshot
-#: A replay keeps the checksum after each instance that is within this distance of the end of its log; see ``Results.kept``.
+#: A replay keeps the checksum after each instance that is within this distance of the end of its log.
 NEAR_RESTART_INSTANCES: Final = 64
 
 #: Why the nodes of a typed group may differ.
@@ -66,9 +77,11 @@ def difference(own: Iterable[Checksums], others: Iterable[Checksums]) -> tuple[s
     """Returns the first checksum that both sides know and that differs: its name, and the first instance of its range."""
     by_key = {each.key: each for each in others}
     for mine in own:
-        for field in ("results", "state") if mine.key in by_key else ():
-            pair = getattr(mine, field), getattr(by_key[mine.key], field)
-            if None not in pair and pair[0] != pair[1]:
+        if mine.key not in by_key:
+            continue
+        for field in ("results", "state"):
+            ours, theirs = getattr(mine, field), getattr(by_key[mine.key], field)
+            if ours is not None and theirs is not None and ours != theirs:
                 return describe(mine, field), mine.first
     return None
 
@@ -90,26 +103,26 @@ class Results:
     """
 
     __slots__ = (
-        "_changed",
         "_corruption",
-        "_digested",
-        "_failed",
+        "_digest_confirmed_end",
+        "_lacks_digest",
+        "_last_digest_failed",
         "_machines",
         "_near_restart",
         "_newest",
         "_now",
-        "_undigested",
+        "_unchanged_since",
         "_warned",
         "before_failure",
         "closed",
+        "contradicts_own_tail",
         "cost",
         "digest_wanted",
         "first",
-        "kept",
-        "objects",
         "revision",
         "tail",
         "tally",
+        "totals_near_restart",
     )  # fmt: skip
 
     def __init__(
@@ -120,7 +133,7 @@ class Results:
         self._now = now
         #: The first instance of the open range. It contains the most recent ``Check`` record.
         self.first = 0
-        #: The results of the open range.
+        #: The running checksum of the results in the open range.
         self.tally = Tally(revision is not None)
         #: The range before the open one, if the log does not have its checksums yet.
         self.closed: Checksums | None = None
@@ -129,20 +142,20 @@ class Results:
         #: The checksums up to the last instance that has failed.
         self.before_failure: Check | None = None
         #: Whether the replay has computed checksums that differ from ``tail``.
-        self.objects = False
-        #: The results of the open range around the restart, by ``first`` and ``end``.
+        self.contradicts_own_tail = False
+        #: The checksum of the results after each instance around the restart, by ``first`` and ``end``.
         #: The checksums that other nodes saved at shutdown may end at one of these instances.
-        self.kept: dict[tuple[int, int], int] = {}
+        self.totals_near_restart: dict[tuple[int, int], int] = {}
         self._near_restart = range(0)  # the instances after which the checksum is kept
-        self._changed = 0  # within _near_restart, the state has not changed from this instance on
+        self._unchanged_since = 0  # within _near_restart, the state has not changed from this instance on
         #: The ns that the last digests took.
         self.cost = 0
         #: Whether a checkpoint waits for the next digest.
         self.digest_wanted = False
         self._newest: Checksums | None = None  # avoids two digests of the same state
-        self._digested = 0  # the end of the last range whose digest a record has confirmed
-        self._undigested = False  # whether the last range with values has ended without a digest
-        self._failed = False  # whether the last digest failed to produce a majority checksum
+        self._digest_confirmed_end = 0  # the end of the last range whose digest a record has confirmed
+        self._lacks_digest = False  # whether the last range with values has ended without a digest
+        self._last_digest_failed = False  # whether the last digest failed to produce a majority checksum
         self._warned = False
         self._corruption: CorruptState | None = None
 
@@ -157,15 +170,15 @@ class Results:
         They must also have confirmed a digest of the state after these instances, if the state has one.
         """
         if not self.unrecorded:
-            return not (self._undigested and self.scope())
-        recorded = self.first if self.closed is None else self.closed.first
-        return end <= recorded and (end <= self._digested or not self.scope())
+            return not self._lacks_digest or self.scope() == NO_STATE
+        recorded_end = self.first if self.closed is None else self.closed.first
+        return end <= recorded_end and (end <= self._digest_confirmed_end or self.scope() == NO_STATE)
 
     def has_compared(self, end: int) -> bool:
         """Whether a record has compared the state after ``end`` or more instances. Also True if no record ever will."""
-        if end <= self._digested or not self.unrecorded:
+        if end <= self._digest_confirmed_end or not self.unrecorded:
             return True
-        return end <= self.first and not self.scope()
+        return end <= self.first and self.scope() == NO_STATE
 
     def totals(self, end: int) -> tuple[int | None, int | None, int | None]:
         """Returns the unrecorded checksums: of the closed range, of its state, and of the open range up to ``end``."""
@@ -179,7 +192,8 @@ class Results:
 
     def void(self) -> None:
         """Notes that some results of the open range are not known, or may differ for a good reason."""
-        self.tally.known, self.tally.used = False, True
+        self.tally.known = False
+        self.tally.used = True
 
     def add_total(self, total: int | None) -> None:
         """Adds the checksum of some results that an earlier process has computed. None: it is not known."""
@@ -200,17 +214,19 @@ class Results:
     def scope(self) -> Scope:
         """Returns the scope that covers each state machine with a ``digest()``."""
         ids = [*self._with_digests()]
-        return checksum_of(ids) | 1 if ids else NO_STATE
+        return (checksum_of(ids) | 1) if ids else NO_STATE  # the set bit keeps it apart from NO_STATE
 
-    def _take(self, scope: Scope) -> int | None:
+    def _take_digests(self, scope: Scope) -> int | None:
+        """Returns the checksum of all digests. None: the scope is empty or not that of this node, or a digest has failed."""
         if scope == NO_STATE or self.revision is None or scope != self.scope():
             return None
-        begun, taken = self._now(), []
+        begun = self._now()
+        taken = []
         for id_, machine in self._with_digests().items():
             try:
                 taken.append(checksum_of(machine.digest()))
             except Exception as error:  # a check must not stop a node whose state may be right
-                self._warn(id_, error)
+                self._handle_digest_error(id_, error)
                 return None
         self.cost = self._now() - begun
         return checksum_of(taken)
@@ -220,7 +236,7 @@ class Results:
         corruption, self._corruption = self._corruption, None
         return corruption
 
-    def _warn(self, id_: int, error: Exception) -> None:
+    def _handle_digest_error(self, id_: int, error: Exception) -> None:
         if isinstance(error, CorruptState) and has_marks(self._machines[id_]):
             self._corruption = error
         elif not self._warned:
@@ -240,7 +256,7 @@ class Results:
         key = self.first, end, scope
         if self._newest is None or self._newest.key != key:
             total = self.tally.total if self.tally.known else None
-            self._newest = Checksums(*key, total, self._take(scope) if comparable else None)
+            self._newest = Checksums(*key, total, self._take_digests(scope) if comparable else None)
         return self._newest
 
     def so_far(self, end: int) -> Check | None:
@@ -275,34 +291,41 @@ class Results:
         self.compare(instance, record, comparable)
         self._compare_tail()  # if done later, this node could send the leader a checksum that it then finds wrong
         if any([each.end == instance and each.results is not None for each in record.checksums]):
-            self.kept.clear()  # the record covers these instances
+            self.totals_near_restart.clear()  # the record covers these instances
         if self.tally.used:
-            self._undigested = not record.scope
-            self.digest_wanted &= self._undigested
+            self._lacks_digest = record.scope == NO_STATE
+            if not self._lacks_digest:
+                self.digest_wanted = False
         for each in [each for each in record.checksums if each.scope != NO_STATE]:
             self._note_digest(each, instance)
+        # If the record lacks the checksums of the range that it closes, keep them for the next record.
         recorded = any([each.end == instance for each in record.checksums])
         self.closed = self._newest if self.tally.used and not recorded else None
-        self._begin(instance, False, 0)
+        self._begin_range(instance, used=False, total=0)
 
     def _note_digest(self, agreed: Checksums, instance: int) -> None:
         """A failed digest confirms nothing. If a majority fails twice in a row, the state is treated as having no digest."""
-        taken = any([own.key == agreed.key and own.state is not None for own in self.computed()])
-        if self._failed if agreed.state is None else taken:
-            self._digested = max(self._digested, agreed.end)
+        if agreed.state is None:
+            is_settled = self._last_digest_failed
+        else:
+            is_settled = any([own.key == agreed.key and own.state is not None for own in self.computed()])
+        if is_settled:
+            self._digest_confirmed_end = max(self._digest_confirmed_end, agreed.end)
         elif agreed.end == instance or not self.tally.used:
-            self._undigested = True
-        self._failed = agreed.state is None
+            self._lacks_digest = True
+        self._last_digest_failed = agreed.state is None
 
     def begin_at(self, first: int) -> None:
         """For a restored group: forgets the ranges of the old log."""
         self.closed = None
-        self._begin(first, False, 0)
+        self._begin_range(first, used=False, total=0)
 
-    def _begin(self, first: int, used: bool, total: int | None) -> None:
-        self.first, self._newest = first, None
+    def _begin_range(self, first: int, used: bool, total: int | None) -> None:
+        self.first = first
+        self._newest = None
         self.tally.forget_totals()
-        self.tally.used, self.tally.total = used, total or 0
+        self.tally.used = used
+        self.tally.total = total or 0
         self.tally.known = self.tally.enabled and total is not None
 
     # -- the instances around a restart
@@ -321,22 +344,27 @@ class Results:
 
     def jump_to(self, end: int) -> None:
         """Call this when skipping ahead to instance ``end``, because the state machines already contain all earlier ones."""
-        self._changed = max(end, self._near_restart.start)
-        self._plan(end)
+        self._unchanged_since = max(end, self._near_restart.start)
+        self._plan_next_stop(end)
 
-    def _plan(self, end: int) -> None:
-        """Makes the fast path stop at the first instance that needs :meth:`note`. ``end`` is the next instance."""
-        due = [self.tail_end - 1, max(end, self._near_restart.start) if end < self._near_restart.stop else -1]
-        self.tally.stop_at = min([each for each in due if each >= end], default=-1)
+    def _plan_next_stop(self, end: int) -> None:
+        """Makes the fast path stop at the first instance that needs :meth:`check_near_restart`. ``end`` is the next instance."""
+        stops = [self.tail_end - 1]  # the last instance of the tail
+        if end < self._near_restart.stop:
+            stops.append(max(end, self._near_restart.start))
+        self.tally.stop_at = min([each for each in stops if each >= end], default=-1)
 
-    def note(self, end: int, empty: bool, comparable: bool) -> None:
-        """Call this after the instance ``tally.stop_at``. Raises OtherResults."""
+    def check_near_restart(self, end: int, empty: bool, comparable: bool) -> None:
+        """Keeps the present checksum, and compares it with the tail if that ends here. Raises OtherResults.
+
+        Call this after the instance ``tally.stop_at``. ``empty``: that instance had no values.
+        """
         if end - 1 in self._near_restart:
             if not empty:
-                self._changed = end
+                self._unchanged_since = end
             if self.tally.used and self.tally.known:
-                self.kept[self.first, end] = self.tally.total
-        self._plan(end)
+                self.totals_near_restart[self.first, end] = self.tally.total
+        self._plan_next_stop(end)
         if self.tail is not None and end == self.tail_end:
             self.until(end, self.tail.scope, comparable)
             self._compare_tail()
@@ -345,16 +373,18 @@ class Results:
         if self.tail is None or self.tail.revision != self.revision:
             return
         if (found := difference(self.computed(), self.tail.checksums)) is not None:
-            self.objects = True
+            self.contradicts_own_tail = True
             self.closed = self._newest = None  # these suspect checksums must not contribute to a majority
             raise OtherResults(*found, own=True)
 
     def contradicts(self, tail: Checksums, scope: Scope, end: int, comparable: bool) -> str | None:
         """Names a checksum in another node's ``tail`` that differs from the local one, if any. ``end`` is the next instance."""
-        if tail.results is not None and self.kept.get((tail.first, tail.end), tail.results) != tail.results:
+        own_results = self.totals_near_restart.get((tail.first, tail.end))
+        if tail.results is not None and own_results is not None and own_results != tail.results:
             return describe(tail, "results")
-        unchanged = end - 1 in self._near_restart and self._changed <= tail.end <= end
-        if tail.state is not None and unchanged and comparable and self._take(scope) not in (None, tail.state):
+        # A digest describes the present state. So it is comparable only if no value was applied since the end of the tail.
+        unchanged = end - 1 in self._near_restart and self._unchanged_since <= tail.end <= end
+        if tail.state is not None and unchanged and comparable and self._take_digests(scope) not in (None, tail.state):
             return describe(tail, "state")
         return None
 
@@ -369,7 +399,10 @@ class Results:
     def restore(self, take: Callable[[int], bytes]) -> None:
         """Reads the state. ``take(size)`` returns the next bytes. Raises ValueError if the data is not valid."""
         saved = msgspec.json.decode(take_sized(take, _LONGEST_JSON_BYTES, "checksums"), type=_Saved)
-        same = saved.revision == self.revision
-        self.closed = saved.closed if same or saved.closed is None else saved.closed.unknown()
-        self._undigested = self.closed is not None and self.closed.scope == NO_STATE
-        self._begin(saved.first, saved.used, (saved.total if same else None) if saved.used else 0)
+        closed, total = saved.closed, saved.total
+        if saved.revision != self.revision:  # the checksums of another revision cannot be compared
+            closed = None if closed is None else closed.unknown()
+            total = None
+        self.closed = closed
+        self._lacks_digest = closed is not None and closed.scope == NO_STATE
+        self._begin_range(saved.first, saved.used, total if saved.used else 0)

@@ -502,7 +502,7 @@ def test_busy_groups_share_the_time_for_digests(
     count: int, ms: int, wanted: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A digest takes ``ms``. Each group gets its first one at once, and the ``wanted`` number in 50 seconds."""
-    c, digests, take = Checked(silent(Sum)), Counter[Results](), Results._take
+    c, digests, take = Checked(silent(Sum)), Counter[Results](), Results._take_digests
 
     def slow(results: Results, scope: int) -> int | None:
         taken = take(results, scope)
@@ -521,7 +521,7 @@ def test_busy_groups_share_the_time_for_digests(
         assert len(digests) == 3 * count
         assert set(digests.values()) <= set(wanted)
 
-    monkeypatch.setattr(Results, "_take", slow)
+    monkeypatch.setattr(Results, "_take_digests", slow)
     c.play(story)
 
 

@@ -313,11 +313,11 @@ async def test_a_state_whose_digest_fails_only_on_its_node_is_not_uploaded(
 @scene(factory=Digested, window=70)
 async def test_a_digest_that_no_node_could_take_is_repeated(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
     sim.cluster.may_raise += (paxos.PaxosError,)
-    node, take, failures = await sim.uploader(b"0"), Results._take, [None] * 3
+    node, take, failures = await sim.uploader(b"0"), Results._take_digests, [None] * 3
     await sim.sleep(3)
     sim.machine(node).items[0] = 99
     monkeypatch.setattr(
-        Results, "_take", lambda self, scope: failures.pop() if scope and failures else take(self, scope)
+        Results, "_take_digests", lambda self, scope: failures.pop() if scope and failures else take(self, scope)
     )
     await sim.until(lambda: sim.names("checkpoints"))
     assert (notes_in(sim.archive, factory=Digested), failures) == ([0], [])
