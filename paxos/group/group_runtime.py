@@ -269,7 +269,7 @@ class GroupRuntime:
         """A shortcut for ``handle`` if the only event is a read index for which ``is_up_to`` holds."""
         try:
             self._handle_event(event)
-            self.checks.follow_objections()
+            self.checks.evaluate_objections()
             self.reads.answer()
         except MemoryError as error:
             self.out_of_memory(error)
@@ -465,7 +465,7 @@ class GroupRuntime:
         """Does the work that belongs to no single event."""
         self.guard(self.members.refresh)
         if not self.applier.own_thread:  # else a digest would be taken during the reads
-            self.checks.follow_objections()
+            self.checks.evaluate_objections()
         if not (self._events and self.reads.gives_way(self._events)):
             self.reads.answer()
         self._end_late()

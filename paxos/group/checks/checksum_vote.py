@@ -1,13 +1,25 @@
 """Lets the nodes of a group agree on the checksums of their results and states, and writes them into the log (rule 19).
 
-The leader sends its checksums to all members. Each member then broadcasts its own checksums for the same ranges of instances. So
-each node can tell by itself whether it differs from the majority. The leader then proposes a record with the checksums on which a
-majority of the voters agrees. :mod:`paxos.group.system.results` applies this record.
+This finds a replica whose state machine has computed something else than the others. :mod:`paxos.group.system.results` computes
+the checksums, and defines the terms: Check records divide the log into *ranges*, and the newest range is *open*. A *digest* is a
+checksum of the whole state, so it may be expensive. node/checks/comparisons.py calls :meth:`ChecksumVote.step` once a second.
+
+    leader                                  each other member
+      |-- AskResults, with its checksums ------>|
+      |<---------- ResultChecksums, to all -----|     each node compares; one that differs from the majority stops
+      |   a majority of the voters agrees
+      |-- proposes a Check record ------------->|     every later execution of the log is compared with the record
+
+**Why this is enough.** A checksum enters the log only after a majority has computed it, so a wrong leader cannot record its own.
+Each node gets all answers, and so can tell by itself whether it is the wrong one. If no majority agrees, all nodes stop.
 
 - In a busy group, no two nodes are at the same instance. So one record closes a range, and the next record carries the checksums
-  of that range. The records piggyback on the instances of other proposals.
+  of that range. A record is a *rider*: it piggybacks on another proposal, and needs no log write of its own.
 - In an idle group, all nodes are at the same instance. They compare the range that is still open, so a single record both closes
   the range and carries its checksums. Afterwards the group has no work, and no timer.
+
+**Objections** cover the instances that no record had covered before a restart. A node whose replay differs from the checksums
+that it saved at shutdown (its *tail*) stops, and sends the tail to the others. A node that saved no tail can then check itself.
 """
 
 from __future__ import annotations
@@ -53,12 +65,15 @@ class _Round:
 
     def __init__(self, first: int, applied: int, now: int) -> None:
         #: The beginning of the open range, and the time at which the leader has noticed it.
-        self.first, self.begun = first, now
+        self.first = first
+        self.begun = now
         #: The last applied instance, and the time at which the leader has noticed it.
-        self.applied, self.moved = applied, now
+        self.applied = applied
+        self.applied_at = now
         #: The newest checksums of each other node, by their keys.
         self.received: dict[int, dict[tuple[int, int, int], Checksums]] = {}
         #: The leader's pending request for checksums. It is cleared when the record is proposed.
+        #: In an idle group, its ``end`` is the end of the open range. In a busy group, ``end`` is 0.
         self.asked: AskResults | None = None
         #: The outcome of the proposal, once the leader has proposed the check record.
         self.proposed: Future[Any] | None = None
@@ -76,7 +91,7 @@ class ChecksumVote:
     __slots__ = (
         "_applier",
         "_cost",
-        "_digested",
+        "_digest_asked_at",
         "_engine",
         "_objections",
         "_peers",
@@ -98,14 +113,15 @@ class ChecksumVote:
         self._proposals = proposals
         self._results = applier.machines.results
         self._round: _Round | None = None
-        self._digested = 0  # the time at which this node has last asked for a digest
-        self._cost = 0
+        self._digest_asked_at = 0  # the time at which this node has last asked for a digest
+        self._cost = 0  # see `take_cost`
         self._objections: _Objections | None = None
         peers.on(Objection, self._on_objection)
         peers.on(AskResults, self._on_question)
         peers.on(ResultChecksums, self._on_answer)
 
     def _present_round(self) -> _Round:
+        """Returns the round of the open range. Begins a new round if a record has closed the range of the old one."""
         if self._round is None or self._round.first != self._results.first:
             self._proposals.call_back_rider()
             self._round = _Round(self._results.first, self._applier.applied, self._engine.now())
@@ -128,41 +144,52 @@ class ChecksumVote:
         ``hurried``: a node seems to differ, so the check runs without the usual delays.
         """
         applier, results = self._applier, self._results
-        self.follow_objections()
-        if not results.unrecorded or not self.enabled or applier.stopped or not applier.state.serves:
-            self._round, leads = None, False
-        if not leads:
+        self.evaluate_objections()
+        has_work = results.unrecorded and self.enabled and not applier.stopped and applier.state.serves
+        if not has_work:
+            self._round = None
+        if not (has_work and leads):
             self._proposals.call_back_rider()
             if self._round is not None:
                 self._round.asked = self._round.proposed = None
             return False
-        round_, now = self._present_round(), self._engine.now()
+
+        round_ = self._present_round()
+        now = self._engine.now()
         round_.hurried = hurried
         if round_.applied != applier.applied:
-            round_.applied, round_.moved = applier.applied, now
-        idle = now - round_.moved >= IDLE_NS and (not hurried or self._may_digest(IDLE_SPACING_FACTOR))
+            round_.applied = applier.applied
+            round_.applied_at = now
+        idle = now - round_.applied_at >= IDLE_NS
+        if idle and hurried:  # an idle check needs a digest. If none is allowed yet, check at once, as in a busy group
+            idle = self._may_digest(IDLE_SPACING_FACTOR)
+
         if round_.proposed is not None and not round_.proposed.done():
-            if not (
-                idle or hurried or applier.applied - round_.first >= ALONE_INSTANCES or now - round_.begun >= ALONE_NS
-            ):
+            waited_too_long = applier.applied - round_.first >= ALONE_INSTANCES or now - round_.begun >= ALONE_NS
+            if not (idle or hurried or waited_too_long):
                 return True
-            if (rider := self._proposals.call_back_rider()) is None:
+            rider = self._proposals.call_back_rider()
+            if rider is None:
                 return True  # the record is already in flight
             if not idle:
                 self._propose(round_, rider, ride=False)
                 return True
+            # The group has become idle. Drop the record, and ask for one that also covers the open range.
         round_.proposed = None
+
         if idle:  # this may be the last record for a long time, so wait until a new digest is allowed
             due = round_.asked is not None or self._may_digest(IDLE_SPACING_FACTOR)
         else:
-            due = hurried or (round_.moved == now and now - round_.begun >= BUSY_NS)
+            has_just_applied = round_.applied_at == now
+            due = hurried or (has_just_applied and now - round_.begun >= BUSY_NS)
         if due and not applier.suspended:
             self._ask(round_, idle)
         return True
 
     def _may_digest(self, spacing: int) -> bool:
+        """Returns whether ``spacing`` times the duration of a digest has passed since the last one."""
         spacing = IDLE_SPACING_FACTOR if self._results.digest_wanted else spacing
-        return self._engine.now() - self._digested >= spacing * self._results.cost
+        return self._engine.now() - self._digest_asked_at >= spacing * self._results.cost
 
     def take_cost(self) -> int:
         """Returns the ns that the digest of the last step will cost when its record is applied. Resets this cost to 0."""
@@ -170,52 +197,62 @@ class ChecksumVote:
         return cost
 
     def _next_scope(self) -> Scope:
+        """Returns the scope for a new digest, and notes its time. A range without values needs no digest."""
         if not self._results.tally.used:
             return NO_STATE
-        self._digested = self._engine.now()
+        self._digest_asked_at = self._engine.now()
         return self._results.scope()
 
     def _ask(self, round_: _Round, idle: bool) -> None:
+        """Computes the leader's own checksums, and then asks all members for theirs."""
         end = self._applier.applied + 1 if idle else 0
         if round_.asked is None or round_.asked.end != end:
             assert self._results.revision is not None
             round_.asked = AskResults(self._results.revision, [], end, self._next_scope() if idle else NO_STATE)
-        if not (idle or round_.hurried or round_.scope) and self._may_digest(SPACING_FACTOR):
+        # In a busy group, the record itself tells all nodes to take a digest when they apply it.
+        may_add_digest = not idle and not round_.hurried and round_.scope == NO_STATE
+        if may_add_digest and self._may_digest(SPACING_FACTOR):
             round_.scope = self._next_scope()
             self._cost = self._results.cost
         self._compute(round_.asked, partial(self._send_question, round_, round_.asked))
 
     def _send_question(self, round_: _Round, question: AskResults) -> None:
-        if round_.asked is question:
+        if round_.asked is question:  # otherwise the request was replaced while a worker thread took the digest
             own = [each for each in self._results.computed() if each.end in (round_.first, question.end)]
             round_.asked = AskResults(question.revision, list(own), question.end, question.scope)
             if own:
-                self._tell_all(round_.asked)
+                self._broadcast(round_.asked)
             self._check_round(round_, asked=True)
 
     def _record_if_agreed(self, round_: _Round, question: AskResults) -> None:
+        """Proposes the record, unless a checksum still lacks a majority that it may get, or the voters disagree on it."""
         voters = electorate(self._engine)
-        up = self._engine.node.peers()
-        majority, agreed = voters.majority, []
+        connected = self._engine.node.peers()
+        majority = voters.majority
+        agreed = []
         for own in map(Checksums._make, question.checksums):
             answers = self._answers(round_, own)
-            counted, missing = voters.votes(own, answers), voters.nodes - {voters.own, *answers}
-            # Without a majority, the range stays unchecked only if no further answer can be expected.
-            complete = len(counted) >= majority and not any([up.get(node) for node in missing])
+            votes = voters.votes(own, answers)
+            missing = voters.nodes - {voters.own, *answers}
+            has_all_answers = len(votes) >= majority and not any([connected.get(node) for node in missing])
             values: list[int | None] = []
             for field in _FIELDS:
-                known = [value for each in counted if (value := getattr(each, field)) is not None]
-                value = max(known, key=known.count, default=None)
-                count = known.count(value)
-                exists = field == "results" or own.scope != NO_STATE
-                if exists and count < majority and (count < len(known) or not complete):
+                known = [value for each in votes if (value := getattr(each, field)) is not None]
+                most_common = max(known, key=known.count, default=None)
+                count = known.count(most_common)
+                if count >= majority:
+                    values.append(most_common)
+                    continue
+                is_expected = field == "results" or own.scope != NO_STATE
+                voters_disagree = count < len(known)
+                if is_expected and (voters_disagree or not has_all_answers):
                     return
-                values.append(value if count >= majority else None)
+                values.append(None)  # too few nodes know this checksum, so it stays unchecked
             agreed.append(Checksums(*own.key, *values))
         round_.asked = None
-        scope = question.scope if question.end else round_.scope
-        record = Check(round_.first, question.revision, scope, agreed)
-        self._propose(round_, record.encode(), ride=not (question.end or round_.hurried))
+        idle = question.end != 0
+        record = Check(round_.first, question.revision, question.scope if idle else round_.scope, agreed)
+        self._propose(round_, record.encode(), ride=not (idle or round_.hurried))
 
     def _propose(self, round_: _Round, record: bytes, *, ride: bool) -> None:
         outcome: Future[Any] = Future()
@@ -237,7 +274,7 @@ class ChecksumVote:
             then()
             return
         work = partial(applier.machines.checksums, question.end, question.scope)
-        if question.scope:
+        if question.scope != NO_STATE:  # a digest runs the user's code, which may need its own thread
             applier.run(work, lambda checksums, error: then() if error is None else None)  # the leader will retry
         else:
             work()
@@ -250,20 +287,19 @@ class ChecksumVote:
 
     def _answer(self, question: AskResults) -> None:
         """Broadcasts this node's checksums for the requested ranges. Omits ranges that this node may still compute later."""
-        same = question.revision == self._results.revision
-        own = {each.key: each for each in self._results.computed()} if same else {}
-        asked = list(map(Checksums._make, question.checksums))
-        never = self._applier.stopped or not same
-        answers = [
-            own.get(each.key, each.unknown()) for each in asked if never or each.key in own or self._passed(each)
-        ]
-        self._tell_all(ResultChecksums(question.revision, list(answers)))
+        same_revision = question.revision == self._results.revision
+        own = {each.key: each for each in self._results.computed()} if same_revision else {}
+        computes_no_more = self._applier.stopped or not same_revision
+        answers = []
+        for asked in map(Checksums._make, question.checksums):
+            if asked.key in own:
+                answers.append(own[asked.key])
+            elif computes_no_more or asked.end <= self._results.first:  # or this node has passed the range
+                answers.append(asked.unknown())
+        self._broadcast(ResultChecksums(question.revision, list(answers)))
         self._check_round(self._present_round(), asked=True)
 
-    def _passed(self, checksums: Checksums) -> bool:
-        return checksums.end <= self._results.first
-
-    def _tell_all(self, message: ResultChecksums) -> None:
+    def _broadcast(self, message: ResultChecksums) -> None:
         self._peers.tell(self._engine.node.peers(), message)
 
     def _on_answer(self, node: int, answer: ResultChecksums) -> None:
@@ -272,14 +308,18 @@ class ChecksumVote:
 
     def _receive(self, node: int, message: ResultChecksums) -> None:
         if message.revision == self._results.revision:
-            self._present_round().received[node] = {each[:3]: Checksums(*each) for each in message.checksums}
+            by_key = {each.key: each for each in map(Checksums._make, message.checksums)}
+            self._present_round().received[node] = by_key
 
     @staticmethod
     def _answers(round_: _Round, own: Checksums) -> dict[int, Checksums]:
         return {node: received[own.key] for node, received in round_.received.items() if own.key in received}
 
     def _check_round(self, round_: _Round, *, asked: bool = False) -> None:
-        """Stops this node if it is wrong, or if no majority agrees. Otherwise the leader may propose the check record."""
+        """Stops this node if it is wrong, or if no majority agrees. Otherwise the leader may propose the check record.
+
+        ``asked``: a request of the leader has caused this call. Only such calls count towards ``OPEN_ROUNDS``.
+        """
         if self._applier.stopped or self._applier.state.closed or self._results.revision is None:
             return
         voters = electorate(self._engine)
@@ -304,7 +344,7 @@ class ChecksumVote:
                     return
         if asked:
             round_.undecided = round_.undecided + 1 if undecided else 0
-        if round_.asked is not None and round_ is self._present_round() and self._is_sent(round_.asked):
+        if round_.asked is not None and round_ is self._present_round() and self._has_own_checksums(round_.asked):
             self._record_if_agreed(round_, round_.asked)
 
     # -- the last results before a restart
@@ -312,25 +352,28 @@ class ChecksumVote:
     def send_objection(self) -> None:
         """Warns the peers if the replay contradicts the last run's checksums. They may run the same code, but have saved none."""
         if self._results.contradicts_own_tail and (tail := self._results.tail) is not None:
-            self._tell_all(Objection(tail.revision, [tail.checksums[-1]], tail.checksums[-1].end, tail.scope))
+            self._broadcast(Objection(tail.revision, [tail.checksums[-1]], tail.checksums[-1].end, tail.scope))
 
     def _on_objection(self, node: int, objection: Objection) -> None:
         if objection.revision == self._results.revision and objection.checksums:
             self._objections = {node: objection} | (self._objections or {})
-            self.follow_objections()
+            self.evaluate_objections()
 
-    def follow_objections(self) -> None:
+    def evaluate_objections(self) -> None:
         """Stops this node if a majority objects, and this node contradicts what an objector computed before restarting."""
         applier, objections = self._applier, self._objections
         if objections is None or applier.stopped:
             return
         for node, objection in objections.items():
-            if isinstance(objection, Objection) and objection.end <= applier.applied + 1 and not applier.applying:
+            if not isinstance(objection, Objection):
+                continue  # it was evaluated already
+            if objection.end <= applier.applied + 1 and not applier.applying:
                 tail = Checksums(*objection.checksums[-1])
                 work = partial(applier.machines.contradicts, tail, objection.scope, applier.applied + 1)
                 applier.run(work, partial(self._objection_checked, objections, node, tail.first))
 
     def _objection_checked(self, objections: _Objections, node: int, first: int, what: str | None, _: object) -> None:
+        """``what`` names the checksum in which this node differs from the objection of ``node``. None: they agree."""
         objections[node] = None if what is None else OtherResults(what, first)
         voters = electorate(self._engine)
         against = voters.nodes & objections.keys()
@@ -338,11 +381,13 @@ class ChecksumVote:
         errors = [error for each in sorted(against) if isinstance(error := objections[each], OtherResults)]
         if errors and len(against) >= voters.majority and not self._applier.stopped:
             self._applier.failures.diverge(errors[0].instance, self._applier.failures.explain(errors[0]))
-        self.follow_objections()
+        self.evaluate_objections()
 
-    def _is_sent(self, question: AskResults) -> bool:
+    def _has_own_checksums(self, question: AskResults) -> bool:
         """Returns whether the request already includes all of this node's checksums. Another thread may still take a digest."""
-        return not question.end or any([each[1] == question.end for each in question.checksums])
+        if question.end == 0:  # a busy group computes nothing for a request
+            return True
+        return any([Checksums(*each).end == question.end for each in question.checksums])
 
     def _nobody_is_right(self, what: str, revision: int) -> Diverged:
         text = (

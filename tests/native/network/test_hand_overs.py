@@ -209,7 +209,7 @@ def test_the_checks_of_several_groups_are_one_burst(
 ) -> None:
     """The regular work sends the questions, and the handling of events sends the answers."""
     steps: list[str] = []
-    tell_all = ChecksumVote._tell_all
+    tell_all = ChecksumVote._broadcast
 
     class Watched(Engine):
         def gather(self, begin: bool) -> None:
@@ -232,7 +232,7 @@ def test_the_checks_of_several_groups_are_one_burst(
                     await asyncio.sleep(0.1)  # the checks come only once in a second
 
     monkeypatch.setattr("paxos.node.open_node.Engine", Watched)
-    monkeypatch.setattr(ChecksumVote, "_tell_all", tell)
+    monkeypatch.setattr(ChecksumVote, "_broadcast", tell)
     asyncio.run(main())
 
 

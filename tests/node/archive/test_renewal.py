@@ -84,7 +84,7 @@ async def test_an_overdue_renewal_raises_the_alarm_in_time(sim: Archiving, monke
     await sim.add(1)
     await sim.until(lambda: sim.names("checkpoints"))
     with monkeypatch.context() as patch:
-        patch.setattr(ChecksumVote, "_tell_all", lambda self, message: None)
+        patch.setattr(ChecksumVote, "_broadcast", lambda self, message: None)
         await sim.sleep(WINDOW)
     assert len(sim.names("checkpoints")) == 1
     assert [(alarm.kind, alarm.cause) for alarm in sim.alarms] == [("archive-failed", "archive-unrenewed")] * 3

@@ -216,7 +216,7 @@ async def test_a_long_outage_leaves_a_gap_that_no_restore_crosses(sim: Archiving
 @scene(window=70)
 async def test_a_checkpoint_waits_for_the_checks(sim: Archiving, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(ChecksumVote, "_tell_all", lambda self, message: None)
+        patch.setattr(ChecksumVote, "_broadcast", lambda self, message: None)
         await sim.add(1, 2, pause=15)
         assert any([(await node.status()).checkpoint for node in sim.nodes])
         assert not sim.names("checkpoints")
