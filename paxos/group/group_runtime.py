@@ -502,7 +502,7 @@ class GroupRuntime:
             if self.applier.machines.results.contradicts_own_tail:
                 self.tasks.start(self._object())
             self.fetcher.rescue()
-            self.skip_vote.follow_failure()
+            self.skip_vote.start_witness_search()
             if self.recovery.repair is not None:
                 self.recovery.repair.follow_failure()
 

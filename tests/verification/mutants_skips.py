@@ -122,7 +122,7 @@ SKIPS: Final[tuple[Mutant, ...]] = (
         "witness-not-looked-for",
         "33: a failed node asks the others only when the operator comes",
         "group/group_runtime.py:_follow_failure",
-        "self.skip_vote.follow_failure()",
+        "self.skip_vote.start_witness_search()",
         "pass",
         hunt=WITNESSES + "test_a_skip_waits_for_the_removal_of_a_lost_witness",
     ),

@@ -1,7 +1,9 @@
 """Lets the nodes agree to skip a value that none of them can apply (rule 33).
 
-A value is skipped by a chosen record; see :mod:`paxos.group.system.skip_list`. Before a node proposes this record, it takes two
-steps:
+A chosen value whose ``apply`` raises an exception on every node stops the whole group, and each restart runs into it again. An
+operator can then order a skip, which arrives at :meth:`SkipVote.begin`. The log is not edited. Instead, a later chosen record
+tells all nodes to leave the value out; see :mod:`paxos.group.system.skip_list`. Before a node proposes this record, it takes two
+steps, as in a two-phase commit:
 
 1. It asks the voters whether their state machines have failed at this value, until a majority has said yes.
 2. It asks the voters to agree. A node that agrees stores this in a file. From then on it never applies the value, even
@@ -158,7 +160,7 @@ class SkipVote:
     def _members(self) -> list[int]:
         return sorted(row.node for row in MembershipTable.decode(self._engine.membership()).rows if row.node)
 
-    def follow_failure(self) -> None:
+    def start_witness_search(self) -> None:
         """Call this after the group has failed. Looks for witnesses now, because they may be down when the operator comes."""
         if self._polling is not None:
             self._polling.cancel()
@@ -179,7 +181,7 @@ class SkipVote:
         others = [node for node in nodes if node != self._node]
         answers = await self._peers.ask(others, self._question(value, agree), SkipReply, deadline)
         witnesses = {node for each in answers.values() for node in each.witnesses}
-        if self._reply(value, False) == Reply.APPLIED:
+        if self._reply(value, agree=False) == Reply.APPLIED:
             witnesses.add(self._node)
         witnesses |= {node for node, each in answers.items() if each.reply == Reply.APPLIED}
         if not self._is_skipped(value):
@@ -188,37 +190,43 @@ class SkipVote:
         return answers
 
     async def _ask_members(self, value: ValueId, seconds: float) -> dict[int, SkipReply]:
-        """Returns what this node and the other members say about a value. Follows a decision that one of them knows."""
+        """Returns what this node and the other members say about a value. Adopts a decision that one of them knows."""
         answers = await self._ask(self._members(), value, self._peers.deadline(seconds))
         for answer in sorted(answers.values(), key=lambda each: each.decided):
             if answer.decided:
-                self._follow(value, answer.decided)
-        return {**answers, self._node: self._answer(self._question(value, False))}
+                self._adopt_decision(value, answer.decided)
+        return {**answers, self._node: self._answer(self._question(value, agree=False))}
 
     # -- the calls of an operator
 
     async def next_failure(self, before: int, deadline: int) -> FailedValue | None:
-        """Waits until this node stops at a value, and describes it. None: it has passed the instances below ``before``."""
+        """Waits until this node stops at a value, and describes it.
+
+        Returns None if the node has passed the instances below ``before``, or has stopped for another reason. Unless ``before``
+        is 0, also waits for the other members to reach the value, as long as the deadline allows.
+        """
         applier = self._applier
         async for _ in self._tasks.attempts(deadline):
             if (value := applier.machines.failed) is None:
                 if applier.stopped or applier.applied + 1 >= before:
                     return None
-            else:
-                what = _cause_of(applier.state.error)
-                answers = await self._ask_members(value, ASK_AGAIN_SECONDS)
-                behind = any(each.reply == Reply.ELSEWHERE for each in answers.values())
-                if value != applier.machines.failed or (
-                    before and behind and self._peers.deadline(RESERVE_SECONDS) < deadline
-                ):
-                    continue
-                succeeded = bool(applier.failures.why_not_skip(value))
-                sure = [node for node, each in answers.items() if each.reply == Reply.FAILED and not each.restarted]
-                unsure = [node for node in self._members() if node not in sure]
-                return FailedValue(value, what, self._engine.chosen(), self._is_skipped(value), succeeded, unsure)
+                continue
+            what = _cause_of(applier.state.error)
+            answers = await self._ask_members(value, ASK_AGAIN_SECONDS)
+            if value != applier.machines.failed:
+                continue  # this node has moved on while it waited for the answers
+            some_are_behind = any(each.reply == Reply.ELSEWHERE for each in answers.values())
+            if before != 0 and some_are_behind and self._peers.deadline(RESERVE_SECONDS) < deadline:
+                continue
+            succeeded = bool(applier.failures.why_not_skip(value))
+            # A node that has restarted may have applied the value in its earlier process.
+            sure = [node for node, each in answers.items() if each.reply == Reply.FAILED and not each.restarted]
+            unsure = [node for node in self._members() if node not in sure]
+            return FailedValue(value, what, self._engine.chosen(), self._is_skipped(value), succeeded, unsure)
         raise NotAvailable("this node is still applying the later values: watch its alarms")
 
     async def _skip(self, value: ValueId, deadline: int) -> None:
+        """Takes the two steps of the module's description, and then proposes the record."""
         await self._ask_members(value, ASK_AGAIN_SECONDS)  # an observer may be a witness, too
         await self._win_majority(value, deadline, agree=False)
         try:
@@ -274,9 +282,11 @@ class SkipVote:
         if self._is_skipped(value):
             return Reply.FAILED
         # If a failed node has a checkpoint beyond the value, it has fetched that checkpoint, and no longer has the earlier log.
-        there = max(self._applier.applied + 1, self._checkpoints.newest)
-        if value != self._applier.machines.failed or value.instance < there:
-            return Reply.APPLIED if value.instance < there else Reply.ELSEWHERE
+        passed_end = max(self._applier.applied + 1, self._checkpoints.newest)
+        if value.instance < passed_end:
+            return Reply.APPLIED
+        if value != self._applier.machines.failed:
+            return Reply.ELSEWHERE
         if agree:
             try:
                 if skips.decided(value) is None:
@@ -293,7 +303,8 @@ class SkipVote:
         value = ValueId(question.instance, question.index, f"{question.checksum:08x}")
         reply = self._reply(value, question.agree)
         decided = self._skips.instances[value.instance][value] if self._is_skipped(value) else 0
-        restarted, witnesses = value.instance < self._fresh_from, self._applier.failures.witnesses(value)
+        restarted = value.instance < self._fresh_from
+        witnesses = self._applier.failures.witnesses(value)
         if value.instance < self._applier.machines.results.tail_end and self._skips.decided(value) is None:
             witnesses += (self._node,)  # its last process has applied the value
         return SkipReply(question, reply, decided, restarted, witnesses)
@@ -316,6 +327,7 @@ class SkipVote:
                 self._read_checksums(data)
 
     def _read_checksums(self, data: bytes) -> None:
+        """A Check record with a checksum of results shows that a majority has applied all values of that range."""
         with suppress(UnknownVersion):  # the group stops when it applies the record
             for check in checks_in([(SYSTEM_ID, [data])]):
                 end = max([each.end for each in check.checksums if each.results is not None], default=0)
@@ -329,9 +341,10 @@ class SkipVote:
             self._diverged(instance, Diverged(str(error)))
             return
         if record is not None:
-            self._follow(value_of(record), instance)
+            self._adopt_decision(value_of(record), instance)
 
-    def _follow(self, value: ValueId, instance: int) -> None:
+    def _adopt_decision(self, value: ValueId, instance: int) -> None:
+        """Learns that the record in ``instance`` skips a value. Completes the calls that wait for this decision."""
         if not self._is_skipped(value):
             self._note_skip(value, instance)
         for decision, proposed in self._proposed.items():
