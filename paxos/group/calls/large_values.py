@@ -1,8 +1,17 @@
 """Proposes large values in parts, so that a log write of one group never delays the other groups for long.
 
-First, the node proposes the parts, a few at a time. After all of them were chosen, it proposes a JOIN record. The whole
-value is applied at the position of this record. So if something fails before the JOIN record is proposed, the value was
-certainly not executed. :mod:`paxos.group.system.part_table` explains how the nodes join the parts.
+All groups of a node share one log. ``Proposals`` passes each value above a size limit to :class:`LargeValues`. A group's large
+values wait in a queue at the node, and only the first one is in flight:
+
+    queued --> parts in flight, a window at a time --> all parts chosen --> JOIN record in flight --> result
+       |                    |                                                      |
+       +--------------------+--> an error: certainly not executed                  +--> an error: as for any other proposal
+
+The whole value is applied at the position of the JOIN record, or not at all (rule 36). So if something fails before that record
+is proposed, the value was certainly not executed. The JOIN record also carries the first slice of the value; the parts carry the
+other slices. :mod:`paxos.group.system.part_table` explains how the nodes join them.
+
+The window adapts to the latency of the parts, like a congestion window; see ``_adjust_window``.
 """
 
 from __future__ import annotations
@@ -66,14 +75,14 @@ class LargeValueBudget:
         """Returns a budget for a leader, which sends one large write set at a time."""
         return _WriteSetBudget(0, self._groups, (self.above, self.part_size))
 
-    def take(self, size: int) -> None:
+    def reserve(self, size: int) -> None:
         """Reserves ``size`` bytes, or raises Overloaded. A value is always accepted if no other large value is waiting."""
         with self._lock:
             if self._bytes and self._bytes + size > self._most:
                 raise Overloaded(f"large values of {self._bytes} bytes wait at this node already: try again later")
             self._bytes += size
 
-    def give(self, size: int) -> None:
+    def release(self, size: int) -> None:
         with self._lock:
             self._bytes -= size
 
@@ -150,29 +159,31 @@ class InOrder:
 class _Large:
     """A large value that this node proposes."""
 
-    entry: Completion | ChunkCompletion
+    entry: Completion | ChunkCompletion  # receives the result or the error
     value: memoryview
     deadline: int
     machine: int
-    joining: Callable[[PaxosError | None], object] | None
+    on_join: Callable[[PaxosError | None], object] | None  # see `LargeValues.add`; None once it was called
     ordered: bool  # whether other values are proposed right after the JOIN record; if so, the JOIN must not be retried
-    number: int
+    number: int  # with the node's id, it identifies the value in its records
     parts: int  # the number of parts, excluding the first slice of the value, which the JOIN record carries
-    left: deque[int]  # the indexes of the parts that must still be proposed
-    at_once: int
+    unproposed: deque[int]  # the indexes of the parts that must still be proposed
+    window: int  # the largest number of parts in flight
     quickest: int = 1 << 63  # the latency of the fastest part so far, in ns
     in_flight: int = 0  # a number of records
-    joins: bool = False  # whether the JOIN record was proposed
+    join_proposed: bool = False
 
     def may_miss(self, now: int, took: int) -> bool:
         """Whether the value may miss its deadline if each part continues to take ``took`` ns."""
-        return now + 3 * took * (len(self.left) // self.at_once + 1) > self.deadline
+        rounds = len(self.unproposed) // self.window + 1
+        return now + 3 * took * rounds > self.deadline  # with a safety factor of 3
 
 
 class LargeValues:
     """The large values that wait at this node for one group. The node proposes one after the other.
 
-    All methods may be called on any thread. ``run_id`` is unique among all runs of all nodes.
+    All methods may be called on any thread. ``run_id`` is unique among all runs of all nodes. ``are_requests``: the values are
+    requests to the leader of a typed group. In the methods, ``index`` names a record: a part, or the JOIN record if it is None.
     """
 
     def __init__(
@@ -209,26 +220,26 @@ class LargeValues:
         value: bytes,
         deadline: int,
         machine: int,
-        joining: Callable[[PaxosError | None], object] | None = None,
+        on_join: Callable[[PaxosError | None], object] | None = None,
     ) -> None:
         """Proposes a value of more than ``part_size`` bytes. ``entry`` receives the result, or an error.
 
-        ``deadline`` is on the engine's clock, in ns. ``joining`` is called once: after the JOIN record was proposed, or with the
+        ``deadline`` is on the engine's clock, in ns. ``on_join`` is called once: after the JOIN record was proposed, or with the
         error if the value fails earlier. Raises an error if the node accepts no proposals now.
         """
         self._engine.admit()
         try:
-            self.budget.take(len(value))
+            self.budget.reserve(len(value))
         except Overloaded as error:
             self._proposals.counted(error)
             raise
-        parts = -(-len(value) // self.part_size) - 1
+        parts = (len(value) - 1) // self.part_size  # all slices except the first
         with self._lock:
             self._number = (self._number + 1) % (1 << 64)
             large = _Large(
-                entry=entry, value=memoryview(value), deadline=deadline, machine=machine, joining=joining,
-                ordered=joining is not None, number=self._number, parts=parts, left=deque(range(parts)),
-                at_once=self.budget.at_once,
+                entry=entry, value=memoryview(value), deadline=deadline, machine=machine, on_join=on_join,
+                ordered=on_join is not None, number=self._number, parts=parts, unproposed=deque(range(parts)),
+                window=self.budget.at_once,
             )  # fmt: skip
             self._queue.append(large)
             waits = self._queue[0] is not large
@@ -244,22 +255,24 @@ class LargeValues:
         with self._lock:
             waits = large in self._queue and self._queue[0] is not large
         if waits:
-            self._end(large, NotAvailable("other large values took too long, so the value was not executed"))
+            self._finish_value(large, NotAvailable("other large values took too long, so the value was not executed"))
 
     def _propose_next(self, large: _Large | None) -> None:
         """Proposes the next records of a value. If the value fails, continues with the next queued value."""
         while large is not None:
-            index, joining = None, None
+            index, on_join = None, None
             with self._lock:
-                if not self._queue or self._queue[0] is not large or large.joins:
+                if not self._queue or self._queue[0] is not large or large.join_proposed:
                     return
-                if large.in_flight >= (large.at_once if large.left else 1):
-                    return
-                if large.left:
-                    index = large.left.popleft()
+                if large.unproposed:
+                    if large.in_flight >= large.window:
+                        return
+                    index = large.unproposed.popleft()
                 else:
-                    large.joins = True
-                    joining, large.joining = large.joining, None
+                    if large.in_flight > 0:  # the JOIN record waits until all parts are chosen
+                        return
+                    large.join_proposed = True
+                    on_join, large.on_join = large.on_join, None
                 large.in_flight += 1
             try:
                 self._propose(large, index)
@@ -267,110 +280,124 @@ class LargeValues:
                 with self._lock:
                     large.in_flight -= 1
                     if index is None:
-                        large.joins, large.joining = False, joining
-                if isinstance(error, Overloaded) and index != 0 and self._again(large, index):
+                        large.join_proposed = False
+                        large.on_join = on_join
+                # If even the first part is refused, the caller gets Overloaded at once, as for a small value.
+                if isinstance(error, Overloaded) and index != 0 and self._schedule_retry(large, index):
                     return
                 if not isinstance(error, PaxosError):  # such as Ctrl-C
                     refusal = NotAvailable(f"{error!r} has ended the call, so the value was not executed")
-                    self._propose_next(self._end(large, refusal))
+                    self._propose_next(self._finish_value(large, refusal))
                     raise
-                large = self._end(large, error)
+                large = self._finish_value(large, error)
             else:
-                if joining is not None:
-                    joining(None)
+                if on_join is not None:
+                    on_join(None)
 
     def _propose(self, large: _Large, index: int | None) -> None:
-        node, start = self._node_id, 0 if index is None else (index + 1) * self.part_size
+        node = self._node_id
+        start = 0 if index is None else (index + 1) * self.part_size
         data = large.value[start : start + self.part_size]
         if index is None:
             record = JoinParts(node, large.number, large.parts, large.machine, data).encode()
         else:
             record = ValuePart(node, large.number, index, data).encode()
         answer: Future[object] = Future()
-        following = self._follow(large, index, answer)
-        run_call(following, NOBODY)  # before submitting, so that the applying thread handles even an instant answer
+        waiter = self._await_outcome(large, index, answer)
+        run_call(waiter, NOBODY)  # before submitting, so that the applying thread handles even an instant answer
         try:
             self._proposals.hand_over(answer, (record,), large.deadline, SYSTEM_ID)
         except PaxosError:
-            following.close()
+            waiter.close()
             raise
 
-    def _again(self, large: _Large, index: int | None) -> bool:
+    def _schedule_retry(self, large: _Large, index: int | None) -> bool:
         """Schedules a retry of a record that was refused with Overloaded. Returns False if the deadline is too close."""
         if self._engine.now() + RETRY_SECONDS * 1e9 >= large.deadline:
             return False
         with self._lock:
             if index is not None:
-                large.left.appendleft(index)
-            large.at_once = 1
+                large.unproposed.appendleft(index)
+            large.window = 1
         self._background.later(RETRY_SECONDS, lambda: self._propose_next(large))
         return True
 
-    async def _follow(self, large: _Large, index: int | None, outcome: Future[object]) -> None:
+    async def _await_outcome(self, large: _Large, index: int | None, outcome: Future[object]) -> None:
         """Handles the outcome of part ``index``, or of the JOIN record if ``index`` is None. The JOIN yields the result."""
         begun = self._engine.now()
         try:
             answer = await outcome
         except Exception as failure:
-            self._failed(large, index, failure.with_traceback(None))  # the traceback would keep the value in memory
+            self._handle_record_error(
+                large, index, failure.with_traceback(None)
+            )  # the traceback would keep the value in memory
             return
         if isinstance(answer, Answer) and answer.code is AnswerCode.LOST:
             error = NotAvailable("parts of the value were lost, so it was not executed: try again")
-            self._propose_next(self._end(large, error))
+            self._propose_next(self._finish_value(large, error))
         elif index is None:
             if isinstance(large.entry, ChunkCompletion):
                 large.entry.many.put(large.entry.start, [answer])
             else:
                 complete(large.entry, answer)
-            self._propose_next(self._end(large, None))
+            self._propose_next(self._finish_value(large, None))
         else:
             now = self._engine.now()
             took = now - begun
             with self._lock:
                 large.in_flight -= 1
-                large.quickest = min(large.quickest, took)
-                if took > large.quickest + QUEUED_NS:
-                    large.at_once = max(large.at_once - 1, 1)
-                elif large.may_miss(now, took):
-                    large.at_once = min(large.at_once + 1, MOST_PARTS)
-                elif took <= SLOW_PART_NS:
-                    large.at_once = max(large.at_once - 1, min(large.at_once + 1, self.budget.at_once))
-                elif large.at_once < MORE_PARTS:
-                    large.at_once += 1
+                self._adjust_window(large, now, took)
             self._propose_next(large)
 
-    def _failed(self, large: _Large, index: int | None, error: BaseException) -> None:
-        """Handles the error of a record."""
-        if isinstance(error, Overloaded) and (index is not None or not large.ordered):
+    def _adjust_window(self, large: _Large, now: int, took: int) -> None:
+        """Changes the window by at most one, after a part has taken ``took`` ns. The caller holds the lock."""
+        large.quickest = min(large.quickest, took)
+        if took > large.quickest + QUEUED_NS:  # the link is saturated
+            large.window = max(large.window - 1, 1)
+        elif large.may_miss(now, took):
+            large.window = min(large.window + 1, MOST_PARTS)
+        elif took <= SLOW_PART_NS:  # all is well: move one step towards the normal size
+            large.window = max(large.window - 1, min(large.window + 1, self.budget.at_once))
+        elif large.window < MORE_PARTS:  # the latency is high, but the link is not saturated
+            large.window += 1
+
+    def _handle_record_error(self, large: _Large, index: int | None, error: BaseException) -> None:
+        """Retries a record that was refused with Overloaded, if possible. Otherwise fails the value."""
+        may_retry = index is not None or not large.ordered
+        if isinstance(error, Overloaded) and may_retry:
             with self._lock:
                 large.in_flight -= 1
-                large.joins = False
-            if self._again(large, index):
+                large.join_proposed = False
+            if self._schedule_retry(large, index):
                 return
-        if index is not None and not isinstance(error, Refused):
+        if index is not None and not isinstance(
+            error, Refused
+        ):  # the part may be chosen, but no JOIN record will follow
             cause, error = error, NotAvailable("not all parts of the value were chosen in time, so it was not executed")
             error.__cause__ = cause
-        self._propose_next(self._end(large, error if isinstance(error, PaxosError) else OutcomeUnknown(repr(error))))
+        self._propose_next(
+            self._finish_value(large, error if isinstance(error, PaxosError) else OutcomeUnknown(repr(error)))
+        )
 
-    def _end(self, large: _Large, error: PaxosError | None) -> _Large | None:
-        """Removes a value from the queue. If it was in flight, returns the next value to propose."""
+    def _finish_value(self, large: _Large, error: PaxosError | None) -> _Large | None:
+        """Removes a value from the queue, and reports ``error`` if there is one. If it was in flight, returns the next value."""
         with self._lock:
             if large not in self._queue:
                 return None  # the outcome of another record has already removed the value
             first = self._queue[0] is large
             self._queue.remove(large)
             following = self._queue[0] if first and self._queue else None
-            joining, large.joining = large.joining, None
-        self.budget.give(len(large.value))
+            on_join, large.on_join = large.on_join, None
+        self.budget.release(len(large.value))
         if error is not None:
-            if first and not large.joins:
-                self._clean_up(large)
+            if first and not large.join_proposed:
+                self._discard_parts(large)
             fail(large.entry, error)
-            if joining is not None:
-                joining(error)
+            if on_join is not None:
+                on_join(error)
         return following
 
-    def _clean_up(self, large: _Large) -> None:
+    def _discard_parts(self, large: _Large) -> None:
         """Proposes a JOIN record that makes all nodes discard the parts of an abandoned value, even if some are missing."""
         record = JoinParts(self._node_id, large.number, 0, large.machine, large.value[:1]).encode()
         with contextlib.suppress(PaxosError):
@@ -379,4 +406,4 @@ class LargeValues:
     def close(self, gone: Callable[[], PaxosError]) -> None:
         """Fails the remaining values when the group closes. They are waiting for timers that will never fire."""
         for large in self._queue.copy():
-            self._end(large, gone())
+            self._finish_value(large, gone())
