@@ -1,9 +1,20 @@
 """All records that the library writes into the values of a group, and the one function that decodes them.
 
-The records are values for the reserved id ``SYSTEM_ID``; :mod:`paxos.group.system.system_machine` applies them. Only
-:class:`Skip` and :class:`Tombstone` have their own id, because a failed node must read them without applying anything.
+Each value in the log is addressed to a state machine by its id. A *record* is a value of the library itself, as opposed to one of
+the user. Most records have the reserved id ``SYSTEM_ID``, and :mod:`paxos.group.system.system_machine` applies them. Batches and
+write sets have the ids ``CALLS_ID`` and ``WRITE_SETS_ID``. :class:`Skip` and :class:`Tombstone` have ``SKIPS_ID``, because a
+failed node must read them without applying anything.
 
-Each record begins with four bytes: 1, its kind, and two zeros. The rest has one of three encodings:
+This file only defines the formats. The fields use these terms:
+
+- A *key* is an idempotency key: a call with a key takes effect at most once.
+- *Steady time* is a monotonic clock on which the nodes of a group agree through the leader's timestamps.
+- In a *typed group*, only the leader runs the calls. It proposes their changes and outcomes as a *write set*. A *receipt* tells
+  the node of a request that the write set contains its outcome.
+- The *first group* runs on each node. Its state includes the *table of groups*, which lists the other groups and their nodes.
+- The *kind* of a group names the code of its state machines. The *epoch* of a group rises when it is restored or recovered.
+
+Each record begins with four bytes: 1, a number for its type, and two zeros. The rest has one of three encodings:
 
 - A frequent record has a fixed layout of little-endian numbers. The bytes of a value follow the numbers.
 - A write set or a schema step is a MessagePack array.
