@@ -295,9 +295,8 @@ class Applier(Receiver):
         if self.marked is not None:
             self.marked.note_failed_instance(instance)
         self.machines.results.note_failure(instance, self.machines.results.tally.total)
-        self.machines.finish_table_records(
-            instance, ()
-        )  # an instance on the fast path has no records about the cluster
+        # An instance on the fast path has no records about the cluster.
+        self.machines.finish_table_records(instance, ())
         self._engine.poke()  # wake the group to handle the failure, because the fast path produces no event
         self._handle_apply_error(instance, error, settled)
 
@@ -477,9 +476,8 @@ class Applier(Receiver):
         """Prepares for the replay. ``chosen`` is the number of chosen instances in the log at startup."""
         results = self.machines.results
         if chosen and results.revision is not None:
-            closed_cleanly = (
-                results.tail_end == chosen
-            )  # the last process has saved its checksums up to the end of the log
+            # After a clean shutdown, the saved checksums reach the end of the log.
+            closed_cleanly = results.tail_end == chosen
             self._verification = _Verification(
                 own_end=chosen,
                 cluster_end=chosen if closed_cleanly else math.inf,

@@ -328,9 +328,8 @@ class LargeValues:
         try:
             answer = await outcome
         except Exception as failure:
-            self._handle_record_error(
-                large, index, failure.with_traceback(None)
-            )  # the traceback would keep the value in memory
+            # The traceback would keep the value in memory.
+            self._handle_record_error(large, index, failure.with_traceback(None))
             return
         if isinstance(answer, Answer) and answer.code is AnswerCode.LOST:
             error = NotAvailable("parts of the value were lost, so it was not executed: try again")
@@ -370,9 +369,8 @@ class LargeValues:
                 large.join_proposed = False
             if self._schedule_retry(large, index):
                 return
-        if index is not None and not isinstance(
-            error, Refused
-        ):  # the part may be chosen, but no JOIN record will follow
+        if index is not None and not isinstance(error, Refused):
+            # The part may be chosen, but no JOIN record will follow.
             cause, error = error, NotAvailable("not all parts of the value were chosen in time, so it was not executed")
             error.__cause__ = cause
         self._propose_next(

@@ -258,9 +258,8 @@ class MarkedMachines(Machines):
             self._folders.prepare(files.folder)
             if files.lease is None:  # this node may be elected again before its old lease is over
                 self._folders.revoke_lease(files.folder)
-            files.is_ahead_of_log |= self._folders.is_ahead(
-                files.folder
-            )  # on a full disk, the flag may exist only in memory
+            # On a full disk, the flag may exist only in memory.
+            files.is_ahead_of_log |= self._folders.is_ahead(files.folder)
             try:
                 files.open()
                 marks = self._read_marks(id_)
@@ -337,9 +336,8 @@ class MarkedMachines(Machines):
             self._alarms.log(logging.ERROR, "cannot note whether %s is ahead of the log: %s", files.folder, error)
 
     def marks_allow_replay(self) -> bool:
-        first = (
-            self._last[SYSTEM_ID] + 1
-        )  # the replay begins here, and needs a mark with results from each stored state
+        # The replay begins at `first`, and needs a mark with results from each stored state.
+        first = self._last[SYSTEM_ID] + 1
         return all(
             [first in marks and marks[first].results is not None for marks in self._stored_marks.values() if marks]
         )

@@ -1146,9 +1146,8 @@ def test_a_group_that_starts_on_a_full_disk_waits_for_room(monkeypatch: pytest.M
         assert list(alarms(sim, 3)) == ["disk-full"]
         if case == "outrun":
             await until(sim, lambda: side(sim, 3, "g").engine.first_instance() > 10)
-            monkeypatch.setattr(
-                marks.MarkedMachines, "on_log_chain", lambda *_: None
-            )  # its answer comes after the restore
+            # The answer comes after the restore.
+            monkeypatch.setattr(marks.MarkedMachines, "on_log_chain", lambda *_: None)
         full.clear()
         await until(sim, lambda: side(sim, 3, "g").error is None)
         await sim.node(3).group("g").execute(b"c", timeout=WAIT)
