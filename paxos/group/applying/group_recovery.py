@@ -175,7 +175,7 @@ class GroupRecovery:
         if not behind:
             return True
         has_stored_state = any(last[id_] >= 0 for id_ in behind if id_ != SYSTEM_ID)
-        return has_stored_state and self._machines.reach_back()
+        return has_stored_state and self._machines.marks_allow_replay()
 
     def _no_checkpoint(self, first_instance: int) -> CorruptCheckpoint:
         corrupt, stored = self._retention.corrupt, self._machines.stored()
