@@ -86,7 +86,7 @@ ELIGIBILITY: Final = (
     Mutant(
         "withdrawn-default-stays",
         "84: old rows show the default of a withdrawn release",
-        "typed/releases/schema.py:_other_defaults",
+        "typed/releases/schema.py:_changed_defaults",
         "not first.may_lack",
         "True",
         hunt=f"{_VERDICT}a_corrected_default_needs_another_name",
@@ -95,7 +95,7 @@ ELIGIBILITY: Final = (
         "required-field-retired",
         "84: a release retires a field that the running class needs",
         "typed/tables/changes.py:check_release",
-        "_retired_too_early(title, old, new)",
+        "_retired_too_early(pair)",
         "[]",
         hunt=f"{_VERDICT}a_required_field_gets_a_default_before_it_is_retired",
     ),

@@ -29,7 +29,7 @@ SCHEMA = (
     Mutant(
         "missing-name-accepted",
         "85: a rename without its decorator hides the values",
-        "typed/tables/changes.py:_missing",
+        "typed/tables/changes.py:_missing_names",
         "if name != EXTRA",
         "if False",
         hunt=_CHANGES + "the_classes_alone_refuse_a_release",

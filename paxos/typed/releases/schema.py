@@ -1,7 +1,21 @@
-"""The schema of a class, and the verdict at its first appearance (rule 84).
+"""Describes the typed state machines of a kind, and validates a new release of them against the earlier ones (rule 84).
 
-Two classes differ if their stored names, types, defaults, indexes, events or signatures differ. The bodies of methods do not
-count. The checksum is the same on every Python. :mod:`paxos.typed.releases.verdict` decides on the class in each group.
+A *kind* is the type of a group, and a *class* stands for all its typed state machines in one release. The cluster keeps a
+registry of the classes of each kind, :class:`KindClasses`. node/cluster/known_classes.py calls this module, and registers the
+node's class only after it has passed :meth:`Schema.validate`:
+
+    the types must fit the union of all earlier classes           otherwise refused
+    it must have or retire the names of the majority's class      otherwise refused; a lone node or a restored cluster only warns
+    it must not change the default of a withdrawn release         likewise
+
+The *majority's class* is the one that most members run. A release is *withdrawn* if it was registered and then rolled back, like
+a failed canary. Its names bind nobody, but its types and defaults do: it may have written rows, and a row that lacks a field
+shows the first default that was recorded for that field. typed/tables/changes.py does the comparisons. No row is read here;
+:mod:`paxos.typed.releases.verdict` decides on the class in each group.
+
+**The checksum** identifies a class, and is the same on every Python. It covers stored names, types, defaults, indexes, events
+and signatures, but not the bodies of methods. Its first half leaves out the values of the defaults. Classes with the same first
+half are *variants*, and count as one release. So a default such as ``datetime.now()`` does not make each start a new release.
 """
 
 from __future__ import annotations
@@ -51,7 +65,7 @@ _EARLIEST_CLOCK_SECONDS: Final = 10**9
 
 
 class Schema:
-    """Describes the classes ``owners`` of the state machines of a kind, by their ids."""
+    """The description and the checksum of one class. ``owners`` has the Python class of each state machine, by its id."""
 
     def __init__(self, owners: Mapping[int, type]) -> None:
         self.owners = owners
@@ -62,28 +76,30 @@ class Schema:
         self.checksum = shared + VARIANT_MARK + _checksum_of(self.description, *map(declarations_of, owners.values()))
 
     def validate(self, kind: str, known: KindClasses, *, lone: bool = False) -> list[str]:
-        """Returns the warnings for this new class, or raises SchemaDiffers. ``lone``: it is at a developer's node."""
+        """Returns the warnings for this new class, or raises SchemaDiffers. ``lone``: the cluster is one node on loopback."""
         if not known.revision:
-            return []
+            return []  # this is the first class of its kind
         if (refusal := other_machines(kind, known, self.machines)) is not None:
             raise refusal
-        warnings, only_warns = [], lone or bool(known.restored_from)
+        warnings = []
+        only_warns = lone or bool(known.restored_from)
         for id_, owner in self.owners.items():
             title = f"{owner.__name__} does not fit the earlier classes of {kind_title(kind)} (see {GUIDE})"
             changes = Changes(decode_names(known.union)[id_], owner)
             try:
                 changes.check_types()
-                if only_warns:
+                if only_warns:  # check_release() covers the defaults, but its errors are only warnings in this case
                     changes.check_defaults()
             except TypeError as error:
                 raise SchemaDiffers(f"{title}: {error}") from None
             warnings += [
                 f"the default of {full_name(*field)} seems to differ at each start, and the existing data keep its first value. "
                 "If you have corrected it, give the field another name"
-                for field in self._other_defaults(known, id_)
-                if field not in self._withdrawn(known, id_)
+                for field in self._changed_defaults(known, id_)
+                if field not in self._withdrawn_defaults(known, id_)
             ]
-            if not (reasons := ".\n".join(self._release_errors(kind, known, id_))):
+            reasons = ".\n".join(self._release_errors(kind, known, id_))
+            if not reasons:
                 continue
             if not only_warns:
                 raise SchemaDiffers(f"{title}: {reasons}")
@@ -99,16 +115,17 @@ class Schema:
         """Yields the reasons why this class cannot follow that of the majority."""
         if not known.classes:
             return
-        owner, union = self.owners[id_], decode_names(known.union)[id_]
+        owner = self.owners[id_]
+        union = decode_names(known.union)[id_]
         if not known.variants(self.checksum):  # otherwise this may be a rollback
             try:
-                Changes(_still_retired(_majority_names(known, id_), union), owner).check_release()
+                Changes(_without_dropped_names(_majority_names(known, id_), union), owner).check_release()
             except TypeError as error:
                 yield str(error)
         titles = []
-        for class_name, name in self._withdrawn(known, id_):
+        for class_name, name in self._withdrawn_defaults(known, id_):
             titles.append(title_of(kind, self.machines, id_, full_name(class_name, name)))
-            yield Changes(union, owner).withdrawn_default(class_name, name)
+            yield Changes(union, owner).explain_withdrawn_default(class_name, name)
         if titles and known.variants(self.checksum):
             yield "If that default differs at each start, also replace it by a constant"
         if titles:
@@ -117,32 +134,39 @@ class Schema:
                 f"`paxos admin drop-data {shlex.join(titles)}`, which counts them and asks"
             )
 
-    def _withdrawn(self, known: KindClasses, id_: int) -> Iterator[tuple[str, str]]:
-        """Yields the class and the stored name of each field whose default corrects that of a withdrawn release."""
-        is_rollback = 0 < known.shared_number(self.checksum) < known.number(known.of_majority())
+    def _withdrawn_defaults(self, known: KindClasses, id_: int) -> Iterator[tuple[str, str]]:
+        """Yields the stored names of class and field, for each default that deliberately differs from a withdrawn release's.
+
+        It leaves out the defaults that seem to come from a clock or from chance, because these differ at each start.
+        """
+        own_number = known.shared_number(self.checksum)  # 0 if no variant of this class is recorded
+        is_rollback = own_number != 0 and own_number < known.number(known.of_majority())
         is_restart = is_rollback or known.is_in_use(self.checksum)
-        for class_name, name in self._other_defaults(known, id_):
+        for class_name, name in self._changed_defaults(known, id_):
             default = _default_value(self.owners[id_], class_name, name)
             first = decode_names(known.union)[id_][class_name].parts[name]
-            if not (_is_generated(default) or (is_restart and _may_be_generated(default, first))):
+            differs_at_each_start = _is_generated(default) or (is_restart and _may_be_generated(default, first))
+            if not differs_at_each_start:
                 yield class_name, name
 
-    def _other_defaults(self, known: KindClasses, id_: int) -> Iterator[tuple[str, str]]:
+    def _changed_defaults(self, known: KindClasses, id_: int) -> Iterator[tuple[str, str]]:
         """Yields the fields that are new to the majority, but for which the older rows would show another default."""
         if not known.classes:
             return
-        majority, recorded = _majority_names(known, id_), fields_in(decode_names(known.union)[id_])
+        majority = _majority_names(known, id_)
+        recorded = fields_in(decode_names(known.union)[id_])
         variants = [fields_in(decode_names(each.description)[id_]) for each in known.variants(self.checksum)]
         dropped = {each.name for each in known.drops if each.machine == id_}
         for (class_name, name), own in fields_in(names_of(self.owners[id_])).items():
             first = recorded.get((class_name, name), own)
             if not first.may_lack or first.default in ("", own.default):
-                continue
+                continue  # no row lacks the field, or no other default is recorded
             if class_name in majority:
                 # A decorator that has outlived the drop of its name says nothing about the next use of that name.
                 is_retired = name in majority[class_name].retired and full_name(class_name, name) not in dropped
                 if is_retired or name in majority[class_name].parts:
                     continue
+            # If a recorded variant has this default already, then the default is not new.
             if all(each[class_name, name].default != own.default for each in variants):
                 yield class_name, name
 
@@ -152,7 +176,7 @@ class Schema:
             return []
         if self.names_in_the_way("", known):
             return []  # the refusal is then about types
-        return [(id_, full_name(*each)) for id_ in self.machines for each in self._withdrawn(known, id_)]
+        return [(id_, full_name(*each)) for id_ in self.machines for each in self._withdrawn_defaults(known, id_)]
 
     def union_with(self, known: KindClasses) -> str:
         """Returns the kind's union with this new class."""
@@ -160,10 +184,12 @@ class Schema:
             return self.description
         unions = decode_names(known.union)
         for id_, owner in self.owners.items():
-            unions[id_] = union = union_of(unions[id_], names_of(owner))
+            union = union_of(unions[id_], names_of(owner))
+            unions[id_] = union
             # A field may get its first default in a later class. The rows that lack the field then show that one.
             for (class_name, name), own in fields_in(names_of(owner)).items():
-                if not (part := union[class_name].parts[name]).default and own.default:
+                part = union[class_name].parts[name]
+                if own.default and not part.default:
                     union[class_name].parts[name] = msgspec.structs.replace(part, default=own.default)
         return encode_names(unions)
 
@@ -171,12 +197,15 @@ class Schema:
         """Returns the names that an operator must drop, so that the types of this class fit."""
         found = []
         for id_, union in decode_names(known.union).items():
-            owner, names = self.owners[id_], set()
-            for name, part in Changes(union, owner).conflicts():
-                names |= {full_name(name, part)} & droppable(union)
+            owner = self.owners[id_]
+            names = set()
+            for class_name, name in Changes(union, owner).incompatible_parts():
+                names |= {full_name(class_name, name)} & droppable(union)
+                if class_name == ROOT:
+                    continue
                 # No row would have a value for a field without a default, so the rows must go, too.
-                if name and (union[name].sort == TYPED_DICT or not names_of(owner)[name].parts[part].default):
-                    names |= holders_of(union, name)
+                if union[class_name].sort == TYPED_DICT or not names_of(owner)[class_name].parts[name].default:
+                    names |= holders_of(union, class_name)
             found += [title_of(kind, self.machines, id_, name) for name in sorted(names)]
         return found
 
@@ -222,7 +251,11 @@ def _is_generated(default: object, levels: int = 4) -> bool:
 
 
 def _may_be_generated(default: object, first: StoredPart) -> bool:
-    """Only its value tells a restart from a build that corrects nothing but this default."""
+    """A weaker guess than :func:`_is_generated`: whether a default looks like a timestamp or a random token.
+
+    A restart with such a default and a build that corrects only this default are both new variants. Only the value tells them
+    apart. ``first`` has the first recorded default.
+    """
     is_as_long = len(exact(default)) == len(first.default)
     if type(default) is int:
         return is_as_long and len(first.default) >= _GENERATED_INT_CHARS
@@ -236,8 +269,8 @@ def _may_be_generated(default: object, first: StoredPart) -> bool:
     return isinstance(default, datetime.date | datetime.time)
 
 
-def _still_retired(names: Names, union: Names) -> Names:
-    """Returns a class without the retired names that were dropped. Its successor need not retire them."""
+def _without_dropped_names(names: Names, union: Names) -> Names:
+    """Returns ``names`` without the retired names whose data an operator has dropped. The next class need not retire them."""
     return {
         class_name: msgspec.structs.replace(
             each, retired=[name for name in each.retired if name in union.get(class_name, each).parts]
@@ -261,7 +294,7 @@ def declarations_of(owner: type, default_text: Callable[[object], str] = exact) 
     """Returns a text for each declaration of a class, under a key such as ``class Order/field note``."""
     rules = rules_of(owner)
     found = {
-        f"attribute {name}": shape.text + _default(owner, name, default_text)
+        f"attribute {name}": shape.text + _default_suffix(owner, name, default_text)
         for name, shape in rules.attributes.items()
     }
     for index in indexes_of(owner):
@@ -301,10 +334,10 @@ def _class_entries(
         for name, shape in annotations.fields[cls].items():
             yield (
                 f"{key}/field {name}",
-                shape.text + ("" if description is None else _default(cls, name, default_text)),
+                shape.text + ("" if description is None else _default_suffix(cls, name, default_text)),
             )
 
 
-def _default(cls: type, name: str, default_text: Callable[[object], str]) -> str:
+def _default_suffix(cls: type, name: str, default_text: Callable[[object], str]) -> str:
     defaults = describe(cls).defaults
     return f" = {default_text(defaults[name]())}" if name in defaults else ""

@@ -1,11 +1,20 @@
-"""The verdict of one group on a class (rule 89). A node, a rehearsal and a restore all get it here.
+"""Decides whether a release of the code may lead a group, given the data that the group has stored (rule 89).
+
+A *class* stands for the typed state machines of one release, and a checksum identifies it. A running node (eligibility.py) and
+the checks of a rehearsal or a restore (fitting.py) examine the data, and all get their verdict here. The *layout* of a group
+has its recorded types and indexes. A row *fits* a class if the annotations of that class allow its values.
 
                                   the running class, or an older one     any other class
     the layout refuses it         refused                                refused
     rows do not fit it            leads, with a warning                  refused
 
-The *running* class of a group is that of its leader. During a deployment, an older leader may only stand in for the new class:
-after a failover when most members have the new class, or in a new group whose voters do not have it yet.
+**Why a warning is enough.** A call that reads a row which does not fit is refused, so safety does not depend on this verdict.
+The verdict only keeps a new release from failing its callers. It must not block a restart, a failover or a rollback, because the
+group might then have no leader that could correct the rows.
+
+The *running* class of a group is normally that of its leader. During a deployment, a leader with an older class may only *stand
+in* for the new class, which then counts as running too. That happens after a failover when most members have the new class, and
+in a new group whose voters do not have it yet.
 """
 
 from __future__ import annotations
@@ -23,16 +32,20 @@ from paxos.typed.tables.view import Recorded
 
 
 class Verdict(NamedTuple):
+    """At most one of the texts is set. The class may lead unless there is a ``refusal``."""
+
     refusal: str = ""
     warning: str = ""
 
 
 class Candidate(NamedTuple):
-    """The class with this ``checksum``, in a group that has ``seen`` some of the ``known`` classes of its kind."""
+    """A class that wants to lead a group."""
 
     checksum: str
     known: KindClasses
+    """The cluster's registry of the classes of the group's kind. It numbers them in the order of their first appearance."""
     seen: ClassesSeen
+    """The group's own record of its running class."""
 
     def is_running(self) -> bool:
         return any(are_variants(self.checksum, each) for each in self.seen.leaders)
@@ -40,7 +53,8 @@ class Candidate(NamedTuple):
     def is_rollback(self) -> bool:
         """Whether the class was first recorded before the running one."""
         running = max(map(self.known.shared_number, self.seen.leaders), default=0)
-        return 0 < self.known.shared_number(self.checksum) < running
+        own = self.known.shared_number(self.checksum)  # 0 if the class is not recorded
+        return own != 0 and own < running
 
     def needs_fitting_rows(self) -> bool:
         """No row may block a restart, a failover or a rollback. A call that reads such a row is refused (rule 85)."""
@@ -49,18 +63,24 @@ class Candidate(NamedTuple):
     def leaders_after_takeover(self, voters: Collection[int]) -> tuple[str, ...]:
         """Returns ``ClassesSeen.leaders`` for the time in which this class leads a group with these voters."""
         leaders: tuple[str, ...] = (self.checksum,)
-        if self._stands_in_for(deployed := self.known.last_deployed(), voters):
+        deployed = self.known.last_deployed()
+        if self._stands_in_for(deployed, voters):
             leaders = deployed, self.checksum
+        # Variants differ only in the values of their defaults, and count as one release.
         is_unchanged = len(leaders) == len(self.seen.leaders) and all(map(are_variants, leaders, self.seen.leaders))
         return self.seen.leaders if is_unchanged else leaders
 
     def _stands_in_for(self, deployed: str, voters: Collection[int]) -> bool:
-        """Whether a newer class counts as the running one, because its deployment may leave no node to correct the rows."""
-        known, is_new_group = self.known, not self.seen.leaders
+        """Whether the newer class ``deployed`` counts as the running one while this class leads.
+
+        Otherwise a row could refuse the newer class when its deployment has left no older node that could correct that row.
+        """
+        known = self.known
+        is_new_group = not self.seen.leaders
         if known.number(deployed) <= known.number(self.checksum):
             return False
         if not is_new_group and self._replace(checksum=deployed).needs_fitting_rows():
-            return False
+            return False  # it has not led this group, so it must still pass the check of the rows
         has_voter = any(are_variants(deployed, known.members.get(node, "")) for node in voters)
         return are_variants(deployed, known.of_majority()) or not has_voter
 
@@ -75,14 +95,18 @@ class Candidate(NamedTuple):
         return Verdict()
 
     def history_warnings(self, states: Mapping[int, StoredState], description: str) -> Iterator[str]:
-        """Yields the signs that the group has had other releases than the class expects. Only a class that it lacks gets any."""
+        """Yields the signs that the group has had other releases than the class expects, such as a skipped release.
+
+        ``description`` is that of this class. A class that is running, or that a state has recorded, gets no warnings for it.
+        """
         if self.is_running():
             return
         running = self.known.variants(self.seen.leaders[0]) if self.seen.leaders else []
         for id_, state in states.items():
             if self.checksum in state.classes:
                 continue
-            stored, own = Recorded.decode(state.recorded).names, decode_names(description)[id_]
+            stored = Recorded.decode(state.recorded).names
+            own = decode_names(description)[id_]
             shown = decode_names(running[-1].description)[id_] if running else None
             yield from _skipped_backfill(stored, shown or stored, own)
             yield from _other_defaults(stored, shown, own, decode_names(self.known.union or description)[id_])
@@ -94,7 +118,12 @@ def _stored_names(names: Names) -> set[str]:
 
 
 def _skipped_backfill(stored: Names, shown: Names, own: Names) -> Iterator[str]:
-    hidden, unfilled = _stored_names(shown) - _stored_names(own), _stored_names(own) - _stored_names(stored)
+    """Warns if the class both removes names and adds names. A skipped release may have copied the data between them.
+
+    ``stored`` has all names that the group has recorded, ``shown`` those of the running class, and ``own`` those of this class.
+    """
+    hidden = _stored_names(shown) - _stored_names(own)
+    unfilled = _stored_names(own) - _stored_names(stored)
     if hidden and unfilled:
         yield (
             f"the class does not show {listed(sorted(hidden))}, and no command has filled {listed(sorted(unfilled))} "
@@ -103,12 +132,20 @@ def _skipped_backfill(stored: Names, shown: Names, own: Names) -> Iterator[str]:
 
 
 def _other_defaults(stored: Names, shown: Names | None, own: Names, union: Names) -> Iterator[str]:
-    """``shown`` is the running class, or None if the kind has forgotten it. ``union`` is that of the kind."""
-    in_group, in_kind, running = fields_in(stored), fields_in(union), fields_in(shown or {})
+    """Warns of each field for which the existing rows will show a default that the programmer may not expect.
+
+    A row that lacks a field shows the first default that its group has recorded. ``shown`` is the running class, or None if the
+    kind has forgotten it. ``union`` has the names of all classes of the kind, each with its first default.
+    """
+    in_group = fields_in(stored)
+    in_kind = fields_in(union)
+    running = fields_in(shown or {})
     for field, part in fields_in(own).items():
-        name, first = full_name(*field), in_kind.get(field, part).default or part.default
+        class_name, _ = field
+        name = full_name(*field)
+        first = in_kind.get(field, part).default or part.default
         if field not in in_group:
-            if field[0] in stored and part.default not in ("", first):
+            if class_name in stored and part.default not in ("", first):
                 yield (
                     f"the existing data get {name} = {part.default} here, but the first default of that name was {first}. "
                     "If they need that value, set it with a command"

@@ -1,4 +1,19 @@
-"""Describes each stored name of a state machine: its attributes and tables, and the fields and members of its classes."""
+"""Describes the stored schema of a state machine class as plain data, so that releases can be compared without their code.
+
+:func:`names_of` makes the description, ``Names``. It lists each class that the state, the calls or the events can store, and each
+*part* of it: an attribute, a table, a field, or a member of an enum. Types and defaults are texts.
+
+    Names
+      ROOT      StoredClass     the state machine itself:  "orders" -> StoredPart, "total" -> StoredPart
+      "Order"   StoredClass     "price" -> StoredPart(sort "a field", type "int", default "0")
+
+The keys are *stored names*: the names in the code, unless ``@paxos.stored_as`` keeps an earlier one. A *retired* name belongs
+to a part that was removed with ``@paxos.retired``. The *sort* of a class or a part is what no release may change about it.
+
+Each group, and the cluster's registry of classes, records the *union* of the descriptions of all releases so far
+(:func:`union_of`). changes.py and narrowing.py compare a new class with that union. The descriptions are stored and checksummed,
+so the order of the Structs' fields and the texts of sorts and traits are part of the format.
+"""
 
 from __future__ import annotations
 
@@ -26,6 +41,7 @@ from paxos.typed.tables.row_shapes import RowShapes
 ROOT: Final = ""
 #: Stands for the type arguments of its bases, such as ``Mail`` in ``Queue[Mail]``.
 ITEMS: Final = "[items]"
+#: Sorts of parts and of classes. Error messages show them as they are.
 ATTRIBUTE, FIELD, TYPED_DICT, ENUM, FLAGS = "an attribute", "a field", "a TypedDict", "an enum", "an enum of flags"
 PRIVATE_ATTRIBUTE: Final = "a private attribute"
 #: The trait of a class whose objects can be keys by their content.
@@ -51,7 +67,7 @@ class StoredPart(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StoredClass(msgspec.Struct, frozen=True, array_like=True):
-    """A class, or the state machine itself. It has neither the order of the fields nor the style of the class."""
+    """A class, or the state machine itself. It does not say in which order the fields are, or which library made the class."""
 
     sort: str
     parts: dict[str, StoredPart]
@@ -62,7 +78,7 @@ class StoredClass(msgspec.Struct, frozen=True, array_like=True):
     is_open: bool = False
     """Whether its objects may have any further attributes."""
     traits: list[str] = []
-    """The other facts that make an object fit, such as its bases. If one is gone, the objects need a check."""
+    """Other facts on which stored objects may rely, such as the bases. If a release loses one, the objects need a check."""
 
 
 #: By the stored name of the class.
@@ -81,7 +97,10 @@ def fields_in(names: Names) -> dict[tuple[str, str], StoredPart]:
 
 
 def union_of(old: Names, new: Names) -> Names:
-    """Returns the names that allow all that either allows. Each keeps its first default. Adding names again changes nothing."""
+    """Returns the description that allows every value that ``old`` or ``new`` allows. Adding ``new`` again changes nothing.
+
+    A part that both have keeps the sort and the default that it has in ``old``.
+    """
     both = {name: _united_class(old[name], new[name]) for name in old.keys() & new.keys()}
     return dict(sorted((old | new | both).items()))
 
@@ -94,7 +113,8 @@ def _united_class(old: StoredClass, new: StoredClass) -> StoredClass:
         parts[name] = msgspec.structs.replace(
             first, type=either(first.type, last.type), allows=either(first.allows, last.allows), may_lack=may_lack
         )
-    retired, traits = sorted({*old.retired, *new.retired}), sorted({*old.traits, *new.traits})
+    retired = sorted({*old.retired, *new.retired})
+    traits = sorted({*old.traits, *new.traits})
     return StoredClass(old.sort, parts, retired, old.in_state or new.in_state, old.is_open or new.is_open, traits)
 
 
@@ -112,24 +132,32 @@ def names_of(owner: type) -> Names:
     for cls in [each for each in rules.known.classes if not is_foreign(each)]:
         check_stored_names(cls, members_of(cls) if issubclass(cls, enum.Enum) else attributes_of(cls))
     in_state = {*rules.stored.in_state, *rules.stored.classes_in(rules.attributes.values())}
-    if any(map(_is_open, in_state)):
+    if any(map(_is_open, in_state)):  # an attribute without an annotation can hold an object of any known class
         in_state |= rules.stored.classes.keys()
     names = {ROOT: StoredClass("", _by_stored_name(owner, owner, _attributes(owner)), sorted(retired_of(owner)))}
     for cls in [each for each in {**rules.stored.classes, **rules.stored.fields} if not is_foreign(each)]:
         if issubclass(cls, enum.Enum):
-            sort, parts = FLAGS if issubclass(cls, enum.Flag) else ENUM, _members(cls)
+            sort = FLAGS if issubclass(cls, enum.Flag) else ENUM
+            parts = _members(cls)
         elif is_typeddict(cls):
-            sort, parts = TYPED_DICT, _keys(owner, cls)
+            sort = TYPED_DICT
+            parts = _typed_dict_keys(owner, cls)
         else:
-            sort, parts = f"a class derived from {base_of(cls)}" if base_of(cls) else "a class", _fields(owner, cls)
+            sort = f"a class derived from {base_of(cls)}" if base_of(cls) else "a class"
+            parts = _fields(owner, cls)
         names[type_name(cls)] = StoredClass(
-            sort, _by_stored_name(owner, cls, parts), sorted(retired_of(cls)), cls in in_state or sort == FLAGS,
-            _is_open(cls), sorted({*_traits(owner, cls)}),
-        )  # fmt: skip
+            sort=sort,
+            parts=_by_stored_name(owner, cls, parts),
+            retired=sorted(retired_of(cls)),
+            in_state=cls in in_state or sort == FLAGS,
+            is_open=_is_open(cls),
+            traits=sorted({*_traits(owner, cls)}),
+        )
     return dict(sorted(names.items()))
 
 
 def _by_stored_name(owner: type, cls: type, parts: Iterator[StoredPart]) -> dict[str, StoredPart]:
+    """Returns the parts by their stored names. It expands the type aliases, because another release may lack them."""
     declared, allowed = rules_of(owner).stored.aliases, shapes_of(owner).aliases
     return {
         stored_name(cls, each.name): msgspec.structs.replace(
@@ -143,11 +171,16 @@ def _attributes(owner: type) -> Iterator[StoredPart]:
     rules, description = rules_of(owner), describe(owner)
     for name, hint in rules.hints.items():
         if name in description.tables:
-            sort, row = f"a table with the keys `{_key_text(key_type(key_hint(hint)))}`", row_hint(hint)
+            sort = f"a table with the keys `{_key_text(key_type(key_hint(hint)))}`"
+            row = row_hint(hint)
             yield StoredPart(name, sort, rules.stored.shape(row, _SITE).text, shapes_of(owner).shape(row).text)
         else:
             yield StoredPart(
-                name, ATTRIBUTE, rules.attributes[name].text, shapes_of(owner).shape(hint).text, _default(owner, name)
+                name,
+                ATTRIBUTE,
+                rules.attributes[name].text,
+                shapes_of(owner).shape(hint).text,
+                _default_text(owner, name),
             )
     bases = [each for base in owner.__mro__ for each in vars(base).get("__orig_bases__", ())]
     if hints := [hint for base in bases for hint in get_args(base) if not isinstance(hint, TypeVar)]:
@@ -162,7 +195,7 @@ def _key_text(keys: Any) -> str:
     return names[keys] if isinstance(keys, int) else str(keys.name)
 
 
-def _default(cls: type, name: str) -> str:
+def _default_text(cls: type, name: str) -> str:
     defaults = {**describe(cls).defaults, **private_defaults(cls)}
     return exact(defaults[name]()) if name in defaults else ""
 
@@ -171,20 +204,23 @@ def _fields(owner: type, cls: type) -> Iterator[StoredPart]:
     description, shapes = describe(cls), shapes_of(owner)
     for name in [each for each in attributes_of(cls) if each not in model_slots(cls)]:
         if name not in description.fields:
-            yield StoredPart(name, FIELD, default=_default(cls, name), is_annotated=False)
+            yield StoredPart(name, FIELD, default=_default_text(cls, name), is_annotated=False)
             continue
-        allows, default = shapes.fields[cls][name].text, _default(cls, name)
+        allows = shapes.fields[cls][name].text
+        default = _default_text(cls, name)
+        # A default may violate its own annotation, as in `note: str = None`. A row can still hold it.
         if default and shapes.shape(description.fields[name]).violation(description.defaults[name]()) is not None:
             allows += f" | Literal[{default}]"
         yield StoredPart(name, FIELD, rules_of(owner).stored.fields[cls][name].text, allows, default)
     for name in getattr(cls, "__private_attributes__", ()):
-        yield StoredPart(name, PRIVATE_ATTRIBUTE, default=_default(cls, name), is_annotated=False)
+        yield StoredPart(name, PRIVATE_ATTRIBUTE, default=_default_text(cls, name), is_annotated=False)
     if _allows_extras(cls):
         yield StoredPart(EXTRA, FIELD, default="{}")
 
 
-def _keys(owner: type, cls: type) -> Iterator[StoredPart]:
-    check_stored_names(cls, keys := rules_of(owner).stored.fields[cls])
+def _typed_dict_keys(owner: type, cls: type) -> Iterator[StoredPart]:
+    keys = rules_of(owner).stored.fields[cls]
+    check_stored_names(cls, keys)
     for name, shape in keys.items():
         optional = re.fullmatch(r"NotRequired\[(.*)\]", shape.text)
         text = optional[1] if optional else shape.text
@@ -201,13 +237,13 @@ def _members(cls: type[enum.Enum]) -> Iterator[StoredPart]:
             yield StoredPart(name, f"the flag {value}", default=exact(value))
 
 
-def _config(cls: type) -> Mapping[str, Any]:
+def _pydantic_config(cls: type) -> Mapping[str, Any]:
     config = getattr(cls, "model_config", getattr(cls, "__pydantic_config__", None))
     return config if isinstance(config, dict) else {}
 
 
 def _allows_extras(cls: type) -> bool:
-    return _config(cls).get("extra") == "allow"
+    return _pydantic_config(cls).get("extra") == "allow"
 
 
 def stored_by_value(enum_name: str, member: str, value: str) -> str:
@@ -216,11 +252,13 @@ def stored_by_value(enum_name: str, member: str, value: str) -> str:
 
 
 def _is_open(cls: type) -> bool:
+    """Returns :attr:`StoredClass.is_open`."""
     has_attributes = not (is_foreign(cls) or issubclass(cls, enum.Enum) or is_typeddict(cls))
     return has_attributes and (describe(cls).style.startswith("a class") or _allows_extras(cls))
 
 
 def _traits(owner: type, cls: type) -> Iterator[str]:
+    """Yields :attr:`StoredClass.traits`."""
     classes = rules_of(owner).stored.classes
     yield from (type_name(base) for base in cls.__mro__[1:] if base in classes or base in (str, int, tuple))
     if not issubclass(cls, enum.Enum | dict):
@@ -228,7 +266,9 @@ def _traits(owner: type, cls: type) -> Iterator[str]:
             yield "frozen"  # an attribute may hold it
         if cls.__hash__ is not None:
             yield "hashed by identity" if cls.__hash__ is object.__hash__ else HASHED
-    for each in classes if _config(cls).get("use_enum_values") else ():
+    if not _pydantic_config(cls).get("use_enum_values"):
+        return
+    for each in classes:
         if issubclass(each, enum.Enum):
             for member in each:
                 yield stored_by_value(type_name(each), stored_name(each, member.name), exact(member._value_))

@@ -90,7 +90,7 @@ class StateCheck:
             )
 
     def _refusal(self, why: str) -> TypeError:
-        advice = Changes(self._view.names, self._owner).renames()
+        advice = Changes(self._view.names, self._owner).rename_advice()
         way_out = "Correct or delete the data with a command first, or let the class allow them"
         return TypeError(". ".join([why, *advice, way_out]))
 
