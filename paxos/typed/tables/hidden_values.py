@@ -1,7 +1,17 @@
-"""Keeps the fields that a class lacks, when a command changes their row (rule 85).
+"""Preserves the fields that this release does not know when a command rewrites a row, like Protobuf's unknown fields (rule 85).
 
-The outermost object keeps them, as after an UPDATE in SQL. An object further down has no key. So it keeps them only while it is
-unchanged and in its place. Otherwise its retired values go with it, and any other value refuses the write.
+A field is *hidden* if another release has recorded it, and the class of this release lacks it. A command sees no hidden field, so
+the row that it writes has none. ``RowCodec.keep_hidden`` calls this module to copy their values over from the previous row.
+
+    the object with hidden values is                     its hidden values are
+    the outermost object of the row, of the same class   kept, as after an UPDATE in SQL
+    any other object, unchanged and in the same place    kept
+    changed, moved or removed                            dropped if this release has retired them; otherwise the write is refused
+
+**Why the difference.** The key of the row identifies the outermost object. An object further down has no key, so nothing shows
+that a changed object is still the same one. A guess could attach a value to the wrong object.
+
+The work is done on *stand-ins*: generic objects that have all stored fields as attributes, and need no class of the user.
 """
 
 from __future__ import annotations
@@ -24,20 +34,25 @@ class HiddenValues:
     def __init__(
         self, codec: Codec, bare: Codec, hidden: Mapping[type, frozenset[str]], retired: Mapping[str, frozenset[str]]
     ) -> None:
-        self._codec, self._bare, self._hidden, self._retired = codec, bare, hidden, retired
+        self._codec = codec
+        self._bare = bare
+        self._hidden = hidden
+        self._retired = retired
 
     def merged(self, before: bytes, row: bytes) -> bytes:
         """Returns ``row`` with the hidden values of ``before``. Raises Unstorable."""
         objects: list[object] = []
         old = _outermost(self._bare.decode_row(before, objects))
-        new = _outermost(result := self._bare.decode_row(row))
-        keeps_top = type(old) is type(new) and type(old) in self._hidden
-        kept = {new: self._take(old)} if keeps_top else {}
-        if not keeps_top or any(type(each) in self._hidden for each in objects if each is not old):
+        result = self._bare.decode_row(row)
+        new = _outermost(result)
+        keeps_outermost = type(old) is type(new) and type(old) in self._hidden
+        kept = {new: self._pop_hidden_values(old)} if keeps_outermost else {}
+        # The slow comparison is not needed if only the outermost object can have hidden values, and keeps them.
+        if not keeps_outermost or any(type(each) in self._hidden for each in objects if each is not old):
             rewritten = self._rewritten(before)
             if rewritten == row:
-                return before
-            kept |= self._of_unchanged(old, _outermost(self._bare.decode_row(rewritten)), new)
+                return before  # the command has changed nothing
+            kept |= self._values_of_unchanged(old, _outermost(self._bare.decode_row(rewritten)), new)
         for each, values in kept.items():
             vars(each).update(values)
         return self._bare.encode_row(result)
@@ -49,7 +64,10 @@ class HiddenValues:
         return {(stands_for(each), name) for each in objects if type(each) in self._hidden for name in vars(each)}
 
     def _rewritten(self, data: bytes) -> bytes:
-        """The class may write an unchanged object with other bytes, for example with a filler."""
+        """Returns the bytes that this release would write for a row that it has read and not changed.
+
+        Only these bytes can be compared with a new row. They lack the hidden values, and may have defaults for new fields.
+        """
         try:
             return self._codec.encode_row(self._codec.decode_row(data))
         except (Malformed, Unstorable):
@@ -57,41 +75,59 @@ class HiddenValues:
                 None, "has values that this code can neither read nor keep. Use the release that wrote them"
             ) from None
 
-    def _take(self, part: Any) -> dict[str, object]:
+    def _pop_hidden_values(self, part: Any) -> dict[str, object]:
         own, hidden = vars(part), self._hidden[type(part)]
         return {name: own.pop(name) for name in [*own] if name in hidden}
 
-    def _of_unchanged(self, old: object, rewritten: object, new: object) -> dict[Any, dict[str, object]]:
-        """Returns the hidden values for the parts of ``new``. It walks the three forms of the row side by side."""
-        encode, kept, seen = self._bare.encode_row, {}, {id(old)}
+    def _values_of_unchanged(self, old: object, rewritten: object, new: object) -> dict[Any, dict[str, object]]:
+        """Returns the hidden values for each object in ``new`` that the command has not changed. Raises Unstorable.
+
+        It walks three versions of the row side by side: as it is stored, as the command has seen it (``rewritten``), and as the
+        command has left it. An object is unchanged if the last two versions have the same bytes.
+        """
+        encode = self._bare.encode_row
+        kept = {}
+        seen = {id(old)}
         waiting = [(old, rewritten, new)]
-        for stored, was, now in waiting:  # the list grows
-            if type(stored) in self._hidden and (values := self._take(stored)):
-                if type(now) is type(stored) and encode(was) == encode(now):
-                    kept[now] = values
+        for stored, before, after in waiting:  # the list grows
+            values = self._pop_hidden_values(stored) if type(stored) in self._hidden else None
+            if values:
+                if type(after) is type(stored) and encode(before) == encode(after):
+                    kept[after] = values
                 else:
                     self._check_loss(stands_for(stored), values)
-            later = dict(self._places(now))
-            for part, place, same in self._side_by_side(stored, was):
+            parts_after = dict(self._places(after))
+            for part, place, part_before in self._side_by_side(stored, before):
                 if type(part) not in (str, int, float) and id(part) not in seen:
                     seen.add(id(part))
-                    # An index says little about an item. If the item differs, then it may be another one.
-                    is_other = type(place) is int and encode(same) != encode(later.get(place))
-                    waiting.append((part, same, None if is_other else later.get(place)))
+                    part_after = parts_after.get(place)
+                    # An index does not identify an item of a list. If the item differs, then it may be another one.
+                    if type(place) is int and encode(part_before) != encode(part_after):
+                        part_after = None
+                    waiting.append((part, part_before, part_after))
         return kept
 
     def _places(self, value: object) -> Iterator[tuple[object, object]]:
-        """Yields each direct part after its place: the name of a field, an index, or the bytes of a key."""
+        """Yields the place and the value of each direct part.
+
+        A place is the name of a field, an index in a sequence, or the encoded key of a dict's value. A key itself, or an item of
+        a set, has its own bytes in a tuple as its place.
+        """
         for step, part in parts_of(value):
             if step == "keys()" or _is_in_set(value, step):
                 yield (self._bare.encode_row(part),), part
             elif isinstance(step, str):
                 yield step, part
+            elif isinstance(value, dict):
+                yield self._bare.encode_row(step[0]), part
             else:
-                yield self._bare.encode_row(step[0]) if isinstance(value, dict) else step[0], part
+                yield step[0], part
 
     def _side_by_side(self, stored: object, rewritten: object) -> Iterator[tuple[object, object, object]]:
-        """Yields each part of ``stored``, with its place and its twin in ``rewritten``. Their items have the same order."""
+        """Yields each direct part of ``stored``, then its place in ``rewritten``, and its *twin*: the part in that place.
+
+        Fields are paired by name. Items are paired by their order, because the bytes of a key may differ between the versions.
+        """
         twins = dict(self._places(rewritten))
         items = iter(twins)
         for place, part in [*self._places(stored)]:
@@ -103,6 +139,7 @@ class HiddenValues:
             yield part, own, twins.get(own)
 
     def _check_loss(self, name: str, values: Mapping[str, object]) -> None:
+        """Raises Unstorable unless the class ``name`` has retired all these hidden fields, whose values a write would lose."""
         if lost := values.keys() - self._retired[name]:
             raise Unstorable(
                 None,

@@ -1,9 +1,19 @@
-"""Keeps an old caller from erasing a newer field (rule 85).
+"""Refuses a write by which a caller with an older release would erase a field that it does not know (rule 85).
 
-Such a caller reads an object without the field, and may send it back. The leader's class then gives the field its default.
-An old leader has the opposite problem: it would keep a value that a new caller has reset.
+    the stored row                 Order(id=1, note="fragile")
+    an old caller reads it         Order(id=1)                     its class has no `note`
+    and sends it back              Order(id=1, note="")            the leader's class fills in the default
+    the command stores that        refused: the note would be lost
 
-A command often takes a form, and stores an object of another class. So a field counts by its name, in any class.
+The leader collects the *lacked* fields while it decodes the arguments of a call: those that the caller's class does not have.
+If there are any, _transaction.pyx passes each row and each attribute that the call changes to this module, before it commits.
+
+The library cannot trace a value through the user's command. So it compares the row before and after, and refuses the call if
+the row loses a value of a lacked field and also gains an object that may have the default there. A command often copies its
+argument into an object of another class, so a field counts by its name, in any class. In doubt, the call is refused.
+
+An old leader has the opposite problem. A new caller resets a field that the leader's class lacks, and the leader would keep the
+stored value (hidden_values.py). That call is refused, too.
 """
 
 from __future__ import annotations
@@ -23,7 +33,8 @@ from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.codec.texts import parts_of
 from paxos.typed.tables.row_codec import RowCodec, attributes_of
 
-#: See ``LACKED.fields``.
+#: The fields that only one side of a call knows; see ``LACKED.fields``. A class with a name in the code is a field that the
+#: caller lacks. A stored name alone is a field that the leader lacks, and for which the caller has sent its default.
 Lacked = Set[str | tuple[type, str]]
 #: A comparison encodes a row at most so many times. Objects that refer to each other would otherwise take quadratic time.
 _MOST_ROW_COPIES: Final = 32
@@ -55,13 +66,13 @@ def refuse_reset(codec: RowCodec, lacked: Lacked, where: str, before: bytes, aft
             f"{where} has a value of {min(kept)}, and the caller has sent the default. The leader's class lacks "
             "that field. Deploy a release that has it"
         )
-    at_caller = codec.fields_with_defaults & lacked
-    if before == after or not at_caller:
+    lacked_by_caller = codec.fields_with_defaults & lacked
+    if before == after or not lacked_by_caller:
         return
     try:
         old, new = _parts_in(_decoded(codec, before)), _parts_in(_decoded(codec, after))
         comparison = _Comparison(codec, where, len(before) + len(after))
-        reset = [title for cls, name in at_caller for title in comparison.reset_fields(cls, name, old, new)]
+        reset = [title for cls, name in lacked_by_caller for title in comparison.reset_fields(cls, name, old, new)]
     except (Malformed, Unstorable):
         raise VersionRefused(
             f"{where} has a value that neither the caller's class nor the leader's can hold. Use the release that wrote it"
@@ -78,7 +89,8 @@ def refuse_attribute_reset(
     refuse_reset(codec, lacked, where, before, after)
     for cls, field in codec.fields_with_defaults & lacked:
         if before != after and name in _matching_fields(owner, cls, field):
-            old, new, filled = _decoded(codec, before), _decoded(codec, after), _default(cls, field)
+            old, new = _decoded(codec, before), _decoded(codec, after)
+            filled = _default(cls, field)
             is_reset = _may_come_from(new, filled) or _may_come_from(new, _default(owner, name))
             if is_reset and _identity(codec, old) not in (_identity(codec, new), _default_identity(codec, filled)):
                 raise _refusal(owner.__name__, where)
@@ -99,28 +111,39 @@ class _Comparison:
         self._bytes_left = 0
 
     def reset_fields(self, cls: type, name: str, old: list[object], new: list[object]) -> Iterator[str]:
-        """Yields the fields that a call has reset, if its object of ``cls`` has lacked ``name``."""
-        before, after, filled = _fields_like(cls, name, old), _fields_like(cls, name, new), _default(cls, name)
+        """Yields the titles of the fields that a call has reset, if its argument of the class ``cls`` has lacked ``name``.
+
+        ``old`` and ``new`` have the objects in the row before and after the call.
+        """
+        before, after = _fields_like(cls, name, old), _fields_like(cls, name, new)
+        filled = _default(cls, name)  # the value that the leader has put into the argument
         harmless = {ABSENT, _default_identity(self._codec, filled)}
         self._bytes_left = _MOST_ROW_COPIES * self._size + _SPARE_BYTES
-        lost = [each for each in self._values(before) - self._values(after) if each[1] not in harmless]
+        removed = self._count_values(before) - self._count_values(after)
+        lost = [(title, value) for title, value in removed if value not in harmless]
         if not lost:
             return
-        known, gained = Counter(self._identity(each.holder) for each in before), set()
+        # Each object after the call uses up one equal object from before it. An object that finds none is new or changed.
+        unmatched = Counter(self._identity(each.holder) for each in before)
+        gained = set()
         for each in after:
-            known[holder := self._identity(each.holder)] -= 1
-            # The command may store the default of the form, or leave the field to the default of the stored class.
+            holder = self._identity(each.holder)
+            unmatched[holder] -= 1
+            is_new = unmatched[holder] < 0
+            # The command may store the default of the argument, or leave the field to the default of the stored class.
             defaults = filled, _default(type(each.holder), each.name)
             may_be_default = any(_may_come_from(each.value, default) for default in defaults)
-            if known[holder] < 0 and (may_be_default or _has_validator(type(each.holder), each.name)):
+            if is_new and (may_be_default or _has_validator(type(each.holder), each.name)):
                 gained.add(self._identity(each.value))
         yield from (title for title, value in lost if any(each != value for each in gained))
 
-    def _values(self, fields: list[_Field]) -> Counter[tuple[str, object]]:
+    def _count_values(self, fields: list[_Field]) -> Counter[tuple[str, object]]:
         return Counter((each.title, self._identity(each.value)) for each in fields)
 
     def _identity(self, value: object) -> object:
-        if isinstance(found := _identity(self._codec, value), bytes):
+        """Like :func:`_identity`, but raises VersionRefused when the comparison has encoded too many bytes."""
+        found = _identity(self._codec, value)
+        if isinstance(found, bytes):
             self._bytes_left -= len(found)
         if self._bytes_left < 0:
             raise VersionRefused(
@@ -131,7 +154,11 @@ class _Comparison:
 
 
 def _decoded(codec: RowCodec, data: bytes) -> object:
-    """Returns a row whose models have forgotten which fields were given. A pass through model_dump() changes that."""
+    """Decodes a row for a comparison.
+
+    It clears each pydantic model's set of explicitly given fields. A round trip through model_dump() changes that set, although
+    the values stay the same.
+    """
     objects: list[object] = []
     row = codec.decode_row(data, objects)
     for each in objects:
@@ -165,7 +192,7 @@ def _default_identity(codec: RowCodec, default: object) -> object:
 
 
 def _may_come_from(value: Any, default: Any) -> bool:
-    """Whether a value may be a default. A validator may have converted it, so only plain values can show the opposite."""
+    """Whether a value may stem from this default. A validator may have converted it, so the answer is True in doubt."""
     if default is None or default is ABSENT:
         return value is default
     if type(default) in (list, tuple, dict, set, frozenset) and not default:
@@ -176,6 +203,7 @@ def _may_come_from(value: Any, default: Any) -> bool:
 
 
 def _fields_like(cls: type, name: str, parts: list[object]) -> list[_Field]:
+    """Returns each field or dict item in ``parts`` that has the name of the field ``name`` of ``cls``."""
     found = []
     for part in parts:
         if isinstance(part, dict):  # a TypedDict, or the result of model_dump(), which may leave a default out
@@ -202,7 +230,9 @@ def _default(cls: type, name: str) -> object:
 
 def _parts_in(row: object) -> list[object]:
     """Returns the objects and containers in a row, at any depth."""
-    found, waiting, seen = [], [row], {id(row)}
+    found = []
+    waiting = [row]
+    seen = {id(row)}
     for value in waiting:  # the list grows
         parts = [] if isinstance(value, enum.Enum) else [part for _, part in parts_of(value)]
         if parts:

@@ -1,7 +1,19 @@
-"""The codec for rows and attributes. Their bytes follow the *forms* that a state has recorded, and not the present classes.
+"""Encodes the rows and attributes of a typed state, so that every release reads the same values from the same bytes (rule 85).
 
-An object names its class by a checksum, and stores no field names. A field at its recorded default is left out. A form only
-grows, so no release changes the meaning of a row. A class is a view of its form: the fields that it lacks are *hidden* (rule 85).
+The bytes do not follow the Python classes of this release. They follow the *form* that the state has recorded for each class: all
+field names that any release has had, in the order of their first appearance, each with its first default. An object is stored as
+
+    the CRC-32 of its class's stored name | the names of its further attributes, if any | its values, in the order of the form
+
+A *further* attribute is one that the form lacks. A field with a recorded default is left out while it has that value, and
+otherwise follows a *tag*, which is derived from its name. docs/internals/value-format.md has the details.
+
+**Why a release needs no migration.** A form only grows, and a recorded default never changes. So old bytes keep their meaning,
+even if the code changes a default. The fields of a form that a class lacks are *hidden*: the reader skips them, and
+hidden_values.py preserves them in a write. A *stand-in* is a generic class that replaces one which this release lacks.
+
+view.py makes the codec for a class and a state. The compiled base class, ``Codec``, writes and reads the bytes. It asks this
+module for a ``Layout``, the plan for one class with one set of attributes, and caches the answer.
 """
 
 from __future__ import annotations
@@ -28,7 +40,7 @@ _ID_BYTES, _TAG_BYTES = 4, 2
 #: A form has a dropped field under its name, this mark and its position (rule 90).
 DROPPED_MARK: Final = " dropped "
 _MOST_FIELD_NAMES: Final = 4096  # of a form, so that each one finds a free tag
-_read_further: Final = msgspec.msgpack.Decoder(list[str]).decode
+_read_further_names: Final = msgspec.msgpack.Decoder(list[str]).decode
 
 
 class Form(msgspec.Struct, frozen=True, array_like=True):
@@ -37,7 +49,10 @@ class Form(msgspec.Struct, frozen=True, array_like=True):
     base: str = ""
     """The name of the built-in container that the class is derived from."""
     fields: dict[str, bytes | None] = {}
-    """The stored names in the order of their first appearance, each with its first default. None: each object has the field."""
+    """The stored names in the order of their first appearance, each with its encoded first default.
+
+    None: the field has no default, and each object has it. NO_VALUE: it came later without a default, so older objects lack it.
+    """
     fillers: dict[str, bytes] = {}
     """The first default of each field that got one only later. It stands in where the writer's class has lacked the field."""
 
@@ -76,8 +91,9 @@ def _tags(form: Form) -> dict[str, bytes]:
     names: dict[int, str] = {}
     for name in form.fields:
         number = zlib.crc32(name.partition(DROPPED_MARK)[0].encode()) & 0xFFFF
-        while names.setdefault(number, name) != name:
+        while number in names:
             number = (number + 1) & 0xFFFF
+        names[number] = name
     return {name: FIELD_TAG + number.to_bytes(_TAG_BYTES, "little") for number, name in names.items()}
 
 
@@ -102,17 +118,20 @@ class RowCodec(Codec):
         self.classes, self.url_prefix = classes, classes.url_prefix
         #: By the stored name of the class.
         self.forms = dict(recorded)
-        self._names: dict[bytes, str] = {}
+        self._names: dict[bytes, str] = {}  # the stored name of each class, by its class_id()
         self._defaults: dict[type, dict[str, bytes]] = {}  # the present ones, by stored name
         for name in sorted({*recorded, *classes.by_name}):
-            if (other := self._names.setdefault(class_id(name), name)) != name:
+            other = self._names.setdefault(class_id(name), name)
+            if other != name:
                 raise TypeError(
                     f"the names of the classes {name} and {other} have one checksum. Rename the newer class"
                 )
         for cls in classes.by_name.values():
             self._record(cls)
         self.forms = dict(sorted(self.forms.items()))
+        #: The hidden fields of each class that has any.
         self._hidden = {name: found for name, cls in classes.by_name.items() if (found := self._hidden_in(name, cls))}
+        #: The hidden fields that are neither retired nor dropped, with their classes. Another release may still use them.
         self._unknown = {
             (name, field)
             for name, fields in self._hidden.items()
@@ -123,14 +142,19 @@ class RowCodec(Codec):
         self.hiding = self.with_defaults(self._marks_of_hidden())
 
     def _record(self, cls: type) -> None:
+        """Adds the new fields of a class to its form, or makes its first form. Raises TypeError."""
         if cls in self._defaults:
             return
-        name, defaults = self.classes.name_of(cls, cls).decode(), self._defaults.setdefault(cls, {})
+        name = self.classes.name_of(cls, cls).decode()
+        defaults = self._defaults.setdefault(cls, {})
         old = self.forms.pop(name, None)  # so a default that contains its own class finds no form
-        for field, make in describe(cls).defaults.items() if self.classes.has_layout(cls) else ():
-            # An unstorable default is code, and never a part of a row. Each row has a default that is beyond the reader's limits.
+        default_makers = describe(cls).defaults if self.classes.has_layout(cls) else {}
+        for field, make in default_makers.items():
+            # Two sorts of defaults are not recorded. One that cannot be stored belongs to the code, and is never part of a row.
+            # One that is beyond the reader's limits for defaults is written into each row instead.
             with contextlib.suppress(Unstorable, Malformed):
-                self.check_default(data := self.encode_row(make()))
+                data = self.encode_row(make())
+                self.check_default(data)
                 defaults[stored_name(cls, field)] = data
         defaults |= {each: self.encode_row(b"" if each == FIELDS_SET else None) for each in model_slots(cls)}
         fields = {} if old is None else dict(old.fields)
@@ -145,6 +169,7 @@ class RowCodec(Codec):
         return retired_of(cls).union(self.forms[name].fields).difference(_names_in_code(cls), [FIELDS_SET])
 
     def _marks_of_hidden(self) -> Iterator[bytes]:
+        """Yields the byte strings that betray a hidden value in a row, so that most rows need a search and no decoding."""
         for name, hidden in self._hidden.items():
             fields, tags = self.forms[name].fields, _tags(self.forms[name])
             for field in sorted(hidden):
@@ -171,14 +196,18 @@ class RowCodec(Codec):
         return self.classes.member_name(member)
 
     def layout_to_write(self, value: object, names: tuple[Any, ...]) -> Layout:
+        """Returns the plan for writing the objects of this class that have the attributes ``names``. Raises Unstorable."""
         cls = type(value)
-        name = self._names[text := self.name_of(cls, value)]
+        text = self.name_of(cls, value)
+        name = self._names[text]
         if name in self.classes.by_name:
             self._record(cls)  # the default of another class may need this form first
         if (form := self.forms.get(name)) is None:
             raise Unstorable(value, "is a part of a default of its own class")
-        stored, own = self._stored_names(value, name, names), _names_in_code(cls)
+        stored = self._stored_names(value, name, names)
+        own = _names_in_code(cls)
         index = {each: at for at, each in enumerate(stored)}  # an object may have very many attributes
+        # The row may need fields that the object has no attribute for. The writer gets their values after the attributes.
         fillers = []
         for field, default in form.fields.items():
             if field not in index and (field in own or default is None):
@@ -188,10 +217,12 @@ class RowCodec(Codec):
             text += msgspec.msgpack.encode(further)
         order = [each for each in _in_order(form) if each in index] + further
         positions = None if order == stored else tuple(index[each] for each in order)
-        in_code, tags = tuple(own.get(each, each) for each in order), _tags(form)
+        in_code = tuple(own.get(each, each) for each in order)
+        tags = tuple(map(_tags(form).get, order))
+        defaults = tuple(map(form.fields.get, order))
         container = describe(cls).container if form.base else None
-        layout = Layout(cls, container, text, in_code, in_code, tuple(map(form.fields.get, order)), (), None, positions)
-        return layout.renaming(dict(renames_of(cls))).for_row(tuple(map(tags.get, order)), tuple(fillers))
+        layout = Layout(cls, container, text, in_code, in_code, defaults, (), None, positions)
+        return layout.renaming(dict(renames_of(cls))).for_row(tags, tuple(fillers))
 
     def _stored_names(self, value: object, name: str, names: tuple[Any, ...]) -> list[str]:
         """Returns the stored names of the items and attributes of an object. Raises Unstorable."""
@@ -231,25 +262,33 @@ class RowCodec(Codec):
         return stand_in_member(name, member)
 
     def layout_to_read(self, text: bytes) -> Layout:
-        form, cls = self.forms[name := self._name(text)], self.class_named(text)
+        """Returns the plan for reading an object. ``text`` has its class id and its further names. Raises Malformed."""
+        name = self._name(text)
+        form = self.forms[name]
+        cls = self.class_named(text)
         if not self.classes.has_layout(cls) or len(form.fields) > _MOST_FIELD_NAMES:
             raise Malformed(f"{name} has no fields, or too many")
-        further = _read_further(text[_ID_BYTES:]) if text[_ID_BYTES:] else []
-        fields, description, items = _in_order(form), describe(cls), tuple_fields(cls)
-        own, hidden = _names_in_code(cls), frozenset[str]()
-        if not stands_for(cls):
+        further = _read_further_names(text[_ID_BYTES:]) if text[_ID_BYTES:] else []
+        fields = _in_order(form)
+        description = describe(cls)
+        items = tuple_fields(cls)
+        own = _names_in_code(cls)
+        hidden = frozenset[str]()
+        if not stands_for(cls):  # a stand-in takes all fields
             hidden = self._hidden_in(name, cls) | ({FIELDS_SET} - own.keys())
         order = [*fields, *further]
         in_code = tuple(own.get(each, each) for each in order)
         # A further attribute may have become a field since. Then the form has the name too, but the row's value comes last.
         index = {in_code[at]: at for at, each in enumerate(order) if each not in hidden}
-        setters: list[object] = [False] * len(order)
+        setters: list[object] = [False] * len(order)  # False makes the reader skip a value
         for each, at in index.items():
             setters[at] = items.index(each) if each in items else setter_of(description, each)
+        # The reader sets the attributes in the order in which the class declares them, which may differ from the form's.
         declared = tuple(index[each] for each in dict.fromkeys([*_fields_of(cls), *index]))
         positions = None if declared == tuple(range(len(order))) and not items else declared
         defaults = (*map(form.fields.get, fields), *[None] * len(further))
-        container, resets = description.container if form.base else None, resets_of(description)
+        container = description.container if form.base else None
+        resets = resets_of(description)
         layout = Layout(cls, container, text, in_code, (*setters,), defaults, resets, completion_of(cls), positions)
         fillers = tuple(map(form.fillers.get, order))
         return layout.renaming(dict.fromkeys(hidden) | own).for_row(tuple(map(_tags(form).get, order)), fillers)
@@ -260,7 +299,7 @@ class RowCodec(Codec):
         """Returns the hidden fields that have a value in a row, and are not retired. It may omit those ``found`` earlier."""
         if self._unknown <= found or not any(mark in row for mark in self.hiding):
             return set()
-        return self._unknown & self._keeper.fields_in(row)
+        return self._unknown & self._hidden_values.fields_in(row)
 
     @functools.cached_property
     def fields_with_defaults(self) -> frozenset[tuple[type, str]]:
@@ -270,10 +309,10 @@ class RowCodec(Codec):
 
     def keep_hidden(self, before: bytes, row: bytes) -> bytes:
         """Returns a row with the hidden values of the row that it replaces. Raises Unstorable if such a value would be lost."""
-        return self._keeper.merged(before, row)
+        return self._hidden_values.merged(before, row)
 
     @functools.cached_property
-    def _keeper(self) -> HiddenValues:
+    def _hidden_values(self) -> HiddenValues:
         # The stand-ins lack each hidden field that is at its default, and get no filler. So only real values count.
         forms = {}
         for name, form in self.forms.items():

@@ -1,4 +1,18 @@
-"""A state apart from its class: the recorded schema, the attributes and the tables as bytes. Checkpoints hold it (rule 46)."""
+"""The state of a typed state machine as bytes, and its format in a checkpoint (rule 46).
+
+Nothing here needs the user's classes. So a node can apply write sets and make checkpoints whichever release it runs, and a tool
+can work on a state without the code. applied_state.py keeps a :class:`StoredState`, which has two halves:
+
+    the layout      the schema, the first defaults, the list of the tables, and the recorded classes with their indexes;
+                    no command changes it, and a schema change replaces it as a whole
+    the sections    sorted maps from bytes to bytes, which write sets change: one for the attributes, one for each table,
+                    two for each index, and one for the cursors of the backfills
+
+A *backfill* goes through a table in pages, and its *cursor* is the key at which it goes on. It either fills a new index, or it is
+a *sweep*, which removes the values of dropped fields from the rows. The cursors are replicated, so a new leader can continue.
+
+A checkpoint is a header with the layout, the attributes and the checksums, followed by one stream for each other section.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +36,8 @@ from paxos.typed.tables.table import Table
 INDEX_MARK: Final = b"\xff"
 #: The name of the section that has the cursors.
 BACKFILLS: Final = INDEX_MARK
-#: A cursor is this byte and the key at which its backfill goes on. That key may be empty, but no row is.
+#: A cursor is stored as this byte and the key at which its backfill goes on. The key may be empty, but a row must not be.
+#: So this byte alone starts a backfill at the first row.
 CURSOR: Final = b">"
 
 
@@ -44,7 +59,7 @@ class _Layout(msgspec.Struct, array_like=True):
 class _Head(msgspec.Struct, array_like=True):
     layout: bytes
     assigned: dict[str, Annotated[bytes, msgspec.Meta(min_length=1)]]
-    #: The checksum and the zones of each section.
+    #: The checksum and the ``Rows.zones`` of each section. The zones count an index's datetimes with and without a time zone.
     sums: list[tuple[int, tuple[Annotated[int, msgspec.Meta(le=(1 << 63) - 1)], ...]]]
 
 
@@ -94,7 +109,7 @@ class StoredState(NamedTuple):
         )
 
     def all_rows(self) -> Iterator[tuple[str, bytes, Rows]]:
-        """Yields the rows of each section but the attributes, after the names of the table and of the section."""
+        """Yields each section but the attributes: the table's name for messages, the section's name, and its rows."""
         for name, table in sorted(self.tables.items()):
             yield name, name.encode(), table.rows
             for position, index in enumerate(sorted(table.indexes)):
@@ -128,7 +143,8 @@ class StoredState(NamedTuple):
             raise ValueError(f"the list of the tables is not valid: {error}") from None
 
     def _laid_out(self, layout: _Layout) -> StoredState:
-        tables, backfills = {}, self.backfills.copy()
+        tables = {}
+        backfills = self.backfills.copy()
         for name, new in layout.tables.items():
             old = self.tables.get(name, Stored(None, Rows()))
             indexes = {
@@ -154,7 +170,7 @@ class StoredState(NamedTuple):
         """Returns a state with these classes, and with exactly their indexes. Each new one gets a backfill. Raises ValueError."""
         indexes: dict[str, dict[bytes, StoredIndex]] = {name: {} for name in self.tables}
         backfills = Rows()
-        for name in self.tables:
+        for name in self.tables:  # the sweeps go on
             backfills.swap(_backfill_key(name), self.backfills.get(_backfill_key(name)))
         for index in sorted({index for each in classes.values() for index in each.values()}):
             definition = read_definition(index)
@@ -183,19 +199,23 @@ class StoredState(NamedTuple):
     def stored_index(self, index: bytes) -> StoredIndex:
         return self.tables[read_definition(index).table].indexes[index]
 
-    def _has(self, index: bytes) -> bool:
+    def _is_recorded(self, index: bytes) -> bool:
         return any(index in each.values() for each in self.classes.values())
 
     def is_complete(self, index: bytes) -> bool:
-        """Whether an index is filled and has no fault. It then refuses each fault, so only a layout can end this."""
-        if not self._has(index) or self.cursor(read_definition(index).table, index) is not None:
+        """Whether an index is filled, and no row violates it.
+
+        From then on, a write that would violate the index is refused. So only a new layout can make it incomplete again.
+        """
+        if not self._is_recorded(index) or self.cursor(read_definition(index).table, index) is not None:
             return False
         return self.stored_index(index).is_sound()
 
     def state_of(self, title: str, index: bytes) -> IndexState:
+        """Returns whether an index can be used, and otherwise why not. ``title`` is its name in the code."""
         if self.is_complete(index):
             return IndexState(True)
-        if not self._has(index):
+        if not self._is_recorded(index):
             return IndexState(False, False, f"the group has not recorded the index {title} yet")
         stored = self.stored_index(index)
         table = self.tables[stored.definition.table]
@@ -242,11 +262,12 @@ def copy_for(table: Table[Any, Any], item: object) -> Any:
 
 
 def held_by(machine: object) -> StoredState:
-    """Returns the state of an object, with the very rows that its commands change. Raises TypeError."""
+    """Returns the state of a state machine object. It shares the rows that the object's commands change. Raises TypeError."""
     owner: type = type(machine)
     transaction = TRANSACTIONS[id(machine)]
-    loaded = transaction.hidden
-    assigned, defaults = dict(loaded.assigned), defaults_of(owner, transaction.codec) | loaded.defaults
+    loaded = transaction.hidden  # it also has the attributes and tables that this class lacks
+    assigned = dict(loaded.assigned)
+    defaults = defaults_of(owner, transaction.codec) | loaded.defaults  # the recorded default wins
 
     def encoded(name: str) -> bytes:
         try:
@@ -263,7 +284,7 @@ def held_by(machine: object) -> StoredState:
         elif name not in transaction.unreadable:
             assigned.pop(stored, None)
             if name in describe(owner).defaults and hasattr(owner, name) and stored not in defaults:
-                encoded(name)  # says why the default cannot be stored
+                encoded(name)  # raises the error that says why the default cannot be stored
     return loaded._replace(assigned=assigned, defaults=defaults)
 
 
