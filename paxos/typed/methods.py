@@ -1,7 +1,16 @@
-"""The parameters of commands and queries, and their calls in bytes.
+"""Turns a call of a ``@command`` or ``@query`` method into bytes, and back into a call: the stubs of an RPC system.
 
-A call is a head such as ``transfer(source,target,amount)``, followed by an encoded value for each name in the head. The bytes do
-not depend on the class that made the call. So another release of the class accepts the call if the names and the values fit.
+    caller     Method.maker()     checks the arguments against the annotations, and encodes the call
+    node       CallDecoder        finds the method, decodes and checks the arguments, and supplies the defaults
+    caller     Method.result      decodes the outcome (outcomes.py)
+
+declarations.py builds these objects once for each state machine class. The frequent cases run in _calls.pyx, which falls back on
+the general code here. A *shape* is an annotation in a form that can check a value.
+
+A call is a *head* such as ``transfer(source,target,amount)``, followed by an encoded value for each name in the head. The bytes
+do not depend on the class that made the call. So another release of the class accepts the call if the names and the values fit.
+It supplies its own default for a parameter that the call lacks. It ignores an unknown parameter only if the caller has left
+that at its default.
 """
 
 from __future__ import annotations
@@ -43,7 +52,7 @@ def in_transaction(function: Callable[..., object], *, is_query: bool) -> Callab
         if (transaction := TRANSACTIONS.get(id(machine))) is None:
             return function(machine, *args, **kwargs)
         run = transaction.ask if is_query else transaction.call
-        if IN_CALL.get():
+        if IN_CALL.get():  # another method of a state machine is the caller, so the call has its context already
             return run(function, machine, args, kwargs)
         context = transaction.contexts.new()
         result = context.run(run, function, machine, args, kwargs)
@@ -53,7 +62,7 @@ def in_transaction(function: Callable[..., object], *, is_query: bool) -> Callab
 
 
 def _items_in(context: Context, items: Iterator[object]) -> Iterator[object]:
-    """The code of an iterator runs after its query has returned. It still belongs to that call."""
+    """Yields the items of a query's iterator. Its code runs after the query has returned, but needs that call's context."""
     end = object()
     while (item := context.run(next, items, end)) is not end:
         yield item
@@ -97,7 +106,7 @@ class Signature:
             raise TypeError(f"{what} must be a plain method, not a generator. Return a list")
         hints = annotations_of(function, owner)
         everything = list(signature_of(function).parameters.values())
-        written = everything[1:]
+        written = everything[1:]  # without self
         self.binding = inspect.Signature(written)
         self.parameters: dict[str, Parameter] = {}
         #: The names of ``*args`` and of ``**kwargs``, or None. In a call, each is one argument: a tuple, or a dict.
@@ -120,7 +129,8 @@ class Signature:
                 shape = annotations.shape(hint, site)
             if default is None:  # `note: str = None`
                 shape = annotations.or_none(shape)
-            self.parameters[each.name] = Parameter(each.name, shape, default, each.kind >= each.VAR_POSITIONAL)
+            by_name = each.kind in (each.VAR_POSITIONAL, each.KEYWORD_ONLY, each.VAR_KEYWORD)
+            self.parameters[each.name] = Parameter(each.name, shape, default, by_name)
         if "return" not in hints:
             raise TypeError(f"{what}: annotate the result, for example -> None")
         result = hints["return"]
@@ -144,6 +154,7 @@ class _Form(NamedTuple):
     names: tuple[str, ...]
     shapes: tuple[Shape, ...]
     defaults: tuple[bytes | None, ...] | None
+    """The encoded default of each parameter, by which the encoder recognizes an argument that is at its default."""
 
 
 class Method:
@@ -158,16 +169,19 @@ class Method:
         codec: CallCodec,
         readers: Sequence[ClassCodec],
     ) -> None:
-        self.owner, self.name, self.what = owner, name, signature.what
+        self.owner, self.name = owner, name
+        #: Names the method in messages, as in ``Bank.transfer``.
+        self.what = signature.what
         self.owner_name = type_name(owner)
-        self.function, self.raises = declaration.function, (*declaration.raises, DuplicateKey)
+        self.function = declaration.function
+        self.raises = (*declaration.raises, DuplicateKey)
         self._in_transaction = declaration.in_transaction
-        self._declared = None if declaration.is_query else self.raises
+        self._declared = None if declaration.is_query else self.raises  # a query may raise any exception
         self.signature = signature
         self.codec = codec
         self._readers = readers
         #: Decodes an outcome of this method. If the outcome is an exception, raises it.
-        self.result = usual_reader(readers[0].decode_result, self._outcome)
+        self.result = usual_reader(readers[0].decode_result, self._decode_outcome)
         self._forms: dict[tuple[str, ...], _Form] = {}
 
     def _form(self, names: tuple[str, ...]) -> _Form:
@@ -185,8 +199,12 @@ class Method:
 
         It raises TypeError if the call does not fit the signature, and InvalidValue for a bad argument.
         """
-        parameters, encode, owner = self.signature.parameters, self.codec.encode_call, self.owner
+        parameters = self.signature.parameters
+        encode = self.codec.encode_call
+        owner = self.owner
+        # The compiled fast path takes the calls with exactly `count` positional arguments. No call has -1, which turns it off.
         count = -1 if any(each.by_name for each in parameters.values()) else len(parameters)
+        # Binding arguments is slow. So this caches _order(), by the number of positional arguments and the keywords.
         orders: dict[tuple[object, ...], tuple[_Form, list[int]]] = {}
         is_variadic = self.signature.more_values or self.signature.more_named
 
@@ -197,7 +215,8 @@ class Method:
                 bound = self._bound(values, named)
                 form, values = self._form(tuple(bound)), tuple(bound.values())
             else:
-                if (key := (len(values), *named)) not in orders:
+                key = (len(values), *named)
+                if key not in orders:
                     orders[key] = self._order(len(values), tuple(named))
                 form, order = orders[key]
                 values += tuple(named.values())
@@ -205,7 +224,7 @@ class Method:
             try:
                 data = encode(form.head, values, form.defaults)
             except Unstorable as error:
-                raise self._invalid(self._where(form, values, error)) from None
+                raise self._invalid(self._explain_unstorable_call(form, values, error)) from None
             if (violation := first_violation(form.shapes, values, len(data))) is not None:
                 raise self._invalid(_violation_text(form.names, violation))
             return makes(self, data)
@@ -225,20 +244,22 @@ class Method:
         except TypeError as error:
             raise TypeError(f"{self.what}: {error}") from None
 
-    def _where(self, form: _Form, values: tuple[object, ...], error: Unstorable) -> str:
+    def _explain_unstorable_call(self, form: _Form, values: tuple[object, ...], error: Unstorable) -> str:
+        """Explains why a call cannot be encoded. It encodes each argument alone, to find the one that is to blame."""
         for name, shape, value in zip(form.names, form.shapes, values, strict=True):
             try:
                 self.codec.encode_call(b"", (value,), None)
             except Unstorable as own:
-                return f"the argument {name}{path_to(own.value, value)} {self._why(own, shape)}"
+                return f"the argument {name}{path_to(own.value, value)} {self._explain_unstorable_argument(own, shape)}"
         return f"the call {error}"
 
-    def _why(self, error: Unstorable, shape: Shape) -> str:
+    def _explain_unstorable_argument(self, error: Unstorable, shape: Shape) -> str:
         """Explains why an argument cannot be stored. The advice differs for a recipe, whose annotations users cannot change."""
         if not isinstance(error, Undeclared):
             return str(error)
-        name, base = error.cls.__name__, next(each for each in self.owner.__mro__ if self.name in vars(each))
-        if shape.text == "Any" and vars(base).get("__parameters__"):
+        name = error.cls.__name__
+        base = next(each for each in self.owner.__mro__ if self.name in vars(each))
+        if shape.text == "Any" and vars(base).get("__parameters__"):  # a generic base, such as Queue[T]
             return (
                 f"needs the class {name}, which {self.owner.__name__} does not name. Name it in a subclass, as in "
                 f"`class Mine({base.__name__}[{name}])`, and use that subclass for the nodes and for the call"
@@ -248,7 +269,7 @@ class Method:
     def _invalid(self, why: str) -> InvalidValue:
         return InvalidValue(f"{self.what}: {why}. Nothing was written")
 
-    def _outcome(self, data: object) -> Any:
+    def _decode_outcome(self, data: object) -> Any:
         if type(data) is not bytes:
             error_type = TypeError if self._declared is None else Applied
             raise error_type(f"{self.what} got the result {brief(data)}, which does not come from a paxos.Replicated")
@@ -306,6 +327,7 @@ class CallDecoder(Decoder):
         return Malformed(_violation_text(plan.names, violation))
 
     def new_plan(self, head: bytes) -> CallPlan:
+        """Returns how to decode and run the calls with this head. Raises Unknown if they do not fit this release."""
         name, given = parsed_head(head)
         if (method := self.methods.get(name) or self.built_in.get(name)) is None:
             raise Unknown(f"there is no {self._noun} {name:.80}")
@@ -313,13 +335,16 @@ class CallDecoder(Decoder):
         if missing := [each.name for each in parameters.values() if each.required and each.name not in given]:
             raise Unknown(f"the argument {missing[0]} is missing")
         names = tuple(each for each in given if each in parameters)
+        # None: decode the argument. A text: this release lacks the parameter, so the argument must be at its default.
         wanted = tuple(None if each in parameters else f"parameter {each:.80}" for each in given)
         direct = names == tuple(parameters) and not any(each.by_name for each in parameters.values())
-        run = method.function if direct else self._runner(method, names)
+        run = method.function if direct else self._with_defaults(method, names)
         return CallPlan(head, method, wanted, names, tuple(parameters[each].shape for each in names), run)
 
-    def _runner(self, method: Method, names: tuple[str, ...]) -> Callable[..., object]:
-        parameters, codec = method.signature.parameters.values(), self.codec
+    def _with_defaults(self, method: Method, names: tuple[str, ...]) -> Callable[..., object]:
+        """Returns a function that calls a method with the values of the parameters ``names``, and defaults for the others."""
+        parameters = method.signature.parameters.values()
+        codec = self.codec
         defaults = {each.name: each.default for each in parameters if each.name not in names}
         # A command may put a default such as [] into the state. So each call gets a copy.
         copied = {

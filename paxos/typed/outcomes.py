@@ -1,6 +1,18 @@
-"""The outcome of a command in bytes: its result, its exception, or the reason why it did not run.
+"""Encodes the outcome of a typed command or query on the node that runs it, and decodes it for the caller.
 
-A plain result is just an encoded value. Any other outcome begins with a mark and a letter.
+_calls.pyx encodes outcomes, and ``Method`` in methods.py decodes them. A plain result is just an encoded value. Any other outcome
+begins with the byte 0xC1, with which no value begins, and a letter:
+
+    letter       the call                                      then follows            the caller gets
+    e            raised a declared exception (a query: any)    the exception's parts   that exception
+    t            raised an undeclared exception                the exception's parts   CommandFailed
+    r            was refused by the node's release             a text                  VersionRefused
+    u            returned a value that cannot be encoded       a text                  an error; see :func:`decoded`
+    i            is a query that returned an iterator          a list                  a generator
+    k w p m d    returned a view, such as ``dict.keys()``      a list or a dict        an equal view, or a dict
+
+The *parts* of an exception are a plain tuple; see :func:`_exception_parts`. The caller may run another release, and the bytes may
+be forged. So the decoder checks the parts, imports nothing, and rebuilds an exception only from classes that are already loaded.
 """
 
 from __future__ import annotations
@@ -12,7 +24,7 @@ import sys
 from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Sequence, ValuesView
 from operator import methodcaller
 from types import MappingProxyType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from paxos.errors import SENT_ERROR_NAMES, Applied, CommandFailed, VersionRefused, error_text
 from paxos.machine.calls import split_user
@@ -26,7 +38,7 @@ from paxos.typed.tables.table import SortedMapping
 
 _MARK: Final = b"\xc1"  # no value begins with this byte
 _RAISED, _REFUSED, _UNSENDABLE, _FAILED = b"e", b"r", b"u", b"t"
-_HEAD_BYTES: Final = 2
+_HEAD_BYTES: Final = 2  # the mark and the letter
 _GROUP_LEVELS: Final = 8  # levels of exception groups
 _LARGEST_ERROR_BYTES: Final = 1 << 20  # the exception of a query may have the whole state in it
 _LARGEST_FAILURE_BYTES: Final = 4000  # small, because the outcome is stored for retries of the call
@@ -35,14 +47,29 @@ _BUILT_IN: Final = {name: cls for name, cls in vars(builtins).items() if name.en
 _USE_THEIR_CLASS: Final = ". Run the nodes' release in this process, and call the nodes' own class, not its base class"
 _ITERATOR: Final = b"i"
 _MOST_ITEMS: Final = 10_000_000  # items; a generator may be infinite
-#: Results that are views of other data, by their letter: the class, what the node sends, and how the caller rebuilds the view.
-_VIEWS: Final[dict[bytes, tuple[type, Callable[[Any], object], Callable[[Any], object]]]] = {
-    b"k": (KeysView, list, lambda keys: dict.fromkeys(hashable(keys)).keys()),
-    b"w": (ValuesView, list, lambda values: dict(enumerate(values)).values()),
-    b"p": (ItemsView, list, lambda pairs: {hashable([key])[0]: value for key, value in pairs}.items()),
-    b"m": (MappingProxyType, dict, MappingProxyType),
-    b"d": (SortedMapping, lambda table: dict(table.items()), dict),
+
+
+class _ViewType(NamedTuple):
+    """A type of result that is a view of other data. The codec cannot encode it, so the node sends its content."""
+
+    cls: type
+    content: Callable[[Any], object]
+    """Returns what the node sends for a view."""
+    rebuild: Callable[[Any], object]
+    """Returns what the caller gets for that content."""
+
+
+#: By their letter.
+_VIEWS: Final = {
+    b"k": _ViewType(KeysView, list, lambda keys: dict.fromkeys(hashable(keys)).keys()),
+    b"w": _ViewType(ValuesView, list, lambda values: dict(enumerate(values)).values()),
+    b"p": _ViewType(ItemsView, list, lambda pairs: {hashable([key])[0]: value for key, value in pairs}.items()),
+    b"m": _ViewType(MappingProxyType, dict, MappingProxyType),
+    b"d": _ViewType(SortedMapping, lambda table: dict(table.items()), dict),
 }
+
+
+# -- encoding, on the node that runs the call
 
 
 def _outcome(letter: bytes, rest: bytes) -> bytes:
@@ -71,9 +98,9 @@ def reason_in(refusal: str) -> str:
 
 def _of_view(result: object, error: Unstorable, codec: Callable[[], ClassCodec]) -> bytes:
     """Returns the outcome for a result that the codec has refused. A view, such as ``keys()``, is sent as its content."""
-    for letter, (cls, content, _) in _VIEWS.items():
-        if isinstance(result, cls):
-            return _of_content(letter, content(result), codec())  # the codec depends on the rows that were read
+    for letter, view in _VIEWS.items():
+        if isinstance(result, view.cls):
+            return _of_content(letter, view.content(result), codec())  # the codec depends on the rows that were read
     return _unsendable(result, error)
 
 
@@ -110,51 +137,58 @@ def _unsendable(result: object, error: Unstorable) -> bytes:
 def failed(error: BaseException, codec: ClassCodec) -> bytes:
     """Returns the outcome of a command that has raised an undeclared exception."""
     try:
-        return _bounded(_FAILED, error, codec, _LARGEST_FAILURE_BYTES, 300)
+        return _bounded_exception(_FAILED, error, codec, _LARGEST_FAILURE_BYTES, 300)
     except Exception as other:  # for example, no memory is left for a copy of its arguments
         plain = RuntimeError(f"its {type(error).__name__} cannot be sent, because of a {type(other).__name__}")
-        return _bounded(_FAILED, plain, codec, _LARGEST_FAILURE_BYTES, 300)
+        return _bounded_exception(_FAILED, plain, codec, _LARGEST_FAILURE_BYTES, 300)
 
 
 def raised(error: BaseException, codec: ClassCodec) -> bytes:
     """Returns the outcome of a command that has raised a declared exception."""
-    return _outcome(_RAISED, codec.encode_result(_parts(error, codec, _GROUP_LEVELS)))
+    return _outcome(_RAISED, codec.encode_result(_exception_parts(error, codec, _GROUP_LEVELS)))
 
 
 def raised_by_query(error: BaseException, codec: ClassCodec) -> bytes:
     """Like :func:`raised`, for the query of a client."""
-    return _bounded(_RAISED, error, codec, _LARGEST_ERROR_BYTES, 1000)
+    return _bounded_exception(_RAISED, error, codec, _LARGEST_ERROR_BYTES, 1000)
 
 
-def _bounded(letter: bytes, error: BaseException, codec: ClassCodec, largest: int, characters: int) -> bytes:
+def _bounded_exception(letter: bytes, error: BaseException, codec: ClassCodec, largest: int, characters: int) -> bytes:
     """Cuts an exception of more than ``largest`` bytes down to its classes and the first ``characters`` of its text."""
-    parts = _parts(error, codec, _GROUP_LEVELS)
+    parts = _exception_parts(error, codec, _GROUP_LEVELS)
     data = codec.encode_result(parts)
     if len(data) > largest:
+        classes = parts[0]
         text = error_text(error)[:characters]
-        data = codec.encode_result((parts[0], text, [codec.encode_result(text)], {}, None))
+        data = codec.encode_result((classes, text, [codec.encode_result(text)], {}, None))
     return _outcome(letter, data)
 
 
-def _parts(error: BaseException, codec: ClassCodec, levels: int) -> tuple[object, ...]:
-    """Returns the classes, the text, the arguments, the attributes and the members of an exception."""
+def _exception_parts(error: BaseException, codec: ClassCodec, levels: int) -> tuple[object, ...]:
+    """Returns the tuple that is sent for an exception: (classes, text, arguments, attributes, members).
+
+    ``classes`` has the module and the name of its class, and then of each base. Each argument and each attribute is encoded on
+    its own, so that one unreadable value does not lose the rest. ``members`` has the parts of the exceptions in an exception
+    group, down to ``levels`` levels, and is None for any other exception.
+    """
 
     def sendable(value: object) -> bytes:
         try:
             return codec.encode_result(value)
         except Unstorable:
-            return codec.encode_result(error_text(value) if isinstance(value, BaseException) else _shown(value))
+            return codec.encode_result(error_text(value) if isinstance(value, BaseException) else _safe_repr(value))
 
     attributes = dict(vars(error))
     for name, slot in _slots(type(error)).items():
         if slot.__objclass__ is AttributeError and name == "obj":  # set by Python; may be the whole state
             continue
         with contextlib.suppress(AttributeError):  # the slot has no value
-            if (value := slot.__get__(error)) is not None or slot.__objclass__.__module__ != "builtins":
+            value = slot.__get__(error)
+            if value is not None or slot.__objclass__.__module__ != "builtins":
                 attributes[name] = value
     members = None
     if isinstance(error, BaseExceptionGroup):
-        members = [_parts(each, codec, levels - 1) for each in error.exceptions] if levels else []
+        members = [_exception_parts(each, codec, levels - 1) for each in error.exceptions] if levels else []
     arguments = error.args[:1] if members is not None else error.args
     named = {name: sendable(value) for name, value in attributes.items() if type(name) is str}
     return [*_class_names(type(error))], error_text(error), [*map(sendable, arguments)], named, members
@@ -166,11 +200,12 @@ def _class_names(cls: type) -> list[tuple[str, str]]:
 
 
 def _sent_name(cls: type) -> str:
+    """Returns the name of an exception class in the bytes. A renamed error of the library keeps its earlier name there."""
     name = type_name(cls)
     return SENT_ERROR_NAMES.get(name, name) if cls.__module__ == "paxos.errors" else name
 
 
-def _shown(value: object) -> str:
+def _safe_repr(value: object) -> str:
     try:
         return repr(value)
     except Exception:  # a bug in a __repr__ must not hide the exception
@@ -182,6 +217,9 @@ def _slots(cls: type) -> dict[str, Any]:
     """Returns the attributes of an exception that are not in its dict, such as ``errno``."""
     skipped = (BaseException, BaseExceptionGroup)
     return {name: slot for name, slot in slots_in(cls.__mro__).items() if slot.__objclass__ not in skipped}
+
+
+# -- decoding, for the caller
 
 
 class _NoResult(Exception):
@@ -218,16 +256,17 @@ def for_people(data: bytes, codec: ClassCodec) -> tuple[object, str | None]:
         value = f"<{len(data)} bytes that this process cannot read: {error}>"
     if letter not in (_RAISED, _FAILED):
         return value, None
-    if not _are_parts(value, _GROUP_LEVELS, set()):
+    if not _are_exception_parts(value, _GROUP_LEVELS, set()):
         return None, "raised an exception that this process cannot read"
-    (_, name), text = value[0][0], value[1]
+    classes, text, *_ = value
+    _, name = classes[0]
     return None, f"raised {name}: {text}" if text else f"raised {name}"
 
 
 def of_event(data: bytes, codecs: Sequence[ClassCodec]) -> Any:
     """Returns the value of an event, which is encoded like a result. Raises VersionRefused or TypeError."""
     try:
-        return _value(data, 0, codecs, "the event")
+        return _decode_value(data, 0, codecs, "the event")
     except _NoResult as why:
         raise why.for_reader(str(why)) from None
 
@@ -236,28 +275,29 @@ def _decoded(
     data: bytes, what: str, codecs: Sequence[ClassCodec], declared: Sequence[type[BaseException]] | None
 ) -> Any:
     if data[:1] != _MARK:
-        return _value(data, 0, codecs)
+        return _decode_value(data, 0, codecs)
     letter = data[_HEAD_BYTES - 1 : _HEAD_BYTES]
     if letter == _ITERATOR or letter in _VIEWS:
-        items = _value(data, _HEAD_BYTES, codecs)
+        items = _decode_value(data, _HEAD_BYTES, codecs)
         try:
             if type(items) is not (dict if letter in b"md" else list):  # a forged range could fill the memory
                 raise TypeError(f"its items are a {type(items).__name__}")
-            return (each for each in items) if letter == _ITERATOR else _VIEWS[letter][2](items)
+            return (each for each in items) if letter == _ITERATOR else _VIEWS[letter].rebuild(items)
         except Exception as error:
             raise _NoResult(f"this process cannot read its result: {error}") from error
     if letter in (_RAISED, _FAILED):
-        parts = _value(data, _HEAD_BYTES, codecs)
-        if not _are_parts(parts, _GROUP_LEVELS, set()):
+        parts = _decode_value(data, _HEAD_BYTES, codecs)
+        if not _are_exception_parts(parts, _GROUP_LEVELS, set()):
             raise _NoResult("this process cannot read its exception")
-        raise _exception(parts, codecs, declared) if letter == _RAISED else _failure(parts, what, codecs)
+        raise _rebuild_exception(parts, codecs, declared) if letter == _RAISED else _command_failed(parts, what, codecs)
     text = data[_HEAD_BYTES:].decode("utf-8", "replace")
     if letter == _REFUSED:
         raise VersionRefused(f"{what} {text}")
     raise _NoResult(text)
 
 
-def _value(data: bytes, start: int, codecs: Sequence[ClassCodec], what: str = "its result") -> Any:
+def _decode_value(data: bytes, start: int, codecs: Sequence[ClassCodec], what: str = "its result") -> Any:
+    """Decodes a value with the first codec that knows its classes and fields. Raises _NoResult."""
     for index, codec in enumerate(codecs):
         try:
             return codec.decode_result(data, start)
@@ -268,30 +308,35 @@ def _value(data: bytes, start: int, codecs: Sequence[ClassCodec], what: str = "i
     raise AssertionError("there is no codec")
 
 
-def _are_parts(parts: Any, levels: int, seen: set[int]) -> bool:
-    """Whether a decoded value is a possible result of :func:`_parts`. A real result never holds the same list twice."""
+def _are_exception_parts(parts: Any, levels: int, seen: set[int]) -> bool:
+    """Whether a decoded value is a possible result of :func:`_exception_parts`. A real result never holds the same list twice."""
     if type(parts) is not tuple or [*map(type, parts[:4])] != [list, str, list, dict] or len(parts) != 5:
         return False
     classes, _, arguments, attributes, members = parts
-    if levels < 0 or not classes or id(classes) in seen or not (members is None or type(members) is list):
+    if levels < 0 or not classes or id(classes) in seen:
+        return False
+    if members is not None and type(members) is not list:
         return False
     seen.add(id(classes))
     return (
         all(type(each) is tuple and [*map(type, each)] == [str, str] for each in classes)
-        and {*map(type, attributes)} <= {str}
-        and {*map(type, [*arguments, *attributes.values()])} <= {bytes}
-        and all(_are_parts(each, levels - 1, seen) for each in members or ())
+        and {str}.issuperset(map(type, attributes))
+        and {bytes}.issuperset(map(type, [*arguments, *attributes.values()]))
+        and all(_are_exception_parts(each, levels - 1, seen) for each in members or ())
     )
 
 
-def _family(classes: Iterable[type[BaseException]]) -> Iterator[type[BaseException]]:
+def _with_subclasses(classes: Iterable[type[BaseException]]) -> Iterator[type[BaseException]]:
     for cls in classes:
         yield cls
-        yield from _family(cls.__subclasses__())
+        yield from _with_subclasses(cls.__subclasses__())
 
 
-def _may_be(cls: type[BaseException], module: str) -> bool:
-    """Whether a local class may represent a query's exception of the same name. Excludes those that would exit the process."""
+def _may_represent(cls: type[BaseException], module: str) -> bool:
+    """Whether a local class may represent an exception of the same name that was defined in ``module`` on the node.
+
+    A class that would exit the process never may.
+    """
     if issubclass(cls, SystemExit | KeyboardInterrupt | _NoResult):
         return False
     own = str(cls.__module__)
@@ -311,7 +356,7 @@ def _is_replaced(cls: type) -> bool:
     return module is None or getattr(module, cls.__qualname__, cls) is not cls
 
 
-def _exception(
+def _rebuild_exception(
     parts: Any, codecs: Sequence[ClassCodec], declared: Sequence[type[BaseException]] | None
 ) -> BaseException:
     """Makes an exception of the class that was raised, or else of its nearest base. It calls no ``__init__`` of the user.
@@ -321,41 +366,47 @@ def _exception(
 
     def value(data: bytes) -> object:
         try:
-            return _value(data, 0, codecs)
+            return _decode_value(data, 0, codecs)
         except _NoResult as error:  # use a placeholder rather than lose the whole exception
             return f"<{error}>"
 
     classes, text, arguments, attributes, members = parts
     arguments = [*map(value, arguments)]
     if members is not None:
-        arguments.append([_exception(each, codecs, None if declared is None else [Exception]) for each in members])
-    family = [*_family([BaseException] if declared is None else declared)]
+        arguments.append(
+            [_rebuild_exception(each, codecs, None if declared is None else [Exception]) for each in members]
+        )
+    family = [*_with_subclasses([BaseException] if declared is None else declared)]
     for index, (module, name) in enumerate(classes):
-        named = [cls for cls in family if _sent_name(cls) == name and (declared is not None or _may_be(cls, module))]
-        for cls in sorted(
-            named, key=lambda cls: (not _may_be(cls, module), _is_replaced(cls), cls.__module__ != module)
-        ):
+        named = [
+            cls for cls in family if _sent_name(cls) == name and (declared is not None or _may_represent(cls, module))
+        ]
+        # Of several classes with this name, prefer one from a matching module, and one that no reload has replaced.
+        named.sort(key=lambda cls: (not _may_represent(cls, module), _is_replaced(cls), cls.__module__ != module))
+        is_raised_class = index == 0  # a base may expect other arguments, so it gets only the text
+        for cls in named:
             try:
-                return _made(
-                    cls, arguments if index == 0 else [text], {key: value(each) for key, each in attributes.items()}
-                )
+                values = {key: value(each) for key, each in attributes.items()}
+                return _new_exception(cls, arguments if is_raised_class else [text], values)
             except (TypeError, ValueError, AttributeError, OverflowError):
                 continue  # a compiled class may need more than its arguments
     raise _NoResult(f"it has raised {classes[0][1]}: {text}. This process does not know that class")
 
 
-def _failure(parts: Any, what: str, codecs: Sequence[ClassCodec]) -> CommandFailed:
+def _command_failed(parts: Any, what: str, codecs: Sequence[ClassCodec]) -> CommandFailed:
     """Returns the error for an undeclared exception."""
-    (module, name), text = parts[0][0], parts[1]
+    classes, text, *_ = parts
+    module, name = classes[0]
     cause = f"{name}: {text}" if text else name
     error = CommandFailed(f"{what} has raised {cause}. Nothing was changed")
     known = _BUILT_IN.get(name, Exception) if module == "builtins" else Exception  # a search of all classes is slow
     with contextlib.suppress(_NoResult):  # the cause is optional: the message already names the exception
-        error.__cause__ = _exception(parts, codecs, [known])
+        error.__cause__ = _rebuild_exception(parts, codecs, [known])
     return error
 
 
-def _made(cls: type[BaseException], arguments: list[Any], attributes: dict[str, Any]) -> BaseException:
+def _new_exception(cls: type[BaseException], arguments: list[Any], attributes: dict[str, Any]) -> BaseException:
+    """Makes an exception with the ``__new__`` of its built-in base, so that no constructor of the user runs."""
     built_in: Any = next(each for each in cls.__mro__ if each.__module__ == "builtins")
     error: BaseException = built_in.__new__(cls, *arguments)
     BaseException.args.__set__(error, tuple(arguments))  # type: ignore[attr-defined]

@@ -288,9 +288,9 @@ def add_table_calls(owner: type) -> dict[str, Callable[..., Any]]:
 class _Changing(Method):
     """A built-in command. Its caller gets InvalidValue for each bad key or row."""
 
-    def _outcome(self, data: object) -> Any:
+    def _decode_outcome(self, data: object) -> Any:
         try:
-            return super()._outcome(data)
+            return super()._decode_outcome(data)
         except PaxosError:
             raise
         except _MISTAKES as error:

@@ -1,4 +1,24 @@
-"""The allowlist of classes for decoding. No other class is instantiated, so neither a file nor a peer can run other code."""
+"""Encodes objects of the user's classes in arguments, results and events, between processes that may run different releases.
+
+The compiled base class, ``Codec``, writes and reads the bytes. For each class, it asks this module for a ``Layout``: the plan for
+the objects with one set of attributes. declarations.py makes the codecs of a state machine. Rows have their own format, in
+tables/row_codec.py.
+
+**Safety.** A codec has an allowlist: the classes that the annotations name, and some of the standard library. Unlike pickle, it
+imports nothing and instantiates no other class. So neither a file nor a peer can run other code.
+
+**Other releases.** The bytes describe each class that they use: its name, and the name and a checksum of the type of each field.
+These are *stored names*, which ``@paxos.stored_as`` keeps across a rename. The reader compares that with its own class:
+
+    a field that                the reader
+    only the reader has         takes its default, and refuses the object if there is none
+    only the writer has         refuses the object unless the value is the writer's default, or the reader has retired the field
+    has another type            checks the value if the class validates its fields. A call checks its whole arguments anyway
+
+A refusal raises Unknown. If each side has a field that the other lacks, a rename is possible, and even a retired field must be at
+its default. :class:`TolerantCodec` ignores more fields, for results. A *stand-in* is a generic class that replaces one which the
+reader lacks.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +73,7 @@ _ATTRS_HASH: Final = "_attrs_cached_hash"
 
 
 class _Written(NamedTuple):
-    """The serialized form of a layout."""
+    """The description of a class in the bytes. It is the ``text`` of a layout."""
 
     name: str
     types: dict[str, int]  # a checksum of the type of each field
@@ -164,9 +184,12 @@ class ClassCodec(Codec):
 
     def layout_to_write(self, value: object, names: tuple[Any, ...]) -> Layout:
         cls = type(value)
-        name, description, types = self.name_of(cls, value), describe(cls), self._types(cls)
+        name = self.name_of(cls, value)
+        description = describe(cls)
+        types = self._types(cls)
         stored = self.stored_names(value, names)
         base = [description.container.cls.__name__] if description.container and cls not in _ALWAYS else []
+        # This tuple is a _Written, which leaves out an empty base.
         text = msgspec.msgpack.encode((name.decode(), types, None if stored == (*types,) else stored, *base))
         made: dict[str, Callable[[], object]] = {**description.defaults, EXTRA: lambda: None, PRIVATE: lambda: None}
         defaults = tuple(self.encoded_default(made[each]()) if each in made else None for each in names)
@@ -201,28 +224,35 @@ class ClassCodec(Codec):
         return self._layout(text, is_tolerant=False)
 
     def _layout(self, text: bytes, *, is_tolerant: bool, in_state: Collection[type] = ()) -> Layout:
-        """See :class:`TolerantCodec` for the arguments."""
+        """Compares the writer's description of a class with the reader's class, and returns the plan for reading its objects.
+
+        Raises Unknown if they do not fit. See :class:`TolerantCodec` for ``is_tolerant`` and ``in_state``.
+        """
+        # `theirs` and `own` have the checksum of each field's type, by stored name, in the writer's and the reader's class.
         name, theirs, names, base = read_layout(text)
         cls = self.class_named(name.encode())
         if not self.has_layout(cls):
             raise Unknown(f"{cls.__name__} has no fields")
-        description, own = describe(cls), self._types(cls)
+        description = describe(cls)
+        own = self._types(cls)
         if (base == "tuple") != issubclass(cls, tuple):
             raise Unknown(f"{cls.__name__} is a tuple in only one of the releases")
         if withheld := [each for each in own if theirs.get(each) == WITHHELD_TYPE]:
             raise Unknown(f"{cls.__name__}.{withheld[0]} has a stored value, but the node's class lacks that field")
         stored = tuple(theirs if names is None else names)
         if issubclass(cls, tuple):
-            if [*theirs] != [*own]:
+            if [*theirs] != [*own]:  # the items of a named tuple must be reordered, or left out
                 is_known = own.keys() == theirs.keys() or (is_tolerant and own.keys() < theirs.keys())
-                if not (own and is_known and not stored):
+                if not own or not is_known or stored:
                     raise Unknown(f"{cls.__name__} has other fields than {', '.join(theirs):.200}")
                 positions = tuple([*own].index(each) if each in own else -1 for each in theirs)
                 return Layout(cls, description.container, text, (), (), None, (), None, positions)
             own = theirs
         # Python finds interned names faster. It may never free them, so the bytes must not choose them.
         in_code = {stored_name(cls, each): sys.intern(each) for each in (*description.fields, *renames_of(cls))}
+        # The writer's class may be a pydantic model, while the reader's is not.
         foreign_slots = {EXTRA, PRIVATE, FIELDS_SET}.intersection(stored).difference(description.slots)
+        # Only the writer has the `unknown` fields, only the reader has the `missing` ones, and the `changed` have another type.
         unknown = {*theirs, *foreign_slots, *retired_of(cls).intersection(stored)} - own.keys()
         missing = [in_code[each] for each in own if each not in theirs and each not in stored]
         changed = [in_code[each] for each in own if theirs.get(each, own[each]) != own[each]]
@@ -234,15 +264,17 @@ class ClassCodec(Codec):
         # After a rename, an unknown field has the value of a missing one. The default would then hide the real value.
         if not missing or cls in in_state:
             ignored.update(unknown if is_tolerant else retired_of(cls))
+        # As a setter, False skips the value. A text refuses the object unless the value is the writer's default.
         refusals = {each: False if each in ignored else f"field {cls.__name__}.{each:.80}" for each in unknown}
         names = tuple(in_code.get(each, each) for each in stored)
         setters = [
             refusals[each] if each in unknown else setter_of(description, in_code.get(each, each)) for each in stored
         ]
         adapt = None
-        is_alike = (
-            [*theirs] == [*own] and {*model_slots(cls)} <= {*names} and not (renames_of(cls) and FIELDS_SET in names)
-        )
+        has_same_fields = [*theirs] == [*own]
+        has_all_slots = set(names).issuperset(model_slots(cls))
+        must_rename_fields_set = bool(renames_of(cls)) and FIELDS_SET in names
+        is_alike = has_same_fields and has_all_slots and not must_rename_fields_set
         if unknown or changed or not is_alike or completion_of(cls):
             adapt = functools.partial(self._adapt, description, dict.fromkeys(unknown, "") | in_code, missing, changed)
         return Layout(cls, description.container, text, names, tuple(setters), None, resets_of(description), adapt)
@@ -253,11 +285,13 @@ class ClassCodec(Codec):
     ) -> None:  # fmt: skip
         """Sets the attributes of an object that another release has written, or that needs more than its bytes."""
         cls = description.cls
-        for name in changed if description.validates else ():  # other classes are checked with the whole argument
-            if name in values and not self._fits(cls, name, values[name]):
-                raise Unknown(f"the field {cls.__name__}.{name} cannot be {brief(values[name])}")
-        if slots := model_slots(cls):
-            if not isinstance(extra := values.get(EXTRA), dict | None):  # a range may have any length
+        if description.validates:  # other classes are checked with the whole argument
+            for name in changed:
+                if name in values and not self._fits(cls, name, values[name]):
+                    raise Unknown(f"the field {cls.__name__}.{name} cannot be {brief(values[name])}")
+        if slots := model_slots(cls):  # a pydantic model also has its extras, and the set of the fields that were given
+            extra = values.get(EXTRA)
+            if not isinstance(extra, dict | None):  # a forged range could fill the memory
                 raise Malformed("the extra fields of a model are not a dict")
             given = (
                 {in_code.get(each, each) for each in set.copy(values[FIELDS_SET])}
@@ -327,7 +361,10 @@ class TolerantCodec(ClassCodec):
 
 
 class _Withholding(ClassCodec):
-    """Writes results that name some ``withheld`` fields. A reader with such a field would take its default for the value."""
+    """Writes results that list the ``withheld`` fields: the stored data have values for them, but the node's class lacks them.
+
+    A newer reader that has such a field then refuses the object. Otherwise it would mistake its default for the stored value.
+    """
 
     def __init__(self, codec: ClassCodec, withheld: frozenset[tuple[str, str]]) -> None:
         super().__init__(codec._names, codec._fields)
@@ -359,7 +396,9 @@ class BareResults(ClassCodec):
 
 def _layout_of_stand_in(title: str, text: bytes) -> Layout:
     _, theirs, names, base = read_layout(text)
-    cls, names = stand_in(title, base), (*theirs,) if names is None else names
+    cls = stand_in(title, base)
+    if names is None:
+        names = (*theirs,)
     return Layout(cls, describe(cls).container, text, names, (True,) * len(names), None, ())
 
 
