@@ -1,10 +1,14 @@
-"""The classes that a typed kind has had, as the first group records them (rule 84).
+"""The cluster's schema registry: the releases of the code that each typed kind has had, and which member runs which (rule 84).
 
-A *class* stands for all typed state machines of a kind together. Only ``paxos.typed`` can read its description, so a node of
-bytes and a tool keep the same table as all others.
+A *kind* is the type of a group. A *class* stands for all typed state machines of a kind in one release, and a checksum identifies
+it. The registry is replicated state of the *first group*, which holds the cluster's metadata. version_table.py changes it when it
+applies a record, so the methods here must be deterministic. typed/releases/schema.py validates a new class against it.
+
+The descriptions of the classes are opaque texts here. Only ``paxos.typed`` can read them. So a node whose state machines take
+bytes, and a tool, keep the same registry as all other nodes without that package.
 
 Classes that differ only in the values of their defaults are *variants*, and share a number. With ``datetime.now()`` as a default,
-each start of one release is another variant.
+each start of one release is another variant. A *drop* is an operator's order to delete the stored values of a name.
 """
 
 from __future__ import annotations
@@ -26,7 +30,7 @@ from paxos.native.protocol._codec import checksum as crc_of
 
 #: A kind keeps this many of its newest classes, and those of its members.
 KEPT_CLASSES: Final = 32
-#: It keeps this many variants of each, and those of its members.
+#: A kind keeps this many variants of each of these classes, and those of its members.
 KEPT_VARIANTS: Final = 4
 #: The checksums of variants are equal up to this mark.
 VARIANT_MARK: Final = "-"
@@ -105,6 +109,7 @@ class KindClasses(msgspec.Struct, frozen=True, omit_defaults=True):
         return next(reversed(self.members.values()), "")
 
     def _members_with(self, node: int, checksum: str) -> dict[int, str]:
+        """Returns ``members`` with this class for ``node``. A change of its release moves the node to the end of the order."""
         members = dict(self.members)
         if not are_variants(members.get(node, checksum), checksum):
             del members[node]
@@ -118,12 +123,14 @@ class KindClasses(msgspec.Struct, frozen=True, omit_defaults=True):
         return replace(self, members={node: each for node, each in self.members.items() if node in nodes})
 
     def with_member(self, node: int, checksum: str | None) -> KindClasses:
-        """Notes the class of a member, if that class is recorded. None: the member lacks the kind."""
-        members, restored_from = dict(self.members), self.restored_from
+        """Records the class of a member, if the registry has that class. None: the member lacks the kind."""
+        members = dict(self.members)
+        restored_from = self.restored_from
         if checksum is None:
             members.pop(node, None)
         elif checksum in self.classes:
-            members, restored_from = self._members_with(node, checksum), ""
+            members = self._members_with(node, checksum)
+            restored_from = ""
         revision = self.revision if members == self.members else self.revision + 1
         return replace(self, revision=revision, members=members, restored_from=restored_from)
 
@@ -141,6 +148,7 @@ class KindClasses(msgspec.Struct, frozen=True, omit_defaults=True):
         return added._without(added.classes.keys() - added._kept(), record.union)
 
     def _kept(self) -> set[str]:
+        """Returns the checksums of the classes that must not be forgotten; see ``KEPT_CLASSES`` and ``KEPT_VARIANTS``."""
         by_number: dict[int, list[str]] = {}
         for checksum, each in self.classes.items():
             by_number.setdefault(each.number, []).append(checksum)
@@ -165,7 +173,7 @@ NO_CLASSES: Final = KindClasses()
 def other_machines(kind: str, known: KindClasses, ids: Collection[int], *, used: bool = False) -> SchemaDiffers | None:
     """Returns the error for code whose typed state machines have other ``ids`` than those of a kind, or None.
 
-    ``used``: the kind has a state. If it has no class, its state machines then take bytes.
+    ``used`` says that the kind already has a state. A used kind without a class has state machines that take bytes.
     """
     differing = sorted({*ids} ^ {*known.machines})
     if not differing or not (known.revision or used):
