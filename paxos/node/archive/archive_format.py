@@ -1,7 +1,19 @@
 """The objects of an archive: their names, their bytes, and their encryption; see docs/internals/backup-format.md.
 
-A *pack* has the values of all groups from about one second. The packs of one process form *volumes*. The head of a pack indexes
-that pack, and some heads index their whole volume. So a reader finds the values of one group with few requests.
+An *archive* is the continuous backup of a cluster for point-in-time recovery, like PostgreSQL's WAL archive with its base
+backups. archiver.py writes it, and offline/backups reads it. No object is ever changed. Each has a *head*, which can be read
+alone, and may have a *body*. The objects of a cluster are in a folder that is named after its id:
+
+    identities/...           the cluster token, and a random number by which nodes notice that they share this archive
+    values/<volume>/<n>      a *pack*: the chosen values of all groups from about one second, as a list of :class:`Run`
+    checkpoints/<Saved>      the last piece of a checkpoint. It is written last, so it marks the upload as complete
+    parts/<Saved>/<n>        the earlier pieces of that checkpoint
+    kinds/...                which state machines are typed, so that a restore knows which logs have write sets
+    expired/...              a :class:`Notice` of the objects that pruning will delete
+
+The consecutive packs of one process form a *volume*. The head of a pack indexes that pack, and every 32nd head indexes the whole
+volume so far. So a reader finds the values of one group with few requests. A *chain checksum* covers all values of a group up to
+an instance, so it shows whether a run continues a checkpoint or another run. The *window* is the retention period.
 """
 
 from __future__ import annotations
@@ -86,9 +98,12 @@ class Span(msgspec.Struct, array_like=True, gc=False):
     """A number whose bit n is set if pack n has one of the runs."""
 
     def extend(self, later: Span) -> None:
-        self.end, self.chain, self.size = later.end, later.chain, self.size + later.size
-        if later.latest:
-            self.earliest, self.latest = min(self.earliest or later.earliest, later.earliest), later.latest
+        """Appends the span that begins where this one ends."""
+        self.end, self.chain = later.end, later.chain
+        self.size += later.size
+        if later.latest:  # a time of 0 means that the span has no timestamps
+            self.earliest = min(self.earliest, later.earliest) if self.earliest else later.earliest
+            self.latest = later.latest
         self.packs = _bitmap(int.from_bytes(self.packs) | int.from_bytes(later.packs))
 
     def numbers(self) -> list[int]:
@@ -106,10 +121,12 @@ class ArchiveIndex(msgspec.Struct, omit_defaults=True):
 
     cluster_token: str = msgspec.field(default="", name="signature")  # existing archives have this key
     steady: int = 0
+    """The ``Date.steady`` of the upload."""
     spans: dict[int, list[Span]] = {}
     copy: bool = False
     """Whether the cluster is a copy of another one. Set only in heads that include the first group."""
     rows: dict[int, GroupRow] = {}
+    """The entries of these groups in the cluster's table of groups."""
     skips: dict[int, list[tuple[ValueId, int]]] = {}
     """The skipped values, each with the instance of its decision."""
     reached: dict[int, int] = {}
@@ -147,14 +164,17 @@ class Volume:
         """Returns the name and the head of the next pack. The argument ``head`` is complete except for its spans."""
         self.packs += 1
         for run in runs:
-            size, packs = len(run.data), _bitmap(1 << self.packs)
+            size = len(run.data)
+            packs = _bitmap(1 << self.packs)
             span = Span(run.first, run.end, run.chain, run.earliest, run.latest, size, packs)
             head.spans.setdefault(run.group, []).append(span)
             self.size += size
+        # The head leaves out what the earlier packs of this volume have said already.
         head.rows = {id_: row for id_, row in head.rows.items() if row != self._index.rows.get(id_)}
         head.reached = {id_: end for id_, end in head.reached.items() if end > self._index.reached.get(id_, 0)}
         self._index.add(head)
-        return pack_name(self._name, self.packs), head if self.packs % PACKS_PER_INDEX else self._index
+        has_whole_index = self.packs % PACKS_PER_INDEX == 0
+        return pack_name(self._name, self.packs), self._index if has_whole_index else head
 
 
 def pack_name(volume: str, number: int) -> str:
@@ -274,9 +294,10 @@ class ClusterArchive:
     def head(self, name: str, cls: type[T]) -> T | None:
         """Returns the head of an object, or None if the object does not exist."""
         data = self.store.get(f"{self.id}/{name}", USUAL_HEAD_BYTES)
-        if data is not None and len(data) == USUAL_HEAD_BYTES:
+        if data is not None and len(data) == USUAL_HEAD_BYTES:  # the head may be longer
             size = _HEAD_OFFSET + FRAME.size + FRAME.unpack_from(data, _HEAD_OFFSET)[0]
-            data = self.store.get(f"{self.id}/{name}", min(size, LARGEST_OBJECT_BYTES)) if size > len(data) else data
+            if size > len(data):
+                data = self.store.get(f"{self.id}/{name}", min(size, LARGEST_OBJECT_BYTES))
         return None if data is None else self._decode(name, data, 0, cls)
 
     def body(self, name: str, cls: type[T]) -> T:
@@ -286,7 +307,9 @@ class ClusterArchive:
         return self._decode(name, data, 1, cls)
 
     def _decode(self, name: str, data: bytes, number: int, cls: type[T]) -> T:
-        stream, full = io.BytesIO(data), f"{self.id}/{name}"
+        """Verifies and decodes one record of an object. ``number`` is 0 for the head, and 1 for the body."""
+        stream = io.BytesIO(data)
+        full = f"{self.id}/{name}"
         framer = Framer(stream.read(_HEAD_OFFSET) + full.encode())
         for _ in range(number + 1):
             frame = stream.read(FRAME.size)
@@ -354,13 +377,13 @@ class ClusterArchive:
 
         Raises if an object is corrupt, unless ``corruption`` is given.
         """
-        noted = [] if corruption is None else corruption
+        errors = [] if corruption is None else corruption
         found = {
             number: cluster_token
-            for cluster_token, number in self._heads("identities", tuple[str, int], noted).values()
+            for cluster_token, number in self._heads("identities", tuple[str, int], errors).values()
         }
-        if noted and corruption is None:
-            raise CorruptBackup(f"{noted[0]}. Unless the key is wrong, delete this object. A node replaces it")
+        if errors and corruption is None:
+            raise CorruptBackup(f"{errors[0]}. Unless the key is wrong, delete this object. A node replaces it")
         if len({*found.values()}) > 1:
             raise self.corruption_error("identities", "it names several clusters. Give each of them a new location")
         return found
@@ -384,7 +407,9 @@ class ClusterArchive:
     def renew_descriptions(self, now: Date) -> None:
         """Re-uploads identities and kinds older than the window. Uses the wall clock, as a bucket's lifecycle rules do."""
         for folder in "identities", "kinds":
-            heads, time_at = self._heads(folder, object, []), len(f"{folder}/") + _CONTENT_DIGITS
+            heads = self._heads(folder, object, [])
+            # A name identifies the content up to this position, and then has the upload time. Copies differ only in that time.
+            time_at = len(f"{folder}/") + _CONTENT_DIGITS
             for content, copies in groupby(heads, itemgetter(slice(time_at))):
                 ages = {name: (now.wall - int(name[time_at:] or "0", 16)) / 1000 for name in copies}
                 if not any(0 <= age <= self.window for age in ages.values()):
@@ -419,7 +444,10 @@ class ClusterArchive:
 
         def read(size: int) -> bytes:
             nonlocal part
-            return part.read(size) or (part := io.BytesIO(next(rest, b""))).read(size)
+            if data := part.read(size):
+                return data
+            part = io.BytesIO(next(rest, b""))
+            return part.read(size)
 
         return BackupReader(read, f"{self.store.location}/{self.id}/checkpoints/{saved.name}", progress, saved.group)
 
@@ -429,18 +457,23 @@ class ClusterArchive:
         return zip(names, in_parallel(self.store, lambda name: self._index(name, corruption), names), strict=True)
 
     def _index(self, volume: str, corruption: list[str]) -> ArchiveIndex:
+        """Returns the index of a volume: the last readable head that has a whole index, plus the heads of the later packs."""
+
         def head(number: int) -> ArchiveIndex | None:
             return self.sound_head(pack_name(volume, number), ArchiveIndex, corruption)
 
         if (index := head(VOLUME_PACKS)) is not None:
-            return index
-        numbers, later = [int(name, 16) for name in self.names(f"values/{volume}")], []
+            return index  # the volume is full
+        numbers = [int(name, 16) for name in self.names(f"values/{volume}")]
+        later = []
         while numbers and index is None:
-            if (number := numbers.pop()) % PACKS_PER_INDEX:
+            number = numbers.pop()
+            if number % PACKS_PER_INDEX != 0:
                 later.append(number)
-            elif number != VOLUME_PACKS:
+            elif number != VOLUME_PACKS:  # that one was tried above
                 index = head(number)
-        index = index or ArchiveIndex()
+        if index is None:
+            index = ArchiveIndex()
         for each in filter(None, in_parallel(self.store, head, reversed(later))):
             index.add(each)
         return index

@@ -1,7 +1,23 @@
-"""Keeps the archive of a node current. Once a second, it uploads the new chosen values of all its groups as one pack.
+"""Ships the log of a node to the *archive*, the continuous backup in an object store, like PostgreSQL's WAL archiver (rule 74).
 
-Background threads read the values from the log. So no write waits for the archive, and any node can resume where another node
-stopped (rule 74).
+node_runtime.py calls :meth:`Archiver.step` once a second. Background threads read the chosen values back from the log files, so
+no write waits for the archive, and any node can resume where another node stopped. A step starts these tasks:
+
+    upload    claim the archive --> read the new values of all groups from the log --> put them as one object, a *pack*
+    audit     a few times per retention window: renew old objects, prune expired ones, and look for lost ones
+
+To *claim* the archive is to check that it belongs to this cluster, and that nobody has emptied or replaced it. A *run* has
+consecutive values of one group, and a *volume* is a series of packs; see archive_format.py. Three other parts help:
+
+    backlog.py              the *coverage* of each group, which says what the archive has; and the writes that wait for it
+    uploaders.py            which node uploads which group. A node *declines* a group to leave it to the others
+    checkpoint_uploads.py   the checkpoints, with which a restore begins
+
+**Why no agreement is needed.** Only chosen values are uploaded, so two uploaders merely repeat each other's work. Values may
+still be missing, for example if the nodes had to delete their logs during a long outage of the store. Such a *gap* raises an
+alarm, and the group begins again with a checkpoint. Each run has chain checksums, so no restore crosses a gap unnoticed.
+
+The group with the id 0 is the *first group*, which has the cluster's metadata. Its uploader also prunes the archive.
 """
 
 from __future__ import annotations
@@ -10,7 +26,7 @@ import logging
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -19,8 +35,8 @@ from paxos.group.system.records import EMPTY
 from paxos.group.tasks.completion import NOBODY
 from paxos.group.tasks.runner import Task, Tasks
 from paxos.native.log._log_tail import LogTail
-from paxos.node.archive.archive_format import VOLUME_PACKS, Run, Volume
-from paxos.node.archive.backlog import Backlog, Coverage, read_coverage, read_gaps
+from paxos.node.archive.archive_format import VOLUME_PACKS, Date, Run, Volume
+from paxos.node.archive.backlog import Backlog, Coverage, Tracked, read_coverage, read_gaps
 from paxos.node.archive.checkpoint_uploads import LATEST_SHARE, CheckpointUploads, index_of
 from paxos.node.archive.pruning import prune
 from paxos.node.archive.store_requests import PAUSE_SECONDS, StoreRequests
@@ -37,6 +53,14 @@ AUDIT_SHARE: Final = 1 / 28
 BEHIND_SECONDS = 120.0
 #: The ns for which a closing node waits for the archive, and the ns between two checks during that wait.
 FLUSH_NS, FLUSH_STEP_NS = 3 * 10**9, 10**8
+
+
+class _Flush(NamedTuple):
+    """The wait of a closing node for its last uploads."""
+
+    deadline: int
+    watermarks: dict[int, int]
+    """By group: the chosen watermark that the archive should reach."""
 
 
 class Archiver:
@@ -58,12 +82,14 @@ class Archiver:
         self._auditing: Task | None = None
         self._tail: LogTail | None = None
         self._volumes: dict[bool, Volume] = {}  # keyed by whether their values can expire
-        self._claim_at = self._stepped_at = 0
+        self._claim_at: int | None = None  # None: claim at the next step, even if there is nothing to upload
+        self._stepped_at = 0
         self._audit_at = tasks.now() + int(requests.window * AUDIT_SHARE * 1e8)
-        self._noted = 0  # the archive knows the moves up to this revision of the table of groups
-        self._behind = self._unreadable = False
+        self._archived_revision = 0  # the archive knows the moves of groups up to this revision of the table of groups
+        self._is_behind = False  # whether the alarm archive-behind is active
+        self._read_failed = False  # whether the last attempt to read the log has failed
         self._unrenewed: list[int] = []  # the groups that keep the alarm archive-unrenewed active
-        self._flush: tuple[int, dict[int, int]] | None = None  # the end of the wait, and the watermarks to wait for
+        self._flush: _Flush | None = None  # set when the node begins to close
 
     def step(self, changed: Iterable[int]) -> None:
         """Call this once a second, with the groups that may have new values."""
@@ -71,7 +97,7 @@ class Archiver:
         if not self._engine.bootstrapped() or self._groups.first.state.outside is not None:
             return  # a removed node receives no ArchiveUpdate, so it must leave the queue of uploaders
         self.backlog.look(changed)
-        self._decline_troubled()
+        self._decline_troubled_groups()
         self._uploaders.tell()
         if self._uploading is None or self._uploading.done():
             self._uploading = self._tasks.start(self._upload())
@@ -80,7 +106,7 @@ class Archiver:
             if now >= self._audit_at and (self._auditing is None or self._auditing.done()):
                 self._audit_at = now + int(self._requests.window * AUDIT_SHARE * 1e9)
                 self._auditing = self._tasks.start(self._audit())
-        self._check_age()
+        self._update_behind_alarm()
         if not any(map(self._checkpoints.is_old, self._unrenewed)):
             self._unrenewed = []
             self._alarms.end("archive-unrenewed")
@@ -94,69 +120,87 @@ class Archiver:
         now = self._tasks.now()
         if self._flush is None:
             self.backlog.look(self.backlog.groups)
-            self._flush = now + FLUSH_NS, {id_: each.chosen() for id_, each in self.backlog.pending.items()}
-        until, goals = self._flush
-        if now >= until or self._requests.failing or all(self.backlog.of(id_).end >= end for id_, end in goals.items()):
+            self._flush = _Flush(now + FLUSH_NS, {id_: each.chosen() for id_, each in self.backlog.pending.items()})
+        is_archived = all(self.backlog.of(id_).end >= end for id_, end in self._flush.watermarks.items())
+        if is_archived or now >= self._flush.deadline or self._requests.failing:
             return True
         if now >= self._stepped_at + FLUSH_STEP_NS:
             self.step(())
         return False
 
-    def _decline_troubled(self) -> None:
+    def _decline_troubled_groups(self) -> None:
+        """Leaves a group to the other nodes if this node lacks its values, or the group has failed or lost its place here."""
         for id_, tracked in self.backlog.pending.items():
-            if (group := tracked.group).closed or self._uploaders.archive is None:
+            group = tracked.group
+            if group.closed or self._uploaders.archive is None:
                 continue
             # The tail may still hold values that the log has lost, but it cannot upload them while a request is stuck.
-            reads = self._tail is not None and self._tail.follows(id_) and not self._requests.stuck
-            lacks = not reads and group.engine.first_instance() > self.backlog.of(id_).end
-            if self.backlog.hands_over(id_) and not (lacks or self._unreadable):
+            tail_has_values = self._tail is not None and self._tail.follows(id_) and not self._requests.stuck
+            lacks_values = not tail_has_values and group.engine.first_instance() > self.backlog.of(id_).end
+            # If a group moves away, its new nodes may have only a checkpoint. So this node uploads the rest if it can.
+            if self.backlog.hands_over(id_) and not lacks_values and not self._read_failed:
                 self._uploaders.accept(id_)
-            elif lacks or group.error is not None or group.state.outside is not None:
+            elif lacks_values or group.error is not None or group.state.outside is not None:
                 self._uploaders.decline(id_)
 
-    def _check_age(self) -> None:
+    def _update_behind_alarm(self) -> None:
         behind = self.backlog.age() > BEHIND_SECONDS
-        if behind and not self._behind:
-            id_, oldest = min(self.backlog.pending.items(), key=lambda each: each[1].waiting[0][1])
-            why = next(iter(self._requests.failing.values()), "the uploads are too slow, or they hang")
-            if not self._requests.failing and (has := self.backlog.of(id_)).first > has.checkpoint:
-                why = "it needs a checkpoint: " + self._checkpoints.failed_uploads.get(id_, ["none has arrived yet"])[0]
-            if self.backlog.is_foreign(oldest):
-                why = "it has instances that this cluster lacks. If the disks were copied or set back, name a new location"
+        if behind and not self._is_behind:
+            oldest = min(self.backlog.pending.values(), key=_waiting_since)
+            why = self._why_behind(oldest)
             text = "writes of %s have waited for the archive for more than %.0f s, because %s"
             self._alarms.sound(
                 "archive-behind", text, group_title(oldest.group.name), BEHIND_SECONDS, why, level=logging.ERROR
             )
         elif not behind:
             self._alarms.end("archive-behind")
-        self._behind = behind
+        self._is_behind = behind
+
+    def _why_behind(self, tracked: Tracked) -> str:
+        if self.backlog.is_foreign(tracked):
+            return "it has instances that this cluster lacks. If the disks were copied or set back, name a new location"
+        if self._requests.failing:
+            return next(iter(self._requests.failing.values()))
+        archived = self.backlog.of(tracked.group.id)
+        if archived.first > archived.checkpoint:
+            return "it needs a checkpoint: " + self._checkpoints.why_not_uploaded(tracked.group.id)
+        return "the uploads are too slow, or they hang"
 
     # -- values
 
-    def _own(self) -> list[int]:
+    def _groups_to_upload(self) -> list[int]:
         """Returns the groups whose values this node should upload now."""
-        lacking = [id_ for id_, each in self.backlog.pending.items() if each.waiting[-1][0] > self.backlog.of(id_).end]
+        lacking = [
+            id_ for id_, each in self.backlog.pending.items() if _newest_watermark(each) > self.backlog.of(id_).end
+        ]
         return list(filter(self._uploaders.uploads, lacking))
 
     async def _upload(self) -> None:
-        if not self._claim_at or (self._tasks.now() >= self._claim_at and self._own()):
+        """Uploads packs until the end of the log is reached, or this node has nothing to upload."""
+        if self._claim_at is None or (self._tasks.now() >= self._claim_at and self._groups_to_upload()):
             await self._claim()
         if self._uploaders.uploads(0):  # a node may upload the first class of a kind before it has applied it
             with suppress(OSError):  # the upload of the next pack reports the error
                 await self._requests.put_typed_kinds()
-            self._note_moves()
+            self._publish_moves()
         at_end = False
-        while not at_end and (own := self._own()) and not self._groups.starting:
-            if (tail := self._tail) is None or any(tail.follows(id_) is False for id_ in own):
-                tail = self._tail = self._engine.tail(self._start_of)
+        while not at_end:
+            own = self._groups_to_upload()
+            if not own or self._groups.starting:
+                return
+            # A tail reads the log once, in order. If it has passed over a group that is needed now, a new tail must begin.
+            if self._tail is None or any(self._tail.follows(id_) is False for id_ in own):
+                self._tail = self._engine.tail(self._start_of)
+            tail = self._tail
             dropped = [id_ for id_ in own if self.backlog.groups[id_].group.closed]
             runs = []
             try:
-                at_end = await self._read(tail, own)
-                await self._put(runs := [Run(*each) for each in tail.take()])
-                self._unreadable = False
+                at_end = await self._read_pack(tail, own)
+                runs = [Run(*each) for each in tail.take()]
+                await self._put_runs(runs)
+                self._read_failed = False
             except OSError as error:
-                self._unreadable = True
+                self._read_failed = True
                 if runs:  # the tail would not return these runs again
                     self._tail = None
                 self._uploaders.step_back()
@@ -170,20 +214,24 @@ class Archiver:
                 for id_ in dropped:
                     self.backlog.forget(id_)
 
-    def _note_moves(self) -> None:
-        """Causes a pack if groups have left all nodes of this archive. Only a pack can say so, and these nodes may be idle."""
+    def _publish_moves(self) -> None:
+        """Makes sure that the archive learns of groups that have moved away from all nodes which use it.
+
+        Only the head of a pack can say so, and these nodes may be idle. So this proposes an empty record, which causes a pack.
+        """
         revision = self._groups.table.revision
-        if self._noted != revision and self.backlog.moved_from(self._uploaders.windows):
+        if self._archived_revision != revision and self.backlog.moved_from(self._uploaders.windows):
             with suppress(PaxosError):  # the next call tries again
                 self._groups.first.proposals.submit_cluster_record(NOBODY, EMPTY, 1.0)
         else:
-            self._noted = revision
+            self._archived_revision = revision
 
     def _start_of(self, id_: int) -> tuple[int, int] | None:
-        has = self.backlog.of(id_)
-        return (has.end, has.chain) if self._uploaders.uploads(id_) else None
+        """Returns the instance at which the tail begins a group, and the chain checksum before it. None: skip the group."""
+        archived = self.backlog.of(id_)
+        return (archived.end, archived.chain) if self._uploaders.uploads(id_) else None
 
-    async def _read(self, tail: LogTail, own: list[int]) -> bool:
+    async def _read_pack(self, tail: LogTail, own: list[int]) -> bool:
         """Reads the values for one pack. Returns whether the end of the log was reached."""
         watermarks = {id_: self.backlog.groups[id_].watermark() for id_ in own}
         span = self._engine.log_span()
@@ -194,10 +242,12 @@ class Archiver:
             tail.confirm(id_, *watermark)
         return True
 
-    async def _put(self, runs: list[Run]) -> None:
-        if self._gaps(runs):  # another node may have uploaded more than this node knows
-            await self._find_gaps(self._note_all((await self._requests.make(read_coverage))[0]))
-        for id_ in self._gaps(runs):  # this node may have caught up from a checkpoint, while a peer has the values
+    async def _put_runs(self, runs: list[Run]) -> None:
+        if self._groups_with_gaps(runs):  # another node may have uploaded more than this node knows
+            coverage, _ = await self._requests.make(read_coverage)
+            await self._find_gaps(self._record_coverage(coverage))
+        # This node may have caught up from a checkpoint, while a peer has the values.
+        for id_ in self._groups_with_gaps(runs):
             self._uploaders.decline(id_)
         await self._requests.put_typed_kinds()
         # A volume expires as a whole, and a group without snapshots needs all its values for ever.
@@ -211,23 +261,25 @@ class Archiver:
     async def _put_pack(self, runs: list[Run], *, expires: bool) -> None:
         groups = self.backlog.groups
         runs = [run for run in runs if run.group in groups]
-        if len(own := [run for run in runs if self._uploaders.uploads(run.group)]) < len(runs):
-            self._tail = None
-        if not (runs := [run for run in own if self.backlog.of(run.group).may_lack(run)]):
+        own = [run for run in runs if self._uploaders.uploads(run.group)]
+        if len(own) < len(runs):
+            self._tail = None  # this node may get these groups back, and the tail would not return their runs again
+        runs = [run for run in own if self.backlog.of(run.group).may_lack(run)]
+        if not runs:
             return
-        date, volume = self._uploaders.date(), self._volumes.get(expires)
+        date = self._uploaders.date()
+        volume = self._volumes.get(expires)
         # Another node may start archiving these groups concurrently, from a different instance. Each node reads the archive after
         # its upload, so the later node sees both. To save requests, a running uploader skips this for newly created groups.
         begun = {run.group for run in runs if not self.backlog.of(run.group).end and (run.first or volume is None)}
-        is_full = volume is None or volume.packs == VOLUME_PACKS or volume.size >= VOLUME_BYTES
-        if volume is None or is_full or date.steady - volume.begun.steady > self._requests.window * LATEST_SHARE * 1000:
+        if volume is None or self._is_finished(volume, date):
             volume = self._volumes[expires] = Volume(self._requests.unique(), date)
         head = index_of([groups[run.group] for run in runs], date.steady, self._uploaders.windows)
-        self._noted = self._groups.table.revision
+        self._archived_revision = self._groups.table.revision
         head.rows.update(self.backlog.moved_from(head.nodes))
         name, head = volume.add(runs, replace(head, reached=self.backlog.reached()))
         # Report a gap before the upload: this process may end before the store answers, and no other node would notice it.
-        self._report_gap(self._gaps(runs), "the log no longer had these values")
+        self._report_gap(self._groups_with_gaps(runs), "the log no longer had these values")
         await self._requests.make(lambda archive: archive.put(name, head, runs), sum(len(run.data) for run in runs))
         await self._find_gaps(begun)  # do this before sending ArchiveUpdate: its receivers do not search for gaps
         for run in runs:
@@ -235,23 +287,35 @@ class Archiver:
             self._uploaders.uploaded(run.group, coverage)
         self._uploaders.tell()
 
-    def _gaps(self, runs: list[Run]) -> list[int]:
+    def _is_finished(self, volume: Volume, now: Date) -> bool:
+        """Whether the next pack needs a new volume. A volume expires as a whole, so it must not cover a long time."""
+        is_full = volume.packs == VOLUME_PACKS or volume.size >= VOLUME_BYTES
+        is_old = now.steady - volume.begun.steady > self._requests.window * LATEST_SHARE * 1000
+        return is_full or is_old
+
+    def _groups_with_gaps(self, runs: list[Run]) -> list[int]:
         """Returns the groups whose runs are not contiguous with the archived values."""
-        gaps, reached = {}, {run.group: self.backlog.of(run.group) for run in runs}
+        gaps = {}  # an ordered set
+        reached = {run.group: self.backlog.of(run.group) for run in runs}
         for run in runs:
-            has = reached[run.group]
+            archived = reached[run.group]
             tracked = self.backlog.groups.get(run.group)
-            has_begun = has.restorable or has.first < has.end or (tracked is not None and tracked.first <= has.end)
-            if has_begun and run.first >= has.end and (run.first, run.first_chain) != (has.end, has.chain):
+            # A group may be older than the archive. Values that its log had lost before the archiving began are no gap.
+            log_had_next_value = tracked is not None and tracked.first <= archived.end
+            has_begun = archived.restorable or archived.first < archived.end or log_had_next_value
+            continues_archive = run.first == archived.end and run.first_chain == archived.chain
+            if has_begun and run.first >= archived.end and not continues_archive:
                 gaps[run.group] = True
-            reached[run.group] = has.merged(Coverage(run.first, run.end, run.chain))
+            reached[run.group] = archived.merged(Coverage(run.first, run.end, run.chain))
         return list(gaps)
 
     async def _find_gaps(self, ids: set[int]) -> None:
+        """Reads the indexes of the archive, and reports those of the groups ``ids`` that have a gap there."""
         if ids:
             self._report_gap(sorted(ids & await self._requests.make(read_gaps)), "no node has uploaded these values")
 
     def _report_gap(self, ids: Iterable[int], why: str) -> None:
+        """Raises the alarm for these groups, if any. It demands a checkpoint for those whose coverage does not show the gap."""
         groups = [self.backlog.groups[id_].group for id_ in ids if id_ in self.backlog.groups]
         for group in groups:
             if self.backlog.of(group.id).restorable:
@@ -267,7 +331,13 @@ class Archiver:
     # -- the archive as a whole
 
     async def _claim(self) -> None:
-        cluster_token, unique, date = self._engine.cluster_token(), self._requests.unique(), self._uploaders.date()
+        """Reads the number that identifies the archive, and writes one if there is none.
+
+        If the number is new to this node, it reads what the archive has, and joins the queue of the archive's uploaders.
+        """
+        cluster_token = self._engine.cluster_token()
+        unique = self._requests.unique()
+        date = self._uploaders.date()
         numbers = await self._requests.make(lambda archive: archive.claim(cluster_token, unique, date), 0)
         # If the number has changed, check again soon: another node may be adding a lower number.
         if numbers[0] == self._uploaders.archive:
@@ -276,13 +346,15 @@ class Archiver:
         with suppress(StorageError):  # the audit reports a failure. Renew now: this process may end before an audit
             await self._requests.once(lambda archive: archive.renew_descriptions(date))
         coverage, steady = await self._requests.make(read_coverage)
-        if self._uploaders.archive not in (None, *numbers):
+        was_replaced = self._uploaders.archive is not None and self._uploaders.archive not in numbers
+        if was_replaced:
             self._checkpoints.cancel()
             self.backlog.reset()
-            self._tail, self._volumes = None, {}
+            self._tail = None
+            self._volumes = {}
             self._requests.forget_typed_kinds()
             self._report_gap(self.backlog.groups, "its location was emptied, or is another volume now")
-        suspects = self._note_all(coverage)
+        suspects = self._record_coverage(coverage)
         self._uploaders.enter(numbers[0], steady)
         self._uploaders.tell()
         self._checkpoints.consider(self.backlog.groups)
@@ -290,7 +362,7 @@ class Archiver:
         with suppress(StorageError):  # the audit retries the renewal, and reports a failure
             await self._checkpoints.renew()
 
-    def _note_all(self, coverage: dict[int, Coverage]) -> set[int]:
+    def _record_coverage(self, coverage: dict[int, Coverage]) -> set[int]:
         """Records coverage. Returns the groups that need a checkpoint: their uploader may have died before reporting a gap."""
         for id_, has in coverage.items():
             self.backlog.note(id_, has)
@@ -303,10 +375,7 @@ class Archiver:
             ids = [id_ for id_ in ids if self.backlog.groups[id_].group.checkpoints.supported]
         if ids and set(ids) != set(self._unrenewed):
             groups = [self.backlog.groups[id_].group for id_ in ids]
-            why = (
-                groups[0].checkpoints.why_impossible()
-                or self._checkpoints.failed_uploads.get(ids[0], ["none has arrived yet"])[0]
-            )
+            why = groups[0].checkpoints.why_impossible() or self._checkpoints.why_not_uploaded(ids[0])
             self._alarms.sound(
                 "archive-unrenewed",
                 "the renewal of %s in the archive is overdue. Turn off each rule of the bucket that deletes old objects. "
@@ -319,22 +388,25 @@ class Archiver:
         """Renews and prunes the archive. Replaces lost objects, such as those deleted by a lifecycle rule of the bucket."""
         self._checkpoints.consider(self.backlog.groups)
         self._requests.undeleted.clear()
+        # For each group of this uploader: the instance up to which a restore should work. The archive is compared with that.
         believed = {id_: self.backlog.of(id_).restorable for id_ in self.backlog.groups if self._uploaders.uploads(id_)}
-        clock, unique, table = self._uploaders.date, self._requests.unique(), self._groups.table
+        clock = self._uploaders.date
+        unique = self._requests.unique()
+        table = self._groups.table
         try:
             self._report_unrenewed(await self._checkpoints.renew())
-            if 0 in believed:
+            if 0 in believed:  # this node is the uploader of the first group
                 corruption = await self._requests.once(lambda archive: prune(archive, clock, unique, table.was_dropped))
                 self._report_gap(corruption, listed(list(corruption.values())))
                 await self._requests.once(lambda archive: archive.renew_descriptions(clock()))
             if believed:
-                found = (await self._requests.once(read_coverage))[0]
+                found, _ = await self._requests.once(read_coverage)
                 lost = [id_ for id_, end in believed.items() if found.get(id_, Coverage()).restorable < end]
                 self._report_gap(lost, "objects are missing")
                 if not await self._requests.once(lambda archive: archive.typed_kinds([])):
                     self._requests.forget_typed_kinds()
                     await self._requests.put_typed_kinds()
-                self._claim_at = 0  # claim again: otherwise an idle cluster would not notice an emptied location
+                self._claim_at = None  # claim again: otherwise an idle cluster would not notice an emptied location
             if undeleted := self._requests.undeleted:
                 raise StorageError(f"{undeleted[0]}. If the bucket locks its objects, set ?days= to at least that time")
         except StorageError as error:
@@ -343,3 +415,15 @@ class Archiver:
             )
         else:
             self._alarms.end("archive-unpruned")
+
+
+def _waiting_since(tracked: Tracked) -> int:
+    """Returns the time in ns since which the oldest write of a pending group has waited for the archive."""
+    _, since = tracked.waiting[0]
+    return since
+
+
+def _newest_watermark(tracked: Tracked) -> int:
+    """Returns the highest chosen watermark of a pending group that waits for the archive."""
+    watermark, _ = tracked.waiting[-1]
+    return watermark

@@ -1,4 +1,11 @@
-"""The locations of an archive: a folder, or a bucket of S3, GCS or Azure."""
+"""The object stores that can hold an archive, the continuous backup of a cluster: a folder, or a bucket of S3, GCS or Azure.
+
+archive_format.py uses them through :class:`ObjectStore`. One name never gets two contents, so a store needs no conditional
+writes, and each request can be repeated. Buckets are reached through the package obstore.
+
+A node retries failed requests itself, in store_requests.py. A tool such as a restore opens its store as *patient* instead: a read
+then waits here for a bucket that is unreachable.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +46,7 @@ _NO_CREDENTIALS: Final = re.compile(
 )
 
 
-class _Away(StorageError):
+class _TransientStoreError(StorageError):
     """A transient failure: the same request may succeed later."""
 
 
@@ -79,7 +86,7 @@ class FolderStore:
         self.location = str(self._path)
 
     @contextmanager
-    def _request(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
         try:
             yield
         except OSError as error:
@@ -87,7 +94,7 @@ class FolderStore:
 
     def put(self, name: str, data: bytes) -> None:
         path = self._path / name
-        with self._request():
+        with self._translate_errors():
             self._check_space(name, len(data))
             for folder in reversed(path.parents[: name.count("/") + 1]):
                 with suppress(FileExistsError):
@@ -96,36 +103,38 @@ class FolderStore:
             try:
                 with new_file(path) as file:
                     file.write(data)
-            except ConfigError:
+            except ConfigError:  # the object may exist already, from an earlier attempt
                 path.stat()  # raises if the folder is gone
                 sync_directory(path.parent)  # an earlier attempt may have failed just before this step
 
     def _check_space(self, name: str, size: int) -> None:
+        """Raises StorageError if an object of ``size`` bytes would use the reserve of the file system."""
         volume = os.statvfs(next(filter(Path.exists, (self._path / name).parents)))
         for unit, total, left, most in (
             ("bytes", volume.f_blocks * volume.f_frsize, volume.f_bavail * volume.f_frsize - size, RESERVE_BYTES),
             ("inodes", volume.f_files, volume.f_favail - len(Path(name).parts), RESERVED_INODES),
         ):
             reserve = min(total // 4, most)
-            # A notice may use half the reserve, because pruning needs a notice first. Some file systems report a total of 0.
-            if total and left < (reserve // 2 if "/expired/" in name else reserve):
+            # Pruning must write a notice of expiry before it can free space. So a notice may use half the reserve.
+            must_stay_free = reserve // 2 if "/expired/" in name else reserve
+            if total and left < must_stay_free:  # some file systems report a total of 0
                 raise StorageError(
                     f"{self.location} is full, because an archive leaves {reserve:,} {unit} of its volume free. "
                     "Enlarge the volume"
                 )
 
     def get(self, name: str, most: int) -> bytes | None:
-        with self._request(), suppress(FileNotFoundError), open(f"{self.location}/{name}", "rb") as file:
+        with self._translate_errors(), suppress(FileNotFoundError), open(f"{self.location}/{name}", "rb") as file:
             return file.read(min(most, os.fstat(file.fileno()).st_size))
         return None
 
     def names(self, folder: str) -> list[str]:
-        with self._request(), suppress(FileNotFoundError):
+        with self._translate_errors(), suppress(FileNotFoundError):
             return sorted(os.listdir(self._path / folder))
         return []
 
     def delete(self, names: Sequence[str]) -> None:
-        with self._request():
+        with self._translate_errors():
             for name in names:
                 (self._path / name).unlink(missing_ok=True)
             for folder in {(self._path / name).parent for name in names}:
@@ -142,7 +151,8 @@ class Bucket:
 
     def __init__(self, location: str, credentials: str | None = None, *, patient: bool = False) -> None:
         self.location, self._patient = location, patient
-        self._has_read, self._tell_at = False, 0.0
+        self._has_read = False  # whether a read has succeeded, which shows that there are credentials
+        self._next_warning_at = 0.0
         self._credentials = read_store_credentials(location, credentials)
         try:
             import obstore
@@ -151,13 +161,14 @@ class Bucket:
                 f"the archive {location} needs the package obstore: install the extra `archive`"
             ) from error
         self._errors = obstore.exceptions
-        # Object lock needs a checksum header, but some stores reject it. Bulk deletes always send it, so they are disabled.
+        # Object lock needs a checksum header, but some stores reject it. So S3 gets one client without it and one with it, and
+        # put() finds out which one works. Bulk deletes always send that header, so they are disabled.
         s3 = {"disable_bulk_delete": True}
         configs: Any = [s3, s3 | {"checksum_algorithm": "sha256"}] if location.startswith("s3") else [{}]
         retries: Any = {"max_retries": 3, "retry_timeout": timedelta(seconds=10)}
         options = store_options(location, self._credentials)
         try:
-            with self._request():
+            with self._translate_errors():
                 self._clients = [
                     obstore.store.from_url(location, retry_config=retries, **options, **config) for config in configs
                 ]
@@ -166,7 +177,8 @@ class Bucket:
         self._store = self._clients[0]  # the client that made the last upload
 
     @contextmanager
-    def _request(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
+        """Turns the errors of obstore into StorageErrors whose texts have no credentials."""
         try:
             yield
         except (self._errors.BaseError, OSError, ValueError) as error:
@@ -176,7 +188,8 @@ class Bucket:
                     f"{self.location}: the credentials are missing. Give this machine a role, or add ?credentials=FILE to the "
                     f"archive; see `paxos help backup`. The search for them has ended with: {text}"
                 ) from None
-            raise (_Away if _TRANSIENT.search(str(error)) else StorageError)(f"{self.location}: {text}") from None
+            error_type = _TransientStoreError if _TRANSIENT.search(str(error)) else StorageError
+            raise error_type(f"{self.location}: {text}") from None
         except BaseException as error:
             if type(error).__name__ != "PanicException":  # no module exports this Rust class
                 raise
@@ -187,11 +200,11 @@ class Bucket:
 
     def put(self, name: str, data: bytes) -> None:
         refusals = []
-        for client in sorted(self._clients, key=lambda each: each is not self._store):
+        for client in sorted(self._clients, key=lambda each: each is not self._store):  # the last good one first
             try:
-                with self._request():
+                with self._translate_errors():
                     client.put(name, data, use_multipart=False)
-            except _Away:
+            except _TransientStoreError:
                 raise
             except StorageError as error:
                 refusals.append(str(error))
@@ -202,25 +215,26 @@ class Bucket:
             raise StorageError(". Then: ".join(dict.fromkeys(refusals)))
 
     def _read(self, request: Callable[[], R]) -> R:
+        """Makes a read request. A patient store retries it after transient failures, for up to ``OUTAGE_SECONDS``."""
         deadline = time.monotonic() + OUTAGE_SECONDS
         while True:
             attempt = _in_thread(request)  # Ctrl-C does not interrupt obstore
             while self._patient and not wait([attempt], WARN_EVERY_SECONDS).done:
-                self._tell(f"{self.location}: it is slow, or does not answer")
+                self._warn_of_waiting(f"{self.location}: it is slow, or does not answer")
             try:
-                with self._request():
+                with self._translate_errors():
                     answer = attempt.result()
                 self._has_read = True
                 return answer
-            except _Away as error:
+            except _TransientStoreError as error:
                 if not self._patient or time.monotonic() > deadline:
                     raise
-                self._tell(f"{error}. Trying again for {deadline - time.monotonic():.0f} s")
+                self._warn_of_waiting(f"{error}. Trying again for {deadline - time.monotonic():.0f} s")
             time.sleep(PAUSE_SECONDS)
 
-    def _tell(self, why: str) -> None:
-        if (now := time.monotonic()) >= self._tell_at:
-            self._tell_at = now + WARN_EVERY_SECONDS
+    def _warn_of_waiting(self, why: str) -> None:
+        if (now := time.monotonic()) >= self._next_warning_at:
+            self._next_warning_at = now + WARN_EVERY_SECONDS
             logger.warning("waiting for the archive %s", why)
 
     def get(self, name: str, most: int) -> bytes | None:
@@ -243,7 +257,7 @@ class Bucket:
 
     def delete(self, names: Sequence[str]) -> None:
         def delete(name: str) -> None:
-            with self._request(), suppress(FileNotFoundError):
+            with self._translate_errors(), suppress(FileNotFoundError):
                 self._store.delete(name)
 
         list(in_parallel(self, delete, names))
@@ -262,16 +276,21 @@ def _explained(error: str, credentials: dict[str, str]) -> str:
     for name, value in [*credentials.items(), *os.environ.items()]:
         if len(value) > 3 and re.match("(AWS|AZURE|GOOGLE)_.*(KEY|SECRET|TOKEN)", name):
             error = error.replace(value, f"${name}")
+    # Keep the text up to the body of the response, and up to its status code.
     text = re.sub(r"(status code: [^:]*).*", r"\1", re.split(r'[<{\n]|: string "', error)[0])
+    # Remove the query and the user of each URL, and the duration of the request.
     text = re.sub(r"\?\S*|(?<=//)[^/\s]*@| in [\d.]+.?s\b.*?(?= - )", "", text)
     cause = re.search(r"(?<=<Code>)\w+(?=</Code>)|ConnectionRefused|InvalidCertificate|TimedOut|dns error", error)
     message = re.search(r"(?<=<Message>)[^<\x00-\x1f]{1,300}", error)
     # The credentials of a role are not in the environment. They follow a label, or they are long random strings.
     labelled = r"(?i:authorization|credential|token|sig|signature)['\"]?[=:,].*"
     random = r"(?=[\w+/=%.~-]*[A-Z\d]{2})[\w+/=%.~-]{20,}"
-    return ": ".join(
-        filter(None, [text, cause and cause[0], message and re.sub(f"{labelled}|{random}", "...", message[0])])
-    )
+    pieces = [text]
+    if cause is not None:
+        pieces.append(cause[0])
+    if message is not None:
+        pieces.append(re.sub(f"{labelled}|{random}", "...", message[0]))
+    return ": ".join(filter(None, pieces))
 
 
 def _in_thread(work: Callable[..., R], *arguments: object) -> Future[R]:

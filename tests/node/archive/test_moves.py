@@ -108,7 +108,7 @@ async def test_a_moved_group_goes_on_after_two_gaps_without_a_checkpoint_between
     (group,), archiver = replica.sides.values(), replica.runtime.archiver
 
     async def lose_values() -> None:
-        with patch.object(archiver, "_own", list):
+        with patch.object(archiver, "_groups_to_upload", list):
             group.checkpoints.retention._archive_needs_from = None  # as if the disk had no free space
             while group.engine.first_instance() <= archiver.backlog.of(group.id).end:
                 await sim.add(1, group="far", ballast=30_000)
