@@ -212,9 +212,8 @@ class Changes:
         taken = {*old.parts, *new.parts, *new.retired}
         unused = next(f"{name}_{number}" for number in itertools.count(2) if f"{name}_{number}" not in taken)
         first = old.parts[name].default
-        default = (
-            "another default" if first.startswith("<") else f"the default {first}"
-        )  # "<...>" may be only a checksum
+        # A text that begins with "<" may be only a checksum of the default.
+        default = "another default" if first.startswith("<") else f"the default {first}"
         return (
             f"a withdrawn release has given {title}.{in_code} {default}, and the existing data "
             f'would keep that value. Use another name: write @paxos.stored_as({in_code}="{unused}") and '
