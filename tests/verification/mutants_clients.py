@@ -28,7 +28,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "line-forgets-its-attempt",
         "39: the link does not hear of an attempt on the direct connection",
-        "remote/client/write_attempts.py:go_on_after",
+        "remote/client/write_attempts.py:adopt_attempt",
         "self._made.settle(reply, error)",
         "self._made = None",
         hunt="test remote/client/test_direct.py::test_a_lost_attempt_leaves_doubt_and_a_refusal_leaves_none",
@@ -36,7 +36,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "mixed-batch-divided-in-doubt",
         "39: a client divides a mixed batch that may have been executed",
-        "remote/client/write_attempts.py:failed",
+        "remote/client/write_attempts.py:handle_failure",
         "self.mixed = False",
         "pass",
         hunt="test remote/client/test_writes.py::test_a_mixed_batch_in_doubt_stays_whole",
@@ -44,7 +44,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "line-renames-a-batch",
         "39: the link repeats a batch of the direct connection under a new number",
-        "remote/client/write_attempts.py:go_on_after",
+        "remote/client/write_attempts.py:adopt_attempt",
         "self._made =",
         "self.close()\n        self._made =",
         hunt="test remote/client/test_direct.py::test_the_link_repeats_the_same_write",
@@ -92,7 +92,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-moves-an-expiry",
         "39: each attempt of a client has a new expiry",
-        "remote/client/write_attempts.py:failed",
+        "remote/client/write_attempts.py:handle_failure",
         "        else:\n",
         "        else:\n            self.expiry = None\n",
         hunt="test remote/client/test_batches.py::test_all_attempts_have_one_name_and_one_expiry",
@@ -100,7 +100,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-renews-in-doubt",
         "39: a batch that may have been applied begins again",
-        "remote/client/write_attempts.py:_may_renew",
+        "remote/client/write_attempts.py:_may_renew_limits",
         "not self.retry.doubt and ",
         "",
         hunt="test remote/client/test_batches.py::test_a_call_in_doubt_gets_no_new_expiry",
@@ -164,7 +164,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-id-at-the-next-node",
         "39: a client takes a new id when it repeats a batch",
-        "remote/client/write_attempts.py:failed",
+        "remote/client/write_attempts.py:handle_failure",
         "        else:\n",
         "        else:\n            self.close()\n            self.link.numbers = type(self.link.numbers)()\n",
         hunt="clients",

@@ -183,7 +183,7 @@ class LoneWrite(FirstWrite):
     def resume(self, reply: object, error: BaseException | None) -> None:
         """Continues as a batch of one call, after this outcome of the first attempt."""
         attempts = self.attempts
-        attempts.go_on_after(reply, error)
+        attempts.adopt_attempt(reply, error)
         callers = _Callers(attempts.group, "")
         callers.completions, callers.forms, callers.values = [self.completion], [self.form], [self.value]
         callers.keys, callers.deadlines = [] if self.key is None else [self.key], [attempts.retry.until]
@@ -237,7 +237,7 @@ async def _follow_name(
         raise NotAvailable(f"the client has not found the present group {callers.name!r} in time: try again")
     callers.group = link.known.of_name(callers.name)
     for part in callers.split([len(callers.values)]):
-        _send_batch(attempts.anew(part.group), part, args)
+        _send_batch(attempts.for_group(part.group), part, args)
     return []
 
 
@@ -246,7 +246,7 @@ async def _prepare(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...])
     limits = await attempts.choose_expiry()
     if callers.handles and not callers.group.fits(callers.handles):
         for part in callers.each_alone():
-            _send_batch(attempts.anew(part.group), part, args)
+            _send_batch(attempts.for_group(part.group), part, args)
     size, count = limits.size, min(limits.values, batch_length(limits.advised_values, len(callers.values)))
     if callers.keys:
         count = max(min(count, size // 2 // _BYTES_PER_KEY), 1)
@@ -323,7 +323,7 @@ async def _execute_keyed(attempts: Attempts, callers: _Callers, args: tuple[Arg,
                 return outcomes
             _send_rest(attempts, callers, outcomes, args)
             if (error := _settle(callers, outcomes, attempts)) is not None:
-                await attempts.failed(error)
+                await attempts.handle_failure(error)
         callers.fail_overdue(attempts)
         callers.forget_cancelled()  # the callers of cancelled calls may have abandoned their keys
 
