@@ -203,7 +203,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "lost-write-is-refused",
         "39: a write whose connection breaks is called not executed",
-        "remote/client/link.py:_broken",
+        "remote/client/link.py:_fail_or_resend",
         "OutcomeUnknown if call.changes else NotAvailable",
         "NotAvailable",
         hunt="clients",
@@ -219,7 +219,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-repeats-a-proposal",
         "39: a client sends a proposal again after its connection has broken",
-        "remote/client/link.py:_broken",
+        "remote/client/link.py:_fail_or_resend",
         "if call.changes or self.closed",
         "if self.closed",
         hunt="clients",
@@ -227,7 +227,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-resends-an-unknown-outcome",
         "39: a client sends a proposal to the next node after an unknown outcome",
-        "remote/client/link.py:may_go_on",
+        "remote/client/link.py:may_try_other_node",
         "NodeClosed | NotAvailable)",
         "NodeClosed | NotAvailable | OutcomeUnknown)",
         hunt="test remote/client/test_client.py::test_a_proposal_whose_outcome_the_node_does_not_know_is_not_repeated",

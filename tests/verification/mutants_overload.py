@@ -126,8 +126,8 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
         "lease-waits-in-its-socket",
         "91: the large calls of a client fill its connection",
         "remote/client/link.py",
-        "not self._has_capacity(name := group.name):",
-        "not (name := group.name) and False:",
+        "not self._has_capacity(name):",
+        "False:",
         hunt=_QUEUE + "test_the_large_calls_of_a_client_do_not_fill_its_connection",
     ),
     Mutant(

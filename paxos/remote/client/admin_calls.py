@@ -39,8 +39,10 @@ def ask(link: ClientLink, done: Completion, group: TargetGroup, name: str, timeo
     moves = link.cluster_identity.moves if rpc.right not in FOR_PROGRAMS else None
     changes = rpc.effect is not RpcEffect.NONE
     describes_node = name == "STATUS" and not group.wire_name and len(link.addresses) == 1
-    done, stays = Then(done, rpc.decode), rpc.effect is RpcEffect.NODE or describes_node
-    link.begin(Call(done, group, name, timeout, (arguments,), changes, moves=moves, hold=rpc.hold, stays=stays))
+    done, pinned = Then(done, rpc.decode), rpc.effect is RpcEffect.NODE or describes_node
+    link.begin(
+        Call(done, group, name, timeout, (arguments,), changes, moves=moves, hold_seconds=rpc.hold, pinned=pinned)
+    )
 
 
 class Watch:
@@ -85,7 +87,9 @@ class Watch:
             reply: Future[Any] = Future()
             done, args = Then(reply, rpc.decode), (rpc.encode({"known": last_seen}),)
             link.begin(
-                call := Call(done, self._group, self._name, _REACH_SECONDS, args, False, hold=rpc.hold, watches=True)
+                call := Call(
+                    done, self._group, self._name, _REACH_SECONDS, args, False, hold_seconds=rpc.hold, is_long_poll=True
+                )
             )
             try:
                 value, failed = await reply, False

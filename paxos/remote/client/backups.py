@@ -61,13 +61,20 @@ class FetchedBackup(PartStream):
     def _ask(self, link: ClientLink, part: Completion, args: tuple[str, ...]) -> None:
         self._check_open()
         if not self._own:
-            self._own.append(link.apart())
+            self._own.append(link.separate_link())
         elif not (self._own[0].connected or link.closed):
             raise NotAvailable("the connection to the node has ended")
-        # Only the first call may go to another node. `hold` is infinite, because a checkpoint may take arbitrarily long.
+        # Only the first call may go to another node. `hold_seconds` is infinite, because a checkpoint may take very long.
         tried = len(link.addresses) if args == ("NEXT",) else 0
         call = Call(
-            part, TargetGroup(), "BACKUP", self._timeout, (self._timeout, *args), True, tried=tried, hold=math.inf
+            part,
+            TargetGroup(),
+            "BACKUP",
+            self._timeout,
+            (self._timeout, *args),
+            True,
+            failed_tries=tried,
+            hold_seconds=math.inf,
         )
         self._own[0].begin(call)
 

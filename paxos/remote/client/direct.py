@@ -26,7 +26,7 @@ from paxos.group.tasks.completion import NOBODY, Completion
 from paxos.logger import logger
 from paxos.machine.calls import WITHHELD_MARK
 from paxos.remote.client._lone_calls import LoneRead
-from paxos.remote.client.link import GRACE_SECONDS, KEEPALIVE, Arg, Call, ClientLink, Sent, TargetGroup, Wire
+from paxos.remote.client.link import GRACE_SECONDS, KEEPALIVE, Arg, Call, ClientLink, DirectAttempt, TargetGroup, Wire
 from paxos.remote.client.writes import LoneWrite
 from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import Identity
@@ -91,13 +91,13 @@ class _DirectConnection:
         return outcome
 
     def exchange(self, call: Call) -> Any:
-        """Makes a call, and returns its outcome as in :class:`Sent`."""
+        """Makes a call, and returns its outcome as in :class:`DirectAttempt`."""
         # SQL repeats one read constantly, so reuse its bytes. Reusing its number is safe: a lost reply ends the connection.
         request = call.arguments, call.name, call.group.wire_name, call.timeout
         if call.changes or request != self._last[0]:
             self._number += 1
             self._last = request, call.packed(self._number, call.timeout)
-        parser, link, more, number, data = self._parser, self._link, call.more, self._number, self._last[1]
+        parser, link, more, number, data = self._parser, self._link, call.extension, self._number, self._last[1]
         begun = received_at = monotonic()
         try:
             if self.socket.send(data) < len(data):
@@ -234,7 +234,9 @@ class Direct:
         if type(outcome) is bytes and WITHHELD_MARK in outcome:
             outcome = call.refusal_in([outcome]) or outcome
         if isinstance(outcome, Exception):
-            self._resume(call, self._link.resume, call, Sent(conn.wire, conn.moves, monotonic() - begun, outcome))
+            self._resume(
+                call, self._link.resume, call, DirectAttempt(conn.wire, conn.moves, monotonic() - begun, outcome)
+            )
         else:
             call.completion.set_result(outcome)
         return True
@@ -271,7 +273,7 @@ class Direct:
             write.attempts.close()
             raise
         if not write.ends_with(outcome):
-            sent = Sent(conn.wire, conn.moves, monotonic() - begun, outcome)
+            sent = DirectAttempt(conn.wire, conn.moves, monotonic() - begun, outcome)
             self._resume(call, link.resume, replace(call, completion=write), sent)
         return True
 

@@ -138,7 +138,7 @@ class _Channel:
         reply: Future[bytes] = Future()
         call = Call(
             reply, self._group, "EVENTS", _REACH_SECONDS, (msgspec.msgpack.encode(request),), False,
-            hold=HOLD_SECONDS, watches=True, follows=self._first,
+            hold_seconds=HOLD_SECONDS, is_long_poll=True, follows=self._first,
         )  # fmt: skip
         self._first = self._first or call
         self._calls.add(reply)

@@ -1,7 +1,27 @@
-"""Connects a client to one of several nodes. When that node is gone, the client continues at another node.
+"""A client's connection to a cluster. It sends RPCs to one of several nodes, and fails over to the next when that node is gone.
 
-A call is retried only if it was certainly not executed, or if it changes nothing. It is never retried in another
-cluster (rule 47). All objects belong to one event loop. :mod:`paxos.remote.client.routes` finds groups on other nodes.
+The other modules of this package build a :class:`Call`, and give it to :meth:`ClientLink.begin`. The link dials a node, and sends
+the call on a :class:`Wire`, which is one connection with many calls in flight. The client need not find the leader, because a
+node forwards writes. If a group is only on other nodes, :mod:`paxos.remote.client.routes` chooses the wire. All objects belong to
+one event loop.
+
+    begin --> waits for a wire --> in flight --+-- a result, or another error ------> ends with it
+                     ^                         +-- no answer in time ---------------> ends (*)
+                     |                         +-- the wire breaks under a write ---> ends (*)
+                     +---- at another node ----+-- the wire breaks under a read, or the node cannot serve the call
+
+    (*) A write ends with OutcomeUnknown, and a read with NotAvailable.
+
+**Why a retry is safe.** The link resends a call only if it was certainly not executed, or if it changes nothing. Retries after an
+unknown outcome need duplicate detection, and are the job of :mod:`paxos.remote.client.write_attempts`.
+
+**The client stays in its cluster** (rule 47). Each node reports its cluster before any result, and the link rejects nodes of
+other clusters. The exception is a *move*: the client goes on in a cluster that was restored or recovered from its own. That
+cluster may lack acknowledged writes, so a call that was sent before a move is never resent after it. The fields named ``moves``
+hold the client's count of moves, and so identify a cluster.
+
+**A handle stays with its group** (rule 41). A *handle* is the user's object for a group, and has a :class:`TargetGroup`. A new
+one knows only the name. The first result *binds* it to the group's id, so it never reaches a later group of the same name.
 """
 
 from __future__ import annotations
@@ -56,15 +76,18 @@ GRACE_SECONDS: Final = 0.5
 _RECEIVE_BYTES: Final = 1 << 16  # the size of the receive buffer, in bytes
 _CHECK_EVERY_SECONDS: Final = 0.05  # seconds between two checks for timed-out calls
 _DIAL_SECONDS: Final = 1.0  # the timeout of each step of connecting to a node, in seconds
-_PAUSE_SECONDS: Final = 0.02, 0.5  # shortest and longest time between two attempts to reach any node
+#: The pause after a round of dialling has reached no node. It doubles with each round.
+_FIRST_PAUSE_SECONDS: Final = 0.02
+_LONGEST_PAUSE_SECONDS: Final = 0.5
 #: TCP keepalive settings. A call may have no timeout, so TCP must detect a dead machine. This takes 10 + 3 * 5 seconds.
 KEEPALIVE: Final = 10, 5, 3
-#: Large writes wait at the client while a connection has so many bytes of them in flight. At twice as many, the node would stop
-#: reading, and the renewal of a lease could not pass (rule 91). The groups that have such writes in flight get equal parts.
+#: Flow control: large writes wait at the client while a connection has so many bytes of them in flight. At twice as many, the
+#: node would stop reading, and small urgent calls such as the renewal of a lease could not pass (rule 91). The groups that have
+#: large writes in flight get equal parts of the window.
 WRITE_WINDOW_BYTES: Final = 32 << 20
 _LARGE_WRITE_BYTES: Final = 4096
 _MOST_NAMES: Final = 10_000  # the maximum number of group names that a link caches
-_THIN: Final = "has not answered in time, but data was still on its way. A slow network needs a longer timeout="
+_SLOW_NETWORK: Final = "has not answered in time, but data was still on its way. A slow network needs a longer timeout="
 _SILENT: Final = "no answer"
 _NO_TLS: Final = "this port needs TLS: give connect() tls_ca="
 
@@ -80,14 +103,14 @@ class ReportedLimits(msgspec.Struct, frozen=True, gc=False):
     moves: int
 
 
-class Sent(NamedTuple):
+class DirectAttempt(NamedTuple):
     """A call that has taken ``seconds`` on the direct connection of ``wire``; see :mod:`paxos.remote.client.direct`."""
 
     wire: Wire
     moves: int
     seconds: float
     outcome: object
-    """The answer of the node, or ConnectionError, or a TimeoutError that says whether data was still in flight."""
+    """The answer of the node, or ConnectionError, or TimeoutError. The argument of the last says whether data was arriving."""
 
 
 @dataclass(slots=True, eq=False)
@@ -95,7 +118,7 @@ class TargetGroup:
     """The group that a handle addresses. After the first result, calls include its id, so they never reach a re-created one."""
 
     wire_name: str = ""
-    """The name, and perhaps a zero byte and the id. The first group has no name."""
+    """The name as calls send it. If the target is bound, a zero byte and the id follow. The cluster's first group has no name."""
     moves: int = 0
     """How often the client had changed clusters at the last call. In a restored cluster, the id may name another group."""
     reported: ReportedLimits | None = None
@@ -112,7 +135,9 @@ class TargetGroup:
 
     def pass_on(self, handles: Sequence[TargetGroup]) -> None:
         """Binds the unbound ``handles`` to this group, which has answered their calls."""
-        for handle in handles if self.bound else ():
+        if not self.bound:
+            return
+        for handle in handles:
             if "\0" not in handle.wire_name:
                 handle.wire_name, handle.moves, handle.reported = self.wire_name, self.moves, self.reported
 
@@ -127,8 +152,8 @@ class TargetGroup:
         if id_ and "\0" not in self.wire_name:
             self.wire_name += f"\0{id_}"
 
-    def follow(self, moves: int) -> UnknownGroup | None:
-        """Updates the count of cluster moves. Returns an error instead if the handle names a group of an earlier cluster."""
+    def enter_cluster(self, moves: int) -> UnknownGroup | None:
+        """Records the cluster of the next call. Returns an error instead if the target is bound in an earlier cluster."""
         if self.moves != moves:
             name, bound, _ = self.wire_name.partition("\0")
             if bound:
@@ -171,28 +196,29 @@ class KnownGroups:
 
 
 class Call(msgspec.Struct, eq=False):
-    """A call to a node. ``changes`` says whether it may change something if it is executed."""
+    """One RPC, with its options and its progress. Compiled code passes the fields up to ``mixed`` by position."""
 
-    completion: Completion
+    completion: Completion  # receives the result or the error
     group: TargetGroup
     name: str
-    timeout: float
+    timeout: float  # in seconds
     arguments: tuple[Arg, ...]
-    changes: bool
-    moves: int | None = None  # the client's count of cluster moves when the first attempt was sent
+    changes: bool  # whether the call is a write: it may change something if it is executed
+    moves: int | None = None  # the only cluster that may get the call. None: the first send sets it
     # Seconds by which a write attempt may exceed its timeout, as long as the node keeps sending bytes.
-    more: float = 0.0
-    mixed: bool = False  # whether the node must refuse the write at once if it has no leader or no capacity
-    until: float = 0.0
-    tried: int = 0  # number of connections on which the call has failed
-    hold: float = 0.0  # seconds for which a node may keep the call after its time limit
-    watches: bool = False  # whether the call waits for a change; such a call does not keep a dropped client alive
+    extension: float = 0.0
+    # Whether this is a batch of writes with different deadlines. A node without a leader or capacity must refuse it at once.
+    mixed: bool = False
+    until: float = 0.0  # the deadline on the clock of the loop; `begin` sets it
+    failed_tries: int = 0  # on how many connections the call has failed. A high initial value forbids a failover
+    hold_seconds: float = 0.0  # for how long a node may keep the call beyond its deadline
+    is_long_poll: bool = False  # whether the call waits for a change; such a call does not keep a dropped client alive
     refused: bool = False  # whether the last node has answered that it cannot serve the call
-    stays: bool = False  # whether the call concerns one node, and so goes only to the given address
-    follows: Call | None = None  # an earlier call; this call must use the same connection
-    wire: Wire | None = None  # with `watches`: the connection on which the call was last sent
-    forms: Sequence[Callable[[Any], object] | None] = ()  # of a read: they decode the answers
-    window_bytes: int = 0  # what it takes of WRITE_WINDOW_BYTES while it is in flight
+    pinned: bool = False  # whether the call concerns one node, and so goes only to the address that the user gave
+    follows: Call | None = None  # an earlier long poll; this call must use the same connection
+    wire: Wire | None = None  # of a long poll: the connection on which it was last sent
+    forms: Sequence[Callable[[Any], object] | None] = ()  # of a typed read: the function that decodes each answer
+    window_bytes: int = 0  # what the call takes of WRITE_WINDOW_BYTES while it is in flight
 
     def __repr__(self) -> str:
         return f"<the call {self.name}>"  # without the arguments, because they may contain a password
@@ -201,9 +227,10 @@ class Call(msgspec.Struct, eq=False):
         """Returns the request. Raises TypeError."""
         limit: Arg = timeout
         if self.mixed:
-            limit = b"0 %.3f" % (timeout + self.more)
-        elif self.more:
-            limit = time_limits(timeout, self.more)
+            # The timeout 0 tells the node not to wait for a leader or for capacity. So all the time is sent as an extension.
+            limit = b"0 %.3f" % (timeout + self.extension)
+        elif self.extension:
+            limit = time_limits(timeout, self.extension)
         return packed(("CALL", number, self.group.wire_name, self.name, limit, *self.arguments))
 
     def refusal_in(self, answers: list[Any]) -> VersionRefused | None:
@@ -219,8 +246,8 @@ class Call(msgspec.Struct, eq=False):
                     continue
         return None
 
-    def may_go_on(self, error: PaxosError) -> bool:
-        """Whether the call was not executed, and another node may do better."""
+    def may_try_other_node(self, error: PaxosError) -> bool:
+        """Returns whether the error shows that the call was not executed, and that another node may do better."""
         if isinstance(error, VersionRefused):
             return self.name == "READ"  # each node answers with its own class, but only the leader runs commands
         return isinstance(error, DiskFull | NodeClosed | NotAvailable) and not self.mixed
@@ -231,11 +258,12 @@ class Call(msgspec.Struct, eq=False):
         self.end(error)
 
     def end(self, outcome: object) -> None:
+        """Gives a result or an error to the completion."""
         if not isinstance(outcome, Exception):
             complete(self.completion, outcome)
-        elif isinstance(outcome, Raised):
+        elif isinstance(outcome, Raised):  # the exception of the user's own command or query
             complete_raised(self.completion, outcome.unpacked())
-        elif isinstance(outcome, Applied) and not self.changes:  # the answer to a read cannot be sent
+        elif isinstance(outcome, Applied) and not self.changes:  # the node cannot encode the answer to a read
             complete_with(self.completion, TypeError(str(outcome)))
         elif type(outcome) is PaxosError:  # an unexpected error at the node; it may have occurred at any step
             error = (OutcomeUnknown if self.changes else NotAvailable)(str(outcome))
@@ -255,7 +283,7 @@ class DialFailures:
 
 
 class Router(Protocol):
-    """The methods of :class:`paxos.remote.client.routes.Routes`."""
+    """The methods of :class:`paxos.remote.client.routes.Routes`. That module imports this one."""
 
     def wire_of(self, group: TargetGroup, requests: int = 0) -> Wire | None: ...
     def send(self, call: Call, timeout: float) -> None: ...
@@ -301,16 +329,16 @@ class ClientLink:
         #: The channels of :mod:`paxos.remote.client.events` by their groups, and the numbers for new ones.
         self.channels: dict[tuple[str, int], Any] = {}
         self.channel_ids = itertools.count()
-        self._next = 0  # the address to try next
-        self._aparts: list[ClientLink] = []
-        self._later: dict[Callable[[], object], asyncio.TimerHandle] = {}
+        self._next = 0  # the index in `_dial_targets()` of the node that is in use, or that is tried next
+        self._separate_links: list[ClientLink] = []
+        self._later: dict[Callable[[], object], asyncio.TimerHandle] = {}  # the pending callbacks of `later`
         self._pausing = 0  # the number of calls in `pause`
         self.wire: Wire | None = None  # the connection for new calls
         self._wires: dict[Wire, None] = {}  # ordered, so that simulations are reproducible
-        self._waiting: dict[Call, None] = {}  # calls that were not sent, in order
+        self._waiting: dict[Call, None] = {}  # the calls that wait for a connection, in order
         self.failures = DialFailures()
         self._dialling: asyncio.Task[None] | None = None
-        self._checking = False  # whether `_end_late_calls` will be called
+        self._check_is_scheduled = False  # whether `_end_late_calls` will be called
         self.closed = False
         #: None until a node has said that a group is elsewhere.
         self.routes: Router | None = None
@@ -334,69 +362,77 @@ class ClientLink:
         except TypeError:
             call.end(TypeError(f"timeout={call.timeout!r} must be a number of seconds"))
             return
-        if not self._checking:
-            self._check_soon()
-        if call.stays:
-            self._return_to_given()
+        if not self._check_is_scheduled:
+            self._schedule_timeout_check()
+        if call.pinned:
+            self._return_to_given_node()
         if call.follows is not None:
-            self._send_after(call, call.follows.wire)
-        elif self.routes and (routes := self._routes_for(call)) and call.name != "STATUS":
-            routes.send(call, call.timeout)  # a status describes a node, so the given node is asked first
+            self._send_follow_up(call, call.follows.wire)
+        # STATUS takes no route at first: it describes a node, so the node that the user gave should answer.
+        elif self.routes and self._routes_for(call) and call.name != "STATUS":
+            self.routes.send(call, call.timeout)
         elif self.wire is not None:
             self.wire.send(call, call.timeout)
         else:
-            self._wait(call)
+            self._send_when_connected(call)
 
-    def _return_to_given(self) -> None:
+    def _return_to_given_node(self) -> None:
+        """Makes new calls go to an address that the user gave, if the link has failed over to a learned one."""
         if self.wire is not None and self.wire.address not in self.addresses:
-            self._leave(self.wire)
+            self._retire(self.wire)
         self._next = 0
 
-    def _targets(self) -> list[tuple[str, int]]:
-        """Returns the arguments of ``reach`` for calls without a route. The given nodes come first, but they may have retired."""
+    def _dial_targets(self) -> list[tuple[str, int]]:
+        """Returns the arguments of ``reach`` for calls without a route.
+
+        The addresses that the user gave come first. Those that the cluster has named follow, in case the given nodes are gone.
+        """
         learned = self.routes.learned() if self.routes and not self._step_timeout else []
         return [(address, 0) for address in self.addresses] + learned
 
-    def _attempts_after(self, call: Call, wire: Wire) -> int:
-        """Notes that a node has failed a call. Returns at how many nodes the call may try."""
+    def _avoid_node(self, call: Call, wire: Wire) -> int:
+        """Tells the routes, if the call uses them, that a node has failed it. Returns at how many nodes the call may try."""
         if routes := self._routes_for(call):
             return routes.avoid(call.group, wire)
-        return 1 if call.stays else len(self._targets())
+        return 1 if call.pinned else len(self._dial_targets())
 
     def _routes_for(self, call: Call) -> Router | None:
-        return self.routes if call.group.wire_name and not call.stays else None
+        """Returns the routes if they choose the connection for this call. None: the call uses ``self.wire``."""
+        return self.routes if call.group.wire_name and not call.pinned else None
 
     async def locate(self, wire: Wire, name: str) -> Place:
         """Asks the node of ``wire``, and no other one, where a group is. A group that the user may not see has no nodes."""
-        rpc, reply, until = RPCS["LOCATE"], self.loop.create_future(), self.loop.time() + _DIAL_SECONDS
+        rpc = RPCS["LOCATE"]
+        reply = self.loop.create_future()
+        until = self.loop.time() + _DIAL_SECONDS
         args = (rpc.encode({"name": name}),)
-        call = Call(reply, TargetGroup(), "LOCATE", _DIAL_SECONDS, args, False, until=until, tried=sys.maxsize)
+        call = Call(reply, TargetGroup(), "LOCATE", _DIAL_SECONDS, args, False, until=until, failed_tries=sys.maxsize)
         wire.send(call, _DIAL_SECONDS)
-        if not self._checking:
-            self._check_soon()
+        if not self._check_is_scheduled:
+            self._schedule_timeout_check()
         try:
             place: Place = rpc.decode(await reply)
         except AccessDenied:
             return Place()
         return place
 
-    def _check_soon(self) -> None:
-        self._checking = True
+    def _schedule_timeout_check(self) -> None:
+        self._check_is_scheduled = True
         self.loop.call_later(_CHECK_EVERY_SECONDS, self._end_late_calls)
 
-    def resume(self, call: Call, sent: Sent) -> None:
+    def resume(self, call: Call, sent: DirectAttempt) -> None:
         """Takes over a call that was sent on the direct connection, as if this link had sent it."""
         call.until, call.moves = self.loop.time() + call.timeout - sent.seconds, sent.moves
-        if not self._checking:
-            self._check_soon()
+        if not self._check_is_scheduled:
+            self._schedule_timeout_check()
         if isinstance(sent.outcome, TimeoutError):
             self._end_late(sent.wire, call, *sent.outcome.args)
         elif isinstance(sent.outcome, ConnectionError):
-            self._broken(sent.wire, [call], str(sent.outcome))
+            self._fail_or_resend(sent.wire, [call], str(sent.outcome))
         else:
             self.answered(sent.wire, call, sent.outcome)
 
-    def _send_after(self, call: Call, wire: Wire | None) -> None:
+    def _send_follow_up(self, call: Call, wire: Wire | None) -> None:
         if wire is not None and wire.open:
             wire.send(call, call.timeout)
         else:
@@ -423,8 +459,8 @@ class ClientLink:
         finally:
             self._pausing -= 1
 
-    def apart(self) -> ClientLink:
-        """Returns another link, which begins at the present node and ends with this link. Raises NodeClosed."""
+    def separate_link(self) -> ClientLink:
+        """Returns a link with its own connection. It dials the present node first, and ends with this link. Raises NodeClosed."""
         if self.closed:
             raise NodeClosed("this client was closed")
         # Copy the cluster identity: if the new link moves to a restored cluster, this link must still make its own move.
@@ -434,7 +470,7 @@ class ClientLink:
             self.credentials,
             self._step_timeout,
         )
-        self._aparts = [*(each for each in self._aparts if not each.closed), link]
+        self._separate_links = [each for each in self._separate_links if not each.closed] + [link]
         return link
 
     @property
@@ -449,9 +485,9 @@ class ClientLink:
 
     def wires(self) -> dict[int, Wire]:
         """Returns the connections that take new calls, by node."""
-        return {wire.node_id: wire for wire in reversed(self._wires) if wire.open and wire.node_id and not wire.left}
+        return {wire.node_id: wire for wire in reversed(self._wires) if wire.open and wire.node_id and not wire.retired}
 
-    def _wait(self, call: Call) -> None:
+    def _send_when_connected(self, call: Call) -> None:
         """Sends a call as soon as there is a connection."""
         if routes := self._routes_for(call):
             routes.send(call, max(call.until - self.loop.time(), 0))
@@ -475,28 +511,31 @@ class ClientLink:
         for wire in list(self._wires):
             late = [number for number, call in wire.calls.items() if now > call.until and wire.is_late(call, now)]
             for number in late:
-                self._end_late(wire, wire.pop(number), now < wire.moved_at + GRACE_SECONDS)
+                self._end_late(wire, wire.pop(number), was_receiving=now < wire.progress_at + GRACE_SECONDS)
             if wire.queued:
                 wire.end_late_queued(now)
                 if any(wire.is_late(call, now) for call in wire.unsent()):
-                    self._leave(wire)  # the node is silent, and these calls have time for another one
-        self._checking = bool(self._unsent() or any(wire.calls for wire in self._wires))
-        if self._checking:
+                    self._retire(wire)  # the node is silent, and these calls have time for another one
+        self._check_is_scheduled = bool(self._unsent() or any(wire.calls for wire in self._wires))
+        if self._check_is_scheduled:
             self.loop.call_later(_CHECK_EVERY_SECONDS, self._end_late_calls)
 
     def _unsent(self) -> list[Call]:
         queued = [call for wire in self._wires for call in wire.unsent()]
         return [*self._waiting, *queued, *(self.routes.waiting() if self.routes else ())]
 
-    def _end_late(self, wire: Wire, call: Call, thin: bool) -> None:
+    def _end_late(self, wire: Wire, call: Call, was_receiving: bool) -> None:
+        """Ends a call that was sent and has no answer in time. ``was_receiving``: data was still on its way."""
         error_type = OutcomeUnknown if call.changes else NotAvailable
-        self._leave(wire)  # the machine may be dead. Leave first, because the completion may retry at once
-        if self.routes and wire.received_at < (since := self.loop.time() - max(call.timeout, _DIAL_SECONDS)):
-            # A whole zone may be gone. Connect anew to each silent node, or each of them would cost a call its timeout.
-            for other in self.wires().values():
-                if other.received_at < since:
-                    self._leave(other)
-        why = _THIN if thin else f"has not answered within {call.timeout:g} s"
+        self._retire(wire)  # the machine may be dead. This comes first, because the completion may retry at once
+        if self.routes:
+            silent_since = self.loop.time() - max(call.timeout, _DIAL_SECONDS)
+            if wire.received_at < silent_since:
+                # A whole zone may be gone. Connect anew to each silent node, or each of them would cost a call its timeout.
+                for other in self.wires().values():
+                    if other.received_at < silent_since:
+                        self._retire(other)
+        why = _SLOW_NETWORK if was_receiving else f"has not answered within {call.timeout:g} s"
         call.end(error_type(f"the node at {wire.address} {why}"))
 
     def all_reasons(self) -> str:
@@ -514,8 +553,11 @@ class ClientLink:
         if self.closed:
             wire.end()
 
-    def named(self, wire: Wire, node: Identity) -> None:
-        """Called when a node reports its cluster. Ends the connection if the client must not use that node."""
+    def check_identity(self, wire: Wire, node: Identity) -> None:
+        """Called when a node reports its cluster. Ends the connection if the client must not use that node.
+
+        If the client moves to the cluster of that node, all connections to the old cluster end.
+        """
         if wire.cluster and not node.cluster_token:
             return  # a stale HELLO result: a newer reply has already named the cluster
         if refusal := self.cluster_identity.refusal(node):
@@ -541,48 +583,60 @@ class ClientLink:
             result = call.refusal_in(result) or result
         elif call.forms and type(result) is bytes and WITHHELD_MARK in result:
             result = call.refusal_in([result]) or result
-        if type(result) is not list and isinstance(result, PaxosError) and call.may_go_on(result):
-            closed = isinstance(result, NodeClosed)
-            if (elsewhere := isinstance(result, NotHere)) and self._new_routes and not self.routes:
-                self.routes = self._new_routes(self, bool(self._step_timeout))
-            routes = self._routes_for(call)
-            nodes = self._attempts_after(call, wire)
-            if closed or (nodes > 1 and not routes):  # with routes, other groups still need the connection
-                self._leave(wire)
-            call.tried += not (closed or (elsewhere and routes))  # during a move, all nodes may refuse for a moment
-            if call.tried < nodes and self.loop.time() < call.until and not (self.closed or call.follows):
-                self._wait(call)
-                return
-            call.refused = not closed
-        call.end(result)
+        # The test for a list only saves time: most results are lists, and `isinstance` costs more.
+        if type(result) is not list and isinstance(result, PaxosError) and call.may_try_other_node(result):
+            self._fail_over(wire, call, result)
+        else:
+            call.end(result)
+
+    def _fail_over(self, wire: Wire, call: Call, refusal: PaxosError) -> None:
+        """Resends a call that the node of ``wire`` has refused. Ends it if it has no node or no time left."""
+        node_is_closing = isinstance(refusal, NodeClosed)
+        group_is_elsewhere = isinstance(refusal, NotHere)
+        if group_is_elsewhere and self._new_routes and not self.routes:
+            self.routes = self._new_routes(self, bool(self._step_timeout))
+        is_routed = self._routes_for(call) is not None
+        nodes = self._avoid_node(call, wire)
+        if node_is_closing or (nodes > 1 and not is_routed):  # with routes, other groups still need the connection
+            self._retire(wire)
+        # A redirect uses up no try: while a group changes its nodes, all of them may refuse for a moment.
+        is_redirect = group_is_elsewhere and is_routed
+        if not node_is_closing and not is_redirect:
+            call.failed_tries += 1
+        may_resend = not self.closed and call.follows is None
+        if may_resend and call.failed_tries < nodes and self.loop.time() < call.until:
+            self._send_when_connected(call)
+        else:
+            call.refused = not node_is_closing
+            call.end(refusal)
 
     def lost(self, wire: Wire, why: str) -> None:
         """Called when a connection has ended. Fails or retries the calls that were in flight on it."""
         calls = list(wire.calls.values())
         wire.calls.clear()
         self._wires.pop(wire, None)
-        self._broken(wire, calls, why)
+        self._fail_or_resend(wire, calls, why)
 
-    def _broken(self, wire: Wire, calls: list[Call], why: str) -> None:
-        self._leave(wire)
+    def _fail_or_resend(self, wire: Wire, calls: list[Call], why: str) -> None:
+        """Handles calls whose connection has broken. A write may have been executed, so only reads are resent."""
+        self._retire(wire)
         for call in calls:
-            call.tried += 1
-            nodes = self._attempts_after(call, wire)
-            if call.changes or self.closed or call.follows or call.tried > nodes:
+            call.failed_tries += 1
+            nodes = self._avoid_node(call, wire)
+            if call.changes or self.closed or call.follows or call.failed_tries > nodes:
                 error_type = OutcomeUnknown if call.changes else NotAvailable
                 error = error_type(f"the connection to the node at {wire.address} has ended during the call: {why}")
                 error.__cause__ = ConnectionError(why)
                 call.end(error)
             else:
-                self._wait(call)
+                self._send_when_connected(call)
 
-    def _leave(self, wire: Wire) -> None:
-        """Retires a connection. New calls use a new one, to the next node if there are several. Calls in flight still get their
-        results."""
+    def _retire(self, wire: Wire) -> None:
+        """Takes a connection out of use. New calls go to the next node, and the calls in flight still get their results."""
         if self.wire is wire:
             self.wire = None
-            self._next = (self._next + 1) % len(self._targets())
-        wire.leave()
+            self._next = (self._next + 1) % len(self._dial_targets())
+        wire.retire()
 
     # -- connecting
 
@@ -598,10 +652,12 @@ class ClientLink:
         return self
 
     async def _dial(self) -> None:
-        pause, longest = _PAUSE_SECONDS
+        """Tries the nodes in turn while calls wait for a connection. Sends those calls to the first node that answers."""
+        pause = _FIRST_PAUSE_SECONDS
         try:
             while self._waiting:
-                for _ in (targets := self._targets()):
+                targets = self._dial_targets()
+                for _ in targets:
                     wire = await self.reach(*targets[self._next % len(targets)])
                     if wire is not None:
                         self.wire = wire
@@ -622,22 +678,30 @@ class ClientLink:
                         call.end(error_type(f"no node lets this client in ({self.all_reasons()})"))
                     return
                 await asyncio.sleep(pause)
-                pause = min(2 * pause, longest)
+                pause = min(2 * pause, _LONGEST_PAUSE_SECONDS)
         finally:
             self._dialling = None
 
-    def _step(self) -> float:
+    def _step_seconds(self) -> float:
         """Returns the timeout for a step of connecting. Behind a proxy or a tunnel, one step takes two round trips."""
-        return self._step_timeout or _DIAL_SECONDS * (2 if _SILENT in self.failures.reasons.values() else 1)
+        if self._step_timeout:
+            return self._step_timeout
+        has_timed_out = _SILENT in self.failures.reasons.values()
+        return 2 * _DIAL_SECONDS if has_timed_out else _DIAL_SECONDS
 
     async def reach(self, address: str, node: int = 0) -> Wire | None:
-        """Returns a connection to a node, or None. A learned address comes with the ``node`` that must answer there."""
+        """Connects to a node, authenticates, and checks its cluster. Returns None if that fails; ``failures`` then says why.
+
+        If the address comes from the cluster, ``node`` is the id of the node that must answer there. 0 accepts any node.
+        """
         endpoint = parse_endpoint(address)
         wire = Wire(self, address)
         self.failures.denied.discard(address)
         try:
-            context, begun = None if isinstance(endpoint, str) else self.credentials.context(), self.loop.time()
-            async with asyncio.timeout(self._step()):
+            # An endpoint that is a str is the path of a Unix socket, which needs neither TLS nor a password.
+            context = None if isinstance(endpoint, str) else self.credentials.context()
+            begun = self.loop.time()
+            async with asyncio.timeout(self._step_seconds()):
                 if isinstance(endpoint, str):
                     await self.loop.create_unix_connection(lambda: wire, endpoint)
                 else:
@@ -645,7 +709,7 @@ class ClientLink:
                     _keep_alive(wire.transport.get_extra_info("socket"))
             wire.round_trip = self.loop.time() - begun
             if context is not None:
-                async with asyncio.timeout(self._step() + 2 * wire.round_trip):  # TLS 1.2 needs two round trips
+                async with asyncio.timeout(self._step_seconds() + 2 * wire.round_trip):  # TLS 1.2 needs two round trips
                     await wire.start_tls(context, endpoint[0])
             if node and await self._greet(wire, "PING", "TAG") != node_tag(self.cluster_identity.cluster_token, node):
                 raise PaxosError("another node answers there")  # it must not get the password (rule 82)
@@ -654,7 +718,7 @@ class ClientLink:
                 await self._greet(wire, "PING")
                 await self._greet(wire, "AUTH", *args)
             begun = self.loop.time()
-            self.named(wire, Identity.of(await self._greet(wire, "HELLO", VERSION)))
+            self.check_identity(wire, Identity.of(await self._greet(wire, "HELLO", VERSION)))
             # Measure again, because a nearby proxy may have accepted the connect. But the node may also have been busy, and
             # the round trip extends each timeout on this connection.
             wire.round_trip = min(self.loop.time() - begun, wire.round_trip + GRACE_SECONDS)
@@ -667,14 +731,14 @@ class ClientLink:
         except OSError as error:
             self.failures.reasons[address] = os.strerror(error.errno) if error.errno else str(error)
         except PaxosError as error:
-            self.failures.reasons[address] = wire.why or str(error)
-            if isinstance(error, AccessDenied) or wire.why == _NO_TLS:
+            self.failures.reasons[address] = wire.end_reason or str(error)
+            if isinstance(error, AccessDenied) or wire.end_reason == _NO_TLS:
                 self.failures.denied.add(address)
         else:
             if wire.open:
                 self.failures.reasons.pop(address, None)
                 return wire
-            self.failures.reasons[address] = wire.why or "the node has closed the connection"
+            self.failures.reasons[address] = wire.end_reason or "the node has closed the connection"
         finally:
             if wire.cluster is None:
                 wire.end()
@@ -683,21 +747,21 @@ class ClientLink:
     async def _greet(self, wire: Wire, name: str, *args: Arg) -> object:
         """Makes a call on a new connection. Each call has its own time limit, because the node may be far away."""
         reply: asyncio.Future[object] = self.loop.create_future()
-        # `until` stays 0, so the call is not retried at another node. An infinite `hold` exempts it from `_end_late_calls`.
-        wire.send(Call(reply, TargetGroup(), name, _DIAL_SECONDS, args, True, hold=math.inf), _DIAL_SECONDS)
-        async with asyncio.timeout(self._step() + wire.round_trip):
+        # `until` stays 0, so the call is not retried at another node. `hold_seconds` exempts it from `_end_late_calls`.
+        wire.send(Call(reply, TargetGroup(), name, _DIAL_SECONDS, args, True, hold_seconds=math.inf), _DIAL_SECONDS)
+        async with asyncio.timeout(self._step_seconds() + wire.round_trip):
             return await reply
 
     def sockets(self) -> list[object]:
         """Returns the sockets of all connections."""
         own = [wire.transport.get_extra_info("socket") for wire in self._wires]
-        return own + [each for link in self._aparts for each in link.sockets()]
+        return own + [each for link in self._separate_links for each in link.sockets()]
 
     def when_idle(self, then: Callable[[], object]) -> None:
         """Calls ``then`` as soon as nobody waits for a call."""
         calls = [*self._unsent(), *[call for wire in self._wires for call in wire.calls.values()]]
         is_quiet = self.collector.is_empty and not self._pausing
-        if is_quiet and all(call.watches or call.completion.done() for call in calls):
+        if is_quiet and all(call.is_long_poll or call.completion.done() for call in calls):
             then()
         else:
             self.loop.call_later(_CHECK_EVERY_SECONDS, self.when_idle, then)
@@ -712,7 +776,7 @@ class ClientLink:
             await asyncio.wait(tasks)
         while self._wires:
             await asyncio.sleep(0)
-        for link in self._aparts:
+        for link in self._separate_links:
             await link.close()
 
     def end(self) -> None:
@@ -728,7 +792,7 @@ class ClientLink:
             call.end(NodeClosed("this client was closed"))
         for wire in list(self._wires):
             wire.end()
-        for link in self._aparts:
+        for link in self._separate_links:
             link.end()
         for run in list(self._later):
             run()
@@ -740,12 +804,21 @@ def _keep_alive(sock: socket.socket | None) -> None:
 
 
 class Wire(asyncio.BufferedProtocol):
-    """A connection to one node."""
+    """A connection to one node, in the Redis protocol (RESP). Each call has a number, so answers may come in any order.
+
+    The node sends:
+
+    - ``[number, answer]``, or ``[number, answer, group id]``: the end of a call;
+    - ``[0, identity]``: the cluster of the node;
+    - ``0``: a sign of life, which shows that a request is arriving or that a write advances;
+    - ``number``: this write has stalled, so its timeout is no longer extended; see :mod:`paxos.remote.server.life_signs`;
+    - an error: the node refuses the connection.
+    """
 
     def __init__(self, link: ClientLink, address: str) -> None:
         self.link = link
         self.address = address
-        self.calls: dict[int, Call] = {}
+        self.calls: dict[int, Call] = {}  # the calls in flight, by number
         self.queued: dict[str, deque[Call]] = {}  # by group: large writes that wait for capacity in the window
         self._window_bytes: dict[str, int] = {}  # by group: of the large writes in flight; never 0
         self._number = 0  # the number of the newest call
@@ -753,15 +826,15 @@ class Wire(asyncio.BufferedProtocol):
         self._parser: Any = hiredis.Reader(replyError=decode_error)
         self._buffer = memoryview(bytearray(_RECEIVE_BYTES))  # the TLS transport writes into slices of it
         self._out: list[bytes] = []  # calls that `_flush` will send
-        self.left = False  # whether the connection takes no new calls
+        self.retired = False  # whether the connection takes no new calls
         self.result_at = -math.inf  # the time of the last result of a call that follows another one
-        self.moved_at = -math.inf  # the time of the last sign of life, or of the last part of an incomplete reply
+        self.progress_at = -math.inf  # the time of the last sign of life, or of the last part of an incomplete reply
         self.received_at = -math.inf  # the time of the last byte
-        self.round_trip = 0.0
+        self.round_trip = 0.0  # in seconds, as measured while connecting
         self.open = False
-        self.cluster: str | None = None  # the cluster token that the node has named; empty if it has no cluster yet
+        self.cluster: str | None = None  # the node's cluster token. None: not reported yet; empty: not bootstrapped yet
         self.node_id = 0
-        self.why = ""  # why this side has ended the connection
+        self.end_reason = ""  # why this side has ended the connection
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = transport
@@ -770,7 +843,7 @@ class Wire(asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.open = False
-        self.link.lost(self, self.why or (str(exc) if exc is not None else "the node has closed it"))
+        self.link.lost(self, self.end_reason or (str(exc) if exc is not None else "the node has closed it"))
 
     async def start_tls(self, context: ssl.SSLContext, host: str) -> None:
         """Performs the TLS handshake. It is a separate step, so that its time limit can depend on the round-trip time."""
@@ -785,17 +858,21 @@ class Wire(asyncio.BufferedProtocol):
 
     def is_late(self, call: Call, now: float) -> bool:
         """Returns whether a call has timed out. Progress restarts the library's own timeouts, but never a caller's timeout."""
-        if call.watches or call.follows:  # an answer to any follow-up call shows that the node works
-            until = max(self.moved_at, self.result_at if call.follows else -math.inf) + call.timeout
-        else:
-            until = min(self.received_at + call.timeout, call.until + call.more)
-        return now >= max(until, call.until) + call.hold + GRACE_SECONDS + self.round_trip
+        if call.follows:  # an answer to any follow-up call shows that the node works
+            until = max(self.progress_at, self.result_at) + call.timeout
+        elif call.is_long_poll:
+            until = self.progress_at + call.timeout
+        else:  # each byte from the node restarts the timeout, up to the end of the extension
+            until = min(self.received_at + call.timeout, call.until + call.extension)
+        return now >= max(until, call.until) + call.hold_seconds + GRACE_SECONDS + self.round_trip
 
     def send(self, call: Call, timeout: float) -> None:
-        if call.stays and self.address not in self.link.addresses:
+        """Sends a call with this timeout, or queues it if the window is full. Ends a call that must not go to this node."""
+        if call.pinned and self.address not in self.link.addresses:
             call.end(NotAvailable(f"this call concerns the given node, which is away ({self.link.all_reasons()})"))
             return
-        moves, group = self.link.cluster_identity.moves, call.group
+        moves = self.link.cluster_identity.moves
+        group = call.group
         if call.moves is None:
             call.moves = moves
         elif call.moves != moves:
@@ -806,7 +883,7 @@ class Wire(asyncio.BufferedProtocol):
                 )
             )
             return
-        if (outdated := group.follow(moves)) is not None:
+        if (outdated := group.enter_cluster(moves)) is not None:
             call.end(outdated)
             return
         self._number += 1
@@ -816,7 +893,8 @@ class Wire(asyncio.BufferedProtocol):
             call.end(TypeError(f"an argument has a wrong type: {error}"))
             return
         if call.changes and len(data) > _LARGE_WRITE_BYTES:
-            if not self._has_capacity(name := group.name):
+            name = group.name
+            if not self._has_capacity(name):
                 self.queued.setdefault(name, deque()).append(call)
                 return
             call.window_bytes = len(data)
@@ -828,17 +906,20 @@ class Wire(asyncio.BufferedProtocol):
                 self.link.loop.call_soon(self._flush)
             self._out.append(data)
         self.calls[self._number] = call
-        if call.watches:
+        if call.is_long_poll:
             call.wire = self
 
     def pop(self, number: int) -> Call:
-        """Returns a call that is no longer in flight."""
+        """Removes a call from those in flight, frees its part of the window, and returns it."""
         call = self.calls.pop(number)
-        if call.window_bytes and (left := self._window_bytes.pop(call.group.name) - call.window_bytes):
-            self._window_bytes[call.group.name] = left
+        if call.window_bytes:
+            still_in_flight = self._window_bytes.pop(call.group.name) - call.window_bytes
+            if still_in_flight:
+                self._window_bytes[call.group.name] = still_in_flight
         return call
 
     def _has_capacity(self, group: str) -> bool:
+        """Returns whether a group uses less than its equal part of the window."""
         return self._window_bytes.get(group, 0) * len(self._window_bytes) < WRITE_WINDOW_BYTES
 
     def unsent(self) -> list[Call]:
@@ -847,21 +928,25 @@ class Wire(asyncio.BufferedProtocol):
     def _send_queued(self, group: str) -> None:
         """Sends the queued writes of a group for which the window has capacity."""
         while (calls := self.queued.get(group)) and self.open and self._has_capacity(group):
-            call, now = calls.popleft(), self.link.loop.time()
+            call = calls.popleft()
+            now = self.link.loop.time()
             if not calls:
                 del self.queued[group]
-            if (left := call.until + call.more - now) <= 0:
+            left = call.until + call.extension - now
+            if left <= 0:
                 call.end(not_run_in_time())
                 continue
             timeout = min(call.timeout, left)  # the attempt begins only now
-            call.until, call.more = now + timeout, left - timeout if call.more else 0
+            call.until = now + timeout
+            call.extension = left - timeout if call.extension else 0
             self.send(call, timeout)
 
     def end_late_queued(self, now: float) -> None:
+        """Ends the queued writes whose time is over. They were never sent, so they were not executed."""
         calls, self.queued = self.unsent(), {}
         late = []
         for call in calls:
-            if now < call.until + call.more:
+            if now < call.until + call.extension:
                 self.queued.setdefault(call.group.name, deque()).append(call)
             else:
                 late.append(call)
@@ -879,7 +964,7 @@ class Wire(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         self._parser.feed(self._buffer, 0, nbytes)
         self.received_at = self.link.loop.time()
-        while self.open and (reply := self._reply()) is not False:
+        while self.open and (reply := self._next_reply()) is not False:
             if type(reply) is list and 2 <= len(reply) <= 3:
                 if reply[0] in self.calls:
                     call = self.pop(reply[0])
@@ -887,36 +972,36 @@ class Wire(asyncio.BufferedProtocol):
                         call.group.bind(reply[2])
                     self.link.answered(self, call, reply[1])
                 elif reply[0] == 0:
-                    self.link.named(self, Identity.of(reply[1]))
-            elif type(reply) is int:  # see paxos.remote.server.life_signs
+                    self.link.check_identity(self, Identity.of(reply[1]))
+            elif type(reply) is int:
                 if reply == 0:
-                    self.moved_at = self.received_at
+                    self.progress_at = self.received_at
                 elif reply in self.calls:
-                    self.calls[reply].more = 0.0
+                    self.calls[reply].extension = 0.0
             elif isinstance(reply, AccessDenied | NotAvailable | Overloaded):  # the node ends the connection
                 self.end(str(reply))
             elif isinstance(reply, PaxosError) and str(reply) == NEEDS_TLS:
                 self.end(_NO_TLS)
             else:
                 self.end(f"this is not a node that was opened with serve=; its answer is {reply!r:.200}")
-        if self._parser.has_data():
-            self.moved_at = self.received_at
+        if self._parser.has_data():  # a large reply is arriving
+            self.progress_at = self.received_at
         if self.queued:
             for group in list(self.queued):
                 self._send_queued(group)
-        if self.left and not self.calls:
+        if self.retired and not self.calls:
             self.end()
 
-    def _reply(self) -> Any:
+    def _next_reply(self) -> Any:
         """Returns the next reply, or False if its last byte has not arrived."""
         try:
             return self._parser.gets()
         except hiredis.ProtocolError as error:
             return error
 
-    def leave(self) -> None:
-        """Ends the connection after the last answer."""
-        self.left = True
+    def retire(self) -> None:
+        """Ends the connection after the last answer. The queued writes fail at once."""
+        self.retired = True
         if not self.calls:
             self.end()
         queued, self.queued = self.unsent(), {}
@@ -927,6 +1012,6 @@ class Wire(asyncio.BufferedProtocol):
 
     def end(self, why: str = "") -> None:
         self.open = False
-        self.why = self.why or why
+        self.end_reason = self.end_reason or why
         if self.transport is not None:
             self.transport.abort()

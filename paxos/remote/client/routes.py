@@ -54,7 +54,7 @@ class Routes:
     def wire_of(self, group: TargetGroup, requests: int = 0) -> Wire | None:
         """Returns the connection for a group, if it has one, and counts ``requests``. May be called on any thread."""
         route = self._routes.get(group.wire_name.partition("\0")[0])
-        if route is None or (wire := route.wire) is None or wire.left or not wire.open:
+        if route is None or (wire := route.wire) is None or wire.retired or not wire.open:
             return None
         route.requests += requests
         if route.requests >= _RENEW_REQUESTS and self._link.loop.time() >= route.renew_at:
@@ -67,7 +67,7 @@ class Routes:
         """Sends a call to a node of its group, as soon as there is a connection."""
         if (wire := self.wire_of(call.group, 1)) is None:
             route = self._route(call.group)
-            if (wire := route.wire) is None or wire.left or not wire.open:
+            if (wire := route.wire) is None or wire.retired or not wire.open:
                 if wire is not None:
                     self.avoid(call.group, wire)
                 route.waiting.append(call)
@@ -243,4 +243,4 @@ class Routes:
         if wire is None or self._link.wires().get(wire.node_id) is not wire:
             self._redial_at[address, node] = self._link.loop.time() + _REDIAL_SECONDS
             if wire is not None:  # another address has led to the same node
-                wire.leave()
+                wire.retire()

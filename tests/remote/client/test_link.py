@@ -126,7 +126,7 @@ def test_a_link_with_patience_waits_longer_but_tries_each_address_once(
 ) -> None:
     link = net.connect("abc", step_timeout)
     net.nodes, net.handshake = {"a": FIRST, "b": None, "c": DOWN}, 60
-    done = begin(net.inside(link.apart))
+    done = begin(net.inside(link.separate_link))
     net.advance()
     net.handshake = 0
     net.requests(step + after_silence + 0.01)
@@ -177,7 +177,7 @@ def test_the_nodes_that_get_a_call_after_a_fault(
 
 def test_calls_with_other_limits_outlive_the_one_that_leaves_a_silent_node(net: Net) -> None:
     link = net.connect("abc")
-    calls = [begin(link, 0.99), begin(link, 1.99, changes=True), begin(link, 0.99, hold=2), begin(link, 3)]
+    calls = [begin(link, 0.99), begin(link, 1.99, changes=True), begin(link, 0.99, hold_seconds=2), begin(link, 3)]
     first, _, held, long = net.requests()
     assert first.socket.writes == 3  # the greeting, the first call, and the others
     for seconds, ended in ((1.48, 0), (0.03, 1), (0.97, 1), (0.03, 2), (0.9, 2)):
@@ -196,9 +196,9 @@ def test_calls_with_other_limits_outlive_the_one_that_leaves_a_silent_node(net: 
 @pytest.mark.parametrize("end", ["silence", "refusal", "break"])
 def test_calls_that_follow_another_stay_on_its_connection_and_speak_for_each_other(net: Net, end: str) -> None:
     link = net.connect("ab")
-    link.begin(first := Call(Future(), TargetGroup(), "X", 1, (), False, watches=True))
+    link.begin(first := Call(Future(), TargetGroup(), "X", 1, (), False, is_long_poll=True))
     net.request().answer(b"")
-    quiet, plain = begin(link, 0.99, follows=first, hold=1), begin(link, 2.5)
+    quiet, plain = begin(link, 0.99, follows=first, hold_seconds=1), begin(link, 2.5)
     sent, other = net.requests(2)
     for follows, answer in ((first, b""), (first, paxos.Overloaded("no sign of life")), (None, b"")):
         begin(link, follows=follows)
@@ -281,12 +281,12 @@ def test_close_ends_all_that_a_link_has_begun(net: Net) -> None:
     net.nodes["a"] = DOWN
     calls = [begin(link), begin(link, changes=True)]
     net.advance()
-    net.inside(link.apart).end()
-    calls.append(begin(net.inside(link.apart)))
+    net.inside(link.separate_link).end()
+    calls.append(begin(net.inside(link.separate_link)))
     net.advance()
-    assert ([node for node, _ in net.dialled], link.sockets(), len(link._aparts)) == ([*"abb"], net.sockets, 1)
+    assert ([node for node, _ in net.dialled], link.sockets(), len(link._separate_links)) == ([*"abb"], net.sockets, 1)
     net.nodes["b"] = None
-    calls.append(begin(net.inside(link.apart)))
+    calls.append(begin(net.inside(link.separate_link)))
     link.later(0, woken)
     link.later(60, woken)
     net.advance()
@@ -305,7 +305,7 @@ def test_close_ends_all_that_a_link_has_begun(net: Net) -> None:
     net.advance(0.05)
     assert (outcome(begin(link)), net.idle()) == (NodeClosed, True)
     with pytest.raises(NodeClosed):
-        net.inside(link.apart)
+        net.inside(link.separate_link)
 
 
 def test_a_link_is_idle_when_only_watches_and_cancelled_calls_are_left(net: Net) -> None:

@@ -336,7 +336,7 @@ GROUP: Any = Mock(wire_name="a")
 
 def scripted_link(given: str, place: Place, *connected: int) -> Any:
     """Returns a link that was given the address of node 1, and can make no further connection."""
-    wires = {node: Mock(node_id=node, address=given, left=False) for node in (1, *connected)}
+    wires = {node: Mock(node_id=node, address=given, retired=False) for node in (1, *connected)}
     link = Mock(loop=asyncio.get_running_loop(), wire=wires[1], wires=wires.copy, addresses=[given], closed=False)
     link.locate, link.reach, link.credentials.tls_ca = AsyncMock(return_value=place), AsyncMock(return_value=None), None
     return link
