@@ -108,7 +108,7 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-forgets-its-doubt",
         "39: the refusal of the last attempt stands for all attempts of a client",
-        "remote/client/writes.py:_settle",
+        "remote/client/writes.py:_end_final_calls",
         "retry.for_caller(outcome)",
         "outcome",
         hunt="test remote/client/test_batches.py::test_a_key_without_an_outcome_is_sent_again",

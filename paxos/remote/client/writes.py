@@ -1,13 +1,25 @@
-"""Calls of ``execute``, ``execute_many`` and ``abandon`` at a client, and its typed reads.
+"""Batches a client's writes and typed reads into requests, and gives each caller its own outcome.
 
-Calls that begin in the same iteration of the event loop share a request, if they have the same group, class and options. Their
-timeouts may differ; see :mod:`paxos.group.calls.deadlines`. The client, not its node, is the caller in
-:mod:`paxos.group.system.caller_table`. So a batch keeps its name after a failover.
-A call does not wait for others if the last few calls have come one after the other; see ``_lone_calls.pyi``.
+:mod:`paxos.remote.client.remote` posts the public functions, such as ``execute`` and ``read``, to the event loop of the link.
+Calls that begin in the same iteration of that loop share a request, if they have the same group, class and options. A call does
+not wait for others if the last few calls have come one after the other; see ``_lone_calls.pyi``.
 
-Handles share requests, too. A new handle has only a name. It is bound to a group when its call gets a result (rule 41).
+    execute --> _new_write --> _send_batch --> _execute or _execute_keyed --> a result or an error for each call
+                                    ^                      |
+                                    +---- new batches -----+
 
-The public functions, such as ``execute`` and ``read``, are for ``post`` of a link, which runs them in its event loop.
+:mod:`paxos.remote.client.write_attempts` retries one batch, and explains its name, its expiry and its doubt. The client chooses
+these, and not its node, so they survive a failover. This module moves calls to new batches in four cases:
+
+- The batch exceeds the limits of the group (``_fit_to_group``).
+- The leader has run only the first calls, and returns the *rest* as not run (``_send_rest``).
+- A node refuses a *mixed* batch, whose calls have different deadlines (``_split_if_refused``).
+- The calls come from new *handles*, the user's objects for a group. Such a handle has only the group's name, until its first
+  result *binds* it to the group's id (rule 41). The name may mean another group by now (``_resend_if_group_dropped``), or
+  another call may have bound the handle meanwhile (``_fit_to_group``).
+
+**Why this is safe.** A call without a key moves only if no attempt of its old batch can execute it. A call with a key that may
+still be executed keeps its key and its expiry, so the group detects the duplicate.
 """
 
 from __future__ import annotations
@@ -57,12 +69,14 @@ from paxos.typed.codec.classes import type_name
 _BYTES_PER_KEY: Final = 36
 #: The maximum number of queries in one request. The node answers them all without yielding.
 _MOST_QUERIES: Final = 256
+#: Tells the node that the queries of a READ belong to separate calls. The reply is a list with an outcome for each.
+_SEPARATE_CALLS_FORMAT: Final = 2
 
 #: Makes the result of a command or a query from its bytes, or raises its exception. None: the result stays as it is.
 _Form = Callable[[Any], object] | None
 
 
-def _until(link: ClientLink, timeout: float) -> float:
+def _deadline_after(link: ClientLink, timeout: float) -> float:
     return link.loop.time() + nanoseconds(timeout) / 1e9
 
 
@@ -71,32 +85,42 @@ def _unanswered() -> NotAvailable:
 
 
 def _has_errors(outcomes: list[Any]) -> bool:
-    return size_if_bytes(outcomes) < 0 and any(map(isinstance, outcomes, repeat(BaseException)))
+    all_are_bytes = size_if_bytes(outcomes) >= 0  # a fast, compiled test for the usual case
+    return not all_are_bytes and any(map(isinstance, outcomes, repeat(BaseException)))
 
 
 class _Callers(CallList):
-    """The calls that share a request, and the completion of those that remain. So a coroutine returns only their results."""
+    """The calls that share a request, as parallel lists; ``_collector.pyi`` explains the fields.
+
+    This object is also the completion of the coroutine that sends the request. The coroutine removes the calls that it ends or
+    moves to another batch, and returns one result for each call that remains. So it returns ``[]`` after it has moved them all.
+    """
 
     __slots__ = ()
 
     group: TargetGroup
     name: str
 
-    def keep(self, indexes: Sequence[int]) -> None:
+    def keep_only(self, indexes: Sequence[int]) -> None:
         """Forgets all calls but those at ``indexes``."""
         self.completions = [self.completions[index] for index in indexes]
         self.deadlines = [self.deadlines[index] for index in indexes]
         self.forms = [self.forms[index] for index in indexes]
         self.values = [self.values[index] for index in indexes]
-        self.keys = self.keys and [self.keys[index] for index in indexes]
-        self.handles = self.handles and [self.handles[index] for index in indexes]
+        if self.keys:
+            self.keys = [self.keys[index] for index in indexes]
+        if self.handles:
+            self.handles = [self.handles[index] for index in indexes]
 
     def forget_cancelled(self) -> None:
         if self.has_cancelled():
-            self.keep([index for index, completion in enumerate(self.completions) if not completion.done()])
+            self.keep_only([index for index, completion in enumerate(self.completions) if not completion.done()])
 
-    def parts(self, size: int, count: int) -> list[_Callers]:
-        """Divides the calls that nobody has cancelled into parts of at most ``count`` values and ``size`` bytes."""
+    def parts_that_fit(self, size: int, count: int) -> list[_Callers]:
+        """Divides the calls that nobody has cancelled into parts of at most ``count`` values and ``size`` bytes.
+
+        If they all fit, the only part is this object itself.
+        """
         self.forget_cancelled()
         if self.fits(size, count):
             return [self] if self.values else []
@@ -105,7 +129,7 @@ class _Callers(CallList):
     def split(self, ends: Sequence[int]) -> list[_Callers]:
         """Moves all calls into parts that end at these indexes. Returns the parts for which somebody waits."""
         parts = [self.part(start, end) for start, end in pairwise([0, *ends])]
-        self.keep(())
+        self.keep_only(())
         return [part for part in parts if not part.done()]
 
     def each_alone(self) -> list[_Callers]:
@@ -113,26 +137,31 @@ class _Callers(CallList):
         parts = self.split(range(1, len(self.values) + 1))
         for part in parts:
             if part.handles and part.handles[0].bound:
-                part.group, part.name = part.handles.pop(), ""
+                part.group = part.handles.pop()
+                part.name = ""
         return parts
 
     def part(self, start: int, end: int) -> _Callers:
+        """Returns a copy of a range of the calls."""
         part = _Callers(self.group, self.name)
-        part.handles, part.deadlines = self.handles[start:end], self.deadlines[start:end]
-        part.completions, part.forms = self.completions[start:end], self.forms[start:end]
-        part.values, part.keys = self.values[start:end], self.keys[start:end]
+        part.handles = self.handles[start:end]
+        part.deadlines = self.deadlines[start:end]
+        part.completions = self.completions[start:end]
+        part.forms = self.forms[start:end]
+        part.values = self.values[start:end]
+        part.keys = self.keys[start:end]
         return part
 
     def move_out(self, indexes: Sequence[int]) -> _Callers:
-        """Moves calls to a new batch. The other calls keep their indexes."""
+        """Moves calls to a new batch, even cancelled ones. Placeholders stay here, so the other calls keep their indexes."""
         part = self.part(0, len(self.values))
-        part.keep(indexes)
+        part.keep_only(indexes)
         part.completions = list(map(going_on, part.completions))
         for index in indexes:
             self.completions[index] = ENDED
         return part
 
-    def fail(self, outcomes: Sequence[object], retry: Retry) -> list[int]:
+    def end_failed(self, outcomes: Sequence[object], retry: Retry) -> list[int]:
         """Ends the calls whose outcome is an error, and forgets them. Returns the indexes that the other calls had."""
         others = []
         for index, outcome in enumerate(outcomes):
@@ -140,13 +169,13 @@ class _Callers(CallList):
                 complete_with(self.completions[index], retry.for_caller(outcome))
             else:
                 others.append(index)
-        self.keep(others)
+        self.keep_only(others)
         return others
 
-    def fail_overdue(self, attempts: Attempts) -> list[int]:
-        """Like ``fail``, for the calls that a retry must leave out."""
+    def end_overdue(self, attempts: Attempts) -> list[int]:
+        """Ends and forgets the calls whose deadline has passed before a retry. Returns the indexes that the others had."""
         wanted = set(still_wanted(self.deadlines, attempts.link.loop.time()))
-        return self.fail(
+        return self.end_failed(
             [None if at in wanted else timed_out_in_flight() for at in range(len(self.values))], attempts.retry
         )
 
@@ -166,7 +195,7 @@ class _Callers(CallList):
 def _new_write(
     link: ClientLink, group: TargetGroup, owner: type | None, machine: Arg, has_keys: bool, until: float
 ) -> tuple[_Callers, Callable[[], None]]:
-    """``owner`` is the class of the commands, or None for bytes."""
+    """Returns an empty batch, and the function that sends it. ``owner`` is the class of the commands, or None for bytes."""
     if group.wire_name and not group.bound:
         callers = _Callers(link.known.of_name(group.wire_name), group.wire_name)
     else:
@@ -185,8 +214,11 @@ class LoneWrite(FirstWrite):
         attempts = self.attempts
         attempts.adopt_attempt(reply, error)
         callers = _Callers(attempts.group, "")
-        callers.completions, callers.forms, callers.values = [self.completion], [self.form], [self.value]
-        callers.keys, callers.deadlines = [] if self.key is None else [self.key], [attempts.retry.until]
+        callers.completions = [self.completion]
+        callers.forms = [self.form]
+        callers.values = [self.value]
+        callers.keys = [] if self.key is None else [self.key]
+        callers.deadlines = [attempts.retry.until]
         _send_batch(attempts, callers, self.args)
 
 
@@ -199,30 +231,37 @@ def _send_batch(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]) ->
     attempts.span(callers.deadlines)
     if attempts.mixed:
         first, last = min(callers.deadlines), max(callers.deadlines)
-        # Without an expiry nothing is in flight, and `_prepare` will leave out the calls that have ended.
+        # The batch lasts until its last deadline, so a timer ends the calls that are due earlier.
+        # Without an expiry nothing is in flight, and `_fit_to_group` will leave out the calls that have ended.
         attempts.link.deadlines.watch(
             callers, first, last, lambda: timed_out_in_flight() if attempts.expiry else _unanswered()
         )
-        call = _apart_if_refused(call, attempts, callers, args)
-    run_call(_follow_name(call, attempts, callers, args) if callers.name else call, callers)
+        call = _split_if_refused(call, attempts, callers, args)
+    if callers.name:
+        call = _resend_if_group_dropped(call, attempts, callers, args)
+    run_call(call, callers)
 
 
-async def _apart_if_refused(
+async def _split_if_refused(
     call: Awaitable[list[object]], attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]
 ) -> list[object]:
-    """Replaces a mixed batch that was not executed by one batch for each deadline. So a call can still be refused."""
+    """Awaits a mixed batch. If a node refuses it, sends one batch for each deadline instead.
+
+    If the whole batch were retried, its shorter calls would end with OutcomeUnknown. Now they can end with a definite refusal.
+    """
     try:
         return await call
     except Refused:
         if not attempts.mixed or attempts.link.loop.time() >= attempts.retry.until:
             raise
-    callers.keep(sorted(range(len(callers.values)), key=callers.deadlines.__getitem__))
-    for part in callers.split([*accumulate(len([*equal]) for _, equal in groupby(callers.deadlines))]):
+    callers.keep_only(sorted(range(len(callers.values)), key=callers.deadlines.__getitem__))
+    calls_per_deadline = [len(list(equal)) for _, equal in groupby(callers.deadlines)]
+    for part in callers.split(list(accumulate(calls_per_deadline))):
         _send_batch(Attempts(attempts.link, part.group, part.deadlines[0], bool(part.keys), attempts.moves), part, args)
     return []
 
 
-async def _follow_name(
+async def _resend_if_group_dropped(
     call: Awaitable[list[object]], attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]
 ) -> list[object]:
     """Awaits a batch from unbound handles. Resends it if their group was dropped: a new group may have the name (rule 42)."""
@@ -241,17 +280,18 @@ async def _follow_name(
     return []
 
 
-async def _prepare(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]) -> None:
+async def _fit_to_group(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]) -> None:
     """Chooses the expiry of a batch. If the batch does not fit the group, new batches take over all its calls."""
     limits = await attempts.choose_expiry()
     if callers.handles and not callers.group.fits(callers.handles):
         for part in callers.each_alone():
             _send_batch(attempts.for_group(part.group), part, args)
-    size, count = limits.size, min(limits.values, batch_length(limits.advised_values, len(callers.values)))
-    if callers.keys:
+    size = limits.size
+    count = min(limits.values, batch_length(limits.advised_values, len(callers.values)))
+    if callers.keys:  # the keys may take up to half of the batch
         count = max(min(count, size // 2 // _BYTES_PER_KEY), 1)
         size -= count * _BYTES_PER_KEY
-    for part in callers.parts(size, count):
+    for part in callers.parts_that_fit(size, count):
         if part is not callers:
             _send_batch(attempts.for_part(), part, args)
 
@@ -260,9 +300,8 @@ def _send_rest(attempts: Attempts, callers: _Callers, outcomes: list[Any], args:
     """Moves the calls that the leader has not run to new batches, and sends these."""
     rest = [index for index, outcome in enumerate(outcomes) if type(outcome) is NotRun]
     reported = attempts.group.reported
-    for indexes in batches_of_rest(
-        rest, callers.deadlines, reported.limits.advised_values if reported else MOST_VALUES
-    ):
+    advised = reported.limits.advised_values if reported else MOST_VALUES
+    for indexes in batches_of_rest(rest, callers.deadlines, advised):
         _send_batch(attempts.for_rest(), callers.move_out(indexes), args)
 
 
@@ -273,22 +312,23 @@ async def _execute(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...])
     earlier attempt may have been applied. The attempts differ in length, so the number of results shows which one was applied.
     Overdue calls of a mixed batch are left out in the same way.
     """
-    earlier: dict[int, list[int]] = {}  # the indexes of the calls in earlier attempts, by the length of the attempt
+    # For each longer attempt that may have been applied, by its length: the positions in it of the calls that remain.
+    earlier: dict[int, list[int]] = {}
     try:
         while True:
             if attempts.expiry is None:
-                await _prepare(attempts, callers, args)
+                await _fit_to_group(attempts, callers, args)
             if not (values := callers.values):
                 return []
             callers.is_sent = attempts.link.reaches(attempts.group)
             try:
                 outcomes = await attempts.send("BATCH", (*args, attempts.name(), *values), len(values), earlier)
             except BatchRefused as refusal:
-                others = callers.fail(refusal.args, attempts.retry)
+                others = callers.end_failed(refusal.args, attempts.retry)
             else:
                 if outcomes is not None:
                     break
-                others = callers.fail_overdue(attempts)
+                others = callers.end_overdue(attempts)
             finally:
                 callers.is_sent = False
             if callers.done():
@@ -302,7 +342,7 @@ async def _execute(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...])
         outcomes = [outcomes[index] for index in indexes]
     if _has_errors(outcomes):
         _send_rest(attempts, callers, outcomes, args)
-        outcomes = [outcomes[index] for index in callers.fail(outcomes, attempts.retry)]
+        outcomes = [outcomes[index] for index in callers.end_failed(outcomes, attempts.retry)]
     return outcomes
 
 
@@ -310,7 +350,7 @@ async def _execute_keyed(attempts: Attempts, callers: _Callers, args: tuple[Arg,
     """Sends calls with keys until each has its own outcome. The keys make retries safe."""
     while True:
         if attempts.expiry is None:
-            await _prepare(attempts, callers, args)
+            await _fit_to_group(attempts, callers, args)
         if not (values := callers.values):
             return []
         callers.is_sent = attempts.link.reaches(attempts.group)
@@ -322,16 +362,22 @@ async def _execute_keyed(attempts: Attempts, callers: _Callers, args: tuple[Arg,
             if not _has_errors(outcomes):
                 return outcomes
             _send_rest(attempts, callers, outcomes, args)
-            if (error := _settle(callers, outcomes, attempts)) is not None:
+            if (error := _end_final_calls(callers, outcomes, attempts)) is not None:
                 await attempts.handle_failure(error)
-        callers.fail_overdue(attempts)
+        callers.end_overdue(attempts)
         callers.forget_cancelled()  # the callers of cancelled calls may have abandoned their keys
 
 
-def _settle(callers: _Callers, outcomes: list[Any], attempts: Attempts) -> BaseException | None:
+def _end_final_calls(callers: _Callers, outcomes: list[Any], attempts: Attempts) -> BaseException | None:
     """Ends the calls with keys whose outcome is final, and forgets them. Returns the error of the others, if any remain."""
-    doubt = any(isinstance(each, OutcomeUnknown) for each in outcomes)
-    transient = OutcomeUnknown if doubt else (NotAvailable, UnknownGroup, *(TRANSIENT if attempts.mixed else ()))
+    # The calls that remain share one error. So if any outcome is unknown, only the calls with such an outcome remain.
+    transient: tuple[type[BaseException], ...]
+    if any(isinstance(each, OutcomeUnknown) for each in outcomes):
+        transient = (OutcomeUnknown,)
+    elif attempts.mixed:
+        transient = (UnknownGroup, *TRANSIENT)
+    else:
+        transient = (UnknownGroup, NotAvailable)
     again = []
     for index, outcome in enumerate(outcomes):
         if isinstance(outcome, transient):
@@ -340,7 +386,7 @@ def _settle(callers: _Callers, outcomes: list[Any], attempts: Attempts) -> BaseE
             complete_with(callers.completions[index], attempts.retry.for_caller(outcome))
         else:
             callers.part(index, index + 1).set_result([outcome])
-    callers.keep(again)
+    callers.keep_only(again)
     return outcomes[again[0]] if again else None
 
 
@@ -357,7 +403,7 @@ def execute_many(
 ) -> None:
     """Begins a call of ``execute_many``. ``args`` name the state machine and the classes."""
     if not completion.done():
-        run_call(_execute_many(link, group, values, _until(link, timeout), args), completion)
+        run_call(_execute_many(link, group, values, _deadline_after(link, timeout), args), completion)
 
 
 async def _execute_many(
@@ -368,7 +414,8 @@ async def _execute_many(
 
     async def send(batch: list[bytes], is_rest: bool) -> list[object]:
         # Later batches must go to the cluster that has executed the first one.
-        attempts, outcomes = Attempts(link, group, until, keyed=False, moves=first.moves, is_rest=is_rest), None
+        attempts = Attempts(link, group, until, keyed=False, moves=first.moves, is_rest=is_rest)
+        outcomes = None
         try:
             while outcomes is None:
                 outcomes = await attempts.send("BATCH", (*args, attempts.name(), *batch), len(batch))
@@ -401,8 +448,9 @@ def proposed_results(outcomes: list[object]) -> list[object]:
 def propose_in_batches(
     link: ClientLink, completion: Completion, group: TargetGroup, values: list[bytes], timeout: float, args: tuple[Arg, ...]
 ) -> None:  # fmt: skip
-    """Begins a call of ``propose_many`` that has too many values for one request."""
-    until, moves = _until(link, timeout), None
+    """Begins a call of ``propose_many`` that has too many values for one request. No batch is retried after a lost answer."""
+    until = _deadline_after(link, timeout)
+    moves = None
 
     async def send(batch: list[bytes], is_rest: bool) -> list[object]:
         nonlocal moves
@@ -426,7 +474,7 @@ def propose_in_batches(
 def abandon(link: ClientLink, completion: Completion, group: TargetGroup, key: bytes, timeout: float) -> None:
     """Begins a call of ``abandon``."""
     if not completion.done():
-        run_call(_abandon(Attempts(link, group, _until(link, timeout), keyed=True), key), completion)
+        run_call(_abandon(Attempts(link, group, _deadline_after(link, timeout), keyed=True), key), completion)
 
 
 async def _abandon(attempts: Attempts, key: bytes) -> Outcome:
@@ -442,6 +490,7 @@ async def _abandon(attempts: Attempts, key: bytes) -> Outcome:
 def _new_read(
     link: ClientLink, group: TargetGroup, owner: type, machine: Arg, consistency: str, staleness: Arg
 ) -> tuple[_Callers, Callable[[], None]]:
+    """Returns an empty batch of reads, and the function that sends it."""
     callers = _Callers(group, "" if group.bound else group.wire_name)
     return callers, partial(_send_reads, link, callers, (machine, type_name(owner), consistency, staleness))
 
@@ -450,7 +499,7 @@ read: Final = collecting_reads(_new_read, LoneRead)
 
 
 def _send_reads(link: ClientLink, callers: _Callers, args: tuple[Arg, ...]) -> None:
-    for part in callers.parts(MOST_BYTES, _MOST_QUERIES):
+    for part in callers.parts_that_fit(MOST_BYTES, _MOST_QUERIES):
         run_call(_read(link, part, args), part)
 
 
@@ -461,17 +510,19 @@ async def _read(link: ClientLink, callers: _Callers, args: tuple[Arg, ...], move
     left = max(until - link.loop.time(), 0)
     if callers.name:
         callers.group = TargetGroup(callers.name)  # a read needs no cached limits, so let the node resolve the name
-    arguments = *args, 2, *callers.values
+    arguments = *args, _SEPARATE_CALLS_FORMAT, *callers.values
     link.begin(Call(reply, callers.group, "READ", left, arguments, False, moves=moves, forms=callers.forms))
     try:
         answers = await reply
     except Exception as error:
-        common = isinstance(error, Refused) and not isinstance(error, ValueTooLarge | VersionRefused)
-        if common and until < max(callers.deadlines):
+        # One query can cause ValueTooLarge or VersionRefused for the whole request. Other refusals hold for each query.
+        concerns_all = isinstance(error, Refused) and not isinstance(error, ValueTooLarge | VersionRefused)
+        if concerns_all and until < max(callers.deadlines):
+            # Only the calls with the first deadline, or without time left, end here. The others are sent again below.
             for completion, deadline in zip(callers.completions, callers.deadlines, strict=True):
                 if deadline <= max(until, link.loop.time()):
                     complete_with(completion, copied(error))
-        elif common or (len(callers.values) == 1 and callers.group.fits(callers.handles)):
+        elif concerns_all or (len(callers.values) == 1 and callers.group.fits(callers.handles)):
             raise
     else:
         if type(answers) is not list or len(answers) != len(callers.values):
