@@ -68,8 +68,8 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "line-stays-behind",
         "39: the direct connection stays at a node that the link has left",
-        "remote/client/direct.py:_take",
-        "conn.wire is not (self._routed or self._link.wire) or not conn.wire.open",
+        "remote/client/direct.py:_claim_connection",
+        "conn.wire is not (self._routed_wire or self._link.wire) or not conn.wire.open",
         "False",
         hunt="test remote/client/test_direct.py::test_a_read_goes_on_at_the_next_node",
     ),

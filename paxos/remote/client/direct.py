@@ -1,7 +1,16 @@
-"""Lets a waiting thread make its call on a second connection, without a hand-over to the thread of the link (rule 39).
+"""A fast path for a synchronous client: the calling thread sends its request itself, and blocks on the socket for the answer.
 
-This *direct connection* goes to a node that the link uses, and carries one call at a time. It makes only the first
-attempt, and handles only success. Every other outcome goes to the link, which continues as if it had made that attempt itself.
+Usually the thread hands its call to the event loop of the link (:mod:`paxos.remote.client.link`), which runs on another thread.
+That costs two thread switches for each call. So a client that makes many calls, one at a time, opens a second, *direct*
+connection to the node that its link uses. :mod:`paxos.api.client` offers each suitable call to :class:`Direct` first.
+
+    none --WARM_UP_CALLS calls--> connecting --> idle <--claim, release--> in use by one thread
+      ^                               |           |                              |
+      +------- a network error, a timeout, or the link has changed its connection
+
+**Why this is safe** (rule 39). The direct connection leads to the same node of the same cluster as the link's connection. It
+makes only the first attempt of a call, and handles only success. Every other outcome goes to the link, which continues as if it
+had made that attempt itself. So the rules for retries and failover exist only there.
 """
 
 from __future__ import annotations
@@ -50,8 +59,9 @@ class _DirectConnection:
         self._link, self.wire, self.moves = link, wire, link.cluster_identity.moves
         self._parser: Any = hiredis.Reader(replyError=decode_error)
         self._buffer = bytearray(1 << 16)  # larger than a TLS record, so no bytes stay buffered unseen by `poll`
-        self._number = 0
-        self._last: tuple[object, bytes] = None, b""  # the fields of the last request, and its encoding
+        self._number = 0  # the number of the newest call
+        self._last_request: object = None  # the fields of the last request
+        self._last_packed = b""  # its bytes
         self.poller = select.poll()
         self.socket = socket.socket(wire.transport.get_extra_info("socket").family)
         #: The size limit for a value. Within this limit, a request fits the empty buffer of the socket, so sending never waits.
@@ -94,10 +104,13 @@ class _DirectConnection:
         """Makes a call, and returns its outcome as in :class:`DirectAttempt`."""
         # SQL repeats one read constantly, so reuse its bytes. Reusing its number is safe: a lost reply ends the connection.
         request = call.arguments, call.name, call.group.wire_name, call.timeout
-        if call.changes or request != self._last[0]:
+        if call.changes or request != self._last_request:
             self._number += 1
-            self._last = request, call.packed(self._number, call.timeout)
-        parser, link, more, number, data = self._parser, self._link, call.extension, self._number, self._last[1]
+            self._last_packed = call.packed(self._number, call.timeout)
+            self._last_request = request
+        parser, link = self._parser, self._link
+        number, data = self._number, self._last_packed
+        extension = call.extension
         begun = received_at = monotonic()
         try:
             if self.socket.send(data) < len(data):
@@ -115,13 +128,16 @@ class _DirectConnection:
                             return reply[1]
                         if type(reply) is not int:
                             return ConnectionError(f"the node has sent {reply!r:.200}")
-                        if reply == number:  # see paxos.remote.server.life_signs
-                            more = 0.0
+                        if reply == number:  # the write has stalled; see `Wire` for the kinds of replies
+                            extension = 0.0
                     received_at = monotonic()
                 if link.closed or link.cluster_identity.moves != self.moves:
                     return ConnectionError("the client was closed, or has gone on in another cluster")
-                if monotonic() >= min(received_at, begun + more) + call.timeout + GRACE_SECONDS + self.wire.round_trip:
-                    return TimeoutError(received_at > begun and monotonic() < received_at + GRACE_SECONDS)
+                # As in `Wire.is_late`, each byte from the node restarts the timeout, up to the end of the extension.
+                timeout_began_at = min(received_at, begun + extension)
+                if monotonic() >= timeout_began_at + call.timeout + GRACE_SECONDS + self.wire.round_trip:
+                    was_receiving = received_at > begun and monotonic() < received_at + GRACE_SECONDS
+                    return TimeoutError(was_receiving)
         except (OSError, hiredis.ProtocolError) as error:
             if isinstance(error, OSError) and error.errno is None:
                 raise  # from a signal handler, such as the TimeoutError of an alarm
@@ -138,67 +154,78 @@ class Direct:
         self._link, self._resume, self._pid = link, resume, os.getpid()
         # A thread claims the connection with `pop`, not a lock: Ctrl-C could leave a lock held. A lost connection is replaced.
         self._idle: list[_DirectConnection] = []
-        self._conn: Callable[[], _DirectConnection | None] = lambda: None
-        self._calls = 0
-        self._shared_until = self._dial_at = 0.0
-        self._routed: Wire | None = None  # the connection of the link that this one doubles, if that is not `link.wire`
-        self._others: dict[int, Direct] = {}  # by node
+        # A weak reference to the newest connection, whether it is connecting, idle or in use.
+        self._newest_connection: Callable[[], _DirectConnection | None] = lambda: None
+        self._missed_calls = 0  # how many calls have found no idle connection since the last dial
+        self._shared_until = 0.0  # until then, all calls use the link; see SHARED_SECONDS
+        self._dial_at = 0.0  # the earliest time for the next dial
+        # The connection of the link that this one doubles, if that is not `link.wire`.
+        self._routed_wire: Wire | None = None
+        self._others: dict[int, Direct] = {}  # by node: for the groups that the link routes to other nodes
 
     def of(self, group: TargetGroup) -> Direct | None:
         """Returns the direct connection to the node of a group. None: the link must find that node first."""
         if (routes := self._link.routes) is None or not group.wire_name:
             return self
-        if (wire := routes.wire_of(group, 1)) is None or wire is self._link.wire:
-            return self if wire else None
+        wire = routes.wire_of(group, requests=1)
+        if wire is None:
+            return None
+        if wire is self._link.wire:
+            return self
         if (other := self._others.get(wire.node_id)) is None:
             other = self._others.setdefault(wire.node_id, Direct(self._link, self._resume))
-        other._routed, other._pid = wire, self._pid
+        other._routed_wire = wire
+        other._pid = self._pid
         return other
 
-    def _take(self, group: TargetGroup, size: int) -> _DirectConnection | None:
-        """Returns the connection, if a call of this size can use it now."""
-        # Only the link binds a handle to a group id (rule 41). Check the pid, as a C server may fork without telling Python.
-        if (
-            monotonic() < self._shared_until
-            or (group.wire_name and "\0" not in group.wire_name)
-            or os.getpid() != self._pid
-        ):
+    def _claim_connection(self, group: TargetGroup, size: int) -> _DirectConnection | None:
+        """Takes the connection for the calling thread, if a call of this size can use it now."""
+        if monotonic() < self._shared_until:
+            return None
+        # Only the link binds a new handle to the id of its group (rule 41).
+        if group.wire_name and "\0" not in group.wire_name:
+            return None
+        if os.getpid() != self._pid:  # a server that is written in C may fork without telling Python
             return None
         try:
             conn = self._idle.pop()
         except IndexError:
-            self._missed()
+            self._count_missed_call()
             return None
-        if conn.wire is not (self._routed or self._link.wire) or not conn.wire.open:
+        if conn.wire is not (self._routed_wire or self._link.wire) or not conn.wire.open:
             conn.socket.close()
         elif size > conn.most_bytes or group.moves != conn.moves:
-            self._give_back(conn)
+            self._release_connection(conn)
         else:
             return conn
         return None
 
-    def _give_back(self, conn: _DirectConnection) -> None:
+    def _release_connection(self, conn: _DirectConnection) -> None:
         self._idle.append(conn)
         if self._link.closed:
             self.close()
 
-    def _missed(self) -> None:
-        self._calls += 1
-        if self._own_socket():
+    def _count_missed_call(self) -> None:
+        """Handles a call that has found no idle connection. Either the connection is busy, or it may be time to open one."""
+        self._missed_calls += 1
+        if self._open_socket() is not None:
             self._shared_until = monotonic() + SHARED_SECONDS
-        elif self._calls >= WARM_UP_CALLS and monotonic() >= self._dial_at:
-            self._calls, self._dial_at = 0, monotonic() + _DIAL_SECONDS
+        elif self._missed_calls >= WARM_UP_CALLS and monotonic() >= self._dial_at:
+            self._missed_calls = 0
+            self._dial_at = monotonic() + _DIAL_SECONDS
             with suppress(RuntimeError):  # the loop is closed
                 self._link.loop.call_soon_threadsafe(self._dial)
 
     def _dial(self) -> None:
         """Runs in the loop of the link. No call waits for the new connection."""
-        wire, monkey = self._routed or self._link.wire, sys.modules.get("gevent.monkey")
+        wire = self._routed_wire or self._link.wire
+        monkey = sys.modules.get("gevent.monkey")
         if monkey is not None and monkey.is_anything_patched():  # has_greenlets() would miss patched sockets
             return  # greenlets share a thread with the link, so there is no hand-over to save
-        if wire is not None and wire.open and wire.node_id and not self._own_socket():
+        if wire is not None and wire.open and wire.node_id and self._open_socket() is None:
             with suppress(OSError, RuntimeError):  # if descriptors or threads run out, the link makes all calls
-                self._conn = weakref.ref(conn := _DirectConnection(self._link, wire))
+                conn = _DirectConnection(self._link, wire)
+                self._newest_connection = weakref.ref(conn)
                 show_in_top(threading.Thread(target=self._connect, args=[conn], name="paxos-dial", daemon=True)).start()
 
     def _connect(self, conn: _DirectConnection) -> None:
@@ -210,9 +237,10 @@ class Direct:
             logger.debug("a client has no second connection to %s: %s", conn.wire.address, error)
         else:
             self._shared_until = 0.0
-            self._give_back(conn)
+            self._release_connection(conn)
 
     def _exchange(self, conn: _DirectConnection, call: Call) -> Any:
+        """Makes a call on a claimed connection, and returns its outcome. Then the connection is released, or closed."""
         try:
             outcome = conn.exchange(call)
         except BaseException:
@@ -221,13 +249,13 @@ class Direct:
         if isinstance(outcome, OSError):
             conn.socket.close()
         else:
-            self._give_back(conn)
+            self._release_connection(conn)
         return outcome
 
     def begin(self, call: Call) -> bool:
         """Makes the call READ with one query."""
         query: Any = call.arguments[-1]
-        if type(call.timeout) not in (int, float) or (conn := self._take(call.group, len(query))) is None:
+        if type(call.timeout) not in (int, float) or (conn := self._claim_connection(call.group, len(query))) is None:
             return False
         begun = monotonic()
         outcome = self._exchange(conn, call)
@@ -257,7 +285,7 @@ class Direct:
         timeout: float, machine: Arg,
     ) -> bool:  # fmt: skip
         """The same as :func:`writes.execute`."""
-        if (conn := self._take(group, len(value))) is None:
+        if (conn := self._claim_connection(group, len(value))) is None:
             return False
         if conn.poller.poll(0):  # probably closed by the node. Sending now would make the outcome unknown for no reason
             conn.socket.close()
@@ -265,8 +293,8 @@ class Direct:
         link, begun = self._link, monotonic()
         write = LoneWrite(link, done, group, value, key, form, owner, timeout, machine, conn.moves)
         try:
-            if (call := write.call(done)) is None:
-                self._give_back(conn)
+            if (call := write.call(done)) is None:  # the link must first fetch the limits of the group
+                self._release_connection(conn)
                 return False
             outcome = self._exchange(conn, call)
         except BaseException:
@@ -279,11 +307,12 @@ class Direct:
 
     def sockets(self) -> list[object]:
         """Returns the open sockets of all direct connections."""
-        return [each for direct in (self, *self._others.values()) for each in direct._own_socket()]
+        sockets = [direct._open_socket() for direct in (self, *self._others.values())]
+        return [each for each in sockets if each is not None]
 
-    def _own_socket(self) -> list[object]:
-        """Returns the socket of the connection, if it is open."""
-        return [conn.socket] if (conn := self._conn()) is not None and conn.socket.fileno() >= 0 else []
+    def _open_socket(self) -> socket.socket | None:
+        conn = self._newest_connection()
+        return conn.socket if conn is not None and conn.socket.fileno() >= 0 else None
 
     def close(self) -> None:
         """Closes the idle connection. Call this after the link has ended. A thread that is using the connection closes it."""
