@@ -1,4 +1,14 @@
-"""The calls of a client; see :mod:`paxos.api.backend`. They go to a node in another process."""
+"""The client's backend: turns the calls of the public API into RPCs to a node in another process.
+
+:class:`RemoteGroup` and :class:`RemoteNode` implement the protocols of :mod:`paxos.api.backend`. Their methods run on the
+caller's thread. They check and encode the arguments, and pass the call on. ``done`` receives the result or the error.
+
+A call that is a single RPC goes to ``begin`` of the link (:mod:`paxos.remote.client.link`). A call that needs batching or retries
+goes to ``post``, which runs a function such as those of :mod:`paxos.remote.client.writes` in the event loop of the link.
+
+A value is either plain bytes, or a *typed* call: a command or a query of a ``paxos.Replicated`` class. The *form* of a typed
+call is the function that decodes its result.
+"""
 
 from __future__ import annotations
 
@@ -30,6 +40,10 @@ from paxos.status import Leader
 
 _CALLS: Final = Command, Query
 _MOST_VALUES: Final = 90_000  # values in one call
+# The argument of READ that says how the node shapes its reply:
+_LIST_FORMAT: Final = 0  # a list of the answers
+_SINGLE_FORMAT: Final = 1  # the answer to the only query
+_WITH_CURSOR_FORMAT: Final = 3  # a list of the answers, and the cursor of the group's events
 _RPC_OF_METHOD: Final = {rpc.method: name for name, rpc in RPCS.items()}
 
 _Value = bytes | Command[Any]
@@ -85,17 +99,19 @@ def _machine(machine: int | None) -> int | str:
     return "" if machine is None else machine_id(machine)
 
 
-def _receiver(machine: int | None, values: Sequence[object]) -> tuple[int | str, str]:
+def _machine_and_classes(machine: int | None, values: Sequence[object]) -> tuple[int | str, str]:
     """The arguments by which the node finds and checks the state machine: its id if it is known, and the classes of the calls."""
     names = class_names(values)
-    if names and {*map(type, values)} - {Command, Query}:  # beside typed calls, the node cannot tell plain bytes
+    # In a request with typed calls, the node cannot tell which values were plain bytes. So the client checks those.
+    if names and not set(map(type, values)).issubset(_CALLS):
         plain = [value_bytes(each) for each in values if not isinstance(each, Command | Query)]
         if any(each.startswith(BUILT_IN_MARK) for each in plain):
             raise InvalidValue(NOT_AS_BYTES)
     return _machine(machine), " ".join(sorted(names))
 
 
-def _sized(values: Sequence[bytes]) -> Sequence[bytes]:
+def _checked_size(values: Sequence[bytes]) -> Sequence[bytes]:
+    """Returns the values. Raises ValueTooLarge if they do not fit into one request."""
     # Each value after the first one also needs some bytes for its length.
     if len(values) > _MOST_VALUES or sum(map(len, values)) + 16 * (len(values) - 1) > MAX_VALUE_BYTES:
         raise ValueTooLarge(
@@ -117,7 +133,7 @@ class _Rpcs:
         return partial(self._send, _RPC_OF_METHOD[method])
 
     def _send(self, name: str, done: Completion, timeout: float, /, **arguments: object) -> None:
-        nanoseconds(timeout)
+        nanoseconds(timeout)  # raises if the timeout is not valid
         self._connection.post(ask, done, self._target, name, timeout, RPCS[name].encode(arguments))
 
 
@@ -147,16 +163,22 @@ class RemoteGroup:
         else:
             data, form, owner = _encoded(value), None, None
         if len(data) > MAX_VALUE_BYTES:
-            _sized((data,))
+            _checked_size((data,))  # raises
         key = None if key is None else required_key(key)
         self._post(writes.execute, done, self._target, data, key, form, owner, timeout, _machine(machine))
 
     def execute_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
         values = list(values)  # the checks would exhaust an iterator
         data, forms, distinct = encoded_by_method(values, _encoded_with_form)
-        _sized([max(data, key=len, default=b"")])
+        # The values go in several batches, so each must only fit into a request alone.
+        _checked_size([max(data, key=len, default=b"")])
         self._post(
-            writes.execute_many, ThenEach(done, forms), self._target, data, timeout, _receiver(machine, distinct)
+            writes.execute_many,
+            ThenEach(done, forms),
+            self._target,
+            data,
+            timeout,
+            _machine_and_classes(machine, distinct),
         )
 
     def abandon(self, done: Completion, key: str | bytes, timeout: float) -> None:
@@ -166,17 +188,18 @@ class RemoteGroup:
         if type(value) is bytes and len(value) <= MAX_VALUE_BYTES:  # the fast path
             args = _machine(machine), "", value
         else:
-            (data,) = _sized((_encoded(value),))
-            done, args = Then(done, _form(value)), (*_receiver(machine, [value]), data)
+            (data,) = _checked_size((_encoded(value),))
+            done = Then(done, _form(value))
+            args = *_machine_and_classes(machine, [value]), data
         self._begin(Call(done, self._target, "PROPOSE", timeout, args, True))
 
     def propose_many(self, done: Completion, values: Sequence[_Value], timeout: float, machine: int | None) -> None:
         values = list(values)  # the checks would exhaust an iterator
-        machine_arg, classes = _receiver(machine, values)
+        machine_arg, classes = _machine_and_classes(machine, values)
         data = [_encoded(value) for value in values]
         if classes:
             done = ThenEach(done, [_form(value) for value in values])
-        if len(_sized(data)) > MOST_VALUES:
+        if len(_checked_size(data)) > MOST_VALUES:
             self._post(writes.propose_in_batches, done, self._target, data, timeout, (machine_arg, classes))
             return
         args: tuple[Any, ...] = machine_arg, classes, *data
@@ -198,29 +221,39 @@ class RemoteGroup:
         check_consistency(consistency, max_staleness)
         staleness = "" if max_staleness is None else float(max_staleness)
         args: tuple[Any, ...]
-        fast_path = single and not with_cursor
-        if fast_path and type(query := queries[0]) is Query and len(query.data) <= MAX_VALUE_BYTES:
-            options = consistency, staleness, timeout, _machine(machine)
-            self._post(writes.read, done, self._target, query.data, query.method.result, query.method.owner, *options)
-            return
-        if fast_path and type(query) is bytes and len(query) <= MAX_VALUE_BYTES:  # the fast path
-            args = _machine(machine), "", consistency, staleness, 1, query
-            self._begin(Call(done, self._target, "READ", timeout, args, False))
-            return
+        if single and not with_cursor:  # the two fast paths
+            query = queries[0]
+            if type(query) is Query and len(query.data) <= MAX_VALUE_BYTES:  # it may share a request with other reads
+                options = consistency, staleness, timeout, _machine(machine)
+                self._post(
+                    writes.read, done, self._target, query.data, query.method.result, query.method.owner, *options
+                )
+                return
+            if type(query) is bytes and len(query) <= MAX_VALUE_BYTES:
+                args = _machine(machine), "", consistency, staleness, _SINGLE_FORMAT, query
+                self._begin(Call(done, self._target, "READ", timeout, args, False))
+                return
         queries = tuple(queries)  # the checks would exhaust an iterator
-        data = _sized([_query_bytes(query) for query in queries])
+        data = _checked_size([_query_bytes(query) for query in queries])
         forms = [query.method.result if isinstance(query, Query) else None for query in queries]
 
-        def formed(results: Any) -> object:
+        def decode(results: Any) -> object:
             pairs = zip(forms, [results] if single else results, strict=True)
             answers = [result if form is None else form(result) for form, result in pairs]
             return answers[0] if single else answers
 
         if with_cursor:
-            done = Then(done, lambda pair: (formed(pair[0][0] if single else pair[0]), pair[1].decode()))
+
+            def decode_with_cursor(reply: Any) -> tuple[object, str]:
+                results, cursor = reply[0], reply[1]
+                return decode(results[0] if single else results), cursor.decode()
+
+            done = Then(done, decode_with_cursor)
+            reply_format = _WITH_CURSOR_FORMAT
         else:
-            done = Then(done, formed)
-        args = *_receiver(machine, queries), consistency, staleness, 3 if with_cursor else int(single), *data
+            done = Then(done, decode)
+            reply_format = _SINGLE_FORMAT if single else _LIST_FORMAT
+        args = *_machine_and_classes(machine, queries), consistency, staleness, reply_format, *data
         self._begin(Call(done, self._target, "READ", timeout, args, False, forms=forms))
 
     def subscribe(self, done: Completion, feed: Feed) -> None:
@@ -274,7 +307,7 @@ class RemoteNode(RemoteGroup):
         return self._changes("NEXTGROUPS")
 
     def open_backup(self, partial: bool, timeout: float) -> io.RawIOBase:
-        nanoseconds(timeout)
+        nanoseconds(timeout)  # raises if the timeout is not valid
         args = ("BEGIN", "PARTIAL") if partial else ("BEGIN",)
         return FetchedBackup(self._connection.post_from_threads(), self.refuse_own_thread, args, timeout)
 

@@ -364,11 +364,11 @@ def test_each_call_checks_its_size_and_knows_whether_it_may_be_repeated(
 
 
 def test_many_values_count_with_their_lengths() -> None:
-    assert remote._sized([b""] * 90_000)
-    assert remote._sized([range(remote.MAX_VALUE_BYTES - 32), b"", b""])
+    assert remote._checked_size([b""] * 90_000)
+    assert remote._checked_size([range(remote.MAX_VALUE_BYTES - 32), b"", b""])
     for values in ([b""] * 90_001, [range(remote.MAX_VALUE_BYTES - 31), b"", b""]):
         with pytest.raises(ValueTooLarge):
-            remote._sized(values)
+            remote._checked_size(values)
 
 
 def test_bad_options_are_refused_before_anything_is_sent(net: Net) -> None:
