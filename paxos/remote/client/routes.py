@@ -1,7 +1,19 @@
-"""Leads the calls of a client to the nodes that hold their groups.
+"""Routes the calls of a client to the nodes that hold their groups, in a cluster where not every node holds every group.
 
-Routing begins when a node first answers that a group is elsewhere. Until then, a client has one connection and asks nothing.
-Afterwards it keeps a connection to each node that it needs. A route is only a hint, because each node checks each call.
+The link (:mod:`paxos.remote.client.link`) creates :class:`Routes` when a node first answers that a group is elsewhere. Until
+then, a client has one connection and asks nothing. Afterwards it caches a *route* for each named group, which is the connection
+(``Wire``) that gets its calls. Groups on the same node share a connection.
+
+    no connection --a call--> search: ask a node where the group is (LOCATE), and connect to the best of its nodes
+          ^                      |  ^
+          |                      v  | many requests, and some time: the leader may have changed
+          +--the node fails--- connected
+
+Calls wait while their route has no connection. The client dials the *given* addresses, which come from the user, and *learned*
+ones, which nodes have named. It dials a learned address only if that is no less safe for its password (rule 82).
+
+**Why a cache is enough.** A route is only a hint. Each node checks each call, and refuses it without effect if it cannot serve
+the group. So an outdated route costs time, but gives no wrong result.
 """
 
 from __future__ import annotations
@@ -18,11 +30,13 @@ from paxos.remote.rpc.addresses import objection_to
 from paxos.remote.rpc.rpcs import Place
 
 #: A client looks for the leader of a group again when both have passed. So a quiet group causes no questions.
-_RENEW_REQUESTS, _RENEW_SECONDS = 64, 5.0
+_RENEW_REQUESTS: Final = 64
+_RENEW_SECONDS: Final = 5.0
 _AVOID_SECONDS: Final = 10.0  # a node that has failed a group is the last choice for this long
 _DIAL_SECONDS: Final = 0.3  # after this time, a search tries the next address, while the dialling goes on
-_REDIAL_SECONDS: Final = 0.5
-_PAUSE_SECONDS: Final = 0.02, 0.5  # the shortest and the longest pause of a search
+_REDIAL_SECONDS: Final = 0.5  # the pause after a dial that has brought no new connection
+_FIRST_PAUSE_SECONDS: Final = 0.02  # the pause between two rounds of a search; it doubles with each round
+_LONGEST_PAUSE_SECONDS: Final = 0.5
 _MOST_ROUTES: Final = 65_536
 
 
@@ -32,11 +46,11 @@ class _Route:
 
     name: str
     wire: Wire | None
-    place: Place = field(default_factory=Place)
+    place: Place = field(default_factory=Place)  # the last answer to LOCATE: the group's nodes, with the best one first
     requests: int = 0  # since the last search
-    renew_at: float = 0.0
-    failed_at: dict[int, float] = field(default_factory=dict)  # by node
-    waiting: list[Call] = field(default_factory=list)
+    renew_at: float = 0.0  # the earliest time for a search while the connection works
+    failed_at: dict[int, float] = field(default_factory=dict)  # by node: when it last failed a call of this group
+    waiting: list[Call] = field(default_factory=list)  # the calls that wait for a connection
 
 
 class Routes:
@@ -49,7 +63,7 @@ class Routes:
         self._learned: dict[int, str] = {}  # the addresses that the cluster has named, by node
         self._dials: dict[tuple[str, int], asyncio.Task[None]] = {}  # by the arguments of `ClientLink.reach`
         self._redial_at: dict[tuple[str, int], float] = {}
-        self._questions = 0
+        self._questions = 0  # counts the LOCATE requests of searches, so that the nodes take turns
 
     def wire_of(self, group: TargetGroup, requests: int = 0) -> Wire | None:
         """Returns the connection for a group, if it has one, and counts ``requests``. May be called on any thread."""
@@ -65,9 +79,11 @@ class Routes:
 
     def send(self, call: Call, timeout: float) -> None:
         """Sends a call to a node of its group, as soon as there is a connection."""
-        if (wire := self.wire_of(call.group, 1)) is None:
-            route = self._route(call.group)
-            if (wire := route.wire) is None or wire.retired or not wire.open:
+        wire = self.wire_of(call.group, 1)
+        if wire is None:
+            route = self._route(call.group)  # a new route begins with the link's own connection
+            wire = route.wire
+            if wire is None or wire.retired or not wire.open:
                 if wire is not None:
                     self.avoid(call.group, wire)
                 route.waiting.append(call)
@@ -79,10 +95,14 @@ class Routes:
         """Notes that a node has failed a group. Returns at how many nodes a call may try."""
         route = self._route(group)
         if route.wire is wire:
-            route.wire, route.failed_at[wire.node_id] = None, self._link.loop.time()
-        return len(route.place.nodes) or 2  # the search before the second attempt finds the number
+            route.wire = None
+            route.failed_at[wire.node_id] = self._link.loop.time()
+        if not route.place.nodes:
+            return 2  # the search before the second attempt finds the real number
+        return len(route.place.nodes)
 
     def _route(self, group: TargetGroup) -> _Route:
+        """Returns the route of a group, and creates it if necessary. A full cache drops its oldest route."""
         name = group.wire_name.partition("\0")[0]
         if name not in self._routes:
             if len(self._routes) >= _MOST_ROUTES:
@@ -102,7 +122,7 @@ class Routes:
             late = [call for call in route.waiting if now >= call.until]
             route.waiting = [call for call in route.waiting if now < call.until]
             for call in late:
-                call.end(NotAvailable(self._unreached(route)))
+                call.end(NotAvailable(self._explain_unreachable(route)))
 
     def end(self) -> list[asyncio.Task[None]]:
         """Ends all waiting calls. Cancels all tasks, and returns them."""
@@ -112,7 +132,7 @@ class Routes:
                 call.end(NodeClosed("this client was closed"))
         return [task for task in (*self._searches.values(), *self._dials.values()) if task.cancel()]
 
-    def _unreached(self, route: _Route) -> str:
+    def _explain_unreachable(self, route: _Route) -> str:
         reasons = []
         for node in sorted(route.place.nodes):
             address = self._learned.get(node, "")
@@ -132,47 +152,64 @@ class Routes:
             self._searches[route] = self._link.loop.create_task(self._search(route))
 
     async def _search(self, route: _Route) -> None:
-        (pause, longest), now = _PAUSE_SECONDS, self._link.loop.time
+        """Looks for a connection until it has one, no call waits, or there is no hope. Then sends or refuses the calls."""
+        pause = _FIRST_PAUSE_SECONDS
+        now = self._link.loop.time
         try:
-            while (wire := await self._choose(route)) is None and route.waiting and not self._gives_up(route):
+            wire = await self._choose_wire(route)
+            while wire is None and route.waiting and not self._gives_up(route):
                 await asyncio.sleep(pause)
-                pause = min(2 * pause, longest)
+                pause = min(2 * pause, _LONGEST_PAUSE_SECONDS)
+                wire = await self._choose_wire(route)
             if wire is not None and wire.node_id in route.failed_at:
                 await asyncio.sleep(pause)  # all nodes refuse, so do not spin
         finally:
             del self._searches[route]
-        route.wire, route.requests, route.renew_at = wire or route.wire, 0, now() + _RENEW_SECONDS
+        if wire is not None:
+            route.wire = wire
+        route.requests = 0
+        route.renew_at = now() + _RENEW_SECONDS
         waiting, route.waiting = route.waiting, []
         for call in waiting:
             if wire is None:
-                call.refuse((AccessDenied if self._is_denied(route) else NotAvailable)(self._unreached(route)))
+                error_type = AccessDenied if self._is_denied(route) else NotAvailable
+                call.refuse(error_type(self._explain_unreachable(route)))
             elif not call.completion.done():  # the caller may have cancelled it
                 self.send(call, max(call.until - now(), 0))
 
     def _is_denied(self, route: _Route) -> bool:
-        addresses = [self._learned.get(node, "") for node in route.place.nodes]
-        return self._link.failures.denied.issuperset(
-            addresses if addresses and self._link.wires() else self._link.addresses
-        )
+        """Returns whether all nodes of the group have refused the credentials.
+
+        If the client does not know these nodes, or has no connection at all, the given nodes count instead.
+        """
+        if route.place.nodes and self._link.wires():
+            addresses = [self._learned.get(node, "") for node in route.place.nodes]
+        else:
+            addresses = self._link.addresses
+        return self._link.failures.denied.issuperset(addresses)
 
     def _gives_up(self, route: _Route) -> bool:
         """Returns whether waiting cannot help, because the client has no address left that may lead to the group."""
         if self._dials:
             return False
-        hopeless = not self._unused() and all(map(self._objection, route.place.nodes or [0]))
+        all_are_forbidden = bool(route.place.nodes) and all(map(self._objection, route.place.nodes))
+        hopeless = all_are_forbidden and not self._unconnected_addresses()
         return self._once or hopeless or self._is_denied(route)
 
-    async def _choose(self, route: _Route) -> Wire | None:
+    async def _choose_wire(self, route: _Route) -> Wire | None:
         """Asks where the group is, and returns a connection to the best node that the client can reach."""
         link = self._link
         since = link.loop.time() - _AVOID_SECONDS
         route.failed_at = {node: at for node, at in route.failed_at.items() if at > since}
         # A node that has refused may be removed, and then never learns of a new group. So ask another one.
-        if link.wires().keys() <= route.failed_at.keys():
+        all_connected_have_failed = all(node in route.failed_at for node in link.wires())
+        if all_connected_have_failed:
             await self._connect(*sorted(self._learned.keys() - link.wires().keys()))
         if wires := list(link.wires().values()):
             if not route.place.nodes:
-                wires = [wire for wire in wires if wire.node_id not in route.failed_at] or wires
+                not_failed = [wire for wire in wires if wire.node_id not in route.failed_at]
+                if not_failed:
+                    wires = not_failed
             self._questions += 1  # the nodes take turns, because one that is cut off knows only old places
             asked = wires[self._questions % len(wires)]
             with suppress(PaxosError):  # the last known place may still be right
@@ -180,11 +217,7 @@ class Routes:
                 self._learned |= route.place.addresses
                 if not route.place.nodes:
                     return asked  # this node will catch up, or say why the call is refused
-        # The user has chosen a node, so only the spread of the load is a reason to leave it.
-        own = link.wire
-        stays = own is not None and (route.place.everywhere or self._once or own.address.startswith("unix:"))
-        first = own.node_id if own is not None and stays else 0
-        for node in sorted(route.place.nodes, key=lambda node: (route.failed_at.get(node, -math.inf), node != first)):
+        for node in self._nodes_by_preference(route):
             if node not in link.wires():
                 await self._connect(node)
             if node not in link.wires() and node not in self._learned:
@@ -192,6 +225,15 @@ class Routes:
             if (wire := link.wires().get(node)) is not None:
                 return wire
         return None
+
+    def _nodes_by_preference(self, route: _Route) -> list[int]:
+        """Returns the group's nodes in the order of LOCATE. The link's own node may come first, and failed nodes come last."""
+        # The user has chosen a node, so only the spread of the load is a reason to leave it.
+        own = self._link.wire
+        preferred = None
+        if own is not None and (route.place.everywhere or self._once or own.address.startswith("unix:")):
+            preferred = own.node_id
+        return sorted(route.place.nodes, key=lambda node: (route.failed_at.get(node, -math.inf), node != preferred))
 
     async def _ask_for_address(self, node: int, route: _Route) -> None:
         """Asks each connected node, because one that is cut off names only the addresses on its own side."""
@@ -207,7 +249,7 @@ class Routes:
     # -- connecting
 
     def _objection(self, node: int) -> str:
-        """Returns why the client must not dial the learned address of a node, if there is a reason (rule 82)."""
+        """Returns why the client must not dial the learned address of a node, or "" if there is no such reason."""
         if node not in self._learned:
             return ""
         return objection_to(self._learned[node], self._link.addresses, self._link.credentials.tls_ca is not None)
@@ -217,17 +259,19 @@ class Routes:
         safe = [(address, node) for node, address in self._learned.items() if not self._objection(node)]
         return [(address, node) for address, node in safe if address not in self._link.addresses]
 
-    def _unused(self) -> list[str]:
+    def _unconnected_addresses(self) -> list[str]:
+        """Returns the given addresses to which the client has no connection."""
         used = {wire.address for wire in self._link.wires().values()}
         return [address for address in self._link.addresses if address not in used]
 
     async def _connect(self, *nodes: int) -> None:
         """Tries to reach one of the nodes. Given addresses come first, because a node does not know a translated address."""
-        await self._dial_all([(address, 0) for address in self._unused()])
+        await self._dial_all([(address, 0) for address in self._unconnected_addresses()])
         if self._link.wires().keys().isdisjoint(nodes):
             await self._dial_all([(address, node) for address, node in self.learned() if node in nodes])
 
     async def _dial_all(self, targets: list[tuple[str, int]]) -> None:
+        """Dials the targets in parallel, and waits a short time for them. Slower dials go on in the background."""
         loop = self._link.loop
         for target in targets:
             if target not in self._dials and loop.time() >= self._redial_at.get(target, 0):

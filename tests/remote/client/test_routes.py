@@ -360,7 +360,7 @@ async def test_a_client_dials_only_new_and_safe_addresses() -> None:
     addresses = {2: "127.0.0.1:1", 3: "10.0.0.3:1", 4: "127.0.0.1:4"}
     link = scripted_link("127.0.0.1:1", Place([2, 3, 4, 5], addresses))
     routes = Routes(link, False)
-    assert await routes._choose(routes._route(GROUP)) is None
+    assert await routes._choose_wire(routes._route(GROUP)) is None
     link.reach.assert_called_once_with("127.0.0.1:4", 4)
 
 
@@ -380,7 +380,7 @@ async def test_a_call_that_has_timed_out_is_not_sent_later() -> None:
 @story
 async def test_the_nodes_take_turns_in_saying_where_a_group_is() -> None:
     routes = Routes(scripted_link("a:1", Place(), 2), False)
-    assert await routes._choose(route := routes._route(GROUP)) is not await routes._choose(route)
+    assert await routes._choose_wire(route := routes._route(GROUP)) is not await routes._choose_wire(route)
 
 
 def test_a_client_asks_on_if_a_node_that_is_cut_off_lacks_an_address() -> None:
