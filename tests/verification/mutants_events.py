@@ -132,7 +132,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "client-forgets-its-cursor",
         "49: a client subscribes at its next node without its cursor",
-        "remote/client/events.py:added",
+        "remote/client/events.py:as_added",
         "if feed.origin else",
         "if not feed.started and feed.origin else",
         hunt="test group/events/test_subscriptions.py::test_a_subscriber_at_a_node_that_is_cut_off_moves_or_gets_an_error",

@@ -1,4 +1,17 @@
-"""The client's side of :mod:`paxos.remote.rpc.events`. All objects belong to the event loop of their link."""
+"""The client's side of subscriptions to a group's events, which are like watches in etcd.
+
+Each subscription has a *feed*: a buffer of events, with a cursor that says how far it was filled. All feeds of a client in one
+group share a *channel*, which fills them by long polling. Each request tells the node which feeds to add and to remove, and each
+answer brings events. :mod:`paxos.remote.rpc.events` has the messages. All objects belong to the event loop of their link.
+
+    not open --first request--> opening --answer--> open: each answer is followed by the next long poll
+        ^                          |                  |
+        +-------- an error --------+------------------+  (or the last feed is removed)
+
+**Why no event is lost or repeated.** The node's side of a channel lives on one connection. After any error, the channel forgets
+that node, and ignores its late answers. It then opens again, perhaps at another node, and adds each feed with the cursor that
+the feed has reached. A feed that is full leaves the channel, and its subscriber attaches it again in the same way.
+"""
 
 from __future__ import annotations
 
@@ -35,22 +48,24 @@ def subscribe(link: ClientLink, done: Completion, group: TargetGroup, feed: Feed
     key = group.wire_name, group.moves if group.bound else 0
     if key not in link.channels:
         link.channels[key] = _Channel(link, key)
-    link.channels[key].add(_Member(feed, group, link.loop.time()))
+    link.channels[key].add(_FeedSubscription(feed, group, link.loop.time()))
     complete(done, None)
 
 
 @dataclass(slots=True)
-class _Member:
-    """A feed in a channel."""
+class _FeedSubscription:
+    """A feed in a channel, with what the channel knows about its subscriber."""
 
     feed: Feed
     group: TargetGroup
     """The group of the subscriber's handle."""
-    since: float | None
+    unserved_since: float | None
     """The loop time since which the feed has had no node. None while a node delivers its events."""
 
-    def added(self, id_: int) -> Added:
-        feed, machine = self.feed, self.feed.machine
+    def as_added(self, id_: int) -> Added:
+        """Returns the entry of a request that adds this feed at a node, from its present cursor on."""
+        feed = self.feed
+        machine = feed.machine
         after = cursor_text(feed.origin, feed.reached()) if feed.origin else None
         if isinstance(machine, type):
             return Added(id_, feed.prefix, after, None, (type_name(machine),))
@@ -73,78 +88,84 @@ class _Classes:
 
 
 class _Channel:
-    """A client's feeds in one group, and the source of their events. ``key`` is the group's ``(wire_name, moves)``."""
+    """A client's feeds in one group, and their ``FeedSource``. ``key`` is the group's ``(wire_name, moves)``."""
 
-    checks = 0
+    checks = 0  # the liveness counter of a source; it never rises here, because the link watches the node
 
     def __init__(self, link: ClientLink, key: tuple[str, int]) -> None:
         self._link, self._key = link, key
         self._id = next(link.channel_ids)
         self._group = TargetGroup(*key)
         self._ids = itertools.count()
-        self._members: dict[int, _Member] = {}
+        self._subscriptions: dict[int, _FeedSubscription] = {}
         self._class_of: Callable[[int], type | None] = _Classes({})
-        self._sending = False  # whether `_send` will be called
+        self._send_is_scheduled = False  # whether `_send_due` will be called
         self._swept_at = link.loop.time()
-        self._reset()
+        self._forget_node()
 
-    def _reset(self) -> None:
+    def _forget_node(self) -> None:
         """Forgets the node. Answers to earlier calls are ignored from now on."""
-        self.number = 0
-        self._added = dict.fromkeys(self._members)  # the feeds that the node does not have yet
-        self._removed: list[int] = []
-        self._calls: set[Future[bytes]] = set()
-        self._first: Call | None = None  # the call that has begun the channel
-        self._begun = False  # whether the node has answered that call
+        self.number = 0  # each feed that has caught up has received its events up to this number
+        self._to_add = dict.fromkeys(self._subscriptions)  # the feeds that the node does not have yet
+        self._to_remove: list[int] = []  # the feeds that the node still has to remove
+        self._calls: set[Future[bytes]] = set()  # the replies of the calls in flight
+        self._opening_call: Call | None = None  # the first call; the later ones must use its connection
+        self._is_open = False  # whether the node has answered that call
 
-    def add(self, member: _Member) -> None:
+    def add(self, subscription: _FeedSubscription) -> None:
         id_ = next(self._ids)
-        self._members[id_] = member
-        self._added[id_] = None
-        if not self._sending:  # the feeds of one iteration of the event loop share a call
-            self._sending = True
+        self._subscriptions[id_] = subscription
+        self._to_add[id_] = None
+        if not self._send_is_scheduled:  # the feeds of one iteration of the event loop share a call
+            self._send_is_scheduled = True
             self._link.loop.call_soon(self._send_due)
 
     def _remove(self, id_: int, error: BaseException | None = None, *, at_node: bool = True) -> None:
-        if id_ in self._added:
-            del self._added[id_]
+        """Detaches a feed. Its subscriber gets ``error``, if there is one. ``at_node``: the node must be told."""
+        if id_ in self._to_add:
+            del self._to_add[id_]
         elif at_node:
-            self._removed.append(id_)
-        self._members.pop(id_).feed.detach(error)
+            self._to_remove.append(id_)
+        self._subscriptions.pop(id_).feed.detach(error)
 
     # -- calls
 
     def _send_due(self) -> None:
-        self._sending = False
+        self._send_is_scheduled = False
         self._send()
 
     def _send(self) -> None:
         """Sends a call, unless an earlier call is still pending at the node and there is nothing new to ask."""
-        if (now := self._link.loop.time()) >= self._swept_at + _SWEEP_SECONDS:
+        now = self._link.loop.time()
+        if now >= self._swept_at + _SWEEP_SECONDS:
             self._swept_at = now
-            for id_ in [id_ for id_, member in self._members.items() if member.feed.closed]:
+            for id_ in [id_ for id_, subscription in self._subscriptions.items() if subscription.feed.closed]:
                 self._remove(id_)
-        if self._calls and not (self._begun and self._added):
+        can_add_feeds = self._is_open and bool(self._to_add)
+        if self._calls and not can_add_feeds:
             return
-        if not self._members and not self._begun:
+        if not self._subscriptions and not self._is_open:
             if self._link.channels.get(self._key) is self:
                 del self._link.channels[self._key]
             return
-        ids = [*itertools.islice(self._added, MOST_NEW_FEEDS)]
-        request = Request(self._id, not self._begun, [self._members[id_].added(id_) for id_ in ids], self._removed)
+        ids = [*itertools.islice(self._to_add, MOST_NEW_FEEDS)]
+        request = Request(
+            self._id, not self._is_open, [self._subscriptions[id_].as_added(id_) for id_ in ids], self._to_remove
+        )
         for id_ in ids:
-            del self._added[id_]
-        self._removed = []
+            del self._to_add[id_]
+        self._to_remove = []
         reply: Future[bytes] = Future()
         call = Call(
             reply, self._group, "EVENTS", _REACH_SECONDS, (msgspec.msgpack.encode(request),), False,
-            hold_seconds=HOLD_SECONDS, is_long_poll=True, follows=self._first,
+            hold_seconds=HOLD_SECONDS, is_long_poll=True, follows=self._opening_call,
         )  # fmt: skip
-        self._first = self._first or call
+        if self._opening_call is None:
+            self._opening_call = call
         self._calls.add(reply)
-        if not self._members:  # the node ends a channel without feeds, so the next feed must begin a new one
-            self._reset()
-            self._send()
+        if not self._subscriptions:  # the node ends a channel without feeds, so the next feed must begin a new one
+            self._forget_node()
+            self._send()  # this sends nothing, and removes the channel from the link
         self._link.begin(call)
         run_call(self._receive(reply), NOBODY)
 
@@ -153,66 +174,74 @@ class _Channel:
             data = await reply
         except Exception as error:
             if reply in self._calls:
-                self._fail(error)
+                self._restart_after(error)
             return
-        if reply not in self._calls:
+        if reply not in self._calls:  # the channel has forgotten that node meanwhile
             return
         try:
-            self._take(read_update(data))
+            self._apply_update(read_update(data))
         except (msgspec.DecodeError, IndexError, TypeError) as error:
-            self._fail(NotAvailable(f"a node has sent events that cannot be read: {error}"))
+            self._restart_after(NotAvailable(f"a node has sent events that cannot be read: {error}"))
             return
         self._calls.remove(reply)
-        self._begun = True
+        self._is_open = True
         self._send()  # at once: if the link has switched nodes, the old connection closes when it has no call
 
-    def _take(self, update: Update) -> None:
+    def _apply_update(self, update: Update) -> None:
         if update.classes is not None:
             self._class_of = _Classes(update.classes)
         for each in update.feeds:
-            if (member := self._members.get(each.id)) is not None:
-                self._give(member, each, [update.entries[index] for index in each.events])
+            if (subscription := self._subscriptions.get(each.id)) is not None:
+                self._fill_feed(subscription, each, [update.entries[index] for index in each.events])
         self.number = max(self.number, update.number)
 
-    def _give(self, member: _Member, update: FeedUpdate, entries: list[Entry]) -> None:
-        feed = member.feed
+    def _fill_feed(self, subscription: _FeedSubscription, update: FeedUpdate, entries: list[Entry]) -> None:
+        feed = subscription.feed
         if feed.closed or feed.full:
             self._remove(update.id)
             return
-        if update.origin:
-            if member.since is not None:
-                member.since = None
-                self._group.pass_on([member.group])
+        if update.origin:  # the node has accepted the feed
+            if subscription.unserved_since is not None:
+                subscription.unserved_since = None
+                self._group.pass_on([subscription.group])
                 feed.start(update.origin, update.before, self._class_of)
             feed.put(entries, size_of(entries), update.reached)
-        if update.follows:
+        if update.follows:  # the feed has caught up, and gets the next events
             feed.follow(self)
             feed.wake()
         else:
             self._remove(update.id, None if update.error is None else decode_error(update.error), at_node=False)
 
-    def _fail(self, error: BaseException) -> None:
+    def _restart_after(self, error: BaseException) -> None:
         """Ends the feeds that cannot survive this error. The other feeds resubscribe, perhaps at another node."""
-        now, was_bound = self._link.loop.time(), self._group.bound
-        for member in self._members.values():
-            member.feed.unfollow()
-            member.since = now if member.since is None else member.since
-        self._reset()
-        passing = isinstance(error, NotAvailable | NodeClosed | Overloaded)
+        now = self._link.loop.time()
+        # The group that the channel has used so far is gone, but a new group may have its name.
+        was_dropped = isinstance(error, UnknownGroup) and self._group.bound
+        for subscription in self._subscriptions.values():
+            subscription.feed.unfollow()
+            if subscription.unserved_since is None:
+                subscription.unserved_since = now
+        self._forget_node()
+        is_transient = isinstance(error, NotAvailable | NodeClosed | Overloaded)
         if isinstance(error, UnknownGroup):
             self._group = TargetGroup(*self._key)
-        for id_, member in list(self._members.items()):
+        for id_, subscription in list(self._subscriptions.items()):
             if self._link.closed:
                 self._remove(id_, NodeClosed("this client was closed"))
-            elif passing:
-                if member.since is not None and now - member.since >= member.feed.timeout:
-                    self._remove(id_, _gave_up(error, member.feed.timeout))
-            elif not (isinstance(error, UnknownGroup) and was_bound and not member.group.bound):
-                self._remove(id_, copied(error))  # an unbound handle retries instead: a new group may have the name
+            elif is_transient:
+                if (
+                    subscription.unserved_since is not None
+                    and now - subscription.unserved_since >= subscription.feed.timeout
+                ):
+                    self._remove(id_, _gave_up(error, subscription.feed.timeout))
+            elif was_dropped and not subscription.group.bound:
+                continue  # this handle knows only the name, so its feed tries the new group
+            else:
+                self._remove(id_, copied(error))
         if self._link.closed:
-            self._send()
-        elif not self._sending:
-            self._sending = True
+            self._send()  # no feed is left, so this removes the channel from the link
+        elif not self._send_is_scheduled:
+            self._send_is_scheduled = True
             self._link.later(_PAUSE_SECONDS, self._send_due)
 
 
