@@ -33,7 +33,6 @@ from msgspec.structs import replace
 from paxos.errors import PaxosError
 from paxos.group.tasks.completion import NOBODY, Completion
 from paxos.logger import logger
-from paxos.machine.calls import WITHHELD_MARK
 from paxos.remote.client._lone_calls import LoneRead
 from paxos.remote.client.link import GRACE_SECONDS, KEEPALIVE, Arg, Call, ClientLink, DirectAttempt, TargetGroup, Wire
 from paxos.remote.client.writes import LoneWrite
@@ -259,8 +258,8 @@ class Direct:
             return False
         begun = monotonic()
         outcome = self._exchange(conn, call)
-        if type(outcome) is bytes and WITHHELD_MARK in outcome:
-            outcome = call.refusal_in([outcome]) or outcome
+        if call.forms and (refusal := call.refusal_in(outcome)) is not None:
+            outcome = refusal
         if isinstance(outcome, Exception):
             self._resume(
                 call, self._link.resume, call, DirectAttempt(conn.wire, conn.moves, monotonic() - begun, outcome)

@@ -233,10 +233,23 @@ class Call(msgspec.Struct, eq=False):
             limit = time_limits(timeout, self.extension)
         return packed(("CALL", number, self.group.wire_name, self.name, limit, *self.arguments))
 
-    def refusal_in(self, answers: list[Any]) -> VersionRefused | None:
-        """Returns an error if an answer lacks a stored value that the caller's class has (rule 85)."""
-        has_cursor = answers and type(answers[0]) is list
-        for form, answer in zip(self.forms, answers[0] if has_cursor else answers, strict=False):
+    def refusal_in(self, result: object) -> VersionRefused | None:
+        """Returns an error if the result of a typed read lacks a stored value that the caller's class has (rule 85).
+
+        A node with an older class withholds the fields that it does not know, and marks its answer. ``result`` is a single
+        answer, a list of answers, or such a list and a cursor.
+        """
+        if type(result) is bytes:
+            if result.find(WITHHELD_MARK) < 0:  # the usual case; `in` would cost twice as much
+                return None
+            answers = [result]
+        elif type(result) is list:
+            has_cursor = bool(result) and type(result[0]) is list
+            answers = result[0] if has_cursor else result
+        else:
+            return None
+        for form, answer in zip(self.forms, answers, strict=False):
+            # The mark may also be part of a user's value. Only decoding the answer shows whether something is missing.
             if form is not None and type(answer) is bytes and WITHHELD_MARK in answer:
                 try:
                     form(answer)
@@ -579,10 +592,8 @@ class ClientLink:
         """Receives the result of a call, which may be an error."""
         if call.follows is not None and type(result) is bytes:
             wire.result_at = self.loop.time()
-        if call.forms and type(result) is list:
-            result = call.refusal_in(result) or result
-        elif call.forms and type(result) is bytes and WITHHELD_MARK in result:
-            result = call.refusal_in([result]) or result
+        if call.forms and (refusal := call.refusal_in(result)) is not None:
+            result = refusal
         # The test for a list only saves time: most results are lists, and `isinstance` costs more.
         if type(result) is not list and isinstance(result, PaxosError) and call.may_try_other_node(result):
             self._fail_over(wire, call, result)
