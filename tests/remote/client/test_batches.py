@@ -27,30 +27,12 @@ from paxos.remote.rpc.replies import NAME, encode
 from paxos.remote.server import server
 from paxos.testing import SimCluster
 from replies import change_replies
+from tills import Till
 
 pytestmark = pytest.mark.usefixtures("patient_clients")
 
 HOUR = 3600 * 10**9
 KEYS = pytest.mark.parametrize("keys", [False, True], ids=["no keys", "keys"])
-
-
-class Till(paxos.Replicated):
-    total: int = 0
-
-    @paxos.command(raises=ValueError)
-    def add(self, amount: int) -> int:
-        if amount < 0:
-            raise ValueError(amount)
-        self.total += amount
-        return self.total
-
-    @paxos.query
-    def share(self, parts: int) -> int:
-        return self.total // parts
-
-    @paxos.query
-    def filler(self, size: int) -> bytes:
-        return bytes(size)
 
 
 class Picky(paxos.StateMachine):

@@ -18,24 +18,10 @@ from paxos.remote.rpc.replies import NAME
 from paxos.remote.server import repeated_writes, server
 from paxos.testing import SimCluster, simulate
 from paxos.typed._calls import first_without_head
+from tills import Till
 
 QUIET: Any = {"seeds": 1, "faults": "none", "nodes": 1, "tuning": paxos.Tuning(batch_bytes=1 << 16)}
 KEYS = pytest.mark.parametrize("key", [None, "k"])
-
-
-class Till(paxos.Replicated):
-    total: int = 0
-
-    @paxos.command(raises=ValueError)
-    def add(self, amount: int) -> int:
-        if amount < 0:
-            raise ValueError(amount)
-        self.total += amount
-        return self.total
-
-    @paxos.query
-    def share(self, parts: int) -> int:
-        return self.total // parts
 
 
 async def warm_client(world: SimCluster) -> Any:
