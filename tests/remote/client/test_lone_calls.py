@@ -12,26 +12,39 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import paxos
+from paxos.machine.calls import WITHHELD_MARK
 from paxos.remote.client import link, writes
 from paxos.remote.rpc._packing import packed, time_limits
 from paxos.remote.rpc.replies import NAME
 from paxos.remote.server import repeated_writes, server
 from paxos.testing import SimCluster, simulate
 from paxos.typed._calls import first_without_head
+from tests.support.two_releases import modules
 from tills import Till
 
 QUIET: Any = {"seeds": 1, "faults": "none", "nodes": 1, "tuning": paxos.Tuning(batch_bytes=1 << 16)}
 KEYS = pytest.mark.parametrize("key", [None, "k"])
+GROUPS = pytest.mark.parametrize("name", ["", "g"], ids=["first group", "named group"])
+TILLS: Any = {**QUIET, "kinds": {"till": Till}}
+
+
+async def warm_group(world: SimCluster, name: str) -> tuple[Any, Any]:
+    """Returns a client whose next call goes alone, and its handle of a group. The empty name stands for the first group."""
+    await world.settle()
+    if name:
+        await world.node(1).create_group(name, kind="till")
+    client: Any = await world.connect(1)
+    group = client.group(name) if name else client
+    for amount in 1, 0, 0, 0:
+        assert not client._link.collector.expects_lone_call()
+        assert await group.execute(Till.add(amount)) == 1
+    assert client._link.collector.expects_lone_call()
+    return client, group
 
 
 async def warm_client(world: SimCluster) -> Any:
     """Returns a client whose next call goes alone."""
-    await world.settle()
-    client: Any = await world.connect(1)
-    for amount in 1, 0, 0, 0:
-        assert not client._link.collector.expects_lone_call()
-        assert await client.execute(Till.add(amount)) == 1
-    assert client._link.collector.expects_lone_call()
+    client, _ = await warm_group(world, "")
     return client
 
 
@@ -48,20 +61,84 @@ def soon(world: SimCluster) -> int:
 
 
 @KEYS
-@simulate(Till, **QUIET)
-async def test_calls_in_a_row_need_no_coroutine(world: SimCluster, key: str | None) -> None:
-    client = await warm_client(world)
+@GROUPS
+@simulate(Till, **TILLS)
+async def test_calls_in_a_row_need_no_coroutine(world: SimCluster, name: str, key: str | None) -> None:
+    _, group = await warm_group(world, name)
     with patch.object(writes, "run_call", Mock()) as here, patch.object(repeated_writes, "run_call", Mock()) as there:
-        assert await client.execute(Till.add(2), key=key) == 3
-        assert await client.read(Till.share(3)) == 1
+        assert await group.execute(Till.add(2), key=key) == 3
+        assert await group.read(Till.share(3)) == 1
         with pytest.raises(ValueError, match="-1"):
-            await client.execute(Till.add(-1))
-        assert await client.execute(Till.add(1)) == 4
+            await group.execute(Till.add(-1))
+        assert await group.execute(Till.add(1)) == 4
         with pytest.raises(ZeroDivisionError):
-            await client.read(Till.share(0))
+            await group.read(Till.share(0))
     assert not here.called
     assert not there.called
-    assert len(world.node(1)._runtime.first.applier.machines.system.callers.decided()[0][3]) == 1, "the watermark rises"
+    assert await world.node(1).read(Till.share(1)) == (0 if name else 4)
+
+
+@simulate(Till, **QUIET)
+async def test_calls_in_a_row_raise_the_watermark(world: SimCluster) -> None:
+    client = await warm_client(world)
+    for _ in range(3):
+        await client.execute(Till.add(1))
+    assert len(world.node(1)._runtime.first.applier.machines.system.callers.decided()[0][3]) == 1
+
+
+@pytest.mark.parametrize("reads", [False, True], ids=["write", "read"])
+@simulate(Till, **TILLS)
+async def test_a_lone_call_binds_a_new_handle_and_reaches_no_later_group(world: SimCluster, reads: bool) -> None:
+    client, _ = await warm_group(world, "g")
+    handle = client.group("g")
+
+    def call(group: Any) -> Any:
+        return group.read(Till.share(1)) if reads else group.execute(Till.add(0))
+
+    assert await call(handle) == 1
+    assert handle._calls._target.bound
+    await world.node(1).drop_group("g")
+    await world.node(1).create_group("g", kind="till")
+    assert client._link.collector.expects_lone_call()
+    with pytest.raises(paxos.UnknownGroup):
+        await call(handle)
+    assert await call(client.group("g")) == 0
+
+
+@GROUPS
+def test_a_lone_read_leaves_a_node_whose_class_hides_a_value(name: str) -> None:
+    old, new = modules("@dataclass\nclass Order: text: str«→; net: int = 0»\nclass M(Dict[Order]): ...")
+    orders = {"hidden": new["Order"]("", 4), "marked": new["Order"](WITHHELD_MARK.decode())}
+
+    async def read_alone(key: str, *nodes: int) -> tuple[object, list[int]]:
+        """Returns the answer or the refusal of a lone read, and the nodes that were asked."""
+        client: Any = await world.connect(*nodes)
+        group = client.group(name) if name else client
+        while not client._link.collector.expects_lone_call():
+            await group.read(new["M"].get("absent"))
+        with (
+            patch.object(writes, "run_call", side_effect=AssertionError("the read is not alone")),
+            patch.object(link.Wire, "send", autospec=True, side_effect=link.Wire.send) as send,
+        ):
+            (outcome,) = await asyncio.gather(group.read(new["M"].get(key)), return_exceptions=True)
+        return outcome, [each.args[0].node_id for each in send.call_args_list if each.args[1].name == "READ"]
+
+    async def main() -> None:
+        await world.settle()
+        if name:
+            await world.node(1).create_group(name, kind="m")
+        newer: Any = await world.deploy(2, new["M"], kinds={"m": new["M"]})
+        await newer.wait_ready(60)
+        group = newer.group(name) if name else newer
+        await group.execute_many([new["M"].set(*each) for each in orders.items()], timeout=60)
+        assert await read_alone("marked", 1, 2) == (orders["marked"], [1])
+        assert await read_alone("hidden", 1, 2) == (orders["hidden"], [1, 2])
+        refusal, asked = await read_alone("hidden", 1)
+        assert (type(refusal), asked) == (paxos.VersionRefused, [1])
+        assert "Order.net" in str(refusal)
+
+    with SimCluster(old["M"], kinds={"m": old["M"]}, nodes=2, seed=0) as world:
+        world.run(main())
 
 
 @pytest.mark.parametrize(
@@ -88,9 +165,10 @@ async def test_an_earlier_answer_lets_no_call_go_alone(world: SimCluster) -> Non
 
 
 @KEYS
-@simulate(Till, **QUIET)
-async def test_a_lost_answer_is_fetched_again(world: SimCluster, key: str | None) -> None:
-    client = await warm_client(world)
+@GROUPS
+@simulate(Till, **TILLS)
+async def test_a_lost_answer_is_fetched_again(world: SimCluster, name: str, key: str | None) -> None:
+    _, group = await warm_group(world, name)
     lost: list[bytes] = []
     send = server._Reply._send
 
@@ -101,9 +179,9 @@ async def test_a_lost_answer_is_fetched_again(world: SimCluster, key: str | None
         send(reply, data)
 
     with patch.object(server._Reply, "_send", lose_first):
-        assert await client.execute(Till.add(2), key=key) == 3
+        assert await group.execute(Till.add(2), key=key) == 3
     assert lost
-    assert await client.read(Till.share(1)) == 3
+    assert await group.read(Till.share(1)) == 3
 
 
 @simulate(Till, **QUIET)
@@ -117,10 +195,11 @@ async def test_a_cancelled_call_frees_its_number(world: SimCluster) -> None:
     assert world.node(1)._runtime.first.applier.machines.system.callers.decided()[0][3] == [5]
 
 
-@simulate(Till, **QUIET)
-async def test_a_call_in_flight_is_in_doubt_when_its_client_closes(world: SimCluster) -> None:
-    client = await warm_client(world)
-    call = asyncio.ensure_future(client.execute(Till.add(1)))
+@GROUPS
+@simulate(Till, **TILLS)
+async def test_a_call_in_flight_is_in_doubt_when_its_client_closes(world: SimCluster, name: str) -> None:
+    client, group = await warm_group(world, name)
+    call = asyncio.ensure_future(group.execute(Till.add(1)))
     await asyncio.sleep(0)
     await client.close()
     with pytest.raises(paxos.OutcomeUnknown):
