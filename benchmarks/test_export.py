@@ -18,7 +18,7 @@ import pytest
 
 import paxos
 from harness.report import Report
-from paxos.typed.replicated import applied_state
+from paxos.typed.bookkeeping import applied_state
 from ports import free_port
 
 pytestmark = pytest.mark.long

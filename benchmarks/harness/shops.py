@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 
 import paxos
-from paxos.typed.replicated import applied_state
+from paxos.typed.bookkeeping import applied_state
 
 from . import groups
 from .load import Clients

@@ -25,6 +25,7 @@ from paxos.group.checks.checksum_vote import ChecksumVote
 from paxos.group.checks.divergence import Divergence
 from paxos.group.checks.skip_vote import SkipVote
 from paxos.group.events.publisher import Publisher
+from paxos.group.leader_work import NO_LEADER_WORK, LeaderWork
 from paxos.group.life_cycle.group_state import GroupState, StateChange, dropped, node_closed
 from paxos.group.life_cycle.last_resort import LastResort
 from paxos.group.members.busy_leaders import BusyLeaders
@@ -32,7 +33,6 @@ from paxos.group.members.known_members import KnownMembers
 from paxos.group.members.leadership import Leader, Leadership
 from paxos.group.system.agreed import Agreed
 from paxos.group.system.answers import Runs
-from paxos.group.system.extension import TypedLeader
 from paxos.group.system.records import SKIPS_ID, Tombstone
 from paxos.group.tasks.background import Guard
 from paxos.group.tasks.completion import Completion, complete, complete_with
@@ -102,8 +102,7 @@ class GroupRuntime:
     recovery: GroupRecovery
     publisher: Publisher
     busy_leaders: BusyLeaders
-    #: None unless the group is typed.
-    write_set_maker: TypedLeader | None = field(default=None, init=False)
+    leader_work: LeaderWork = field(default=NO_LEADER_WORK, init=False)
     #: The events that the engine has delivered, but that are not handled yet.
     _events: deque[EngineEvent] = field(default_factory=deque, init=False)
     #: Notified when a leader has taken over, or the group has failed.
@@ -154,9 +153,9 @@ class GroupRuntime:
 
     # -- startup
 
-    def lead_with(self, write_set_maker: TypedLeader) -> None:
-        """Completes a typed group. The maker of write sets needs the other parts, so it is made last."""
-        self.write_set_maker = write_set_maker
+    def lead_with(self, leader_work: LeaderWork) -> None:
+        """Completes a typed group. This part needs the others, so it is made last."""
+        self.leader_work = leader_work
 
     def start(self, recovered: Notify) -> None:
         """Restores a checkpoint if the log lacks needed instances. Then calls ``recovered``, and starts the engine.
@@ -251,8 +250,7 @@ class GroupRuntime:
                 self._await_method(notify)
             else:
                 self._finish(notify, only_values)
-                if self.write_set_maker is not None:
-                    self.guard(self.write_set_maker.run, until)
+                self.guard(self.leader_work.run, until)
         except MemoryError as error:
             self.out_of_memory(error)
         except BaseException:
@@ -262,7 +260,7 @@ class GroupRuntime:
 
     def is_up_to(self, read_index: int) -> bool:
         """Whether the group has reached a read index, and no other work is due. A request may wait without an event."""
-        has_requests = self.write_set_maker is not None and bool(self.write_set_maker.inbox)
+        has_requests = bool(self.leader_work.inbox)
         return self.applier.fast_path and read_index <= self.applier.applied + 1 and not has_requests
 
     def answer_reads(self, event: ReadAnswer) -> None:
@@ -393,16 +391,13 @@ class GroupRuntime:
         elif type(event) is PeerMessage:
             self.guard(self.peers.receive, event.node, event.data)
         elif type(event) is GivenRequest:
-            if self.write_set_maker is not None:
-                self.write_set_maker.inbox.append(event)
-            else:  # this node has other state machines than its group, or could not make them
+            if not self.leader_work.take_request(event):
+                # This node has other state machines than its group, or could not make them.
                 give_back(self.engine, [event.receipt], has_run=False)
         elif type(event) is LeaderBusy:
-            is_eligible = self.write_set_maker is not None and self.write_set_maker.is_eligible
-            self.busy_leaders.answer(self.engine, event, is_eligible)
+            self.busy_leaders.answer(self.engine, event, self.leader_work.is_eligible)
         elif type(event) is LeaderChanged:
-            if self.write_set_maker is not None:
-                self.write_set_maker.follow_leader(event.leader, event.round)
+            self.leader_work.follow_leader(event.leader, event.round)
             self._on_leader(event.leader, event.established)
         elif type(event) is LeadershipChosen:
             self.leadership.chosen(Leader(event.leader, event.version), event.lease_ns)
@@ -576,8 +571,7 @@ class GroupRuntime:
         self.stop()
         self._events.clear()
         self.proposals.close()
-        if self.write_set_maker is not None:
-            self.write_set_maker.follow_leader(0, 0)
+        self.leader_work.follow_leader(0, 0)
         self.reads.end()
         self.publisher.end()
         if gone is not node_closed:  # the node keeps running, so nothing else wakes callers that await a leader

@@ -9,8 +9,7 @@ from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, PaxosError
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.members.known_members import electorate
 from paxos.group.members.leadership import LEASE_MAX_SECONDS, Leader, Leadership, ask
-from paxos.group.system.records import EMPTY
-from paxos.group.tasks.completion import NOBODY, Completion
+from paxos.group.tasks.completion import Completion
 
 
 def hand_over(group: GroupRuntime, node_id: int, completion: Completion) -> Leader:
@@ -62,10 +61,7 @@ def propose_timestamp(group: GroupRuntime) -> None:
     """Proposes an empty batch if this node leads. Its timestamp records the time measured by the leader."""
     if group.leads() and not group.applier.suspended:  # else the timestamp would not be applied
         with contextlib.suppress(PaxosError):  # the next timer tries again
-            if group.agreed.is_typed:
-                group.proposals.request_write_set(NOBODY, group.peers.stretch(1))
-            else:
-                group.proposals.submit_cluster_record(NOBODY, EMPTY, group.peers.stretch(1))
+            group.proposals.propose_timestamp(group.peers.stretch(1))
 
 
 def set_lease(group: GroupRuntime, seconds: float, completion: Completion) -> None:

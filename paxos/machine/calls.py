@@ -197,11 +197,11 @@ def validated(machine: StateMachine, values: Sequence[bytes]) -> list[bytes]:
 
 
 def _validated(machine: StateMachine, values: Sequence[bytes]) -> list[bytes]:
-    found, is_typed = [], machine.commands_of is not None
+    found, takes_commands = [], machine.commands_of is not None
     for i, value in enumerate(values):
         value = value if type(value) is bytes else memoryview(value).tobytes()
         try:
-            other = None if is_typed and value[:1] == BUILT_IN_MARK else machine.validate(value)
+            other = None if takes_commands and value[:1] == BUILT_IN_MARK else machine.validate(value)
         except BaseException as error:  # an escaping CancelledError would end the caller's task or connection
             if ends_process(error):
                 raise

@@ -294,7 +294,7 @@ class StateMachine:
 
     @staticmethod
     def _paxos_extension() -> Any:
-        """Returns the :class:`paxos.group.system.extension.Extension` of a typed state machine, or None."""
+        """Returns the :class:`paxos.node.cluster.extension.Extension` of a typed state machine, or None."""
         return None
 
     @classmethod
@@ -482,9 +482,9 @@ def belongs_on_all_nodes(cls: type[StateMachine]) -> bool:
     return cls._paxos_on_all_nodes
 
 
-def extension_hook(machine: StateMachine) -> Callable[[], Any]:
-    """Returns the function through which the kernel reaches typed classes."""
-    return unwrapped(machine)._paxos_extension
+def extension_of(machines: Mapping[int, StateMachine]) -> Any:
+    """Returns the object through which the kernel reaches typed classes, or None if the state machines take bytes."""
+    return next(filter(None, (unwrapped(machine)._paxos_extension() for machine in machines.values())), None)
 
 
 def calls_hook(cls: type[StateMachine]) -> Callable[[], Any]:

@@ -17,7 +17,7 @@ from paxos.group.applying.group_recovery import GroupRecovery
 from paxos.group.applying.own_thread import StoringApplier, ThreadApplier
 from paxos.group.applying.repair import ReadGuard, Repair, state_scrubs
 from paxos.group.calls.large_values import LargeValueBudget
-from paxos.group.calls.proposals import Proposals
+from paxos.group.calls.proposals import Proposals, RequestProposals
 from paxos.group.calls.reads import Reads
 from paxos.group.calls.slow_calls import SlowCalls
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore
@@ -34,7 +34,6 @@ from paxos.group.members.busy_leaders import BusyLeaders
 from paxos.group.members.known_members import KnownMembers
 from paxos.group.members.leadership import Leadership
 from paxos.group.system.agreed import FIRST
-from paxos.group.system.extension import extension_of
 from paxos.group.system.folders import Folders
 from paxos.group.system.group_table import GroupRow, GroupTable, Site
 from paxos.group.system.machines import Machines
@@ -45,7 +44,7 @@ from paxos.group.tasks.background import Guard, Shared
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Tasks
 from paxos.machine.context import decimal_for_init
-from paxos.machine.statemachine import StateMachineFactory, has_marks
+from paxos.machine.statemachine import StateMachineFactory, extension_of, has_marks
 from paxos.node.certificate_expiry_and_renewal import CertificateAlarms
 from paxos.node.checkpoints.checkpoint_scheduler import CheckpointScheduler
 from paxos.node.checkpoints.log_budget import LogBudget
@@ -55,6 +54,7 @@ from paxos.node.closing import Closing
 from paxos.node.cluster.balancer import Balancer
 from paxos.node.cluster.cluster_runtime import ClusterRuntime
 from paxos.node.cluster.dropped_files import DroppedFiles
+from paxos.node.cluster.extension import Extension, GroupHost
 from paxos.node.cluster.groups import Groups, TableChanges
 from paxos.node.cluster.kinds import Kinds
 from paxos.node.cluster.leader_scores import LeaderScores
@@ -249,9 +249,9 @@ class _GroupBuilder:
         # Timeouts must fire even during a slow `apply`. So proposals and reads use the background of the node.
         state = GroupState(engine, self._own[0], name, own)
         start = f"{self._start} {next(self._builds)}"
-        proposals = Proposals(
-            engine, state, own, options, start, self._budget, platform.background, self._slow, machines.agreed
-        )
+        extension: Extension | None = extension_of(own)
+        proposals_class = Proposals if extension is None else RequestProposals
+        proposals = proposals_class(engine, state, own, options, start, self._budget, platform.background, self._slow)
         parts = engine, state, machines, last, proposals, alarms
         if any([machine.own_thread for machine in own.values()]):
             applier: Applier = ThreadApplier(*parts, platform.workers, guard, options.stuck_limit)
@@ -298,9 +298,9 @@ class _GroupBuilder:
             checkpoints, divergence, ChecksumVote(engine, peers, applier, proposals), skip_vote, last_resort, fetcher, recovery,
             publisher, self._busy_leaders,
         )  # fmt: skip
-        if (extension := extension_of(own)) is not None:
-            clock = platform.call_clock(extension)
-            group.lead_with(extension.new_leader(group, platform.salt, clock, self._kinds.decimal_context))
+        if extension is not None:
+            of_node = platform.salt, platform.call_clock(extension), self._kinds.decimal_context
+            group.lead_with(extension.new_leader_work(GroupHost(group), engine, applier, proposals, *of_node))
         self._shutdown_checksums.watch(group)
         if self._backlog is not None:
             self._backlog.watch(group)

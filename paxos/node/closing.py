@@ -44,7 +44,8 @@ class Closing:
 
     def _waits(self, group: GroupRuntime) -> bool:
         applier, engine = group.applier, group.engine
-        if not (applier.machines.is_typed or group.agreed.has_timers) or applier.stopped or applier.suspended:
+        must_catch_up = applier.machines.replication.catches_up_at_close or group.agreed.has_timers
+        if not must_catch_up or applier.stopped or applier.suspended:
             return False
         if (group.proposals.waiting or applier.unproven()) and has_majority(group):
             return True

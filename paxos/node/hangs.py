@@ -80,8 +80,7 @@ class Hangs:
         """Returns the group of the state machine whose method runs in ``frame``, or in one of its callers."""
         groups = self._groups.snapshot().values()
         for each in groups:
-            # A leader runs a copy of the state machine.
-            if each.write_set_maker is not None and each.applier.running.phase:
+            if each.leader_work.is_in_call:
                 return each
         owners = {id(machine): group for group in groups for machine in group.applier.by_id.values()}
         for caller, _ in traceback.walk_stack(frame):

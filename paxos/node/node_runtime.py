@@ -17,7 +17,6 @@ Group 0 is the *first group*, which holds the members of the cluster and the tab
 
 from __future__ import annotations
 
-import contextlib
 import logging
 import math
 from collections import deque
@@ -408,9 +407,7 @@ class NodeRuntime:
         """Makes all groups refuse new calls, and hands over the typed ones. May be called on any thread."""
         for group in self.groups.snapshot().values():
             group.state.close()
-            if group.write_set_maker is not None:  # the calls of other nodes must not wait until `stop` has ended
-                with contextlib.suppress(NodeClosed):  # the engine has ended, or the group was dropped
-                    group.engine.allow_leading(False)
+            group.leader_work.step_down()  # the calls of other nodes must not wait until `stop` has ended
 
     def note_shutdown_checksums(self) -> None:
         """Call this on the applying thread, after the last ``drain``. ``stop`` then stores the newest checksums."""

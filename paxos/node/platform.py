@@ -13,12 +13,12 @@ from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.maker import AppliedMachines, Maker
 from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.group.checkpoints.scrub import PASS_PAUSE_SECONDS
-from paxos.group.system.extension import Extension
 from paxos.group.system.shared_folders import SharedFolder
 from paxos.group.tasks.background import Background, NodeBackground, Workers
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.engine._node_engine import GroupEngine, NodeEngine
 from paxos.native.engine._running import SIZE
+from paxos.node.cluster.extension import Extension
 from paxos.node.cluster.group_restorer import STRIDE_INSTANCES
 
 if TYPE_CHECKING:

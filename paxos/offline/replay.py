@@ -46,8 +46,9 @@ from paxos.native.log._data_dir import DataDir
 from paxos.native.log._python_files import Files
 from paxos.node.backups.excerpt import earliest_state
 from paxos.offline.stopped_node import Progress, StoppedNode, silent
+from paxos.typed.bookkeeping import applied_state
 from paxos.typed.releases.fitting import recorded_with
-from paxos.typed.replicated import applied_state
+from paxos.typed.state_without_class import StateWithoutClass
 from paxos.typed.tables.applied_state import AppliedState
 from paxos.typed.tables.stored import StoredState
 
@@ -147,7 +148,7 @@ class OfflineReplica:
 
     def _blaming(self, what: str) -> AbstractContextManager[None]:
         names = " and ".join(type(machine).__name__ for machine in self.machines.values())
-        who = "this process" if any(isinstance(each, AppliedState) for each in self.machines.values()) else names
+        who = "this process" if any(isinstance(each, StateWithoutClass) for each in self.machines.values()) else names
         return _users_code(StateMachineFailed, f"{who} cannot {what}")
 
 
@@ -161,7 +162,7 @@ def replica(factory: StateMachineFactory, source: GroupSource, revision: int | N
     :raises SchemaDiffers: the state machines are not those of the group.
     """
     machines, row = machines_of(factory), source.row
-    if not all(isinstance(each, AppliedState) for each in machines.values()):
+    if not all(isinstance(each, StateWithoutClass) for each in machines.values()):
         source.check_machines(machines)
     table, epoch = (GroupTable(), 0) if row is None else (None, row.first_epoch)
     state = Machines(machines, {}, source.skips, Results(machines, revision), table, epoch)
@@ -270,7 +271,7 @@ class GroupSource(ABC):
 
     def without_code(self) -> StateMachineFactory:
         """Returns state machines that can apply the write sets of a typed group."""
-        return dict.fromkeys(self.classes[self.kind].machines, AppliedState)
+        return dict.fromkeys(self.classes[self.kind].machines, StateWithoutClass)
 
     def check_machines(self, machines: Mapping[int, StateMachine]) -> None:
         """Raises SchemaDiffers if other state machines are typed than in this group."""

@@ -59,7 +59,8 @@ from paxos.testing.simbackground import SimBackground, SimMaker, SimWorkers
 from paxos.testing.simfolders import SimFolder, TemporaryFolder, image_of
 from paxos.testing.simlinks import Link, Links, each_direction
 from paxos.typed._call_limit import CallClock
-from paxos.typed.replicated import Replicated, applied_state
+from paxos.typed.bookkeeping import applied_state
+from paxos.typed.replicated import Replicated
 from paxos.typed.write_sets._write_set_applier import write_sets_of
 
 __all__ = ["MS", "SECOND", "Cluster", "Disk", "Diverged", "SimReplica", "Violation", "quiet"]
@@ -248,7 +249,7 @@ class _Manager(CheckpointManager):
         self._verified = replica.cluster.verified.setdefault(engine.id, {})
         self._returned_at: int | None = None  # the watermark of a freed group, until it has a checkpoint again
         super().__init__(engine, *others)
-        if self._state.machines.is_typed and not replica.copy:
+        if self._state.machines.agreed.typed_ids() and not replica.copy:
             write_sets_of(self._state.machines.system).watchers.append(self._on_write_set)
 
     def _on_write_set(self, instance: int, write_set: WriteSet, is_valid: bool) -> None:

@@ -48,7 +48,8 @@ from paxos.testing.loop import Blocking, SimLoop
 from paxos.testing.simarchive import SimStore
 from paxos.testing.simlinks import Link, Links, each_direction
 from paxos.testing.simthread import SimThread
-from paxos.typed.replicated import Replicated, applied_state
+from paxos.typed.bookkeeping import applied_state
+from paxos.typed.replicated import Replicated
 
 if TYPE_CHECKING:
     from paxos.group.system.records import WriteSet

@@ -1,36 +1,40 @@
-"""This module is the :class:`paxos.group.system.extension.Extension` through which the kernel reaches typed classes."""
+"""This module is the :class:`paxos.node.cluster.extension.Extension` through which the kernel reaches typed classes."""
 
 from __future__ import annotations
 
 import decimal
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 
-from paxos.group.group_runtime import GroupRuntime
-from paxos.group.system.system_machine import SystemMachine
-from paxos.machine.statemachine import StateMachine, unwrapped
+from paxos.group.applying.applier import Applier
+from paxos.group.calls.proposals import Proposals
+from paxos.native.engine._node_engine import GroupEngine
+from paxos.node.cluster.extension import GroupHost
 from paxos.typed._call_context import CallContexts
 from paxos.typed._call_limit import CallClock
+from paxos.typed.bookkeeping import limit_calls, use_contexts
 from paxos.typed.releases.schema import class_of as class_of
-from paxos.typed.replicated import limit_calls, use_contexts
-from paxos.typed.write_sets._write_set_applier import WriteSetApplier
 from paxos.typed.write_sets.write_set_maker import WriteSetMaker
+from paxos.typed.write_sets.write_set_replication import WriteSetReplication
 from paxos.typed.write_sets.write_set_sender import WriteSetSender
 
-
-def new_state(machines: Mapping[int, StateMachine], system: SystemMachine) -> WriteSetApplier:
-    return WriteSetApplier(machines, system)
+replication_class = WriteSetReplication
 
 
 def new_call_clock(later: Callable[[float, Callable[[], object]], object] | None) -> CallClock:
     return CallClock(later)
 
 
-def new_leader(
-    group: GroupRuntime, salt: bytes, call_clock: CallClock, decimal_context: decimal.Context
+def new_leader_work(
+    host: GroupHost,
+    engine: GroupEngine,
+    applier: Applier,
+    proposals: Proposals,
+    salt: bytes,
+    call_clock: CallClock,
+    decimal_context: decimal.Context,
 ) -> WriteSetMaker:
-    proposals = group.proposals
-    for machine in proposals.machines.values():
-        limit_calls(unwrapped(machine), call_clock)
-        use_contexts(unwrapped(machine), CallContexts(decimal_context, group.node_id))
-    sender = WriteSetSender(group.engine, proposals, group.node_id)
-    return WriteSetMaker(group, sender, proposals.unique().encode() + salt)
+    for machine in host.agreed.machines.values():
+        limit_calls(machine, call_clock)
+        use_contexts(machine, CallContexts(decimal_context, host.node_id))
+    sender = WriteSetSender(engine, proposals, host.node_id)
+    return WriteSetMaker(host, engine, applier, sender, proposals.unique().encode() + salt)

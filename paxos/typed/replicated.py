@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-import weakref
 from collections.abc import Callable, Sequence
 from functools import partial
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
+from typing import TYPE_CHECKING, Any, ClassVar, cast
 
-from paxos.errors import ConfigError, InvalidValue, VersionRefused
-from paxos.group.system.extension import Extension
-from paxos.machine._calls import Query
-from paxos.machine.calls import Command, TypedCalls, takes_method
-from paxos.machine.context import Context, attach
+from paxos.errors import ConfigError, InvalidValue
+from paxos.machine.calls import TypedCalls
 from paxos.machine.inspection import annotated_names
 from paxos.machine.statemachine import (
     SnapshotReader,
@@ -20,26 +16,24 @@ from paxos.machine.statemachine import (
     StateMachine,
 )
 from paxos.machine.topics import Unfit
-from paxos.typed import outcomes
-from paxos.typed._call_context import CallContexts
-from paxos.typed._call_limit import CallClock
-from paxos.typed._calls import ANSWERING, Answerer, CommandRunner, first_without_head
+from paxos.typed._calls import ANSWERING, CommandRunner, first_without_head
+from paxos.typed.bookkeeping import BOOKKEEPING, applied_state, bookkeeping_of, prepare, unknown_command
 from paxos.typed.class_calls import ClassCalls
 from paxos.typed.codec.errors import Malformed
 from paxos.typed.codec.texts import brief
 from paxos.typed.declarations import ClassRules, rules_of
 from paxos.typed.events import encoded, event_value
 from paxos.typed.hooks import check_hooks
-from paxos.typed.methods import Declaration, NoCall
-from paxos.typed.state import StateSpec, state_of
-from paxos.typed.table_calls import add_table_calls
-from paxos.typed.tables._transaction import TRANSACTIONS, TableTransaction
+from paxos.typed.methods import Declaration
+from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.applied_state import AppliedState
 from paxos.typed.tables.binding import bind
 from paxos.typed.tables.declared import check_state
 from paxos.typed.tables.loading import load_alone
 from paxos.typed.tables.state_check import check_rows
-from paxos.typed.tables.stored import held_by
+
+if TYPE_CHECKING:
+    from paxos.node.cluster.extension import Extension
 
 
 class Replicated(StateMachine):
@@ -140,8 +134,8 @@ class Replicated(StateMachine):
         try:
             _check_time_limit(self)
             _check_own_thread(self)
-            if id(self) not in _running:
-                _start(self, for_node=True)
+            if id(self) not in BOOKKEEPING:
+                prepare(self, for_node=True)
         except TypeError as error:
             raise ConfigError(str(error)) from error
 
@@ -149,10 +143,10 @@ class Replicated(StateMachine):
         """Runs encoded commands on an object without a node, and returns their encoded outcomes."""
         if not values:
             return []
-        running = _running_of(self)
-        if running.applied is not None:
-            return running.applied.apply_batch(instance, values)
-        return CommandRunner(self, running.state.rules, running.transaction, partial(unknown_command, self), None).run(
+        books = bookkeeping_of(self)
+        if books.applied is not None:
+            return books.applied.apply_batch(instance, values)
+        return CommandRunner(self, books.state.rules, books.transaction, partial(unknown_command, self), None).run(
             values
         )
 
@@ -169,23 +163,23 @@ class Replicated(StateMachine):
         return self.read_batch((query,))[0]
 
     def read_batch(self, queries: Sequence[Any]) -> Sequence[object]:
-        running = _running.get(id(self)) or _running_of(self)
-        applied = running.applied
+        books = BOOKKEEPING.get(id(self)) or bookkeeping_of(self)
+        applied = books.applied
         if applied is not None and not applied.is_shown and applied.has_layout:
             return applied.read_batch(queries)
-        return running.answerer.answer(self, queries)
+        return books.answerer.answer(self, queries)
 
     def snapshot(self, writer: SnapshotWriter) -> Callable[[], object] | None:
-        running = _running_of(self)
-        running.state.check_class_values(running.class_values)
+        books = bookkeeping_of(self)
+        books.state.check_class_values(books.class_values)
         write = applied_state(self).snapshot(writer)
-        if running.applied is not None:
+        if books.applied is not None:
             return write
         write()  # a unit test has no other thread for this
         return None
 
     def restore(self, reader: SnapshotReader) -> None:
-        if (applied := _running_of(self).applied) is not None:
+        if (applied := bookkeeping_of(self).applied) is not None:
             applied.restore(reader)
             return
         (state := AppliedState()).restore(reader)
@@ -199,40 +193,6 @@ class Replicated(StateMachine):
     def digest(self) -> str:
         """Returns a checksum of the attributes and the tables. It reads no row. The nodes compare it every few seconds."""
         return applied_state(self).digest()
-
-
-class _Running:
-    """The library's bookkeeping for one state machine. It is stored outside the object, whose attributes are the state."""
-
-    __slots__ = ("answerer", "applied", "class_values", "state", "transaction")
-
-    def __init__(self, state: StateSpec, transaction: TableTransaction) -> None:
-        self.state, self.transaction = state, transaction
-        self.answerer = Answerer(state.rules.queries, state.rules.results, _check_query, _unknown_query, transaction)
-        self.class_values = state.class_values()
-        #: None: this object has no node.
-        self.applied: AppliedState | None = None
-
-
-_running: Final[dict[int, _Running]] = {}  # by the id of the object
-
-
-def _start(machine: Replicated, *, for_node: bool) -> _Running:
-    """Checks and prepares a state machine. Raises TypeError."""
-    cls = type(machine)
-    bind(machine)
-    TRANSACTIONS[id(machine)].accept_attributes(machine)
-    state = state_of(cls, for_node=for_node)
-    if not state.rules.commands.methods:
-        raise TypeError(f"{cls.__name__} has no commands: mark the methods that change its state with @paxos.command")
-    add_table_calls(cls)
-    running = _running[id(machine)] = _Running(state, TRANSACTIONS[id(machine)])
-    weakref.finalize(machine, _running.pop, id(machine), None).atexit = False
-    return running
-
-
-def _running_of(machine: Replicated) -> _Running:
-    return _running.get(id(machine)) or _start(machine, for_node=False)
 
 
 def _check_time_limit(machine: Replicated) -> None:
@@ -251,18 +211,6 @@ def _check_own_thread(machine: Replicated) -> None:
         )
 
 
-def limit_calls(root: StateMachine, clock: CallClock) -> None:
-    """Puts the ``time_limit`` of a state machine in force. Only a node does so."""
-    if isinstance(root, Replicated) and root.time_limit is not None:
-        _running_of(root).transaction.limit.enforce(clock, root.time_limit)
-
-
-def use_contexts(root: StateMachine, contexts: CallContexts) -> None:
-    """Lets the calls of a state machine run in the contexts of its node."""
-    if isinstance(root, Replicated):
-        _running_of(root).transaction.contexts = contexts
-
-
 # -- events
 
 
@@ -278,62 +226,4 @@ def _not_in_command(machine: Replicated, event: object) -> TypeError:
     who = f"code outside the commands of {type(machine).__name__}" if query is None else f"the query {query.what}"
     return TypeError(
         f"{who} emits {brief(event)}. All nodes must have the same events, so only a command or wake() may call emit()"
-    )
-
-
-# -- on a node
-
-
-def join_node(root: StateMachine) -> None:
-    """Gives a typed state machine an empty applied state. From now on, only write sets and restores change what it shows."""
-    if isinstance(root, Replicated) and (running := _running_of(root)).applied is None:
-        running.applied, running.transaction.has_node = AppliedState(), True
-
-
-def applied_state(machine: StateMachine) -> AppliedState:
-    """Returns the applied state of a typed state machine. For an object without a node, that is a copy of its own state."""
-    if isinstance(machine, AppliedState):
-        return machine
-    assert isinstance(machine, Replicated)
-    return _running_of(machine).applied or AppliedState(held_by(machine).copy())
-
-
-def object_beside(root: StateMachine, cls: type, context: Context) -> Replicated:
-    """Returns an object without a state for the group of ``root``, with the same time limit and contexts."""
-    machine: Replicated = object.__new__(cls)  # its __init__ does not run
-    bind(machine)
-    attach(machine, context)
-    transaction = _running_of(machine).transaction
-    transaction.has_node, transaction.limit = True, TRANSACTIONS[id(root)].limit
-    transaction.contexts = TRANSACTIONS[id(root)].contexts
-    return machine
-
-
-# -- queries
-
-
-def _check_query(root: Replicated, query: object) -> None:
-    name = type(root).__name__
-    if isinstance(query, Command):
-        raise TypeError(f"{query!r} is a command: give it to execute(), not to read()")
-    if not isinstance(query, Query):
-        raise TypeError(f"{name} answers queries such as {name}.method(...), not a {type(query).__name__}")
-    if not takes_method(type(root), query.method):
-        raise TypeError(f"{query!r} was asked, but the state machine is a {name}")
-
-
-def unknown_command(root: StateMachine, error: Malformed) -> bytes:
-    """Returns the outcome of a call that the class of the leader does not accept."""
-    return outcomes.refused(
-        f"does not fit the leader's class {type(root).__name__}: {error}. Nothing was changed. Deploy the caller's release "
-        "on the nodes, or give the caller their release"
-    )
-
-
-def _unknown_query(root: Replicated, error: Malformed) -> Exception:
-    if isinstance(error, NoCall):
-        return InvalidValue(f"{type(root).__name__} refuses the query: {error}. Nothing was read")
-    return VersionRefused(
-        f"the query does not fit this node's class {type(root).__name__}: {error}. Deploy the caller's release on the nodes, "
-        "or give the caller their release"
     )

@@ -9,8 +9,8 @@ from typing import Final
 from paxos.machine.context import Context
 from paxos.machine.statemachine import StateMachine
 from paxos.typed._calls import CommandRunner
+from paxos.typed.bookkeeping import applied_state, object_beside, unknown_command
 from paxos.typed.declarations import rules_of
-from paxos.typed.replicated import applied_state, object_beside, unknown_command
 from paxos.typed.tables._journal import INIT_MARK, Journal
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.attributes import attribute_names

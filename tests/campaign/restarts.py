@@ -18,8 +18,8 @@ from campaign import brought_back
 from campaign.ledgers import KIND, THREAD_KIND, AnyLedger, Release, expect
 from campaign.table_ledgers import ADDED_NAMES, RETIRED_NAMES, AnyTableLedger
 from paxos.errors import NotAvailable, SchemaDiffers
+from paxos.typed.bookkeeping import applied_state
 from paxos.typed.releases.schema import class_of
-from paxos.typed.replicated import applied_state
 
 if TYPE_CHECKING:
     from campaign.service import Service, ServiceCluster

@@ -24,7 +24,7 @@ from paxos.machine.statemachine import StateMachine
 from paxos.offline.backups.archive_reader import ArchiveSource
 from paxos.offline.replay import replica
 from paxos.testing.cluster import Cluster, Violation
-from paxos.typed.replicated import applied_state
+from paxos.typed.bookkeeping import applied_state
 from paxos.typed.write_sets._write_set_applier import write_sets_of
 
 __all__ = ["RestoredRegisters", "check_state", "entries_in", "length_of"]

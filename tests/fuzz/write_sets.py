@@ -7,7 +7,7 @@ from functools import cache
 import paxos
 from fuzz.app import CUT
 from paxos.group.system.records import WRITE_SETS_ID
-from paxos.typed.tables.applied_state import AppliedState
+from paxos.typed.state_without_class import StateWithoutClass
 from verification.explore_write_sets import STORIES, World, log_of, variants
 from verification.write_set_nodes import machines_of, restore, saved
 
@@ -28,7 +28,7 @@ def seeds() -> list[bytes]:
 
 def write_sets(data: bytes) -> None:
     """The input has the records and receipts of one instance. If a node applies them, it can save and restore its state."""
-    node, restored = machines_of(AppliedState()), machines_of(AppliedState())
+    node, restored = machines_of(StateWithoutClass()), machines_of(StateWithoutClass())
     restore(node, _first_checkpoint())
     try:
         node.apply(1, [(WRITE_SETS_ID, data.split(CUT))])

@@ -21,7 +21,7 @@ from typing_extensions import override
 import paxos
 from other_pythons import OTHERS, output_of
 from paxos.group.system.results import Results
-from paxos.typed.replicated import applied_state, join_node
+from paxos.typed.bookkeeping import applied_state, join_node
 
 
 class Color(enum.Enum):

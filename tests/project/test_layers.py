@@ -66,7 +66,7 @@ APART = {
     "typed.codec": "native.*|_core|group.*|node.*",
 }
 #: Its signatures name the parts of a group, for type checkers only.
-EXTENSION = "paxos.group.system.extension"
+EXTENSION = "paxos.node.cluster.extension"
 #: Modules for the operating system, time and random numbers, which pure functions do not use.
 IMPURE = {"posix", "os", "time", "socket", "random", "threading"}
 PURE = ("native/protocol/*", "_core", "native/log/_log_format", "native/log/_recovery")

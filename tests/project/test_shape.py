@@ -24,8 +24,8 @@ PUBLIC = {"_replace", "_asdict", "_fields", "_make", "_exit", "_getframe", "_cur
 BACKWARD_IMPORTS = (
     ("paxos", "paxos.sql"),
     # The kernel and typed classes call each other, so their interface names parts of both.
-    ("paxos.group.system.extension", "paxos.group.group_runtime"),
-    ("paxos.group.system.extension", "paxos.group.system.system_machine"),
+    ("paxos.node.cluster.extension", "paxos.group.group_runtime"),
+    ("paxos.node.cluster.extension", "paxos.group.system.system_machine"),
     ("paxos.typed.replicated", "paxos.typed.extension"),
     ("paxos.typed.tables.applied_state", "paxos.typed.extension"),
 )

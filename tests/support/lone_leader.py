@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from paxos.machine.context import Context
+from paxos.typed.bookkeeping import applied_state, join_node, object_beside
 from paxos.typed.events import event_value
-from paxos.typed.replicated import applied_state, join_node, object_beside
 from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tentative import Tentative
 

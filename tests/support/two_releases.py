@@ -10,7 +10,7 @@ import types
 from typing import Any
 
 from lone_leader import LoneLeader
-from paxos.typed.replicated import applied_state, join_node
+from paxos.typed.bookkeeping import applied_state, join_node
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.applied_state import AppliedState
 from paxos.typed.tables.changes import Changes

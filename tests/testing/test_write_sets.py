@@ -28,7 +28,7 @@ class Orders(paxos.Replicated):
 
 
 def chain_of(sim: SimCluster, node: int) -> Any:
-    return sim.cluster.replicas[node - 1].groups.first.applier.machines.system.write_sets
+    return sim.cluster.replicas[node - 1].groups.first.applier.machines.system.replication
 
 
 def follower_of(sim: SimCluster) -> int:

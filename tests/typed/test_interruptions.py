@@ -17,7 +17,7 @@ import paxos
 from marks import long_cases
 from paxos.typed import _call_limit
 from paxos.typed._call_limit import CallClock
-from paxos.typed.replicated import limit_calls
+from paxos.typed.bookkeeping import limit_calls
 
 
 def run(code: Callable[[], object], clock: CallClock) -> None:

@@ -18,7 +18,7 @@ from paxos.testing import SimCluster
 from paxos.typed import _call_limit
 from paxos.typed._call_limit import CallClock
 from paxos.typed._calls import NotUndone
-from paxos.typed.replicated import limit_calls
+from paxos.typed.bookkeeping import limit_calls
 from paxos.typed.tables._transaction import TRANSACTIONS, store_of
 from tests.support.nodes import cluster, free_port, story
 

@@ -26,8 +26,8 @@ from paxos.group.tasks.completion import complete
 from paxos.native.engine.engine_events import GivenRequest, RequestEnd
 from paxos.testing import Violation
 from paxos.typed import tentative
+from paxos.typed.state_without_class import StateWithoutClass
 from paxos.typed.tables import backfills
-from paxos.typed.tables.applied_state import AppliedState
 from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tables.stored import stores_in
 from paxos.typed.write_sets import _branch, _write_set_loop
@@ -114,10 +114,10 @@ class World:
 
     def begin_tool(self) -> None:
         """The tool applies each instance at once, and without the class."""
-        self.tool = machines_of(AppliedState())
+        self.tool = machines_of(StateWithoutClass())
         for number, instance in enumerate(self.log):
             instance.apply(self.tool, number)
-        self.tool.system.write_sets.watchers.append(
+        self.tool.system.replication.watchers.append(
             lambda _, write_set, is_valid: self.write_sets.append((write_set, is_valid))
         )
 
@@ -134,7 +134,7 @@ class World:
         runs.append((r.SYSTEM_ID, [r.Stamp(0, self.now, 1, self.now, len(self.log), 0).encode()]))
         truth, keys = self.log[-1].truth.copy() if self.log else Truth(), self.tool.agreed.keys
         keys_before, known = len(keys), len(self.write_sets)
-        state = self.tool.system.write_sets.states[0]
+        state = self.tool.system.replication.states[0]
         tables = {*state.present().tables}
         try:
             results = self.tool.apply(len(self.log), runs)
@@ -165,7 +165,7 @@ class World:
     def look_at(self, node: Node) -> None:
         """A node must show the state after its last instance, whatever it has run as a leader."""
         machines = node.machines
-        if not machines.system.write_sets.waits:
+        if not machines.system.replication.waits:
             truth = self.log[node.applied].truth
             require(machines.machines[0].read(Desk.show()) == truth.show(), "a read differs from the log")
             require(machines.system.events.end == len(truth.draws), "the events differ from the log")
@@ -214,12 +214,12 @@ class World:
             self.do("flow")
         require(self.log[-1].truth.has_run(last), "the group runs no more calls")
         require(not self.nodes["1"].taken, "the leader keeps a receipt for ever")
-        applied = self.tool.system.write_sets.states[0].checksum()
+        applied = self.tool.system.replication.states[0].checksum()
         for node in self.nodes.values():
-            require(node.machines.system.write_sets.states[0].checksum() == applied, "the nodes have different rows")
-        if (branch := self.nodes["1"].write_set_maker._branch) is not None:
+            require(node.machines.system.replication.states[0].checksum() == applied, "the nodes have different rows")
+        if (branch := self.nodes["1"].leader_work._branch) is not None:
             require(branch.states[0].journal.checksum() == applied, "the leader goes on with wrong rows")
-        require(self.nodes["2"].write_set_maker._branch is None, "a follower has a tentative state")
+        require(self.nodes["2"].leader_work._branch is None, "a follower has a tentative state")
 
     # -- steps of the callers. They see what node 1 has applied
 
@@ -305,7 +305,7 @@ class World:
         step = (
             r.SchemaStep()
             if layout is None
-            else r.SchemaStep(machines.system.write_sets.view.basis(seen), {0: layout}, seen)
+            else r.SchemaStep(machines.system.replication.view.basis(seen), {0: layout}, seen)
         )
         self.do_ask()
         self.schema_steps[self.calls[-1]] = step.encode()
@@ -313,11 +313,11 @@ class World:
 
     def do_enter(self, release: str) -> None:
         """Asks to record a class. If it is there, asks for a page of its index."""
-        if (state := self.nodes["1"].machines.system.write_sets.states[0]).has_layout:
+        if (state := self.nodes["1"].machines.system.replication.states[0]).has_layout:
             self.request_schema_step(extended_layout(state.present(), RELEASES[release], CHECKSUMS[release]))
 
     def do_forget(self) -> None:
-        if (state := self.nodes["1"].machines.system.write_sets.states[0]).has_layout:
+        if (state := self.nodes["1"].machines.system.replication.states[0]).has_layout:
             self.request_schema_step(state.present().with_classes([CHECKSUMS["first"]]).layout())
 
     # -- steps of the engines and the log
@@ -446,7 +446,7 @@ class World:
 
     def do_corrupt(self, name: str) -> None:
         """The tentative state gets a row that no call has written."""
-        if (branch := self.nodes[name].write_set_maker._branch) is not None and branch.runs_calls:
+        if (branch := self.nodes[name].leader_work._branch) is not None and branch.runs_calls:
             stores_in(branch.states[0].machine)["unused"].rows.swap(b"\1", b"\1")
             self.is_corrupt = True
 
@@ -486,7 +486,7 @@ class World:
         if not self.nodes["1"].round or self.nodes["1"] in self.deposed:
             self.do("elect 1")
         self.do("depose 2, hear 2, flow")
-        if self.nodes["1"].machines.system.write_sets.view.extended:  # another release has made the first state
+        if self.nodes["1"].machines.system.replication.view.extended:  # another release has made the first state
             self.do("enter first, flow, " * 6)
 
     def do_crowd(self) -> None:

@@ -17,7 +17,6 @@ from typing import Any
 import paxos
 from paxos.group.calls.large_values import LargeValueBudget
 from paxos.group.system.caller_table import RESULT_BUDGET_BYTES
-from paxos.group.system.extension import class_of
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.kind_classes import KindClasses, RecordedClass
 from paxos.group.system.machines import Machines
@@ -25,6 +24,7 @@ from paxos.group.system.records import ValuePart, WriteSet
 from paxos.group.system.skip_list import SkipList
 from paxos.group.tasks.completion import fail
 from paxos.native.engine.engine_events import GivenRequest
+from paxos.node.cluster.extension import class_of
 from paxos.typed.write_sets.write_set_maker import WriteSetMaker
 from paxos.typed.write_sets.write_set_sender import WriteSetSender
 
@@ -173,7 +173,7 @@ def saved(machines: Machines) -> bytes:
 def restore(machines: Machines, checkpoint: bytes) -> None:
     machines.system.restore(file := io.BytesIO(checkpoint))
     machines.machines[0].restore(file)
-    machines.system.write_sets.show()
+    machines.system.replication.end_restore()
 
 
 def evict_results(machines: Machines) -> None:
@@ -228,19 +228,19 @@ class Node:
             engine=self, applier=self, tasks=self, alarms=self, agreed=self.machines.agreed, state=self.state,
             leadership=self.state, closed=True, id=0, members=SimpleNamespace(now=SimpleNamespace(voters=())),
         )  # fmt: skip
-        self.write_set_maker = WriteSetMaker(group, WriteSetSender(self, self, id_), self.unique().encode())
-        self.write_set_maker.eligibility._rows.fit = True  # no release allows less
-        self.write_set_maker._has_run_calls = True  # the checker expects each pause of a timer to last
-        self.write_set_maker.set_classes(_CLASSES, None)
-        self.write_set_maker.eligibility.update()
+        self.leader_work = WriteSetMaker(group, WriteSetSender(self, self, id_), self.unique().encode())
+        self.leader_work.eligibility._rows.fit = True  # no release allows less
+        self.leader_work._has_run_calls = True  # the checker expects each pause of a timer to last
+        self.leader_work.set_classes(_CLASSES, None)
+        self.leader_work.eligibility.update()
 
     def hear(self) -> None:
         """Gives the events of the engine to Python."""
         while self.events:
             if isinstance(event := self.events.popleft(), GivenRequest):
-                self.write_set_maker.inbox.append(event)
+                self.leader_work.inbox.append(event)
             else:
-                self.write_set_maker.follow_leader(self.id if event else 0, event)
+                self.leader_work.follow_leader(self.id if event else 0, event)
         while self._refused:
             self.fail(self._refused.pop(), paxos.NotAvailable("this node does not lead"))
 
@@ -248,7 +248,7 @@ class Node:
         for timer in [each for each in self.timers if each[0] <= self.now()]:
             self.timers.remove(timer)
             timer[1]()
-        self.write_set_maker.run(self.now() + PAGE_NS // 2)
+        self.leader_work.run(self.now() + PAGE_NS // 2)
 
     def fail(self, seq: int, error: paxos.PaxosError) -> None:
         if seq in self.awaited:
@@ -281,7 +281,7 @@ class Node:
     # -- the other parts
 
     def timed_calls(self, work: Callable[..., bool], *arguments: object) -> bool:
-        waiting = [*self.write_set_maker.inbox]
+        waiting = [*self.leader_work.inbox]
         has_worked = work(*arguments)
         # Calls take no time, so the clock still shows when they began.
         self.overdue.update(each.receipt for each in waiting if each.deadline <= self.now())

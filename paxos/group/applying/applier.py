@@ -114,14 +114,15 @@ class Applier(Receiver):
         proposals: Proposals,
         alarms: Alarms,
     ) -> None:
-        write_sets = machines.system.write_sets
+        replication = machines.replication
         agreed = machines.agreed
         marked = machines if isinstance(machines, MarkedMachines) else None
         # The fast path calls this after each instance: to commit the mark, or to schedule the next timer.
-        after_values = (
-            self._commit if marked is not None else agreed.plan_wake if agreed.has_timers and not write_sets else None
+        after_values = self._commit if marked is not None else agreed.plan_wake if agreed.runs_timers else None
+        first_id, taker = next(iter(replication.takers.items()))
+        super().__init__(
+            proposals, agreed.times, machines.results.tally, replication, first_id, after_values, machines.running
         )
-        super().__init__(proposals, agreed.times, machines.results.tally, write_sets, after_values, machines.running)
         self._engine = engine
         self.state = state
         self.machines = machines
@@ -140,11 +141,8 @@ class Applier(Receiver):
         self.thread: threading.Thread | None = None
         #: The same object as ``machines`` if a state machine has marks, else None.
         self.marked = marked
-        if write_sets is not None:
-            self.apply_batch = write_sets.apply_batch
-        elif len(proposals.machines) == 1:
-            machine = proposals.machines[self.machine]
-            self.apply_batch = machine.apply_batch if marked is None else MethodType(apply_watched, machine)
+        if len(replication.takers) == 1:
+            self.apply_batch = taker.apply_batch if marked is None else MethodType(apply_watched, taker)
 
     # -- the thread of the state machines
 
@@ -231,8 +229,7 @@ class Applier(Receiver):
 
     def readable(self) -> int:
         """Returns the number of instances that are visible to a read. -1: the read must wait."""
-        write_sets = self.machines.system.write_sets
-        waits = write_sets is not None and write_sets.waits
+        waits = self.machines.replication.reads_wait
         if waits or (self.marked is not None and self.marked.is_catching_up()):
             return -1
         return self.applied + 1
@@ -269,16 +266,12 @@ class Applier(Receiver):
             self.since = max(self.machines.last_loaded.values())
             # The fast path knows nothing of skipped values, so it stays closed until all skip records are applied.
             self.intake = Intake.FAST if self.machines.skips.last <= self.applied else Intake.GENERAL
-            if self.machines.is_typed:
-                return  # a write set has its own callers, keys and time
             system = self.machines.system
-            self.calls = None if system.parts else system.callers  # only the general path expires old parts
-            agreed = system.agreed
-            if agreed.has_timers:
-                pass_time = agreed.pass_time
-                self.after_stamp = pass_time if self.marked is None else partial(watched, pass_time)
-            else:
-                self.after_stamp = agreed.keys.forget if agreed.keys else None  # only the general path adds keys
+            # Only the general path expires old parts.
+            self.calls = None if system.parts else system.replication.for_fast_path(system.callers)
+            self.after_stamp = after_stamp = system.agreed.after_stamp()
+            if self.marked is not None and system.agreed.has_timers and after_stamp is not None:
+                self.after_stamp = partial(watched, after_stamp)
 
     def _commit(self, instance: int, chain: int, values: list[bytes], results: list[object]) -> None:
         """Commits an instance that the fast path has applied to a state machine with marks."""
@@ -443,8 +436,7 @@ class Applier(Receiver):
 
     def stale_reads_must_wait(self) -> bool:
         """Returns whether even a stale read must wait. Any thread may call it."""
-        write_sets = self.machines.system.write_sets
-        return (write_sets is not None and write_sets.waits) or self.unproven()
+        return self.machines.replication.reads_wait or self.unproven()
 
     def own_check(self) -> Check | None:
         """Returns the checksums of the present state, for a mirror. None: this node computes none."""

@@ -6,7 +6,6 @@ The counts are only hints. Their loss costs more attempts, and they never count 
 
 from __future__ import annotations
 
-import math
 import mmap
 import threading
 from collections.abc import Callable
@@ -96,9 +95,8 @@ class Deaths:
 
     def watch(self, group: int, name: str, machines: Machines) -> None:
         """Call this for each new group."""
-        running, typed = machines.running, machines.agreed.machines.values() if machines.is_typed else ()
-        limit = max([getattr(each, "time_limit", None) or math.inf for each in typed], default=0)
-        running.attach(self.slots, group, group_title(name).encode(), bool(typed), limit)
+        running, limit = machines.running, machines.replication.time_limit
+        running.attach(self.slots, group, group_title(name).encode(), limit > 0, limit)
         running.prove(machines.results.tail_end)
         if (suspect := self.suspects.get(group)) is not None:
             running.suspect, running.inquiry = suspect.call[0], _Inquiry(self, group, suspect, running)

@@ -79,7 +79,7 @@ cdef class FastSender:
                  int64_t longest):
         self.proposals, self.numbers, self.times = group.proposals, group.proposals.numbers, group.agreed.times
         self.now = group.engine.node.now
-        self.submit = group.engine.submit_request if group.agreed.is_typed else group.engine.submit
+        self.submit = group.proposals.submit_calls
         self.state, self.agreed, self.group_id = group.state, group.agreed, group.id
         self.bounds, self.owners, self.leadership = bounds, owners, group.leadership
         self.most_bytes, self.most_values, self.largest, self.each = sizes

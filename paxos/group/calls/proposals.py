@@ -8,7 +8,7 @@ import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 from paxos.config import Options
 from paxos.errors import (
@@ -29,10 +29,9 @@ from paxos.group.calls.deadlines import not_run_in_time
 from paxos.group.calls.large_values import InOrder, LargeValueBudget, LargeValues
 from paxos.group.calls.slow_calls import Course, SlowCalls, SlowCommand
 from paxos.group.life_cycle.group_state import GroupState, node_closed
-from paxos.group.system.agreed import Agreed
 from paxos.group.system.answers import AnswerCode
 from paxos.group.system.caller_table import MOST_VALUES
-from paxos.group.system.records import ASK_TIME, CALLS_ID, REQUESTS, SKIPS_ID, SYSTEM_ID, GiveBack, ValuePart
+from paxos.group.system.records import ASK_TIME, CALLS_ID, EMPTY, REQUESTS, SKIPS_ID, SYSTEM_ID, GiveBack, ValuePart
 from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import (
     FOREVER_NS,
@@ -94,9 +93,10 @@ class Proposals(Callers):
     ``background`` must also run during a slow ``apply``.
     """
 
+    _CALLS_ARE_REQUESTS: ClassVar[bool] = False
+
     # A node may have thousands of groups. Slots pack the attributes into few cache lines.
     __slots__ = (
-        "_agreed",
         "_engine",
         "_late_at",
         "_names",
@@ -125,10 +125,9 @@ class Proposals(Callers):
         budget: LargeValueBudget,
         background: Background,
         slow: SlowCalls,
-        agreed: Agreed,
     ) -> None:
         super().__init__(slow.meter)
-        self.slow, self._agreed = slow, agreed
+        self.slow = slow
         self._engine = engine
         self._state = state
         self.background = background
@@ -140,14 +139,15 @@ class Proposals(Callers):
         self._why_refusing: str | None = None  # why this node refuses values for the user's state machines
         self._rider: tuple[Completion, bytes] | None = None  # a record to piggyback on the next proposal
         self._names = map(f"{run_id} {{}}".format, itertools.count())
-        self.large = LargeValues(self, engine, state.node_id, run_id, budget, background, are_requests=agreed.is_typed)
+        self.large = LargeValues(
+            self, engine, state.node_id, run_id, budget, background, are_requests=self._CALLS_ARE_REQUESTS
+        )
         #: The open batch of ``execute``, and the numbers of all batches; see :mod:`paxos.node.calls.execute`.
         self.collector, self.numbers = CallCollector(shared=not FREE_THREADED), Numbers()
         #: The open batch of calls with keys; see :mod:`paxos.node.calls.keyed`.
         self.keyed = CallCollector(shared=not FREE_THREADED)
         self.machine = next(iter(machines))
-        if machines[self.machine].commands_of is None:
-            self.submit_one = engine.submit_one
+        self.submit_one = engine.submit_one
         self.gather = engine.node.gather
         # A thread holds the lock from the submission of a proposal until the proposal is in `waiting`. So the applying
         # thread always finds the proposal there.
@@ -158,6 +158,11 @@ class Proposals(Callers):
     def max_value(self) -> int:
         """The maximum size of a value in bytes."""
         return self._options.max_value
+
+    @property
+    def submit_calls(self) -> Callable[..., int]:
+        """The method of the engine that takes a batch of calls."""
+        return self._engine.submit
 
     def any_in_flight(self) -> bool:
         """Returns whether a proposal waits for its outcome. May be called on any thread."""
@@ -248,14 +253,9 @@ class Proposals(Callers):
         values = list(values)  # another thread may change the caller's list
         if machine in self.choice.validating:
             values = list(self.validate(self._sized(values), machine))
-        if self._agreed.is_typed:
-            size, count = self.chunk_limits
-            send = partial(self._propose_commands, self._engine.now() + nanoseconds(timeout), machine)
-            run_call(
-                in_batches(self._sized(values), size, min(count, MOST_VALUES), send),
-                Uncancellable(completion),
-            )
-            return
+        self._submit_values(completion, values, timeout, machine)
+
+    def _submit_values(self, completion: Completion, values: Sequence[bytes], timeout: float, machine: int) -> None:
         count, most = len(values), min(self.max_value, self._options.tuning.batch_bytes - 64, self.large.above)
         # If all values fit into one chunk, no loop over them is needed.
         if count <= self._options.tuning.batch_values and 0 < raw_size(values) <= most:
@@ -273,15 +273,6 @@ class Proposals(Callers):
             return
         ends = cuts(values, self._options.tuning.batch_bytes - 64, self._options.tuning.batch_values, self.large.above)
         InOrder(self, many, values, ends, self._engine.now() + nanoseconds(timeout), machine).propose_next()
-
-    async def _propose_commands(self, deadline: int, machine: int, values: list[bytes], is_rest: bool) -> list[object]:
-        """Returns the results of the commands that the leader has run. They have no number, so this node sends the rest."""
-        if is_rest and self._engine.now() >= deadline:
-            raise self.counted(not_run_in_time())
-        answer: Future[list[object]] = Future()
-        entry = ChunkCompletion(Many(answer, len(values)), 0, len(values))
-        self._admit(entry, values, deadline, machine, values, Priority.BEGUN if is_rest else Priority.SINGLE_ATTEMPT)
-        return [each for each in await answer if each is not AnswerCode.NOT_RUN]
 
     def _sized(self, values: Sequence[bytes]) -> list[bytes]:
         """Returns the values as bytes. Checks all sizes first, so that the call cannot fail after a partial submission."""
@@ -344,11 +335,7 @@ class Proposals(Callers):
         self.add_waiting(seq, chunk.entry, chunk.deadline, begun, len(chunk.calls))
 
     def _submit(self, chunk: Chunk, is_admitted: bool) -> int:
-        """The calls of a typed group go to the Python of its leader. All else goes straight into the log."""
-        into, values = chunk.into, chunk.values
-        if self._agreed.is_typed and (into != SYSTEM_ID or values[0].startswith(REQUESTS)):
-            return self._engine.submit_request(into, values, chunk.deadline, is_admitted)
-        return self._engine.submit(into, values, chunk.deadline, is_admitted)
+        return self._engine.submit(chunk.into, chunk.values, chunk.deadline, is_admitted)
 
     def _submit_with_rider(self, chunk: Chunk, is_admitted: bool) -> int:
         assert self._rider is not None
@@ -454,6 +441,10 @@ class Proposals(Callers):
             seq = self._engine.submit(into, (record,), deadline, is_admitted=True)
             self.add_waiting(seq, completion, deadline)
 
+    def propose_timestamp(self, timeout: float) -> None:
+        """Brings the time into the log, as this node has measured it. Nobody waits for the result."""
+        self.submit_cluster_record(NOBODY, EMPTY, timeout)
+
     def request_write_set(self, completion: Completion, timeout: float, record: bytes = ASK_TIME) -> None:
         """Asks the leader of a typed group for a write set. It brings the time and due work."""
         if (refusal := self._refusal(None)) is not None:
@@ -543,6 +534,45 @@ class Proposals(Callers):
     def call_failed(self, kind: str, called: int) -> None:
         """Notes that a "write" or a "read" has ended without a result."""
         self.slow.failed(self._state.name, kind, called, apart=self._own_thread())
+
+
+class RequestProposals(Proposals):
+    """The proposals of a typed group. Its calls go as *requests* to the Python code of the leader, and not into the log."""
+
+    _CALLS_ARE_REQUESTS = True
+
+    __slots__ = ()
+
+    def __init__(self, *parts: Any) -> None:
+        super().__init__(*parts)
+        self.submit_one = None
+
+    @property
+    def submit_calls(self) -> Callable[..., int]:
+        return self._engine.submit_request
+
+    def _submit(self, chunk: Chunk, is_admitted: bool) -> int:
+        into, values = chunk.into, chunk.values
+        if into != SYSTEM_ID or values[0].startswith(REQUESTS):
+            return self._engine.submit_request(into, values, chunk.deadline, is_admitted)
+        return self._engine.submit(into, values, chunk.deadline, is_admitted)  # another record of the library
+
+    def _submit_values(self, completion: Completion, values: Sequence[bytes], timeout: float, machine: int) -> None:
+        size, count = self.chunk_limits
+        send = partial(self._propose_commands, self._engine.now() + nanoseconds(timeout), machine)
+        run_call(in_batches(self._sized(values), size, min(count, MOST_VALUES), send), Uncancellable(completion))
+
+    async def _propose_commands(self, deadline: int, machine: int, values: list[bytes], is_rest: bool) -> list[object]:
+        """Returns the results of the commands that the leader has run. They have no number, so this node sends the rest."""
+        if is_rest and self._engine.now() >= deadline:
+            raise self.counted(not_run_in_time())
+        answer: Future[list[object]] = Future()
+        entry = ChunkCompletion(Many(answer, len(values)), 0, len(values))
+        self._admit(entry, values, deadline, machine, values, Priority.BEGUN if is_rest else Priority.SINGLE_ATTEMPT)
+        return [each for each in await answer if each is not AnswerCode.NOT_RUN]
+
+    def propose_timestamp(self, timeout: float) -> None:
+        self.request_write_set(NOBODY, timeout)
 
 
 def _is_call(caller: object) -> bool:

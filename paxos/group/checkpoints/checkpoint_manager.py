@@ -87,12 +87,10 @@ BLOCKED: Final = f"snapshot() has not returned for {HANG_SECONDS:g} s. This node
 HUNG: Final = "a method of its state machine has not returned"
 SUSPENDED: Final = "its state machine still applies values that are not in the log any more"
 
-#: The cost of a checkpoint, in ns: a fixed part, and a part for each byte of objects or of tables. The numbers are about four
-#: times the work of writing and restoring. The cost is estimated rather than measured, because a measurement would include the
-#: replay in a mirror and the waits for the disk.
-FIXED_COST_NS = 20_000_000
-OBJECT_BYTE_NS = 200
-TABLE_BYTE_NS = 20
+#: The cost of a checkpoint, in ns: this fixed part, and ``Replication.checkpoint_byte_ns`` for each byte. The numbers are about
+#: four times the work of writing and restoring. The cost is estimated rather than measured, because a measurement would include
+#: the replay in a mirror and the waits for the disk.
+FIXED_COST_NS: Final = 20_000_000
 
 
 class MakeWhere(Enum):
@@ -351,7 +349,7 @@ class CheckpointManager:
         state, newest = self._state, self.retention.newest
         saving = state.busy - self._covered_apply_ns - FIXED_COST_NS
         if saving > 0 and newest is not None:
-            saving -= newest.raw_size * (TABLE_BYTE_NS if state.machines.is_typed else OBJECT_BYTE_NS)
+            saving -= newest.raw_size * state.machines.replication.checkpoint_byte_ns
         if saving <= 0 or not self.supported or state.applied < self.newest:
             return 0
         # A state on disk survives a restart, so a checkpoint would not shorten its replay.

@@ -148,7 +148,9 @@ class Maker:
         self._writing: Writing | None = None  # the checkpoint that is being made without a mirror
         self._released: list[Callable[[], object]] = []  # the callbacks registered with `when_released`
         self._closing = threading.Lock()  # ensures that no work is submitted to the workers after `close`
-        if applied.machines.is_typed or any(stores_state(machine) for machine in applied.by_id.values()):
+        if applied.machines.replication.pins_snapshots or any(
+            stores_state(machine) for machine in applied.by_id.values()
+        ):
             factory = None
         elif factory is not None and (why := why_no_mirror(factory)) is not None:
             factory = None
@@ -185,7 +187,7 @@ class Maker:
         self._large = False
         self._copy = CopyMonitor()
         self._mirror = None
-        if self._applied.machines.is_typed:
+        if self._applied.machines.replication.pins_snapshots:
             self._background.run(partial(self._write_held, cut, hold(self._applied.by_id)), done)
             return
         if in_process or self._factory is None:

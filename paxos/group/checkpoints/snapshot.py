@@ -204,8 +204,7 @@ def restore_machines(
                     machine.table.restore(stream)
     if isinstance(system := machines.get(SYSTEM_ID), SystemMachine):
         system.agreed.end()
-        if system.write_sets is not None:
-            system.write_sets.show()
+        system.replication.end_restore()
 
 
 def table_in(store: CheckpointStore, manifest: Manifest) -> GroupTable:

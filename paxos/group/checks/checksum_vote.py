@@ -34,7 +34,7 @@ from paxos.group.calls.proposals import Proposals
 from paxos.group.checks.divergence import OPEN_ROUNDS, Agreement, decide
 from paxos.group.members.known_members import electorate
 from paxos.group.system.records import NO_STATE, Check, Checksums, Scope
-from paxos.group.system.results import TYPED_CAUSE, OtherResults, describe, ways_on
+from paxos.group.system.results import OtherResults, describe
 from paxos.group.tasks.messages import AskResults, Objection, ResultChecksums
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Future
@@ -395,12 +395,4 @@ class ChecksumVote:
             "which nodes are right"
         )
         recover = "their checkpoints differ: make a new cluster from their directories with `paxos recover --copies`"
-        if self._applier.machines.is_typed:
-            return Diverged(
-                f"{text}. {TYPED_CAUSE}. Start each voter that is down, and restart the others: they build their rows anew. "
-                f"If all stop again, {recover}"
-            )
-        return Diverged(
-            f"{text}. If the state machine is not deterministic, correct it: paxos.testing.check_determinism helps to find "
-            f"the error. If the corrected nodes stop again, {recover}. {ways_on(revision)}"
-        )
+        return Diverged(f"{text}. {self._applier.machines.replication.advice_without_majority(recover, revision)}")

@@ -20,7 +20,7 @@ from paxos.group.members.member_table import MembershipTable, node_names
 from paxos.group.system.folders import SET_ASIDE, is_full_disk, lacks_descriptors
 from paxos.group.system.machines import Machines, ValueBlocked
 from paxos.group.system.marked_machines import MarkedMachines
-from paxos.group.system.results import TYPED_CAUSE, OtherResults, ways_on
+from paxos.group.system.results import OtherResults
 from paxos.group.system.skip_list import ValueId
 from paxos.group.system.wrong_state import note_wrong
 from paxos.native.engine._node_engine import GroupEngine
@@ -214,21 +214,7 @@ class FailureHandler:
 
     def explain(self, error: OtherResults) -> Diverged:
         """Returns the error for a node whose checksums are not the expected ones, with advice for the operator."""
-        if self._machines.is_typed:
-            return _explain_rows(error)
-        ways = ways_on(self._machines.results.revision or 0)
-        if error.own:
-            return Diverged(
-                f"{error.what} are not those that this node has computed before its restart. This node stops applying, but "
-                f"still votes. {ways}. If the code before the restart was the wrong one, stop the node, and delete only the "
-                "files checkpoints/shutdown_checksums*. Keep all other files of its data directory"
-            )
-        return Diverged(
-            f"{error.what} are not those of the majority. This node stops applying, but still votes. {ways}. If this node "
-            "stops with the old code, too, the state machine is not deterministic, or a query or other code has changed its "
-            "state. Then keep the node running, and let a node with a new id take its place: `paxos member replace`. Keep "
-            "its data directory until the new node votes"
-        )
+        return self._machines.replication.explain_divergence(error, self._machines.results.revision or 0)
 
     def diverge(self, instance: int, error: Diverged, *, own: bool = False) -> None:
         """Stops a group whose values or results differ from those of the majority (rule 19).
@@ -275,17 +261,3 @@ class FailureHandler:
                 "this node cannot note that its stored state is wrong: %s. Before you restart the node, move the files of "
                 "its state machines to another place", failure,
             )  # fmt: skip
-
-
-def _explain_rows(error: OtherResults) -> Diverged:
-    if error.own:
-        return Diverged(
-            f"{error.what} are not those that this node had before its restart. This node stops applying, but still votes. "
-            f"{TYPED_CAUSE}. Stop the node, check its machine, and delete only the files checkpoints/shutdown_checksums*. "
-            "The next start compares the node with the majority"
-        )
-    return Diverged(
-        f"{error.what} are not those of the majority. This node stops applying, but still votes. {TYPED_CAUSE}. Check this "
-        "machine, and restart the node: it builds its rows anew. If it stops again, its checkpoint is wrong. Then keep it "
-        "running, and let a node with a new id take its place: `paxos member replace`"
-    )

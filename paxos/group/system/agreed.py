@@ -6,14 +6,13 @@ versions of all kinds: see :mod:`paxos.group.system.version_table`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Final
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import ClassVar, Final
 
 import msgspec
 
 from paxos.errors import SchemaDiffers, UnknownVersion
 from paxos.group.system.answers import Answer, GivenMany, Runs, Step
-from paxos.group.system.extension import class_of, extension_of
 from paxos.group.system.key_table import KeyTable
 from paxos.group.system.kind_classes import NO_CLASSES, KindClasses, other_machines
 from paxos.group.system.records import (
@@ -46,7 +45,7 @@ from paxos.native.engine import formats
 from paxos.native.engine._running import NEXT_WAKE, TIMER, RunningCall
 from paxos.native.engine._timeline import SAVED_BYTES, Timeline
 
-__all__ = ["FIRST", "Agreed", "is_stamp", "saved_position", "wall_of"]
+__all__ = ["FIRST", "Agreed", "AgreedByWriteSets", "is_stamp", "saved_position", "wall_of"]
 
 _LONGEST_JSON_BYTES: Final = 1 << 28  # the maximum size of the JSON text in a snapshot, in bytes
 
@@ -98,8 +97,10 @@ class Agreed:
     """The agreed state of one group. It keeps the context of the ``machines`` up to date, and calls their ``wake``.
 
     ``last`` maps each state machine to the last instance in its own storage. ``first``: whether this is the first group.
-    Other threads may read the attributes.
+    Other threads may read the attributes. This class is for state machines of bytes; see :class:`AgreedByWriteSets`.
     """
+
+    _TIMES_BY_WRITE_SETS: ClassVar[bool] = False
 
     def __init__(self, machines: Mapping[int, StateMachine], last: Mapping[int, int], *, first: bool = False) -> None:
         # Remove the wrappers with which the simulator checks results. Sort by id, because that determines the order of events.
@@ -107,8 +108,6 @@ class Agreed:
         classes = {id_: type(machine) for id_, machine in bare.items()}
         #: The versions that the code of this process knows.
         self.known = known_versions(classes)
-        #: None: the state machines take bytes, or a tool applies write sets without them.
-        self.own_class = class_of(bare)
         self._context = GroupContext()
         self.machines = bare
         # Only the leader runs the timers of typed classes.
@@ -137,12 +136,10 @@ class Agreed:
         self._refusal: SchemaDiffers | None = None  # why the state machines of the first group must apply nothing more
         self._is_first = first
         self.running = RunningCall()
-        #: Whether the log has write sets. It also holds in a tool that applies them without the user's code.
-        self.is_typed = extension_of(bare) is not None
-        self.times = Timeline(self._context, self.is_typed)
+        self.times = Timeline(self._context, self._TIMES_BY_WRITE_SETS)
         self._context.share(bare, self.times.last_stamp)
         #: Whether this is a first group with typed state machines, but without a recorded class.
-        self.unbound = first and self.is_typed
+        self.unbound = False
 
     @property
     def fast_path(self) -> bool:
@@ -152,7 +149,7 @@ class Agreed:
     @property
     def has_begun(self) -> bool:
         """False until typed state machines have their first state."""
-        return not self.is_typed or bool(self.classes_seen.leaders)
+        return True
 
     @property
     def context(self) -> GroupContext:
@@ -214,13 +211,24 @@ class Agreed:
         self._context.instance = instance
         if not runs or runs[-1][0] != SYSTEM_ID or not is_stamp(stamp := runs[-1][1][-1]):
             return
-        version = self.times.take(instance, stamp)
-        if self.is_typed:
-            return  # only a write set lets its time pass
+        self._follow_stamp(self.times.take(instance, stamp))
+
+    def _follow_stamp(self, version: int) -> None:
         if version:
             self.goal = max(self.goal, version)
             self._put_in_force()
         self.pass_time(self.times.steady)
+
+    def after_stamp(self) -> Callable[[int], object] | None:
+        """Returns what the fast path must call in place of :meth:`pass_time`, or None if nothing can become due."""
+        if self._with_timers:
+            return self.pass_time
+        return self.keys.forget if self.keys else None  # only the general path adds keys
+
+    @property
+    def runs_timers(self) -> bool:
+        """Whether each node calls ``wake`` of its own state machines."""
+        return bool(self._with_timers)
 
     def pass_time(self, steady: int) -> None:
         """Expires old keys, and wakes the state machines whose timers are due. Call this with each timestamp, in ns."""
@@ -263,16 +271,21 @@ class Agreed:
 
     def raise_version(self, version: int) -> None:
         """Gives state machines of bytes this version at the end of the instance."""
-        if not self.is_typed:
-            self.goal = max(self.goal, version)
+        self.goal = max(self.goal, version)
+
+    def version_to_announce(self, of_kind: int) -> int:
+        """Returns the version that the next timestamp must name, so that the group follows its kind. 0: none."""
+        return of_kind if of_kind > self.goal else 0
 
     def move(self, version: int) -> None:
         """Makes this the state of a restored group. ``version`` is that of its new kind."""
         self.unbound = False
         self.versions.restore({}, {}, {})
-        if not self.is_typed:
-            self.goal = version
-            self._put_in_force()
+        self._set_version(version)
+
+    def _set_version(self, version: int) -> None:
+        self.goal = version
+        self._put_in_force()
 
     def applies(self, machine: int) -> bool:
         """Returns whether the current instance yields results. It does not if ``machine`` has stored it without marks."""
@@ -296,15 +309,16 @@ class Agreed:
         elif isinstance(change, ResetTime):
             self._resets_time = True  # deferred to `end`, so that all values of an instance see the same time
         elif isinstance(change, Resume):
-            if self.is_typed and (self._context.paused or self.pauses):
-                self.due = 0  # only the leader's class can tell whether a timer is due
-            self._context.paused, self.pauses = False, {}
+            self._resume_timers()
         elif isinstance(change, Quota):
             self._context.quota = change.size
         elif isinstance(change, KeyLimit):
             self.keys.set_limit(change.keys)
         else:
             self.keys.set_lifetime(change.ns, self.times.steady)
+
+    def _resume_timers(self) -> None:
+        self._context.paused, self.pauses = False, {}
 
     def _raise_format(self, number: int) -> None:
         if number > self.newest_format:
@@ -330,7 +344,7 @@ class Agreed:
 
     def end(self) -> None:
         """Call this after the state machines have applied an instance, or were restored."""
-        if self.goal != self.in_force and not self.is_typed:
+        if self.goal != self.in_force:
             self._put_in_force()
         if self._resets_time:
             self._resets_time = False
@@ -372,9 +386,13 @@ class Agreed:
         if self.unbound:
             self._check_machines(used=True)
 
+    def typed_ids(self) -> Collection[int]:
+        """Returns the ids of the typed state machines."""
+        return ()
+
     def _check_machines(self, *, used: bool = False) -> None:
         if self._is_first:
-            ids = self.machines.keys() if self.is_typed else ()
+            ids = self.typed_ids()
             self._refusal = other_machines(FIRST, self.versions.classes.get(FIRST, NO_CLASSES), ids, used=used)
             self.unbound &= FIRST not in self.versions.classes
 
@@ -401,7 +419,7 @@ class Agreed:
             self.unbound,
             self._descent[1],
             self.classes_seen,
-            self.due if self.is_typed else None,
+            self._due_to_save(),
             self.pauses,
             self._context.quota,
             self._context.paused,
@@ -410,6 +428,10 @@ class Agreed:
         text = msgspec.json.encode(saved)
         write(sized(text) + self.times.save())
         self.keys.snapshot(write)
+
+    def _due_to_save(self) -> int | None:
+        """After a restore, ``end`` asks the state machines again."""
+        return None
 
     def restore(self, take: Callable[[int], bytes]) -> None:
         """Reads the state. ``take(size)`` returns the next bytes. Raises ValueError if the data is not valid."""
@@ -420,7 +442,7 @@ class Agreed:
         self.classes_seen = saved.classes_seen
         self.due = saved.due
         # The repair of a stored state may rewind to a point before the first class.
-        self.unbound |= saved.unbound and self.is_typed
+        self.unbound |= saved.unbound and bool(self.typed_ids())
         self._check_machines(used=not saved.unbound)
         self.times.restore(take(SAVED_BYTES))
         self._context.epoch = saved.epoch
@@ -433,3 +455,46 @@ class Agreed:
         self._resets_time = False
         self.keys = KeyTable.restored(take)
         self.changed = True
+
+
+class AgreedByWriteSets(Agreed):
+    """The agreed state of a typed group. Only the leader runs code, so only its write sets move the time and the timers.
+
+    The rules have no version here, because the other nodes run none of them.
+    """
+
+    _TIMES_BY_WRITE_SETS = True
+
+    def __init__(self, machines: Mapping[int, StateMachine], last: Mapping[int, int], *, first: bool = False) -> None:
+        super().__init__(machines, last, first=first)
+        self.unbound = first
+
+    def typed_ids(self) -> Collection[int]:
+        return self.machines.keys()
+
+    @property
+    def has_begun(self) -> bool:
+        return bool(self.classes_seen.leaders)
+
+    def _follow_stamp(self, version: int) -> None:
+        pass
+
+    def after_stamp(self) -> None:
+        return None
+
+    def raise_version(self, version: int) -> None:
+        pass
+
+    def _set_version(self, version: int) -> None:
+        pass
+
+    def version_to_announce(self, of_kind: int) -> int:
+        return 0
+
+    def _resume_timers(self) -> None:
+        if self._context.paused or self.pauses:
+            self.due = 0  # only the leader's class can tell whether a timer is due
+        super()._resume_timers()
+
+    def _due_to_save(self) -> int | None:
+        return self.due

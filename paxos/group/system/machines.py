@@ -34,17 +34,13 @@ from typing import NamedTuple
 from paxos.errors import ConfigError, StateMachineFailed, StorageError
 from paxos.group.system.agreed import is_stamp
 from paxos.group.system.answers import DONE, AnswerCode, Runs, Step
-from paxos.group.system.extension import TypedState
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.records import (
     CALLS_ID,
-    RECEIPT,
     SKIPS_ID,
     SYSTEM_ID,
-    WRITE_SETS_ID,
     Check,
     Checksums,
-    GiveBack,
     Scope,
     decode,
 )
@@ -99,11 +95,8 @@ class Machines:
         self._machines = machines
         self._last = last  # see `last_loaded`
         self.system = SystemMachine(machines, last, table, results)
-        #: Whether the log of the group has write sets in place of values.
-        self.is_typed = self.system.agreed.is_typed
-        self._takers: Mapping[int, StateMachine | TypedState] = (
-            machines if self.system.write_sets is None else {WRITE_SETS_ID: self.system.write_sets}
-        )
+        self.replication = self.system.replication
+        self._takers = self.replication.takers
         # `_takers` are the objects whose `apply_batch` gets the values, by id. If there is only one, this is its id.
         self._only_taker_id = next(iter(self._takers)) if len(self._takers) == 1 else None
         #: The checksums of the results and of the state.
@@ -154,7 +147,7 @@ class Machines:
 
     def large(self) -> set[int]:
         """Returns the ids of the state machines that are made for gigabytes: those on disk, and those with tables."""
-        return self.stored() if self.system.write_sets is None else self.system.write_sets.large
+        return self.replication.large
 
     # -- applying an instance
 
@@ -250,7 +243,7 @@ class Machines:
         batches: dict[int, list[bytes]] = {id_: [] for id_ in sorted(self._takers)}
         spans = []  # for each run: its id, its start in the batch, and its length
         for id_, run in runs:
-            if id_ not in self._takers and id_ != SKIPS_ID and not self._is_stray(id_, run):
+            if id_ not in self._takers and id_ != SKIPS_ID and not self.replication.is_stray(id_, run):
                 raise ConfigError(
                     f"instance {instance} has values for state machine {id_}, which this node does not have"
                 )
@@ -269,15 +262,6 @@ class Machines:
         results[SKIPS_ID] = [None] * len(skip_records)
         return [results[id_][start : start + count] for id_, start, count in spans]
 
-    def _is_stray(self, id_: int, values: list[bytes]) -> bool:
-        """Whether the values come from a typed node in a group of bytes, or the reverse.
-
-        Such a node may propose before it learns of its mistake. That must not stop the others (rule 84).
-        """
-        if self.is_typed:
-            return id_ in self._machines
-        return id_ == WRITE_SETS_ID and all(each.startswith((GiveBack.PREFIX, RECEIPT)) for each in values)
-
     def _apply_unskipped(self, step: Step, id_: int, instance: int, values: list[bytes]) -> Sequence[object]:
         """Like ``_apply_to_machine``, but leaves out the skipped values. Their result is FENCED.
 
@@ -286,8 +270,7 @@ class Machines:
         # `indexes` count the values of the whole instance. `skipped`, `kept` and `poison` are offsets in `values`.
         indexes = {value.index for value in self.skips.instances.get(instance, ())}
         skipped = {at for at in range(len(values)) if indexes and step.position(id_, at) in indexes}
-        if self.is_typed:  # without one receipt, the later ones would get the answers of other callers
-            skipped = {at for at in skipped if not values[at].startswith(RECEIPT)}
+        skipped = {at for at in skipped if self.replication.is_skippable(values[at])}
         kept = [at for at in range(len(values)) if at not in skipped]
         poison = self.running.inquiry.identify(id_, kept) if instance == self.running.suspect else None
         try:
@@ -303,7 +286,7 @@ class Machines:
 
     def _apply_to_machine(self, id_: int, instance: int, values: list[bytes]) -> Sequence[object]:
         """Calls ``apply_batch`` of one state machine, and adds the results to the checksum. Returns them."""
-        if not self.is_typed and instance <= self._last[id_]:
+        if instance <= self._last.get(id_, -1):
             if values:
                 self.results.void()  # the results are lost, so their checksum is not known
             return [None] * len(values)  # this state machine has applied the instance already
@@ -324,8 +307,7 @@ class Machines:
         # Copy other sequence types into a list here, because a faulty type could raise exceptions in later code.
         results = results if type(results) is list else list(results)
         self.running.end()
-        if not self.is_typed:
-            self.results.tally.add(instance, id_, results)
+        self.replication.add_results(self.results.tally, instance, id_, results)
         return results
 
     def _take_event(self, id_: int, topic: bytes, data: bytes) -> None:

@@ -40,12 +40,6 @@ _LONGEST_JSON_BYTES: Final = 1024  # bytes of the JSON text in a snapshot
 #: A replay keeps the checksum after each instance that is within this distance of the end of its log.
 NEAR_RESTART_INSTANCES: Final = 64
 
-#: Why the nodes of a typed group may differ.
-TYPED_CAUSE: Final = (
-    "The nodes only copy the leader's rows, so the cause is not your commands. It is bad memory, a compiled library that "
-    "overwrites memory, or a fault of paxos"
-)
-
 
 class OtherResults(Diverged):
     """The checksums of this execution differ from those of an earlier one. ``what`` comes from :func:`describe`."""

@@ -15,12 +15,12 @@ from typing import Final
 from paxos.errors import UnknownVersion
 from paxos.group.events.event_log import EventLog
 from paxos.group.system import records as r
-from paxos.group.system.agreed import Agreed, is_stamp, saved_position
+from paxos.group.system.agreed import is_stamp, saved_position
 from paxos.group.system.answers import DONE, LOST, MALFORMED, TAKEN, Answer, Given, GivenMany, Runs, Step
 from paxos.group.system.caller_table import CallerTable
-from paxos.group.system.extension import extension_of
 from paxos.group.system.group_table import GroupTable
 from paxos.group.system.part_table import PartTable
+from paxos.group.system.replication import replication_class_of
 from paxos.group.system.results import Results
 from paxos.group.system.skip_list import ValueId
 from paxos.machine.statemachine import (
@@ -71,15 +71,15 @@ class SystemMachine(StateMachine):
         table: GroupTable | None = None,
         results: Results | None = None,
     ) -> None:
-        self.agreed = Agreed(machines, last, first=table is not None)
+        replication_class = replication_class_of(machines)
+        self.agreed = replication_class.agreed_class(machines, last, first=table is not None)
         self.results = results or Results(machines)
         self.events = EventLog(self.agreed.context, self.results.tally)
         self.callers = CallerTable()
         self.parts = PartTable()
         #: Names the present state of a typed group. Only a write set with this base is valid.
         self.write_set_base = bytes(r.WRITE_SET_ID_BYTES)
-        extension = extension_of(machines)
-        self.write_sets = None if extension is None else extension.new_state(self.agreed.machines, self)
+        self.replication = replication_class(machines, self)
         self.table = table
         #: The values that this state lacks because they were skipped, each with the instance of its first record (rule 34).
         self.skipped: dict[ValueId, int] = {}
@@ -234,8 +234,7 @@ class SystemMachine(StateMachine):
     def restore(self, reader: SnapshotReader) -> None:
         """Restores what :meth:`snapshot` has written. Raises ValueError if the data is not valid."""
         take = _opened(reader)
-        if self.write_sets is not None:
-            self.write_sets.hide()
+        self.replication.begin_restore()
         self.agreed.restore(take)
         self.skipped = {}
         for _ in range(_COUNT.unpack(take(_COUNT.size))[0]):

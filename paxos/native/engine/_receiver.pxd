@@ -11,7 +11,7 @@ cdef struct Work:
     int64_t calls
     int64_t ns
 
-# The stub _receiver.pyi explains the fields of both classes.
+# The stub _receiver.pyi explains the fields of these classes.
 cdef class Callers:
     cdef public int64_t fast_limit
     cdef public int64_t batch_limit
@@ -38,6 +38,12 @@ cdef class Callers:
     cdef Wakeups answer(self, Wakeups wakeups, object seq, object results, Py_ssize_t start, Py_ssize_t count)
     cdef Wakeups answer_any(self, Wakeups wakeups, object seq, object results, Py_ssize_t start, Py_ssize_t count)
 
+cdef class CallAccounting:
+    cdef double timeout_share(self) noexcept
+    cdef Py_ssize_t calls_in(self, Py_ssize_t values) noexcept
+    cdef void note_work(self, Callers callers, int64_t calls, int64_t ns) noexcept
+    cdef int tally_results(self, Tally tally, uint64_t instance, uint32_t machine, list results) except -1
+
 cdef class Receiver:
     cdef public object intake
     cdef public bint applying
@@ -54,7 +60,7 @@ cdef class Receiver:
     cdef public object after_values
     cdef Timeline timeline
     cdef Tally tally
-    cdef object write_sets          # of a typed group, or None
+    cdef CallAccounting accounting
     cdef object inbox, run_requests
     cdef int64_t begun, ended       # start and end time of applying the newest instance on the general path
     cdef Py_ssize_t values          # the number of its values

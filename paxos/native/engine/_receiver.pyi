@@ -78,6 +78,13 @@ class Callers:
         """Answers the callers whose proposals an instance contains. ``receiver`` has just applied the instance with ``timed``."""
 
 @disjoint_base
+class CallAccounting:
+    """Counts, times and checksums the calls of a group. This is the native part of ``Replication``: each value is one call."""
+
+    def add_results(self, tally: Tally, instance: int, machine: int, results: list[object]) -> None:
+        """Adds the results of ``apply_batch`` to the checksum that the nodes compare."""
+
+@disjoint_base
 class Receiver:
     """Applies chosen values without calls of Python code of this library. This is the native part of ``Applier``.
 
@@ -85,10 +92,10 @@ class Receiver:
     """
 
     def __init__(
-        self, callers: Callers, timeline: Timeline, tally: Tally, write_sets: object | None, after_values: _AfterValues | None,
-        running: RunningCall,
+        self, callers: Callers, timeline: Timeline, tally: Tally, accounting: CallAccounting, machine: int,
+        after_values: _AfterValues | None, running: RunningCall,
     ) -> None:  # fmt: skip
-        """``tally`` gets all results. ``write_sets`` is the ``WriteSetApplier`` of a typed group."""
+        """``tally`` gets all results. The fast path takes only values with the id ``machine``."""
     intake: Intake
     @property
     def fast_path(self) -> bool: ...

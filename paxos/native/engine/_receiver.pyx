@@ -47,9 +47,6 @@ cdef bytes STAMP_PREFIX = int(STAMP_KIND).to_bytes(4, "little")
 
 # See group/calls/admission_queue.py.
 cdef double WINDOW_DIVISOR = 4      # a node has this part of `max_wait` in flight, because the other nodes write, too
-# This part of a short timeout takes the place of `max_wait`. Bytes get less, because one instance may have the windows of all
-# nodes, and no node can refuse a call while it applies that instance.
-cdef double TYPED_TIMEOUT_SHARE = 0.2, BYTES_TIMEOUT_SHARE = 0.1
 cdef double BATCH_NS = 40e6         # a batch has about this much work, so that it fits into the slice of a write set
 cdef int64_t SAMPLE_NS = 100_000_000
 cdef int64_t CONVINCING_CALLS = 8   # a slow instance with so many calls replaces all earlier samples
@@ -218,8 +215,8 @@ cdef class Callers:
         cdef Meter meter = self.meter
         meter.now, meter.moment = clock_now(&meter.clock), 0
         meter.begun, meter.ended = (meter.now, meter.now) if receiver is None else (receiver.begun, receiver.ended)
-        if receiver is not None and receiver.write_sets is None and self.in_flight:
-            Callers.note_work(self, receiver.values, receiver.ended - receiver.begun)
+        if receiver is not None and self.in_flight:
+            receiver.accounting.note_work(self, receiver.values, receiver.ended - receiver.begun)
         for seq, run, start, count in settled:
             wakeups = self.answer_any(wakeups, seq, results[run], start, count)
 
@@ -266,20 +263,45 @@ cdef class Callers:
         return None
 
 
+cdef class CallAccounting:
+    """See the stub _receiver.pyi."""
+
+    cdef double timeout_share(self) noexcept:
+        """Returns the part of a short timeout that takes the place of `max_wait`.
+
+        It is small, because one instance may have the windows of all nodes, and no node can refuse a call while it applies that.
+        """
+        return 0.1
+
+    cdef Py_ssize_t calls_in(self, Py_ssize_t values) noexcept:
+        """Returns the number of calls in the values that the group has just applied."""
+        return values
+
+    cdef void note_work(self, Callers callers, int64_t calls, int64_t ns) noexcept:
+        """Takes the time in which this node has applied an instance, as a sample of the cost of calls."""
+        Callers.note_work(callers, calls, ns)
+
+    cdef int tally_results(self, Tally tally, uint64_t instance, uint32_t machine, list results) except -1:
+        return tally.add(instance, machine, results)
+
+    def add_results(self, Tally tally not None, uint64_t instance, uint32_t machine, list results not None):
+        self.tally_results(tally, instance, machine, results)
+
+
 cdef class Receiver:
     """See the stub _receiver.pyi."""
 
-    def __init__(self, Callers callers not None, Timeline timeline not None, Tally tally not None, write_sets, after_values,
-                 RunningCall running not None):
+    def __init__(self, Callers callers not None, Timeline timeline not None, Tally tally not None,
+                 CallAccounting accounting not None, uint32_t machine, after_values, RunningCall running not None):
         self.intake = GENERAL
         self.running = running
         self.after_values = after_values
         self.tally = tally
-        self.write_sets = write_sets
+        self.accounting = accounting
         self.timeline = timeline
         self.callers = callers
-        callers.timeout_share = BYTES_TIMEOUT_SHARE if write_sets is None else TYPED_TIMEOUT_SHARE
-        self.machine = callers.machine if write_sets is None else WRITE_SETS_ID
+        callers.timeout_share = accounting.timeout_share()
+        self.machine = machine
         self.applied = self.since = -1
 
     def raised(self, instance, values, position, error, settled):
@@ -288,15 +310,14 @@ cdef class Receiver:
     def timed(self, apply, instance, runs, bint apart=False):
         cdef Meter meter = self.callers.meter
         cdef Py_ssize_t count = 0
-        for machine, values in runs if meter.counts or self.write_sets is None else ():
+        for machine, values in runs:
             if machine == CALLS:
                 count += _calls_in(values)
             elif machine != WRITE_SETS_ID:
                 count += len(values) - (machine >= FIRST_RESERVED_ID and values[len(values) - 1].startswith(STAMP_PREFIX))
         self.begun = clock_now(&meter.clock)
         results = self.running.run(instance, apply, (instance, runs), apart)
-        if self.write_sets is not None:
-            count += self.write_sets.calls
+        count += self.accounting.calls_in(0)    # those inside of write sets, which the loop cannot see
         self.ended = clock_now(&meter.clock)
         self.busy += self.ended - self.begun
         self.values = count
@@ -392,8 +413,7 @@ cdef class Receiver:
                 name = type(self.apply_batch.__self__).__name__
                 raise TypeError(f"{name}.apply_batch returned {len(results)} results for {len(values)} values of "
                                 f"instance {e.instance}")
-            if self.write_sets is None:
-                self.tally.add(e.instance, self.machine, results)
+            self.accounting.tally_results(self.tally, e.instance, self.machine, results)
             if self.after_values is not None:
                 self.after_values(e.instance, e.a, entries, results)
             if starts is not None:
@@ -411,11 +431,11 @@ cdef class Receiver:
         self.chain = <uint32_t>e.a
         now = clock_now(&d.clock)
         self.busy += now - begun
-        if own and self.write_sets is None:
-            Callers.note_work(self.callers, len(values), now - begun)
+        if own:
+            self.accounting.note_work(self.callers, len(values), now - begun)
         meter.ran(begun, now)
         if meter.counts or now - begun >= meter.notable:
-            self.callers.applied(begun, now, len(values) if self.write_sets is None else self.write_sets.calls)
+            self.callers.applied(begun, now, self.accounting.calls_in(len(values)))
         if own:
             meter.moment = e.b if e.b > 1 else 0
             meter.taken, meter.begun, meter.ended, meter.now = begun, begun, now, now
@@ -424,7 +444,7 @@ cdef class Receiver:
             memcpy(&head, p, sizeof(ChunkHead))
             p += sizeof(ChunkHead) + head.size
             if head.machine == self.machine:
-                if self.write_sets is not None and own_chunk(d, &head):
+                if head.machine == WRITE_SETS_ID and own_chunk(d, &head):   # a write set, or a receipt
                     wakeups = self.callers.answer_any(wakeups, head.seq, results, start, 1)
                 elif own_chunk(d, &head):
                     start = start if starts is None else starts[chunk][0]

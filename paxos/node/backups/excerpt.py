@@ -114,7 +114,7 @@ def _records(
         earliest = earliest_state(store, checkpoints, oldest)
         if end is None:
             starts = checkpoints[:1] + [each for each in checkpoints[1:] if each.instance >= engine.first_instance()]
-        elif first is not None and group.applier.machines.is_typed:
+        elif first is not None and group.applier.machines.replication.log_needs_state:
             # Write sets can only be read with their state. Go back to a checkpoint, or else forward to the earliest state.
             latest = max(first, earliest[0] if earliest else 0)
             starts, first = [each for each in checkpoints if oldest <= each.instance <= latest][:1], None

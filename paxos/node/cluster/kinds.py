@@ -7,7 +7,6 @@ from collections.abc import Mapping
 
 from paxos.errors import ConfigError
 from paxos.group.system.agreed import FIRST
-from paxos.group.system.extension import OwnClass, class_of
 from paxos.group.system.group_names import checked_name
 from paxos.logger import logger
 from paxos.machine.context import copy_decimal_context, decimal_for_init
@@ -21,6 +20,7 @@ from paxos.machine.statemachine import (
     make_machines,
     unwrapped,
 )
+from paxos.node.cluster.extension import OwnClass, class_of
 
 
 def _classes(factory: object) -> list[type[StateMachine] | None]:

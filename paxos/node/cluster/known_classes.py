@@ -19,7 +19,6 @@ from paxos.errors import ConfigError, PaxosError, SchemaDiffers, kind_title
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.members.member_table import node_names
 from paxos.group.system.agreed import FIRST
-from paxos.group.system.extension import OwnClass, TypedDrops
 from paxos.group.system.kind_classes import (
     DROPS_FILE,
     NO_CLASSES,
@@ -33,6 +32,7 @@ from paxos.group.system.records import AddClass, DropNames
 from paxos.group.tasks.messages import AskUnused
 from paxos.group.tasks.runner import Task, Tasks
 from paxos.logger import logger
+from paxos.node.cluster.extension import ClusterHost, OwnClass, TypedDrops, class_of
 from paxos.node.cluster.kinds import Kinds
 
 #: Seconds for which only the leader proposes the first class of a kind, and the time limit of one attempt.
@@ -55,6 +55,7 @@ class KnownClasses:
     ) -> None:
         self._first, self._running, self._tasks, self._kinds = first, running, tasks, kinds
         self._on_loopback = on_loopback
+        self._class_of_first = class_of(first.agreed.machines)
         log = first.engine.recovered()
         #: By kind. The file may be ahead of the first group, while that replays its log.
         self.by_kind = read_classes(first.engine.files(), log.cluster_token) if log.bootstrapped else {}
@@ -73,7 +74,7 @@ class KnownClasses:
     @property
     def own(self) -> dict[str, OwnClass | None]:
         """The class of each kind, or None for bytes. A kind is missing if its factory has raised an exception."""
-        return {FIRST: self._first.agreed.own_class, **self._kinds.classes}
+        return {FIRST: self._class_of_first, **self._kinds.classes}
 
     def checksums(self) -> dict[str, str]:
         """Returns the classes for the version entry of this node."""
@@ -114,7 +115,7 @@ class KnownClasses:
     @functools.cached_property
     def drops(self) -> TypedDrops:
         for own in filter(None, self.own.values()):
-            return own.new_drops(self._first, self._running, self._tasks, lambda: self.by_kind)
+            return own.new_drops(ClusterHost(self._first, self._running, self._tasks, lambda: self.by_kind))
         raise ConfigError("this node has no typed class, and only those have data to drop. Ask a node that has one")
 
     def _count_for(self, node: int, question: AskUnused) -> None:
@@ -301,12 +302,11 @@ class KnownClasses:
 
     def tell(self, group: GroupRuntime) -> None:
         """Gives a group the classes of its kind."""
-        if group.write_set_maker is not None:
-            group.write_set_maker.set_classes(self.of(group.kind), self.refusals.get(group.kind))
+        group.leader_work.set_classes(self.of(group.kind), self.refusals.get(group.kind))
 
     def admit(self, group: GroupRuntime) -> None:
         """Call this before a named group starts. Raises ConfigError if its state machines are not those of its kind."""
-        made = group.agreed.own_class
+        made = class_of(group.agreed.machines)
         if group.kind not in self.own:
             self._kinds.note_class(group.kind, made)
         if made is not self.own[group.kind]:

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from paxos.errors import NotAvailable, SchemaDiffers, kind_title
 from paxos.group.group_runtime import GroupRuntime
+from paxos.group.leader_work import NO_LEADER_WORK
 from paxos.group.members.leadership import no_leader
 from paxos.group.tasks.completion import FOREVER_NS, Completion
 from paxos.group.tasks.runner import Tasks
@@ -38,10 +39,10 @@ class UnreadyReason(NamedTuple):
 
 def why_group_unready(group: GroupRuntime) -> UnreadyReason | None:
     """Returns why the class of this node is not ready in a group that serves."""
-    write_set_maker, state = group.write_set_maker, group.state
-    if write_set_maker is None or state.stopped or state.outside is not None or not (text := write_set_maker.unready):
+    leader_work, state = group.leader_work, group.state
+    if state.stopped or state.outside is not None or not (text := leader_work.unready):
         return None
-    name, refusal = f"group {group.name!r}: " if group.name else "", write_set_maker.refusal
+    name, refusal = f"group {group.name!r}: " if group.name else "", leader_work.refusal
     return UnreadyReason(name + text, refusal and name + refusal)
 
 
@@ -141,7 +142,7 @@ class Readiness:
                 break
         elected_at = self._tasks.now()
         for group in self._groups.snapshot().values():
-            if group is not self._first and group.write_set_maker is None:
+            if group is not self._first and group.leader_work is NO_LEADER_WORK:
                 had_leader = group.leadership.settled
                 await self._catch_up(group, elected_at + ELECTION_NS)
                 if group.leadership.settled and not had_leader:

@@ -145,8 +145,8 @@ class Timestamps:
     def update(self, group: GroupRuntime, least: float = MIN_WAIT_SECONDS) -> None:
         """Call this after the agreed state of a group has changed. A timer waits at least for ``least`` seconds."""
         agreed, bootstrapped = group.agreed, self._versions.bootstrapped
-        version = 0 if agreed.is_typed else self._versions.wanted(group.kind)
-        timestamps = version if version > agreed.goal else 0, agreed.known != UNVERSIONED and not bootstrapped
+        version = agreed.version_to_announce(self._versions.wanted(group.kind))
+        timestamps = version, agreed.known != UNVERSIONED and not bootstrapped
         if timestamps != self._told.get(group.id, NO_VERSION):
             self._told[group.id] = timestamps
             group.engine.set_timestamps(*timestamps)
@@ -170,7 +170,7 @@ class Timestamps:
         agreed, seen = group.agreed, self._seen.get(group.id)
         if group.closed or group.error is not None:
             return None
-        if not agreed.is_typed and self._versions.wanted(group.kind) > agreed.goal:
+        if agreed.version_to_announce(self._versions.wanted(group.kind)):
             return 0
         if agreed.due is None or seen is None:
             return None

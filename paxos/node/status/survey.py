@@ -216,8 +216,8 @@ class Survey:
                 troubles[id_] = "has no leader" if id_ or group.engine.status().votes else NO_VOTE
             elif lag > MAX_LAG_INSTANCES or state.needs_checkpoint:
                 troubles[id_] = "is catching up"
-            elif state.waits_for is not None and group.write_set_maker is not None and group.agreed.has_begun:
-                troubles[id_] = f"{NOT_READY} ({group.write_set_maker.unready})"
+            elif state.waits_for is not None and group.agreed.has_begun:
+                troubles[id_] = f"{NOT_READY} ({group.leader_work.unready})"
             elif group.agreed.pauses and awaits_resume(group.agreed.pauses):
                 troubles[id_] = POISON_TIMER
         worst = sorted(troubles, key=lambda id_: (troubles[id_] not in (FAILED, HANGS), id_))[:MOST_FACTS]

@@ -7,12 +7,13 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing
 
 from paxos.offline.exports.growing_file import GrowingFile
+from paxos.typed.state_without_class import StateWithoutClass
 from paxos.typed.tables._journal import ATTRIBUTES
-from paxos.typed.tables.applied_state import AppliedState, read_changes
+from paxos.typed.tables.applied_state import read_changes
 from paxos.typed.tables.stored import INDEX_MARK, read_head
 
 
-class SpooledState(AppliedState):
+class SpooledState(StateWithoutClass):
     """The file ends with ``stack``. This state leaves out the indexes, so its checksum means nothing."""
 
     def __init__(self, stack: ExitStack) -> None:

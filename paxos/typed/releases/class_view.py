@@ -9,7 +9,7 @@ import msgspec
 
 from paxos.group.system.records import ClassesSeen
 from paxos.machine.statemachine import StateMachine
-from paxos.typed.replicated import applied_state
+from paxos.typed.bookkeeping import applied_state
 from paxos.typed.tables.loading import extended_layout
 
 

@@ -7,26 +7,25 @@ each group carries the drop out by itself, so the operator's node may die afterw
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from hashlib import blake2b
 from typing import Final
 
 import msgspec
 
 from paxos.errors import ChangeRefused, ConfigError, NotAvailable, PaxosError, group_title, kind_title
-from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.kind_classes import NO_CLASSES, KindClasses
 from paxos.group.system.records import Drop, DropNames
 from paxos.group.tasks.completion import FOREVER_NS
 from paxos.group.tasks.messages import AskUnused, Unused
-from paxos.group.tasks.runner import Tasks
+from paxos.node.cluster.extension import ClusterHost, GroupHost
 from paxos.status import UnusedData
 from paxos.typed.codec.errors import Malformed, MissingResource
 from paxos.typed.tables.dropping import count_values, droppable, due_drops, names_without, tables_to_sweep, title_of
 from paxos.typed.tables.names import decode_names, encode_names
 from paxos.typed.tables.stored import StoredState
 from paxos.typed.tables.view import Recorded
-from paxos.typed.write_sets._write_set_applier import write_sets_of
+from paxos.typed.write_sets._write_set_applier import WriteSetApplier
 
 #: The seconds between two pages of a count. The node serves writes meanwhile.
 PAGE_PAUSE_SECONDS: Final = 0.001
@@ -98,20 +97,14 @@ def by_kind(tickets: Sequence[bytes]) -> dict[str, list[DropTicket]]:
 class DataDrops:
     """The calls of an operator at one node. Use it on the applying thread. A ``timeout`` holds for each step."""
 
-    def __init__(
-        self,
-        first: GroupRuntime,
-        running: Mapping[int, GroupRuntime],
-        tasks: Tasks,
-        known_classes: Callable[[], Mapping[str, KindClasses]],
-    ) -> None:
-        self._first, self._running, self._tasks, self._known_classes = first, running, tasks, known_classes
+    def __init__(self, host: ClusterHost) -> None:
+        self._host, self._peers, self._tasks = host, host.peers, host.tasks
         self._answers: dict[tuple[int, AskUnused], Unused] = {}
 
     def unused_names(self) -> list[str]:
         return [
             title_of(kind, known.machines, *name)
-            for kind, known in self._known_classes().items()
+            for kind, known in self._host.classes().items()
             for name in sorted(names_in(known.union) - used_names(known))
         ]
 
@@ -124,34 +117,31 @@ class DataDrops:
         return DropNames(kind, known.revision, tuple(drops), forgotten, encode_names(union))
 
     async def count(self, timeout: float) -> list[UnusedData]:
-        await self._catch_up(timeout)
+        await self._host.catch_up(timeout)
         found: list[UnusedData] = []
-        for kind, known in sorted(self._known_classes().items()):
+        for kind, known in sorted(self._host.classes().items()):
             answers = await self._survey(kind, known, timeout, counts=True)
             groups = {each.question.group: dict(each.counts) for each in answers.values()}
-            found += summed(self._first.engine.node.cluster_token(), kind, known, used_names(known), groups)
+            found += summed(self._host.cluster_token(), kind, known, used_names(known), groups)
         return found
 
     async def count_names(self, kind: str, names: Sequence[Name], timeout: float) -> int:
         """Returns the number of values in all groups, for some names that the majority's class lacks."""
-        answers = await self._survey(kind, self._known_classes()[kind], timeout, counts=True)
+        answers = await self._survey(kind, self._host.classes()[kind], timeout, counts=True)
         return sum(count for each in answers.values() for name, count in each.counts if name in names)
 
     async def drop(self, tickets: Sequence[bytes], timeout: float) -> None:
         for kind, of_kind in by_kind(tickets).items():
             while record := await self._next_record(kind, of_kind, timeout):
-                await self._first.proposals.commit(record.encode(), self._first.peers.deadline(timeout))
+                await self._host.commit(record.encode(), timeout)
 
     async def _next_record(self, kind: str, tickets: list[DropTicket], timeout: float) -> DropNames | None:
         """Returns None if all drops are recorded. A ticket comes from a caller, so its name needs a check, too."""
-        await self._catch_up(timeout)
-        known = self._known_classes().get(kind, NO_CLASSES)
+        await self._host.catch_up(timeout)
+        known = self._host.classes().get(kind, NO_CLASSES)
         tickets = [each for each in tickets if not known.has_drop(each.drop(known))]
         for each in tickets:
-            is_current = (each.cluster_token, each.revision) == (
-                self._first.engine.node.cluster_token(),
-                known.revision,
-            )
+            is_current = each.cluster_token == self._host.cluster_token() and each.revision == known.revision
             if not known.revision or not is_current or each.name in used_names(known):
                 raise ChangeRefused(
                     f"{each.name[1]!r:.200} is not dropped, because the classes of {kind_title(kind)} have changed since its "
@@ -160,34 +150,24 @@ class DataDrops:
         return self.record_for(kind, known, [each.drop(known) for each in tickets]) if tickets else None
 
     async def tables_left(self, timeout: float) -> dict[str, int]:
-        await self._catch_up(timeout)
+        await self._host.catch_up(timeout)
         left: dict[str, int] = {}
-        for kind, known in self._known_classes().items():
+        for kind, known in self._host.classes().items():
             answers = await self._survey(kind, known, timeout, counts=False) if known.drops else {}
             left |= {name: each.tables_left for name, each in answers.items() if each.tables_left}
         if left:
             await self._tasks.sleep(ASK_AGAIN_SECONDS)  # the caller asks again at once
         return left
 
-    async def _catch_up(self, timeout: float) -> None:
-        first, done = self._first, self._tasks.future()
-        first.reads.submit(done, (), False, first.proposals.machine, "linearizable", None, timeout)
-        await done
-
     # -- asking the leaders
 
     async def _survey(self, kind: str, known: KindClasses, timeout: float, *, counts: bool) -> dict[str, Unused]:
         """Returns the answer of each group of a kind, by its name. Raises NotAvailable if one gives none."""
-        table, answers = self._first.applier.machines.system.table, {}
-        assert table is not None
-        names = {row.id: row.name for row in table.rows.values() if row.kind == kind}
-        for id_, name in (names if kind else {0: ""} | names).items():
-            question, deadline = (
-                AskUnused(id_, known.revision, counts, self._tasks.now()),
-                self._first.peers.deadline(timeout),
-            )
-            while not id_ or (id_ in table.rows and id_ not in table.dropping):
-                voters = table.rows[id_].voters if id_ else self._first.members.now.voters
+        answers = {}
+        for id_, name in self._host.groups_of(kind).items():
+            question = AskUnused(id_, known.revision, counts, self._tasks.now())
+            deadline = self._peers.deadline(timeout)
+            while (voters := self._host.voters_of(id_)) is not None:
                 if (answer := await self._ask(voters, question)) is not None:
                     if answer.error:
                         raise PaxosError(f"the values in {group_title(name)} cannot be counted: {answer.error}")
@@ -203,8 +183,8 @@ class DataDrops:
     async def _ask(self, voters: Collection[int], question: AskUnused) -> Unused | None:
         """Returns the answer of the group's leader. A count that has begun has no time limit."""
         if (group := self._led_group(question)) is not None:
-            return await self._look_at(group, question)
-        peers = self._first.peers
+            return await self._count_in(group, question)
+        peers = self._peers
         for node in [each for each in voters if peers.link(each) is not None]:
             async for _ in self._tasks.attempts(FOREVER_NS, PAGE_PAUSE_SECONDS, ASK_AGAIN_SECONDS):
                 answer = (await peers.ask([node], question, Unused, peers.deadline(ASK_AGAIN_SECONDS))).get(node)
@@ -214,39 +194,36 @@ class DataDrops:
                     return answer
         return None
 
-    def _led_group(self, question: AskUnused) -> GroupRuntime | None:
+    def _led_group(self, question: AskUnused) -> GroupHost | None:
         """Only a leader that has caught up answers, because another node may lack values."""
-        group = self._running.get(question.group)
-        if group is None or group.write_set_maker is None or not (group.leads() and group.state.serves):
-            return None
-        return (
-            group
-            if self._known_classes().get(group.kind, NO_CLASSES).revision >= question.revision
-            and group.agreed.has_begun
-            else None
-        )
+        group = self._host.running_group(question.group)
+        if group is None or not isinstance(group.replication, WriteSetApplier):
+            return None  # the factory of the kind may have failed on this node
+        knows_revision = self._host.classes().get(group.kind, NO_CLASSES).revision >= question.revision
+        return group if group.leads() and group.state.serves and knows_revision and group.agreed.has_begun else None
 
     def answer(self, node: int, question: AskUnused) -> None:
-        async def work(group: GroupRuntime) -> None:
+        async def work(group: GroupHost) -> None:
             try:
-                self._answers[key] = await self._look_at(group, question) or Unused(question)
-                await self._tasks.sleep(self._first.peers.stretch(ANSWER_KEPT_SECONDS))
+                self._answers[key] = await self._count_in(group, question) or Unused(question)
+                await self._tasks.sleep(self._peers.stretch(ANSWER_KEPT_SECONDS))
             finally:
                 del self._answers[key]
 
         if (key := (node, question)) not in self._answers and (group := self._led_group(question)) is not None:
             self._answers[key] = Unused(question, leads=True)
             self._tasks.start(work(group))
-        self._first.peers.send(node, self._answers.get(key, Unused(question)))
+        self._peers.send(node, self._answers.get(key, Unused(question)))
 
-    async def _look_at(self, group: GroupRuntime, question: AskUnused) -> Unused | None:
-        chosen = group.engine.chosen()
-        while group.applied + 1 < chosen or group.applier.suspended:
+    async def _count_in(self, group: GroupHost, question: AskUnused) -> Unused | None:
+        chosen = group.known_chosen()
+        while not group.has_applied(chosen) or group.is_suspended:
             await self._tasks.sleep(PAGE_PAUSE_SECONDS)
             if self._led_group(question) is None:
                 return None
-        known, found, left = self._known_classes()[group.kind], dict[Name, int](), 0
-        states = {id_: each.pinned() for id_, each in write_sets_of(group.applier.machines.system).view.states.items()}
+        known, found, left = self._host.classes()[group.kind], dict[Name, int](), 0
+        assert isinstance(group.replication, WriteSetApplier)
+        states = {id_: each.pinned() for id_, each in group.replication.states.items()}
         for id_, state in states.items():
             left += (
                 max(len(state.tables), 1) if due_drops(state, known.drops, id_, group.id) else tables_to_sweep(state)

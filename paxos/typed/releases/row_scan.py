@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.runner import Task
+from paxos.node.cluster.extension import GroupHost
 from paxos.typed.tables.state_check import check_rows
-from paxos.typed.write_sets._write_set_applier import write_sets_of
+from paxos.typed.write_sets._write_set_applier import WriteSetApplier
 
 #: The pause after a failed scan is so many times as long as the scan.
 RECHECK_FACTOR: Final = 10
@@ -21,11 +21,13 @@ BACKGROUND_PAUSE_SECONDS: Final = 0.02
 class RowScan:
     """Use it on the applying thread only. ``serves()`` says whether the class may lead. ``on_end`` is called after each scan."""
 
-    __slots__ = ("_due_at", "_failed_on", "_group", "_on_end", "_serves", "_task", "_write_sets", "error", "fit")
+    __slots__ = ("_due_at", "_failed_on", "_host", "_on_end", "_serves", "_task", "_write_sets", "error", "fit")
 
-    def __init__(self, group: GroupRuntime, serves: Callable[[], bool], on_end: Callable[[], object]) -> None:
-        self._group, self._serves, self._on_end = group, serves, on_end
-        self._write_sets = write_sets_of(group.applier.machines.system)
+    def __init__(
+        self, host: GroupHost, write_sets: WriteSetApplier, serves: Callable[[], bool], on_end: Callable[[], object]
+    ) -> None:
+        self._host, self._serves, self._on_end = host, serves, on_end
+        self._write_sets = write_sets
         #: Whether a scan has passed.
         self.fit = False
         #: Why the last scan has failed, or "".
@@ -44,32 +46,31 @@ class RowScan:
 
     def start_if_due(self) -> None:
         """After a failure, the next scan is due only when the rows have changed."""
-        if self.fit or self._write_sets.waits or (self._task is not None and not self._task.done()):
+        if self.fit or self._write_sets.reads_wait or (self._task is not None and not self._task.done()):
             return
-        if self._group.engine.now() >= self._due_at and self._failed_on != self._checksums():
-            self._task = self._group.tasks.start(self._run())
+        if self._host.tasks.now() >= self._due_at and self._failed_on != self._checksums():
+            self._task = self._host.tasks.start(self._run())
 
     def _checksums(self) -> list[int]:
         return [state.checksum() for state in self._write_sets.view.states.values()]
 
     def _has_lost_state(self, restores: int) -> bool:
-        applier = self._group.applier
-        return self._write_sets.waits or applier.suspended or applier.restores != restores
+        return self._write_sets.reads_wait or self._host.is_suspended or self._host.restores != restores
 
     async def _run(self) -> None:
         await self._scan()
         self._on_end()
 
     async def _scan(self) -> None:
-        now, view = self._group.engine.now, self._write_sets.view
-        begun, restores = now(), self._group.applier.restores
+        now, view = self._host.tasks.now, self._write_sets.view
+        begun, restores = now(), self._host.restores
         try:
             if self._has_lost_state(restores):
                 return
             checksums = self._checksums()
             for id_, state in view.states.items():
                 for _ in check_rows(state, type(view.machines[id_])):
-                    await self._group.tasks.sleep(BACKGROUND_PAUSE_SECONDS if self._serves() else PAGE_PAUSE_SECONDS)
+                    await self._host.tasks.sleep(BACKGROUND_PAUSE_SECONDS if self._serves() else PAGE_PAUSE_SECONDS)
                     if self._has_lost_state(restores):
                         return
         except TypeError as error:

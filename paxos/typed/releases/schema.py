@@ -27,15 +27,15 @@ import math
 import shlex
 import uuid
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 import typing_extensions
 
 from paxos.errors import SchemaDiffers, kind_title
-from paxos.group.system.extension import TypedDrops
 from paxos.group.system.kind_classes import VARIANT_MARK, KindClasses, other_machines
 from paxos.machine.statemachine import StateMachine
+from paxos.node.cluster.extension import ClusterHost
 from paxos.typed.codec.annotations import Annotations
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.classes import describe, is_foreign, tuple_fields, type_name
@@ -209,8 +209,8 @@ class Schema:
             found += [title_of(kind, self.machines, id_, name) for name in sorted(names)]
         return found
 
-    def new_drops(self, *parts_of_node: Any) -> TypedDrops:
-        return DataDrops(*parts_of_node)
+    def new_drops(self, host: ClusterHost) -> DataDrops:
+        return DataDrops(host)
 
 
 def _checksum_of(*parts: object) -> str:

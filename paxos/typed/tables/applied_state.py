@@ -8,7 +8,6 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from paxos.errors import NotAvailable
-from paxos.group.system.extension import Extension
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine, read_exactly
 from paxos.typed.state import next_piece, write_pieces
 from paxos.typed.tables._journal import ATTRIBUTES, Sections, split_changes
@@ -69,12 +68,6 @@ class AppliedState(Sections, StateMachine):
                 self._shown.update(name, self.sections[ATTRIBUTES].get(name.encode()))
 
     # -- as a state machine
-
-    @staticmethod
-    def _paxos_extension() -> Extension:
-        from paxos.typed import extension  # it needs the code of a node, which a client does not load
-
-        return extension
 
     def apply(self, instance: int, value: bytes) -> object:
         raise TypeError(

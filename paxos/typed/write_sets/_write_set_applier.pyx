@@ -5,8 +5,10 @@ Nodes, replays and tools share this code. It runs no code of the user.
 :mod:`paxos.typed.write_sets.write_set_maker` makes the write sets.
 """
 cimport cython
+from libc.stdint cimport int64_t, uint32_t, uint64_t
 from paxos.machine._checksums cimport Tally
 from paxos.native.engine._call_head cimport CallHead, call_head_read
+from paxos.native.engine._receiver cimport CallAccounting, Callers
 from paxos.typed.tables._journal cimport Sections
 
 from functools import partial
@@ -16,9 +18,8 @@ from paxos.errors import ConfigError
 from paxos.group.system import records as r
 from paxos.group.system.answers import DONE, FULL, LOST, TAKEN, AnswerCode
 from paxos.native.engine.engine_events import NOT_AVAILABLE_CODE, UNKNOWN_CODE, RequestEnd
+from paxos.typed.bookkeeping import join_node
 from paxos.typed.releases.class_view import ClassView
-from paxos.typed.replicated import join_node
-from paxos.typed.tables.stored import tables_in
 
 # The answer to the requests of a void write set. Another attempt of their calls may be in a valid one.
 VOID = RequestEnd(UNKNOWN_CODE)
@@ -27,8 +28,7 @@ NOT_RUN = RequestEnd(NOT_AVAILABLE_CODE)
 cdef bytes RECEIPT = r.RECEIPT
 
 
-@cython.final
-cdef class WriteSetApplier:
+cdef class WriteSetApplier(CallAccounting):
     """See the stub _write_set_applier.pyi."""
 
     cdef object _system
@@ -36,26 +36,39 @@ cdef class WriteSetApplier:
     cdef readonly object view
     cdef readonly dict states
     cdef readonly list watchers
-    cdef public set large
-    cdef public Py_ssize_t calls
-    cdef public bint waits
+    cdef readonly Py_ssize_t calls
+    cdef public bint reads_wait
 
-    def __init__(self, machines, system):
+    def __init__(self, machines, system, checksum):
         self._system = system
         for machine in machines.values():
             join_node(machine)
-        own = system.agreed.own_class
-        self.view = ClassView(machines, "" if own is None else own.checksum)
+        self.view = ClassView(machines, checksum)
         self.states = self.view.states
-        self.waits, self.watchers = True, []
-        self.large = {id_ for id_, machine in machines.items() if tables_in(machine)}
+        self.reads_wait, self.watchers = True, []
         self._emit = {id_: partial(system.events.add, id_) for id_ in machines}
 
-    def hide(self):
-        self.waits = True
+    def begin_restore(self):
+        self.reads_wait = True
 
-    def show(self):
-        self.waits = not self.view.show()
+    def end_restore(self):
+        self.reads_wait = not self.view.show()
+
+    # -- CallAccounting. Only the leader runs calls, so it reports their cost in its write sets
+
+    cdef double timeout_share(self) noexcept:
+        return 0.2
+
+    cdef Py_ssize_t calls_in(self, Py_ssize_t values) noexcept:
+        return self.calls
+
+    cdef void note_work(self, Callers callers, int64_t calls, int64_t ns) noexcept:
+        pass
+
+    cdef int tally_results(self, Tally tally, uint64_t instance, uint32_t machine, list results) except -1:
+        return 0    # `_apply_write_set` has added the checksums of the rows
+
+    # -- applying
 
     def apply_batch(self, instance, values):
         """Applies records, each followed by its receipts. The result of a receipt is the answer to its request."""
@@ -71,6 +84,7 @@ cdef class WriteSetApplier:
                 answers = iter(found)
         return results
 
+    @cython.final
     cdef tuple _apply(self, instance, record):
         """Returns the result of a record, and the answers for its receipts."""
         if type(record) is r.WriteSet:
@@ -88,6 +102,7 @@ cdef class WriteSetApplier:
             return DONE, repeat(NOT_RUN, record.not_run)
         raise ValueError(f"instance {instance} has a write set that cannot be read")
 
+    @cython.final
     cdef list _apply_write_set(self, instance, write_set):
         cdef dict changed = write_set.changes
         system = self._system
@@ -103,9 +118,10 @@ cdef class WriteSetApplier:
                 # Nodes compare results sooner than digests (rule 19). 63-bit numbers are the fastest to checksum.
                 (<Tally?>system.results.tally).add(instance, id_, [(<Sections?>state).checksum() >> 1])
                 if not state.is_shown:
-                    self.show()
+                    self.reads_wait = not self.view.show()
         return [self._answer(request, write_set.steady) for request in write_set.requests]
 
+    @cython.final
     cdef _answer(self, request, time):
         cdef CallHead head
         cdef list outcomes = request.outcomes
@@ -134,4 +150,4 @@ cdef class WriteSetApplier:
 
 
 def write_sets_of(system):
-    return <WriteSetApplier?>system.write_sets
+    return <WriteSetApplier?>system.replication

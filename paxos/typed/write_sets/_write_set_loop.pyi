@@ -22,6 +22,7 @@ SLICE_NS: Final[int]
 class WriteSetLoop:
     """The base of ``WriteSetMaker``, which has the methods for rare steps. The ids of the write sets count from ``first_id``."""
 
+    inbox: deque[GivenRequest]
     slice_ns: int
     _branch: Branch | None
     _sender: WriteSetSender
@@ -32,9 +33,6 @@ class WriteSetLoop:
     def __init__(
         self, engine: GroupEngine, applier: Applier, sender: WriteSetSender, eligibility: Eligibility, first_id: int
     ) -> None: ...
-    @property
-    def inbox(self) -> deque[GivenRequest]:
-        """The requests that the engine has handed to this node, in their order."""
     @property
     def eligibility(self) -> Eligibility: ...
     @property

@@ -12,6 +12,7 @@ The steps for each write set are compiled, in ``_write_set_loop.pyx``.
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from hashlib import blake2b
 from typing import Final
@@ -19,15 +20,18 @@ from typing import Final
 from msgspec.structs import replace
 
 from paxos.alarm import ends_process
-from paxos.errors import SchemaDiffers
+from paxos.errors import NodeClosed, SchemaDiffers
+from paxos.group.applying.applier import Applier
 from paxos.group.calls.proposals import give_back
-from paxos.group.group_runtime import GroupRuntime
+from paxos.group.leader_work import LeaderWork
 from paxos.group.system.kind_classes import KindClasses
 from paxos.group.system.machines import ValueBlocked
 from paxos.group.system.records import CALLS_ID, SYSTEM_ID, WRITE_SET_ID_BYTES, Calls, KeyedCalls, SchemaStep
 from paxos.group.system.timers import how_to_resume
 from paxos.machine.statemachine import urgent_calls
+from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine.engine_events import GivenRequest
+from paxos.node.cluster.extension import GroupHost
 from paxos.typed.releases.eligibility import Eligibility
 from paxos.typed.write_sets._branch import Branch
 from paxos.typed.write_sets._write_set_applier import write_sets_of
@@ -58,29 +62,43 @@ def _may_overtake(request: GivenRequest, urgent: tuple[bytes, ...]) -> bool:
     return all(call.startswith(urgent) for call in calls)
 
 
-class WriteSetMaker(WriteSetLoop):
+class WriteSetMaker(WriteSetLoop, LeaderWork):
     """Makes the write sets of one typed group while this node leads it. Use it on the applying thread only.
 
     ``unique`` differs from that of each other maker, also in a copy of the data directory.
     """
 
-    def __init__(self, group: GroupRuntime, sender: WriteSetSender, unique: bytes) -> None:
-        applier = group.applier
+    def __init__(
+        self, host: GroupHost, engine: GroupEngine, applier: Applier, sender: WriteSetSender, unique: bytes
+    ) -> None:
+        write_sets = write_sets_of(applier.machines.system)
         first_id = int.from_bytes(blake2b(unique, digest_size=WRITE_SET_ID_BYTES - 1).digest())
-        super().__init__(group.engine, applier, sender, Eligibility(group), first_id)
-        self._background, self._alarms = group.tasks.background, group.alarms
-        self._agreed = applier.machines.agreed
+        super().__init__(engine, applier, sender, Eligibility(host, write_sets), first_id)
+        self._host, self._agreed, self._alarms = host, host.agreed, host.alarms
+        self._background = host.tasks.background
+        self._running = applier.machines.running
         self._ballot = 0, 0
         self._keeps_since: int | None = None
         self._watches_idle = self._has_run_calls = False
         self._sorted_at = 0
         self._alarmed: dict[str, int] = {}
-        write_sets_of(applier.machines.system).watchers.append(self._note_applied)
+        write_sets.watchers.append(self._note_applied)
         applier.give_requests_to(self.inbox, self.run)
+
+    def take_request(self, request: GivenRequest) -> bool:
+        self.inbox.append(request)
+        return True
+
+    def step_down(self) -> None:
+        with contextlib.suppress(NodeClosed):  # the engine has ended, or the group was dropped
+            self._engine.allow_leading(False)
+
+    @property
+    def is_in_call(self) -> bool:
+        return bool(self._running.phase)
 
     @property
     def is_eligible(self) -> bool:
-        """Whether this node could run calls now, if it were the leader."""
         return self._has_state() and self.eligibility.may_run
 
     @property
@@ -116,7 +134,7 @@ class WriteSetMaker(WriteSetLoop):
         """
         if (now := self._engine.now()) - self._sorted_at < SLICE_NS:
             return
-        proposals, urgent = self._sender.proposals, urgent_calls(self._applier.by_id.values())
+        proposals, urgent = self._sender.proposals, urgent_calls(self._agreed.machines.values())
         costs = {origin: ns / calls for origin, (calls, ns) in self._work.items() if calls and proposals.max_wait}
         first, others, waits = [], [], dict.fromkeys(costs, 0.0)
         for request in self.inbox:
@@ -150,7 +168,7 @@ class WriteSetMaker(WriteSetLoop):
         if self._agreed.unbound:
             return True  # the first class needs a log without values (rule 84)
         if self._agreed.has_begun:
-            self._engine.transfer(0, False)
+            self._host.transfer_leadership()
         now = self._engine.now()
         if self._keeps_since is None or now - self._keeps_since >= KEEP_EVERY_SECONDS * 10**9:
             self._keeps_since = now
@@ -217,7 +235,7 @@ class WriteSetMaker(WriteSetLoop):
         if instance is None:
             text = f"{what}: {error}. Nothing was changed, and the callers try again"
         elif isinstance(error, ValueBlocked):
-            text = f"{what}: {error}. Commands go on. {how_to_resume(self._applier.state.name)}"
+            text = f"{what}: {error}. Commands go on. {how_to_resume(self._host.state.name)}"
         else:
             text = (
                 f"{what} at instance {instance}. The nodes go on. The call has changed nothing. Deploy a correction. A command "

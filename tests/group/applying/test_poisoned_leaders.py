@@ -72,7 +72,7 @@ class Supervised(Failing):
                 replica.runtime.hangs.slots.close()
                 groups: Any = replica.groups.running.values()
                 for group in groups:
-                    group.write_set_maker._sender = Mock(is_busy=True)  # nothing leaves a dead process
+                    group.leader_work._sender = Mock(is_busy=True)  # nothing leaves a dead process
                     if (inquiry := group.applier.running.inquiry) is not None:
                         inquiry.deaths = Mock()
                 self._restarts.append(self.loop.create_task(self.restart(replica.id)))
@@ -83,7 +83,7 @@ class Supervised(Failing):
 
     @staticmethod
     def _is_dead(replica: Any) -> bool:
-        return isinstance(replica.groups.first.write_set_maker._sender, Mock)
+        return isinstance(replica.groups.first.leader_work._sender, Mock)
 
     def __getitem__(self, node: int) -> Any:
         return self.at(node, self.name)

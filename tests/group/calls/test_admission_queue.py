@@ -432,7 +432,7 @@ def test_threads_pass_the_queue_of_a_real_node_and_each_call_runs_once(tmp_path:
     ):
         group = node._calls.group
         # Each batch is split, and the window is smallest.
-        group.write_set_maker.slice_ns, group.proposals.max_wait = 0, 1
+        group.leader_work.slice_ns, group.proposals.max_wait = 0, 1
 
         def call(number: int) -> int:
             caller = client if number % 2 else node

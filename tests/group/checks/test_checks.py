@@ -163,7 +163,7 @@ class Prices(paxos.Replicated):
 
 def spoil(c: Checked, node: int, section: int) -> None:
     """Adds an entry to the attributes (0), the table (1) or the index (2) of a node, as a wrong ``apply`` would."""
-    (state,) = c.at(node)._calls.group.applier.machines.system.write_sets.states.values()
+    (state,) = c.at(node)._calls.group.applier.machines.system.replication.states.values()
     state.sections[sorted(state.sections)[section]].swap(b"z", bytes([node]))
 
 

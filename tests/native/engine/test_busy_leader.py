@@ -82,7 +82,7 @@ def test_a_blocked_leader_delays_a_write_by_a_second() -> None:
 def test_a_leader_without_the_code_hands_over_to_a_voter_that_has_it(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         leader, _, third = nodes = await roles(cluster)
-        lacking = [node._runtime.first.write_set_maker.eligibility for node in nodes]
+        lacking = [node._runtime.first.leader_work.eligibility for node in nodes]
         monkeypatch.setattr(type(lacking[0]), "may_run", property(lambda self: self not in lacking, lambda *_: None))
         with pytest.raises(NotAvailable):
             await third.execute(Tally.add(), timeout=5)

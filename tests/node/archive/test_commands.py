@@ -42,7 +42,7 @@ def opened(folder: Path, path: str, id_: int = 1, cluster: Any = None, **options
 def add(node: paxos.SyncNode, name: str, item: int) -> int:
     """Returns the instance of the call."""
     found: list[int] = []
-    chain = node._runtime.groups.get(name).applier.machines.system.write_sets
+    chain = node._runtime.groups.get(name).applier.machines.system.replication
     chain.watchers.append(lambda instance, write_set, is_valid: write_set.changes and found.append(instance))
     node.group(name).execute(Notes.add(item))
     return found[-1]

@@ -242,7 +242,7 @@ async def test_large_values_get_new_numbers_after_a_group_has_returned(
         await sim.sleep(1)
         if (leader := group.engine.leader_id()) != 1:  # the parts are those of the leader's write set
             await sim.node(leader).group("a").admin.transfer(1)
-        large = group.write_set_maker._sender.large
+        large = group.leader_work._sender.large
         large.above = large.part_size = 1000
         assert await sim.node(1).group("a").propose(Notebook.note(bytes(3000))) == bytes(3000)
 

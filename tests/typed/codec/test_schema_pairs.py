@@ -19,8 +19,8 @@ from drawn_values import module_of, rounds
 from lone_leader import record_class
 from paxos.machine.context import Context
 from paxos.testing import SimCluster
+from paxos.typed.bookkeeping import applied_state, join_node
 from paxos.typed.releases.schema import Schema
-from paxos.typed.replicated import applied_state, join_node
 from paxos.typed.tables.changes import Changes
 from paxos.typed.tables.names import names_of
 from paxos.typed.tables.state_check import check_rows

@@ -64,7 +64,7 @@ class Shops(SimCluster):
     def secrets(self, name: str) -> int:
         runtime, pieces = self.node(2)._runtime, list[bytes]()
         group: Any = runtime.groups.get(name) if name else runtime.first
-        write_state(group.applier.machines.system.write_sets.states[0].pinned(), pieces.extend)
+        write_state(group.applier.machines.system.replication.states[0].pinned(), pieces.extend)
         return b"".join(pieces).count(b"secret")
 
 

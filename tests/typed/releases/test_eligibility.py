@@ -110,7 +110,7 @@ class Shops(SimCluster):
         return self.runtime(1, group).leadership.leader_id
 
     def recorded(self, group: str) -> int:
-        return len(self.runtime(1, group).applier.machines.system.write_sets.states[0].classes)
+        return len(self.runtime(1, group).applier.machines.system.replication.states[0].classes)
 
     def alarmed(self, node: int, cause: str = "class-refused") -> list[str]:
         alarms = self.node(node)._runtime.survey.own_facts(0).alarms
@@ -451,7 +451,7 @@ def test_writes_do_not_make_a_failed_scan_run_all_the_time() -> None:
 
 def test_a_leader_with_old_news_forgets_no_class() -> None:
     async def story(sim: Shops) -> None:
-        write_set_maker = sim.runtime(1, "near").write_set_maker
+        write_set_maker = sim.runtime(1, "near").leader_work
         with mock.patch.object(write_set_maker, "set_classes"):
             state = write_set_maker.eligibility._view.states[0]
             before = state.layout_changes
@@ -466,10 +466,8 @@ def test_a_leader_with_old_news_forgets_no_class() -> None:
 def test_the_revision_of_another_epoch_does_not_keep_a_class_out() -> None:
     async def story(sim: Shops) -> None:
         group = sim.runtime(1, "near")
-        group.write_set_maker.set_classes(replace(group.write_set_maker.eligibility._classes, revision=1000), None)
-        group.tasks.start(
-            group.write_set_maker.eligibility._request_schema_step({}, group.write_set_maker.eligibility.seen())
-        )
+        group.leader_work.set_classes(replace(group.leader_work.eligibility._classes, revision=1000), None)
+        group.tasks.start(group.leader_work.eligibility._request_schema_step({}, group.leader_work.eligibility.seen()))
         await sim.sleep(1)
         assert group.agreed.classes_seen.revision == 1000
         group.tasks.start(group.proposals.commit(NewEpoch(0).encode(), group.peers.deadline(1)))

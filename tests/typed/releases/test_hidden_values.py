@@ -9,7 +9,7 @@ import pytest
 
 import paxos
 from lone_leader import LoneLeader
-from paxos.typed.replicated import applied_state
+from paxos.typed.bookkeeping import applied_state
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.state_check import check_rows
 from tests.support.two_releases import FROZEN, MUTABLE, machine_text, moved, releases, run, upgraded

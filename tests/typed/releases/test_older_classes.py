@@ -11,8 +11,8 @@ import paxos
 from lone_leader import record_class
 from paxos.machine.context import Context
 from paxos.testing import SimCluster
+from paxos.typed.bookkeeping import applied_state, join_node
 from paxos.typed.outcomes import is_refusal
-from paxos.typed.replicated import applied_state, join_node
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tables.state_check import check_rows

@@ -17,8 +17,8 @@ from marks import long_cases
 from paxos.group.system.records import Drop
 from paxos.machine.context import Context
 from paxos.typed import tentative
+from paxos.typed.bookkeeping import applied_state, join_node
 from paxos.typed.releases.schema import Schema
-from paxos.typed.replicated import applied_state, join_node
 from paxos.typed.tables import backfills
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.dropping import layout_after

@@ -23,7 +23,7 @@ from lone_leader import LoneLeader
 from marks import long_cases
 from paxos.machine.context import Context, WriteSetContext
 from paxos.typed import tentative
-from paxos.typed.replicated import applied_state
+from paxos.typed.bookkeeping import applied_state
 from paxos.typed.tables._journal import INIT_MARK
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import TRANSACTIONS, store_of

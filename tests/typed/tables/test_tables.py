@@ -33,7 +33,7 @@ from typing_extensions import override
 import paxos
 from lone_leader import LoneLeader
 from paxos.recipes import Outbox
-from paxos.typed.replicated import join_node
+from paxos.typed.bookkeeping import join_node
 from paxos.typed.tables._transaction import store_of
 from paxos.typed.tables.applied_state import read_changes
 

@@ -56,7 +56,7 @@ def test_the_leader_waits_for_its_state_leaves_the_thread_in_time_and_joins_requ
         await cluster.execute(Tally.add())
         node = cluster.node((await cluster.node(1).leader()).node_id)
         group: Any = node._runtime.first
-        leader, calls = group.write_set_maker, []
+        leader, calls = group.leader_work, []
         with mock.patch.object(leader._sender, "is_busy", True):
             for each in cluster.nodes:
                 calls.append(asyncio.ensure_future(each.propose(Tally.add())))
@@ -108,7 +108,7 @@ def test_an_invalid_request_or_write_set_is_refused() -> None:
         with pytest.raises(ValueError, match="1025 calls, but the limit is 1024"):
             branch.run(0, [Tally.add().data] * 1025, until)
         with pytest.raises(ValueError, match="instance 9 has a write set that cannot be read"):
-            cluster.node(1)._runtime.first.applier.machines.system.write_sets.apply_batch(9, [head])
+            cluster.node(1)._runtime.first.applier.machines.system.replication.apply_batch(9, [head])
 
     with running_requests_with(note), SimCluster(Tally, nodes=1) as cluster:
         cluster.run(story())
