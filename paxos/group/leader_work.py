@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections import deque
 
 from paxos.errors import SchemaDiffers
 from paxos.group.system.kind_classes import KindClasses
@@ -17,7 +17,7 @@ class LeaderWork:
     """
 
     #: The requests that the engine has handed to this node, in their order.
-    inbox: Collection[GivenRequest] = ()
+    inbox: deque[GivenRequest] = deque(maxlen=0)  # noqa: RUF012 (it stays empty)
 
     def take_request(self, request: GivenRequest) -> bool:
         """Adds a request to the inbox. False: this node cannot run requests, so the caller must give it back."""

@@ -190,7 +190,7 @@ def _replay(
         try:
             _Replay(copy, report, start).run(instances(), source.tail)
         except OtherResults as error:
-            if not copy.state.is_typed:
+            if not copy.state.agreed.typed_ids():
                 raise
             raise StorageError(
                 f"{error.what} differ from those at the nodes. None of your code has run, so the checkpoint probably comes "

@@ -13,8 +13,8 @@ from typing import Final
 
 import msgspec
 
-import paxos
 from paxos.errors import CorruptState, InvalidValue, NotAvailable, StorageError
+from paxos.machine.statemachine import SnapshotReader, SnapshotWriter, StateMachine
 from paxos.sql.open_stores import Seat
 from paxos.sql.page_store import PAGES_AT_ONCE, Opener, PageStore, create
 from paxos.sql.presence import BOOT, GRACE_SECONDS, LINGER_SECONDS, WatchedOwner, Watcher, local_owners
@@ -108,7 +108,7 @@ def _decoded(data: bytes, where: str) -> _State:
     return msgspec.msgpack.decode(data[1:], type=_State)
 
 
-def _read(reader: paxos.SnapshotReader, size: int) -> bytes:
+def _read(reader: SnapshotReader, size: int) -> bytes:
     data = reader.read(size)
     if len(data) != size:
         raise ValueError("the database in the checkpoint ends early")
@@ -124,7 +124,7 @@ def _call_in(data: bytes, read: Callable[[bytes], SqlCall]) -> SqlCall:
         ) from None
 
 
-class Database(paxos.StateMachine):
+class Database(StateMachine):
     """A replicated SQLite database. Give the class to a node, as in ``kinds={"sql": paxos.sql.Database}``.
 
     Programs use a group of this kind with :func:`paxos.sql.connect`. The values and queries are the protocol of that function,
@@ -502,7 +502,7 @@ class Database(paxos.StateMachine):
         """Returns the state without its pages. The state includes the root hash of the pages."""
         return self._state.encoded().hex()
 
-    def snapshot(self, writer: paxos.SnapshotWriter) -> Callable[[], None]:
+    def snapshot(self, writer: SnapshotWriter) -> Callable[[], None]:
         encoded, reader = self._state.encoded(), self._opened().reader()
         self._store.sync_soon()  # after a checkpoint, the node may delete the log of the unsynced commits
         self._seat.rest()
@@ -523,7 +523,7 @@ class Database(paxos.StateMachine):
 
         return write
 
-    def restore(self, reader: paxos.SnapshotReader) -> None:
+    def restore(self, reader: SnapshotReader) -> None:
         (length,) = _LENGTH.unpack(_read(reader, _LENGTH.size))
         if length > _LONGEST_STATE_BYTES:
             raise ValueError(f"the database in the checkpoint has a head of {length} bytes")

@@ -10,7 +10,7 @@ import os
 from typing import Any
 from urllib.parse import quote
 
-import paxos
+from paxos.api.client import connect_sync
 from paxos.errors import UnknownGroup
 from paxos.sql.connection import connect, uri
 from paxos.sql.errors import Unavailable
@@ -42,7 +42,7 @@ def redirect(path: str | os.PathLike[str], address: str, group: str, *, create: 
         if not (create and isinstance(error.__cause__, UnknownGroup)):
             raise
         credentials = {key: value for key, value in options.items() if key not in ("reads", "lock_timeout")}
-        with paxos.connect_sync(address, **credentials) as client:
+        with connect_sync(address, **credentials) as client:
             client.create_group(group, kind="sql")
     if not is_placeholder(path):
         put_placeholder(path, group)

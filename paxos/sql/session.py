@@ -18,9 +18,19 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final, NamedTuple, TypeVar
 
-import paxos
-from paxos.api.client import stay_at_node
-from paxos.errors import WHY_LITTLE_SPACE, ConfigError, NotAvailable, PaxosError, Refused, UnknownGroup, ValueTooLarge
+from paxos.api.client import SyncClient, connect_sync, stay_at_node
+from paxos.errors import (
+    WHY_LITTLE_SPACE,
+    ConfigError,
+    InvalidValue,
+    NodeClosed,
+    NotAvailable,
+    OutcomeUnknown,
+    PaxosError,
+    Refused,
+    UnknownGroup,
+    ValueTooLarge,
+)
 from paxos.remote.rpc.missing_rights import SHARE, missing_right
 from paxos.sql.commit_chain import CommitChain
 from paxos.sql.errors import MayBeCommitted, NotCommitted, reason
@@ -109,7 +119,7 @@ class Location(NamedTuple):
 class _Shared:
     """The state that the sessions of a process share for one database."""
 
-    def __init__(self, process: _Process, client: paxos.SyncClient, address: str, name: str, limit: float) -> None:
+    def __init__(self, process: _Process, client: SyncClient, address: str, name: str, limit: float) -> None:
         self.title = f"the database {name!r} at {address}"
         self.group = client.group(name) if name else client
         self._process, self.write_locks = process, WriteLocks(self, limit)
@@ -134,7 +144,7 @@ class _Shared:
                 answer = self.group.read(query, consistency="stale")  # a stale reader needs no majority
             except (UnknownGroup, NotAvailable):  # this node may not know of a new group yet
                 answer = self.group.read(query)
-        except (ConfigError, paxos.InvalidValue) as error:
+        except (ConfigError, InvalidValue) as error:
             return str(error)
         except PaxosError:
             raise
@@ -256,7 +266,7 @@ class _Process:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._clients: dict[object, paxos.SyncClient] = {}
+        self._clients: dict[object, SyncClient] = {}
         self.databases: dict[object, _Shared] = {}
         self.has_greenlets = has_greenlets()
 
@@ -266,7 +276,7 @@ class _Process:
             return shared
         # A node that does not answer must not hold up the connections to others. So no lock is held during a call.
         if (client := self._clients.get(node)) is None:
-            new = paxos.connect_sync(address, **options)
+            new = connect_sync(address, **options)
             stay_at_node(new)  # a session reads the files of its node
             if (client := self._clients.setdefault(node, new)) is not new:
                 new.close()
@@ -367,7 +377,7 @@ class SqlSession:
 
     def pause(self, since: float, error: Exception | None = None) -> bool:
         """Sleeps before retrying a call to the node. Returns False if the caller must give up."""
-        passes = isinstance(error, NotAvailable | paxos.NodeClosed | paxos.OutcomeUnknown | None)
+        passes = isinstance(error, NotAvailable | NodeClosed | OutcomeUnknown | None)
         in_time = self._interrupted_at < since and time.monotonic() < since + self.node_timeout
         if again := passes and in_time and not any(phrase in str(error) for phrase in _MISTAKES):
             time.sleep(_PAUSE_SECONDS)

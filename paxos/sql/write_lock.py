@@ -17,7 +17,8 @@ from dataclasses import dataclass
 from time import monotonic
 from typing import Final, Protocol
 
-import paxos
+from paxos.api.events import SyncSubscription
+from paxos.api.group import SyncGroup
 from paxos.errors import NotAvailable, PaxosError
 from paxos.sql.commit_chain import CommitChain
 from paxos.sql.errors import MayBeCommitted, NotCommitted
@@ -58,7 +59,7 @@ class SharedDatabase(Protocol):
     """The state that the sessions of a process share for one database; see :mod:`paxos.sql.session`."""
 
     title: str
-    group: paxos.SyncGroup
+    group: SyncGroup
     gone: bool
     boot: str
 
@@ -106,7 +107,7 @@ class WriteLocks:
         self._linger = _HAND_OVER_SECONDS[0]
         # The duration of the fastest `take` so far, or 0. A read, or a distant node's answer, may take twice as long.
         self._quickest = 0.0
-        self._events: paxos.SyncSubscription | None = None
+        self._events: SyncSubscription | None = None
         self._listener: object = None  # the connection that receives the events for all waiters
         self._timer: threading.Timer | None = None
 

@@ -1,6 +1,7 @@
 """Typed classes: a state machine of the kernel whose values are changed rows.
 
     replicated     the base class, with commands and queries. Begin here
+    bookkeeping    what the library knows of each object of such a class
     codec/         Python values to bytes and back, exactly
     tables/        tables, and the transaction that undoes a failed command
     table_calls    the built-in calls that read and change any row

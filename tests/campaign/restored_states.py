@@ -42,7 +42,9 @@ def length_of(cluster: Cluster, group: int) -> int:
     """Returns the number of instances of a group that some node has applied."""
     recorded = min((len(history) for (id_, _), history in cluster.histories.items() if id_ == group), default=0)
     # The history of a typed group ends with its last write set.
-    sides = [side for each in cluster.replicas if (side := each.side(group)) and side.applier.machines.is_typed]
+    sides = [
+        side for each in cluster.replicas if (side := each.side(group)) and side.applier.machines.agreed.typed_ids()
+    ]
     return max([recorded, *(side.applied + 1 for side in sides)])
 
 
@@ -81,7 +83,7 @@ def check_state(cluster: Cluster, source: ArchiveSource, code: Any, settled: boo
         for manifest in source.checkpoints:
             copy.restore(source.store, manifest)
         version = max(copy.state.agreed.in_force, 1)
-        if copy.state.is_typed:
+        if copy.state.agreed.typed_ids():
             write_sets_of(copy.state.system).watchers.append(compare_write_set)
         else:
             copy.state._apply_to_machine = apply_one  # type: ignore[method-assign]

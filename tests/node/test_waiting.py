@@ -12,6 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 import paxos
+from paxos.group.leader_work import NO_LEADER_WORK
 from paxos.node.hangs import Hangs
 from support.failing import Sum
 from support.nodes import DEADLINE, book, until
@@ -85,7 +86,7 @@ def test_an_alarm_names_the_group_that_blocks_the_applying_thread(
 
 def test_a_second_group_that_blocks_right_after_the_first_is_named_too() -> None:
     """The regular work does not run between the two."""
-    groups = {id_: Mock(closed=False, write_set_maker=None) for id_ in range(3)}
+    groups = {id_: Mock(closed=False, leader_work=NO_LEADER_WORK) for id_ in range(3)}
     for group in groups.values():
         group.applier.by_id = {}
     due: list[Callable[[], None]] = []

@@ -65,8 +65,6 @@ APART = {
     "remote.server": "remote.client",
     "typed.codec": "native.*|_core|group.*|node.*",
 }
-#: Its signatures name the parts of a group, for type checkers only.
-EXTENSION = "paxos.node.cluster.extension"
 #: Modules for the operating system, time and random numbers, which pure functions do not use.
 IMPURE = {"posix", "os", "time", "socket", "random", "threading"}
 PURE = ("native/protocol/*", "_core", "native/log/_log_format", "native/log/_recovery")
@@ -101,7 +99,6 @@ def against_the_rule(path: Path, text: str) -> list[str]:
         for line, module in imports(path, text)
         if module.split(".")[0] == "paxos"
         if (own, module) != ("paxos", "paxos.sql")  # for type checkers: the package loads it at its first use
-        if not (own == EXTENSION and within(module, "paxos.group"))
         if not may_import(layer(own), layer(module))
     ]
 
@@ -116,6 +113,16 @@ def test_no_stub_of_the_kernel_imports_typed_classes() -> None:
     assert not [
         path for path in stubs for _, module in imports(path, path.read_text()) if within(module, "paxos.typed")
     ]
+
+
+def test_few_lines_of_the_kernel_ask_whether_a_group_is_typed() -> None:
+    """The others call the objects that these lines choose."""
+    asks = re.compile(
+        r"is_typed|extension is (not )?None|is (not )?NO_LEADER_WORK|isinstance\(.*(Replication|ByWriteSets)"
+    )
+    files = [path for path in sources() if path.relative_to(TOP).parts[1] in ("machine", "native", "group", "node")]
+    found = [f"{path.name}: {line}" for path in files for line in path.read_text().splitlines() if asks.search(line)]
+    assert len(found) <= 5, "\n".join(found)
 
 
 def test_every_folder_of_the_package_is_a_layer() -> None:
@@ -135,7 +142,7 @@ def test_every_folder_of_the_package_is_a_layer() -> None:
         ("testing/cluster.py", "from paxos import cli"),
         ("machine/choice.py", "from paxos.typed.codec.classes import type_name"),
         ("native/engine/_running.pyx", "from paxos.typed._call_limit cimport CallLimit"),
-        ("group/system/extension.py", "if TYPE_CHECKING:\n    from paxos.typed.tentative import Tentative"),
+        ("node/cluster/extension.py", "if TYPE_CHECKING:\n    from paxos.typed.tentative import Tentative"),
         ("node/calls/local_group.py", "def f():\n    from paxos import Replicated"),
     ],
 )
@@ -243,6 +250,8 @@ def private_uses(path: Path, text: str) -> set[str]:
     free = [f"paxos.{name}" for name in (path.relative_to(TOP).parts[1], *paxos.__all__)]
     free += [f"paxos.errors.{name}" for name in paxos.errors.__all__]
     names = {name for name in names_in(path, text) if name.startswith("paxos.")}
+    if path.is_relative_to(TOP / "paxos/sql"):  # `paxos` imports it for type checkers, so it cannot import `paxos`
+        free += [f"{getattr(getattr(paxos, name), '__module__', '')}.{name}" for name in paxos.__all__]
     private = {name for name in names if not any(within(name, each) for each in free)}
     if path.is_relative_to(TOP / "paxos/typed"):  # its other hooks are those that it offers to the recipes
         return private | hooks().intersection(dir(paxos.StateMachine), re.findall(r"\b_\w+", text))

@@ -20,18 +20,9 @@ from sources import TOP, parsed, statements
 MOST_ATTRIBUTES = 25
 #: Names of the standard library that are public, although they begin with an underscore.
 PUBLIC = {"_replace", "_asdict", "_fields", "_make", "_exit", "_getframe", "_current_frames", "_name_", "_value_"}
-#: The only imports that may close a cycle. None of them runs while its module loads.
-BACKWARD_IMPORTS = (
-    ("paxos", "paxos.sql"),
-    # The kernel and typed classes call each other, so their interface names parts of both.
-    ("paxos.node.cluster.extension", "paxos.group.group_runtime"),
-    ("paxos.node.cluster.extension", "paxos.group.system.system_machine"),
-    ("paxos.typed.replicated", "paxos.typed.extension"),
-    ("paxos.typed.tables.applied_state", "paxos.typed.extension"),
-)
 #: By module: the objects whose attributes it assigns, because they are no parts of the package.
 NO_PARTS = {
-    "paxos.typed.replicated": {"transaction"},  # of an object that it is making
+    "paxos.typed.bookkeeping": {"transaction"},  # of an object that it is making
     "paxos.typed.tables.stored": {"empty", "rows"},  # the rows that it is making
     "paxos.typed.tables.attributes": {"transaction"},  # its native part
     "paxos.typed.tables.stored_index": {"entries"},  # the object that it is making
@@ -135,9 +126,6 @@ def cycle_in(modules: Modules) -> list[str]:
                 for alias in node.names:
                     full = f"{node.module}.{alias.name}"
                     graph[name].add(full if full in modules else str(node.module))
-    for user, used in BACKWARD_IMPORTS:
-        if user in graph:
-            graph[user].remove(used)
     try:
         graphlib.TopologicalSorter(graph).prepare()
     except graphlib.CycleError as error:

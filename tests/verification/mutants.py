@@ -574,7 +574,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "replay-ignores-the-other-machine",
         "16: if one of two state machines needs a replay, the other one gets it, too",
         "group/system/machines.py:_apply_to_machine",
-        "instance <= self._last[id_]",
+        "instance <= self._last.get(id_, -1)",
         "False",
     ),
     Mutant(

@@ -93,9 +93,9 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "fast-path-does-not-wake",
         "37: an instance on the fast path wakes no state machine, so nodes wake it at different instances",
-        "group/applying/applier.py:open_fast_path",
-        "agreed.pass_time",
-        "None",
+        "group/system/agreed.py",
+        "return self.pass_time",
+        "return None",
         hunt="test group/system/test_time.py::test_the_fast_path_wakes_a_state_machine_of_bytes",
     ),
     Mutant(
@@ -347,8 +347,8 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "fast-path-keeps-old-keys",
         "39: only the general path forgets keys, so the tables of the nodes differ",
-        "group/applying/applier.py:open_fast_path",
-        "agreed.keys.forget if agreed.keys else None",
+        "group/system/agreed.py",
+        "self.keys.forget if self.keys else None",
         "None",
         hunt="test node/calls/test_keyed_batches.py::test_other_values_keep_their_fast_path_and_let_keys_expire",
     ),

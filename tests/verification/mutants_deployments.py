@@ -91,7 +91,7 @@ DEPLOYMENTS = (
         "stray-value-stops-all",
         "84: one call of a node with other state machines stops the cluster",
         "group/system/machines.py:_apply_runs",
-        "self._is_stray(id_, run)",
+        "self.replication.is_stray(id_, run)",
         "False",
         hunt=_TEST + "early_calls_of_a_node_with_other_state_machines_stop_no_other_node",
     ),

@@ -126,7 +126,7 @@ ELIGIBILITY: Final = (
     Mutant(
         "rank-stays-unheard",
         "liveness: a sleeping group keeps the leader with the older class",
-        f"{_ELIGIBILITY}:_set_rank",
+        "node/cluster/extension.py:set_rank",
         "self._group.reads.wake_leader()",
         "pass",
         hunt=f"{_TEST}a_sleeping_group_learns_that_a_long_check_has_passed",

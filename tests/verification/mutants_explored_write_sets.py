@@ -221,8 +221,8 @@ EXPLORED_WRITE_SETS: Final = (
     _explored(
         "stamps-move-typed-time",
         "88: the time of a typed group moves without a valid write set",
-        "group/system/agreed.py:__init__",
-        "Timeline(self._context, self.is_typed)",
+        "group/system/agreed.py",
+        "Timeline(self._context, self._TIMES_BY_WRITE_SETS)",
         "Timeline(self._context, False)",
     ),
     _explored(

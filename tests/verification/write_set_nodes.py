@@ -200,12 +200,11 @@ class Node:
     applying = suspended = False
     max_wait = 0
     meter = SimpleNamespace(call_begins=int)
-    state = SimpleNamespace(stopped=False, closed=False, needs_checkpoint=False, watch=bool)
+    state = SimpleNamespace(stopped=False, closed=False, needs_checkpoint=False)
 
     def __init__(self, id_: int, clock: Callable[[], int], proposed: list[Proposal], release: str = "first") -> None:
         self.id, self._clock, self._proposed, self._born = id_, clock, proposed, clock()
         self.release, self.machines = release, machines_of(RELEASES[release]())
-        self.by_id = self.machines.machines
         self.applied, self.restores = -1, 0
         #: The last instance of the checkpoint from which its state comes, or 0.
         self.restored = 0
@@ -223,12 +222,13 @@ class Node:
         self._seqs, self._refused = count(), []
         self.large = SimpleNamespace(budget=LargeValueBudget(0, (), (PART_BYTES, PART_BYTES // 2)))
         self.background, self.lacks_memory = self, False
-        # A closed group starts no task. So the story, and not the node, asks for schema steps.
-        group = SimpleNamespace(
-            engine=self, applier=self, tasks=self, alarms=self, agreed=self.machines.agreed, state=self.state,
-            leadership=self.state, closed=True, id=0, members=SimpleNamespace(now=SimpleNamespace(voters=())),
+        # This host is closed, so it starts no task. The story, and not the node, asks for schema steps.
+        host = SimpleNamespace(
+            id=0, state=SimpleNamespace(closed=True, name=""), agreed=self.machines.agreed, tasks=self, alarms=self, voters=(),
+            watch=bool, transfer_leadership=self.poke,
         )  # fmt: skip
-        self.leader_work = WriteSetMaker(group, WriteSetSender(self, self, id_), self.unique().encode())
+        sender = WriteSetSender(self, self, id_)
+        self.leader_work = WriteSetMaker(host, self, self, sender, self.unique().encode())
         self.leader_work.eligibility._rows.fit = True  # no release allows less
         self.leader_work._has_run_calls = True  # the checker expects each pause of a timer to last
         self.leader_work.set_classes(_CLASSES, None)
@@ -276,7 +276,7 @@ class Node:
     def poke(self, *_: object) -> None:
         """The schedule decides when a node runs."""
 
-    set_working = give_requests_to = note_run = note_work = transfer = poke
+    set_working = give_requests_to = note_run = note_work = poke
 
     # -- the other parts
 

@@ -255,7 +255,7 @@ class Proposals(Callers):
             values = list(self.validate(self._sized(values), machine))
         self._submit_values(completion, values, timeout, machine)
 
-    def _submit_values(self, completion: Completion, values: Sequence[bytes], timeout: float, machine: int) -> None:
+    def _submit_values(self, completion: Completion, values: list[bytes], timeout: float, machine: int) -> None:
         count, most = len(values), min(self.max_value, self._options.tuning.batch_bytes - 64, self.large.above)
         # If all values fit into one chunk, no loop over them is needed.
         if count <= self._options.tuning.batch_values and 0 < raw_size(values) <= most:
@@ -557,7 +557,7 @@ class RequestProposals(Proposals):
             return self._engine.submit_request(into, values, chunk.deadline, is_admitted)
         return self._engine.submit(into, values, chunk.deadline, is_admitted)  # another record of the library
 
-    def _submit_values(self, completion: Completion, values: Sequence[bytes], timeout: float, machine: int) -> None:
+    def _submit_values(self, completion: Completion, values: list[bytes], timeout: float, machine: int) -> None:
         size, count = self.chunk_limits
         send = partial(self._propose_commands, self._engine.now() + nanoseconds(timeout), machine)
         run_call(in_batches(self._sized(values), size, min(count, MOST_VALUES), send), Uncancellable(completion))

@@ -133,9 +133,7 @@ class Recovery:
                 f"token {other}: name directories of one cluster only"
             )
         if not of:
-            raise RecoveryRefused(
-                "none of these directories was ever part of a bootstrapped cluster: there is nothing to recover"
-            )
+            raise RecoveryRefused("none of these directories was ever part of a cluster: there is nothing to recover")
         return next(iter(of))
 
     def _check_logs_belong(self, members: list[dict[str, Any]]) -> None:

@@ -15,9 +15,9 @@ import logging
 from typing import Final
 
 from paxos.errors import PaxosError, SchemaDiffers
-from paxos.host.system.kind_classes import NO_CLASSES, KindClasses
-from paxos.host.system.records import ASK_TIME, ClassesSeen, Drop, SchemaStep
-from paxos.host.tasks.runner import Task
+from paxos.group.system.kind_classes import NO_CLASSES, KindClasses
+from paxos.group.system.records import ASK_TIME, ClassesSeen, Drop, SchemaStep
+from paxos.group.tasks.runner import Task
 from paxos.node.cluster.extension import GroupHost
 from paxos.status import Leader
 from paxos.typed.releases.row_scan import RowScan

@@ -63,7 +63,7 @@ def test_only_a_large_state_needs_a_mirror(shape: str) -> None:
     for size in (100, SMALL_IN_MEMORY_BYTES + 1):
         machine = Sum()
         vars(machine)["state"] = SHAPES[shape]("x" * size)
-        applied = Mock(by_id={0: machine}, machines=Mock(is_typed=False))
+        applied = Mock(by_id={0: machine}, machines=Mock(replication=Mock(pins_snapshots=False)))
         maker = Maker(Mock(first_instance=lambda: 0), Mock(), Mock(), Mock(), applied, Path(), Sum)
         assert maker.needs_mirror(None) == (size > SMALL_IN_MEMORY_BYTES)
 

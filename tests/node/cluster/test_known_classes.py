@@ -22,6 +22,7 @@ from paxos.group.system.group_table import GroupTable
 from paxos.group.system.kind_classes import FILE, KEPT_CLASSES, KindClasses, read_classes
 from paxos.group.system.machines import Machines
 from paxos.group.system.skip_list import SkipList
+from paxos.node.cluster.extension import class_of
 from paxos.node.cluster.known_classes import KnownClasses
 from paxos.node.status.overview import take_overview
 from paxos.offline import Recovery, make_cluster, restore
@@ -372,7 +373,8 @@ def test_the_function_of_a_kind_is_called_once_for_each_group(tmp_path: Path) ->
         for name in "ab":
             node.create_group(name, kind="shop", timeout=DEADLINE).execute(Shop.add(1), timeout=DEADLINE)
         assert [shop.total for shop in made] == [1, 1]
-        assert node.group("a")._calls.group.agreed.own_class is node.group("b")._calls.group.agreed.own_class
+        a, b = (class_of(node.group(name)._calls.group.agreed.machines) for name in "ab")
+        assert a is b is not None
         assert node.group("a")._calls.group.agreed.versions.classes == {}
 
 
