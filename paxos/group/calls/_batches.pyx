@@ -185,9 +185,12 @@ cdef class ClientBatch:
         cdef Py_ssize_t size = 0
         for value in self.values:
             size += 4 + len(<bytes?>value)
-        if not (times.lifetime_start and 0 <= self.expiry <= times.lifetime_start + furthest_ns and self.machine in sender.owners
-                and 0 <= self.timeout <= seconds <= <double>MOST_SECONDS and sender.takes(size, seconds * 1e9)):
+        cdef bint has_usual_expiry = times.lifetime_start and 0 <= self.expiry <= times.lifetime_start + furthest_ns
+        cdef bint has_usual_timeout = 0 <= self.timeout <= seconds <= <double>MOST_SECONDS
+        if not (has_usual_expiry and has_usual_timeout):
             return False
+        if self.machine not in sender.owners or not sender.takes(size, seconds * 1e9):
+            return False            # the calls need `validate`, or must wait in the queue
         self.lifetime_start, self.key_expiry = times.lifetime_start, times.key_expiry
         caller, number, watermark = self.name
         chunk = _chunk(self.values, self.machine, caller, number, watermark, self.expiry)

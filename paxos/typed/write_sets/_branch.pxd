@@ -1,6 +1,5 @@
 # cython: language_level=3
 cimport cython
-from libc.stdint cimport int64_t
 from paxos.typed.write_sets._admission cimport Admission, Claims
 
 # The stub _branch.pyi explains the public fields.
