@@ -156,6 +156,7 @@ class History(SimCluster):
                 del fields[name]
                 release = replace(release, retired=release.retired | {name})
             case 5:
+                name = min(release.retired, default=name)  # or too few releases would forget a retired name
                 fields.pop(name, None)
                 release = replace(release, retired=release.retired - {name})
             case _:
