@@ -7,6 +7,12 @@ from dataclasses import dataclass, field
 __all__ = ["BackupInfo", "GroupInfo", "Leader", "NodeStatus"]
 
 
+def id_of(cluster_token: str) -> str:
+    """Returns the cluster id, the public half of a cluster token. Never show the other half: it protects frames against
+    forgery (rule 32)."""
+    return cluster_token[:16]
+
+
 @dataclass(frozen=True, slots=True)
 class Leader:
     """A leader, and the version of its leadership.
@@ -222,7 +228,7 @@ class UnusedData:
     """For a table, the number of its rows. A field or an attribute at its first default has no stored value."""
     groups: int
     """The number of groups that have such values."""
-    ticket: bytes
+    ticket: bytes = field(repr=False)  # it contains the cluster token
     """Says what was counted. :meth:`paxos.Admin.drop_data` deletes nothing else."""
 
 
@@ -230,8 +236,8 @@ class UnusedData:
 class BackupInfo:
     """Describes a backup that was verified; see :meth:`paxos.Admin.backup`."""
 
-    cluster_token: str
-    """The cluster token."""
+    cluster_id: str
+    """The id of the cluster, as ``paxos status`` shows it."""
     node_id: int
     """The node that has made the backup."""
     time: float

@@ -21,7 +21,7 @@ from paxos.cli.inspect_sources import cluster_id_option, running_cluster
 from paxos.cli.params import Commands, json_option, parse_cluster, parsed
 from paxos.cli.target import Target, at_option
 from paxos.errors import group_title
-from paxos.offline import id_of, restore, save_backup
+from paxos.offline import restore, save_backup
 from paxos.offline.moments import Moment, time_text
 
 #: Without ``--json``, the commands name at most this number of missing groups.
@@ -47,7 +47,7 @@ def print_backup(name: str, info: BackupInfo, as_json: bool, err: bool = False) 
         click.echo(
             f"{name}: a verified{', PARTIAL' if info.missing else ''} backup of {info.bytes:,} bytes{groups}\n"
             f"begun {datetime.fromtimestamp(info.time, UTC):%Y-%m-%d %H:%M:%S} UTC at node {info.node_id} of the cluster "
-            f"{id_of(info.cluster_token)}",
+            f"{info.cluster_id}",
             err=err,
         )
     for group, why in list(info.missing.items())[:GROUPS_SHOWN]:
@@ -173,7 +173,7 @@ def restore_(
     if as_json:
         click.echo(json.dumps(asdict(made)))
         return
-    click.echo(f"A new cluster was made, id {id_of(made.cluster_token)}:")
+    click.echo(f"A new cluster was made, id {made.cluster_id}:")
     for node, path in made.directories.items():
         click.echo(f"  node {node} at {cluster[node]}: {path}")
     if made.time:

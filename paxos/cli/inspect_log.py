@@ -15,7 +15,8 @@ import click
 from paxos.cli.config_option import config_options, data_directory
 from paxos.cli.files import refusing, showing_progress
 from paxos.errors import CorruptLog
-from paxos.offline.log_records import TYPES, WITH_INSTANCE, Record, Value, purpose_of, value_checksum
+from paxos.offline import id_of
+from paxos.offline.log_records import TYPES, WITH_INSTANCE, Record, Value, purpose_of, shown_hex, value_checksum
 from paxos.offline.stopped_node import Segment, StoppedNode, System
 from paxos.offline.verify import newest_checkpoint
 
@@ -106,7 +107,8 @@ def _overview(node: StoppedNode, options: LogOptions, system: System) -> None:
 
 def _fields(system: System) -> dict[str, Any]:
     fields = asdict(system)
-    del fields["contradiction"]
+    del fields["contradiction"], fields["cluster_token"]
+    fields["cluster_id"] = system.cluster_token and id_of(system.cluster_token)
     fields["chain"] = f"{system.chain:08x}"
     fields["promised"] = None if system.promised is None else dict(
         zip(("round", "node", "incarnation"), system.promised, strict=True)
@@ -121,7 +123,7 @@ def _lines(system: System, outcome: str, newest: int | None) -> Iterator[str]:
         yield "bootstrap     " + ("none: this node has not joined yet" if outcome in ("good", "torn") else "unknown")
         return
     progress = "finished" if system.bootstrapped else "not finished"
-    yield f"bootstrap     {progress}, cluster token {system.cluster_token}, alpha {system.alpha}"
+    yield f"bootstrap     {progress}, cluster id {id_of(system.cluster_token)}, alpha {system.alpha}"
     for member in system.first_members:
         yield f"                {_member(member)}"
     yield f"membership    version {system.membership_version}" + (
@@ -259,7 +261,8 @@ def _instance(node: StoppedNode, options: LogOptions, instance: int) -> bool:
         values = [] if value is None else list(value.values())
         fields = {"kind": "instance", "instance": instance, "state": this, "type": hit.record.type,
                   "segment": hit.segment, "offset": hit.offset, "body": told,
-                  "value": [{"node": node_, "machine": id_, "checksum": value_checksum(data), "hex": data.hex()}
+                  "value": [{"node": node_, "machine": id_, "checksum": value_checksum(data),
+                             "hex": shown_hex(id_, data)}
                             for node_, id_, data in values]}  # fmt: skip
         change = _change(value) if value is not None and value.kind == "change" else None
         if change is not None:
@@ -282,7 +285,7 @@ def _instance(node: StoppedNode, options: LogOptions, instance: int) -> bool:
             click.echo(f"  {fields['leader']}")
         for at, (origin, machine, data) in enumerate(values):
             whose = f"value of node {origin}" if origin else "added by the leader"
-            shown = f": {data.hex()}" if options.as_hex else ""
+            shown = f": {shown_hex(machine, data)}" if options.as_hex else ""
             click.echo(
                 f"  index {at}, checksum {value_checksum(data)}: {whose}, {purpose_of(machine, data)}, {len(data)} bytes{shown}"
             )

@@ -13,7 +13,7 @@ import click
 
 from paxos.cli.files import advise_on_zones, refusing, showing_progress
 from paxos.cli.params import parse_nodes, parsed
-from paxos.offline import Found, NewCluster, Recovery, RecoveryReport, id_of, make_cluster
+from paxos.offline import Found, NewCluster, Recovery, RecoveryReport, make_cluster
 from paxos.offline.recovery.new_cluster import check_target
 
 #: Without ``--json``, the command prints at most this number of instances from each list.
@@ -36,8 +36,7 @@ def _confirm(report: RecoveryReport, nodes: tuple[int, ...], to: Path, copies: b
 def _lines(report: RecoveryReport) -> Iterator[str]:
     voters = "" if len(report.voters) == len(report.members) else f", {len(report.voters)} of them voters"
     yield (
-        f"cluster       id {id_of(report.cluster_token)}, {len(report.members)} members{voters}, a majority is "
-        f"{report.quorum}"
+        f"cluster       id {report.cluster_id}, {len(report.members)} members{voters}, a majority is {report.quorum}"
     )
     for member in report.members:
         role = "" if member.role == "voter" else f"{member.role}; "
@@ -129,10 +128,7 @@ def _instances(found: list[Found]) -> Iterator[str]:
 
 
 def _made(made: NewCluster, nodes: tuple[int, ...]) -> Iterator[str]:
-    yield (
-        f"\nA new cluster was made, id {id_of(made.cluster_token)}, {made.chosen} instances, chain checksum "
-        f"{made.chain:08x}:"
-    )
+    yield (f"\nA new cluster was made, id {made.cluster_id}, {made.chosen} instances, chain checksum {made.chain:08x}:")
     for node, path in made.directories.items():
         yield f"  node {node:<7} {path}"
     yield (

@@ -11,7 +11,6 @@ and show the state and the history of a group."""
 # doctor, authority                     check a machine, and make certificates
 
 from paxos.group.backups.backup_file import new_file, save_backup
-from paxos.native.protocol.cluster_tokens import id_of
 from paxos.offline.backups.restore import restore, verify_backup
 from paxos.offline.history import HistoryEntry
 from paxos.offline.recovery.new_cluster import NewCluster, make_cluster
@@ -19,6 +18,7 @@ from paxos.offline.recovery.recover import Recovery
 from paxos.offline.recovery.recoverable_values import Electorate, Found, LostGroup, OldMember, RecoveryReport, SourceLog
 from paxos.offline.values import chosen_values
 from paxos.offline.verify import Checked, Finding, Report, verify
+from paxos.status import id_of
 
 __all__ = [
     "Checked",

@@ -3,6 +3,7 @@ checksums of the records."""
 
 from __future__ import annotations
 
+import re
 import struct
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -12,6 +13,7 @@ from paxos.group.members.member_table import ALPHA, CHANGE, HEAD, ROLES, ROW
 from paxos.group.system import records
 from paxos.group.system.answers import AnswerCode
 from paxos.native.protocol._codec import checksum
+from paxos.status import id_of
 
 #: The name of each type of record, by its number.
 TYPES: Final = {
@@ -36,6 +38,7 @@ _BESIDE_WRITE_SETS: Final = {
     records.ValuePart.PREFIX: "a part of a large write set",
     records.JoinParts.PREFIX: "completes a large write set",
 }
+_NEW_EPOCH: Final = records.RARE + b'{"type":"NewEpoch",'
 
 _BALLOT: Final = struct.Struct("<QQQII")
 _WATERMARK: Final = struct.Struct("<QII")
@@ -64,6 +67,13 @@ def purpose_of(machine: int, data: bytes) -> str:
         calls = sum(len(each.outcomes) - each.outcomes.count(AnswerCode.NOT_RUN) for each in write_set.requests)
         return f"write set {write_set.id.hex()} on base {write_set.base.hex()}, calls={calls}"
     return _BESIDE_WRITE_SETS.get(data[:4], "a write set that cannot be read")
+
+
+def shown_hex(machine: int, data: bytes) -> str:
+    """Returns a value in hexadecimal. In a NewEpoch record, the letter x replaces the secret half of each token."""
+    if machine == records.SYSTEM_ID and data.startswith(_NEW_EPOCH):
+        data = re.sub(rb'("[0-9a-f]{16})[0-9a-f]{16}"', rb"\1" + b"x" * 16 + b'"', data)
+    return data.hex()
 
 
 def incarnation_text(high: int, low: int) -> str:
@@ -230,10 +240,15 @@ class Record:
         return fields
 
 
+def cluster_token_in(body: bytes) -> str:
+    """Returns the cluster token in a bootstrap record."""
+    return incarnation_text(*_BOOTSTRAP.unpack_from(body)[:2])
+
+
 def bootstrap_fields(body: bytes) -> dict[str, Any]:
-    """Returns the cluster token, alpha and members in a bootstrap record. If the node joined the cluster later, these are
+    """Returns the cluster id, alpha and members in a bootstrap record. If the node joined the cluster later, these are
     the members that the cluster had at that time."""
-    high, low, alpha, count = _BOOTSTRAP.unpack_from(body)
+    _, _, alpha, count = _BOOTSTRAP.unpack_from(body)
     if count == 0:
         members = membership_fields(body[_BOOTSTRAP.size :])["members"]
     else:
@@ -241,7 +256,7 @@ def bootstrap_fields(body: bytes) -> dict[str, Any]:
         for index in range(count):
             node, role, inc_high, inc_low = _MEMBER.unpack_from(body, _BOOTSTRAP.size + index * _MEMBER.size)
             members.append({"node": node, "role": role_text(role), "incarnation": incarnation_text(inc_high, inc_low)})
-    return {"cluster_token": incarnation_text(high, low), "alpha": alpha, "members": members}
+    return {"cluster_id": id_of(cluster_token_in(body)), "alpha": alpha, "members": members}
 
 
 def role_text(role: int) -> str:

@@ -22,7 +22,7 @@ from paxos.native.log._python_files import Files
 from paxos.native.log._recovery import RecoveredLog, recover
 from paxos.native.protocol._codec import checksum
 from paxos.node.checks.shutdown_checksums import stored_checksums
-from paxos.offline.log_records import Record, bootstrap_fields, incarnation_text, membership_fields
+from paxos.offline.log_records import Record, bootstrap_fields, cluster_token_in, incarnation_text, membership_fields
 
 #: Function that shows progress. Its arguments are the name of the present step, how much of this step is done, and the
 #: total (for example in bytes or in records).
@@ -374,7 +374,7 @@ class StoppedNode:
             system.contradiction = bootstrap
             return system
         fields = bootstrap_fields(bootstrap.body)
-        system.cluster_token, system.alpha = fields["cluster_token"], fields["alpha"]
+        system.cluster_token, system.alpha = cluster_token_in(bootstrap.body), fields["alpha"]
         system.first_members = fields["members"]
         if bootstrapped is None or bootstrapped.body:
             system.contradiction = bootstrapped

@@ -23,6 +23,7 @@ from paxos.native.log._python_files import Files
 from paxos.native.log._recovery import recover
 from paxos.offline.log_records import Record
 from paxos.offline.stopped_node import Progress, StoppedNode, silent
+from paxos.status import id_of
 
 #: Rows of the table in native/log/_recovery.pyx. When recovery runs on a single segment, they do not indicate corruption. They
 #: only show that the rest of the log is missing.
@@ -354,7 +355,8 @@ class _CheckpointsCheck:
             if cluster_token is not None and manifest.cluster_token.hex() != cluster_token:
                 self.report.find(
                     f"{self.prefix}{file_name(manifest.instance, MANIFEST)}", 40, "corruption",
-                    f"the checkpoint is of cluster {manifest.cluster_token.hex()}, but the log is of cluster {cluster_token}",
+                    f"the checkpoint has the cluster id {id_of(manifest.cluster_token.hex())}, but the log has the "
+                    f"cluster id {id_of(cluster_token)}",
                     f"{self.refuses}.", "Move this checkpoint to the directory that it belongs to.",
                 )  # fmt: skip
 

@@ -275,7 +275,7 @@ def test_log_prints_selected_records_and_instances() -> None:
         $ inspect log 1
         node          1, incarnation ~, started 1 times
         log           good
-        bootstrap     finished, cluster token 112233445566778899aabbccddeeff00, alpha 64
+        bootstrap     finished, cluster id 1122334455667788, alpha 64
                         node 1  ~  voter
                         node 2  ~  voter
         membership    version 0
@@ -292,7 +292,7 @@ def test_log_prints_selected_records_and_instances() -> None:
         $ inspect log 1 --records --limit 3
         1:4152  identity  incarnation=~ node=1 restart_count=1
         1:4208  starts  starts=1
-        1:8248  bootstrap  cluster_token=112233445566778899aabbccddeeff00 alpha=64 members=1,2
+        1:8248  bootstrap  cluster_id=1122334455667788 alpha=64 members=1,2
         $ inspect log 1 --records --from 2 --to 2 --group 0
         1:8688  learn 2  chosen=2 chain=~ kind=leader values=0 bytes=32
         $ inspect log 1 --records --type bootstrapped --json

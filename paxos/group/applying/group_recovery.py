@@ -46,6 +46,7 @@ from paxos.group.system.wrong_state import refuse_if_wrong, why_wrong
 from paxos.group.tasks.background import Background
 from paxos.machine.statemachine import has_last_applied
 from paxos.native.engine._node_engine import GroupEngine
+from paxos.status import id_of
 
 #: A callback that sees each instance from the files of unapplied values before it is applied, even if the group has stopped.
 ReadRecords = Callable[[int, Runs], object]
@@ -199,9 +200,9 @@ class GroupRecovery:
             self._applier.fail(
                 WrongDirectory(
                     f"the checkpoint of instance {manifest.instance} in this data directory belongs to another cluster "
-                    f"(token {manifest.cluster_token.hex()}) than this node (token {cluster_token}). Start the node "
-                    "with its own data directory. Keep this one, because it may hold the last data of the other cluster: "
-                    "`paxos recover` shows what can be read"
+                    f"(cluster id {id_of(manifest.cluster_token.hex())}) than this node (cluster id "
+                    f"{id_of(cluster_token)}). Start the node with its own data directory. Keep this one, because it "
+                    "may hold the last data of the other cluster: `paxos recover` shows what can be read"
                 )
             )
             return

@@ -19,7 +19,7 @@ from paxos.group.members.member_table import MAX_NAME_BYTES
 from paxos.group.system.group_table import MAX_GROUPS
 from paxos.native.log.disk_formats import unknown_version
 from paxos.native.protocol._codec import checksum
-from paxos.status import BackupInfo
+from paxos.status import BackupInfo, id_of
 
 T = TypeVar("T")
 
@@ -166,7 +166,7 @@ class BackupReader:
         for section in self.sections():
             check(section)
         head = self.head
-        return BackupInfo(head.cluster_token, head.node, head.time, self._at, self._instances, self._missing)
+        return BackupInfo(id_of(head.cluster_token), head.node, head.time, self._at, self._instances, self._missing)
 
     def corruption_error(self, why: str) -> CorruptBackup:
         """Returns the error for the record that was read last."""

@@ -36,6 +36,7 @@ from paxos.group.checkpoints.transfer import CheckpointSender
 from paxos.group.tasks.runner import Tasks
 from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
+from paxos.status import id_of
 
 CORRUPT: Final = "the checkpoint of instance %d does not verify, so the node uses or fetches another one: %s"
 #: A starting node always reads the whole of a checkpoint that has at most this many bytes.
@@ -117,9 +118,9 @@ class Retention:
         for manifest in self.store.list():
             if cluster_token is not None and manifest.cluster_token.hex() != cluster_token:
                 raise WrongDirectory(
-                    f"the checkpoint of instance {manifest.instance} belongs to another cluster (token "
-                    f"{manifest.cluster_token.hex()}) than the log (token {cluster_token}): give this node its own data "
-                    "directory"
+                    f"the checkpoint of instance {manifest.instance} belongs to another cluster (cluster id "
+                    f"{id_of(manifest.cluster_token.hex())}) than the log (cluster id {id_of(cluster_token)}): give "
+                    "this node its own data directory"
                 )
             skipped: Container[int] = ()
             if unneeded is not None and manifest.stored > READ_AT_ONCE_BYTES:

@@ -56,6 +56,7 @@ from paxos.machine._checksums import Tally
 from paxos.machine.statemachine import StateMachine, has_marks, share_hook, stores_state
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.protocol._codec import checksum
+from paxos.status import id_of
 from paxos.syscalls import show_in_top
 
 T = TypeVar("T")
@@ -360,7 +361,7 @@ class MarkedMachines(Machines):
         if mark.format != FORMAT:
             return f"has the format {mark.format}, but this release knows {FORMAT}"
         if mark.cluster_token and self._cluster_token and mark.cluster_token != self._cluster_token:
-            return f"belongs to another cluster (token {mark.cluster_token.hex()})"
+            return f"belongs to another cluster (cluster id {id_of(mark.cluster_token.hex())})"
         if mark.incarnation != self._incarnation:
             # The other log may have had wrong values, and the system state in a mark is loaded before its chain is compared.
             return "belongs to another log than this node has now"

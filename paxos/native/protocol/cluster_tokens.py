@@ -11,13 +11,8 @@ def new_cluster_token() -> bytes:
     return int(time.time()).to_bytes(5) + os.urandom(11)
 
 
-def id_of(cluster_token: str) -> str:
-    """Returns the public half of a cluster token. Frames carry the other half (rule 32)."""
-    return cluster_token[:16]
-
-
 def made_at(cluster_token: str) -> int:
-    """Returns the creation time of a cluster, in seconds since 1970. Also accepts the result of :func:`id_of`."""
+    """Returns the creation time of a cluster, in seconds since 1970. Also accepts the cluster id."""
     return int(cluster_token[:10], 16)
 
 

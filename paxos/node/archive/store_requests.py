@@ -11,10 +11,10 @@ from typing import Any, Final, TypeVar
 from paxos.errors import StorageError
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.runner import Future, Tasks
-from paxos.native.protocol.cluster_tokens import id_of
 from paxos.node.archive.archive_format import Archive, ClusterArchive, TypedKinds
 from paxos.node.archive.stores import FolderStore
 from paxos.node.archive.uploaders import Uploaders
+from paxos.status import id_of
 
 T = TypeVar("T")
 #: Like ``Background.run``.

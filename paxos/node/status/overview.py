@@ -36,7 +36,7 @@ from paxos.group.system.group_table import GroupRow
 from paxos.group.system.timers import how_to_resume
 from paxos.group.tasks.messages import MOST_FACTS, Facts, LinkFact
 from paxos.native.network.connect_failures import explain
-from paxos.native.protocol.cluster_tokens import age_of, id_of
+from paxos.native.protocol.cluster_tokens import age_of
 from paxos.node.cluster.groups import Groups
 from paxos.node.node_runtime import NodeRuntime
 from paxos.node.status.survey import (
@@ -49,7 +49,7 @@ from paxos.node.status.survey import (
     SHOWN_TROUBLES,
     printable,
 )
-from paxos.status import GroupInfo
+from paxos.status import GroupInfo, id_of
 
 #: Seconds to wait for the members that have a connection.
 WAIT_SECONDS: Final = 2.0

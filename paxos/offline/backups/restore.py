@@ -32,7 +32,6 @@ from paxos.group.system.group_table import MAX_GROUPS, GroupTable
 from paxos.group.system.records import SYSTEM_ID
 from paxos.native.log._data_dir import DataDir
 from paxos.native.log._python_files import Files
-from paxos.native.protocol.cluster_tokens import id_of
 from paxos.node.mounts import has_log
 from paxos.offline.backups.archive_catalog import ArchivePlace, Catalog, is_archive
 from paxos.offline.backups.archive_origin import ArchivedCluster
@@ -42,7 +41,7 @@ from paxos.offline.recovery.new_cluster import ClusterMaker, NewCluster, Origin,
 from paxos.offline.recovery.recoverable_values import beyond_lost_nodes
 from paxos.offline.recovery.survivors import Checkpoint
 from paxos.offline.stopped_node import Progress, silent
-from paxos.status import BackupInfo
+from paxos.status import BackupInfo, id_of
 
 Backup = str | os.PathLike[str] | BinaryIO
 

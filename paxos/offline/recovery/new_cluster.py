@@ -71,6 +71,7 @@ from paxos.offline.recovery.recoverable_values import GroupAnalysis
 from paxos.offline.recovery.survivors import Checkpoint
 from paxos.offline.stopped_node import Progress, StoppedNode, silent
 from paxos.offline.verify import verify
+from paxos.status import id_of
 from paxos.syscalls import sync_all
 
 #: Name of the file that marks a directory as made by this module. A process that writes to the directory holds a lock
@@ -92,7 +93,7 @@ NewNodes = Sequence[int] | Mapping[int, str]
 class NewCluster:
     """Describes the new cluster after it was made."""
 
-    cluster_token: str
+    cluster_id: str
     directories: dict[int, str]
     """The data directories, by node id."""
     chosen: int
@@ -233,8 +234,8 @@ def make_cluster(
     report = recovery.report
     groups = {id_: SalvagedGroup.of(analysis) for id_, analysis in recovery.groups.items()}
     origin = Origin(
-        report.cluster_token, SalvagedGroup.of(recovery.first), groups, recovery.table, report.membership, recovery.table_in_log,
-        lost_groups=tuple(group.name for group in report.lost_groups),
+        recovery.first.cluster_token, SalvagedGroup.of(recovery.first), groups, recovery.table, report.membership,
+        recovery.table_in_log, lost_groups=tuple(group.name for group in report.lost_groups),
     )  # fmt: skip
     with building(target, f"Each node needs about {report.bytes} bytes and one more segment of the log") as folder:
         made = ClusterMaker(origin, folder, nodes, progress).make(target)
@@ -315,7 +316,7 @@ def _lock(handle: int, folder: Path) -> None:
 def _write_report(recovery: Recovery, made: NewCluster, folder: Path, target: Path) -> None:
     """Writes the report next to the data directories. It documents which instances were kept and which were lost."""
     content = {
-        "new_cluster_token": made.cluster_token,
+        "new_cluster_id": made.cluster_id,
         "nodes": sorted(made.directories),
         "made": str(target),
         **asdict(recovery.report),
@@ -462,8 +463,8 @@ class ClusterMaker:
             self._verify_node(node)
         first, origin = self.written[0], self.origin
         return NewCluster(
-            self.cluster_token.hex(), {node: str(target / str(node)) for node in self.nodes}, first.end, first.chain,
-            origin.lost_groups, origin.cut_short, origin.time,
+            id_of(self.cluster_token.hex()), {node: str(target / str(node)) for node in self.nodes}, first.end,
+            first.chain, origin.lost_groups, origin.cut_short, origin.time,
             placed=sum(len(row.hosts) < len(self.nodes) for row, _ in groups),
         )  # fmt: skip
 
@@ -615,16 +616,15 @@ class ClusterMaker:
             for group in (0, *stopped.groups()):
                 system = stopped.system(group=group)
                 members = [(member["node"], member["incarnation"]) for member in system.members]
+                same_token = system.cluster_token == self.cluster_token.hex()  # the error must not show the token
                 found["groups"][group] = (
-                    system.contradiction, system.bootstrapped, system.cluster_token, system.first_instance, system.chosen,
+                    system.contradiction, system.bootstrapped, same_token, system.first_instance, system.chosen,
                     system.chain, members,
                 )  # fmt: skip
         for group, written in self.written.items():
             if node in written.nodes:
                 members = [(id_, incarnation_text(*self.incarnations[id_])) for id_ in written.nodes]
-                wanted["groups"][group] = (
-                    None, True, self.cluster_token.hex(), written.first, written.end, written.chain, members
-                )  # fmt: skip
+                wanted["groups"][group] = (None, True, True, written.first, written.end, written.chain, members)
         if first := self.written[0].first:
             wanted["checkpoints"] = [first]
         if found != wanted:

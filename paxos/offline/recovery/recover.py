@@ -22,6 +22,7 @@ from paxos.offline.log_records import Value
 from paxos.offline.recovery.recoverable_values import GroupAnalysis, LostGroup, NoBeginning, RecoveryReport
 from paxos.offline.recovery.survivors import Survivor, survivors_of
 from paxos.offline.stopped_node import Progress, silent
+from paxos.status import id_of
 
 _SYSTEM: Final = SYSTEM_ID.to_bytes(4, "little")
 
@@ -129,8 +130,8 @@ class Recovery:
         if len(of) > 1:
             (one, first), (other, second), *_ = of.items()
             raise RecoveryRefused(
-                f"{first} belongs to the cluster with token {one}, but {second} belongs to the cluster with "
-                f"token {other}: name directories of one cluster only"
+                f"{first} has the cluster id {id_of(one)}, but {second} has the cluster id {id_of(other)}: "
+                "name directories of one cluster only"
             )
         if not of:
             raise RecoveryRefused("none of these directories was ever part of a cluster: there is nothing to recover")

@@ -69,6 +69,7 @@ from paxos.group.members.member_table import ALPHA
 from paxos.offline.log_records import Value, leadership_of, membership_fields
 from paxos.offline.recovery.survivors import Ballot, Checkpoint, ChosenRun, Survivor
 from paxos.offline.stopped_node import Progress
+from paxos.status import id_of
 
 #: This number is added to the highest round found. The new cluster uses only rounds above the sum. The lost nodes
 #: cannot have held so many elections.
@@ -179,7 +180,7 @@ class RecoveryReport:
     A range (a, b) of instances includes a, but not b.
     """
 
-    cluster_token: str
+    cluster_id: str
     members: list[OldMember]
     electorates: list[Electorate]
     """The possible sets of voters. The first set contains the voters of the newest membership."""
@@ -305,7 +306,7 @@ class GroupAnalysis:
         first: bytes | None = None,
     ) -> None:
         self.survivors = survivors
-        self._cluster_token = cluster_token
+        self.cluster_token = cluster_token
         self._copies = copies
         self._progress = progress
         self._first = first
@@ -414,7 +415,7 @@ class GroupAnalysis:
         counting = {who for one in sets for who in one.may if who in whole}
         members = [self._member(row, sets, whole) for row in known.rows]
         report = RecoveryReport(
-            self._cluster_token, members, electorates, electorates[0].quorum,
+            id_of(self.cluster_token), members, electorates, electorates[0].quorum,
             [self._source(survivor, (survivor.id, survivor.incarnation) in counting) for survivor in self.survivors],
             [text for survivor in self.survivors for text in survivor.bad_checkpoints], 0, 0, None, 0, 0,
         )  # fmt: skip

@@ -69,6 +69,7 @@ from paxos.remote.rpc.replies import VERSION, Limits, Raised, decode_error
 from paxos.remote.rpc.rpcs import RPCS, Place
 from paxos.remote.rpc.tls_contexts import NEEDS_TLS, reason_of
 from paxos.remote.rpc.user_credentials import UserCredentials
+from paxos.status import id_of
 from paxos.syscalls import keep_alive
 
 #: A call waits this many seconds beyond its timeout for the node's answer, because the node knows the outcome best.
@@ -586,7 +587,7 @@ class ClientLink:
             if other.cluster not in (None, node.cluster_token):
                 if other is self.wire:
                     self.wire = None
-                other.end(f"the client has gone on in the cluster {node.cluster_token}")
+                other.end(f"the client has gone on in another cluster (cluster id {id_of(node.cluster_token)})")
 
     def answered(self, wire: Wire, call: Call, result: object) -> None:
         """Receives the result of a call, which may be an error."""

@@ -10,6 +10,7 @@ import msgspec
 
 from paxos.errors import PaxosError
 from paxos.logger import logger
+from paxos.status import id_of
 
 
 def node_tag(cluster_token: str, node_id: int) -> bytes:
@@ -60,18 +61,19 @@ class ClusterIdentity:
         if self.cluster_token in node.ancestors and node.epoch > self.epoch:
             return ""
         return (
-            f"the node belongs to the cluster {node.cluster_token} (epoch {node.epoch}), which is not known to be restored or "
-            f"recovered from the cluster {self.cluster_token} (epoch {self.epoch}) of this client, or is only a copy. "
-            "Correct the address, or make a new client if you want to use that cluster"
+            f"the node belongs to another cluster (cluster id {id_of(node.cluster_token)}, epoch {node.epoch}), which "
+            "is not known to be restored or recovered from the cluster of this client (cluster id "
+            f"{id_of(self.cluster_token)}, epoch {self.epoch}), or is only a copy. Correct the address, or make a new "
+            "client if you want to use that cluster"
         )
 
     def enter(self, node: Identity, address: str) -> None:
         """Notes the cluster of a node that ``refusal`` allows."""
         if self.cluster_token and node.cluster_token != self.cluster_token:
             logger.warning(
-                "a client moves from the cluster %s (epoch %d) to the cluster %s (epoch %d) at %s, which was restored or "
-                "recovered from it. Acknowledged values may be missing there",
-                self.cluster_token, self.epoch, node.cluster_token, node.epoch, address,
+                "a client moves from its cluster (cluster id %s, epoch %d) to another one (cluster id %s, epoch %d) at "
+                "%s, which was restored or recovered from it. Acknowledged values may be missing there",
+                id_of(self.cluster_token), self.epoch, id_of(node.cluster_token), node.epoch, address,
             )  # fmt: skip
             self.moves += 1
         self.cluster_token, self.epoch = node.cluster_token, max(self.epoch, node.epoch)

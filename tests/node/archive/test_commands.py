@@ -16,7 +16,7 @@ from archives import Notes
 from commands import shows
 from paxos.cli import backup_list, main, target
 from paxos.errors import group_title
-from paxos.native.protocol.cluster_tokens import age_of, id_of
+from paxos.native.protocol.cluster_tokens import age_of
 from paxos.node.archive.stores import FolderStore
 from paxos.offline.backups.archive_catalog import list_archive
 from ports import free_port
@@ -224,7 +224,7 @@ def test_a_copy_stays_marked_after_its_values_have_expired(tool: Tool, tmp_path:
 def test_two_clusters_share_an_archive(tool: Tool, tmp_path: Path, mode: str) -> None:
     (old,) = (each.cluster_id for each in list_archive("archive"))
     wait_until(lambda: age_of(old) > 1, "a later second for the next id")
-    new = id_of(json.loads(tool(f"backup restore {mode} --to new --json"))["cluster_token"])
+    new = json.loads(tool(f"backup restore {mode} --to new --json"))["cluster_id"]
     with opened(tmp_path, "new") as node:
         node.group("acme").execute(Notes.add(5))
     assert [each.copy for each in list_archive("archive")] == [False, mode == "--copy"]

@@ -95,9 +95,7 @@ def test_a_backup_under_writes_is_restored_with_equal_state(tmp_path: Path) -> N
             writer.result()
         old, leader = state(nodes[0]), nodes[0].leader()
     assert info == verify_backup(tmp_path / "backup")
-    assert (
-        restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1, 2], copy=False).cluster_token != info.cluster_token
-    )
+    assert restore(tmp_path / "backup", to=tmp_path / "new", nodes=[1, 2], copy=False).cluster_id != info.cluster_id
     with running(tmp_path / "new", 2) as nodes:
         new = state(nodes[1])
         assert new == state(nodes[0]) == {name: values[: len(new[name])] for name, values in old.items()}

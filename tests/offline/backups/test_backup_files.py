@@ -29,7 +29,7 @@ GOOD = framed(bodies())
 
 
 def test_each_wrong_byte_and_each_cut_is_refused_with_its_place() -> None:
-    assert verify_backup(io.BytesIO(GOOD)) == paxos.BackupInfo("00" * 16, 1, 0.0, len(GOOD), {"": 5}, {})
+    assert verify_backup(io.BytesIO(GOOD)) == paxos.BackupInfo("00" * 8, 1, 0.0, len(GOOD), {"": 5}, {})
     starts = [0, *itertools.accumulate([8 + len(body) for body in bodies()], initial=len(MAGIC))]
     for at in range(len(GOOD)):
         record = max(start for start in starts if start <= at)

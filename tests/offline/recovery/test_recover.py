@@ -365,7 +365,7 @@ def test_directories_of_two_clusters_are_refused(tmp_path: Path) -> None:
     other[1].checkpoint(0)
     other.close()
     refused(
-        "belongs to the cluster with token .* belongs to the cluster with token 0{15}50{15}6",
+        "has the cluster id 1122334455667788, but .* has the cluster id 0{15}5:",
         one.dirs(2)[0],
         other.dirs(1)[0],
     )
@@ -479,14 +479,17 @@ def test_new_logs_belong_to_a_new_cluster_and_hold_all_values(
     old = with_checkpoints(tmp_path)
     with Recovery(old.dirs(2, 3)) as recovery:
         made = make_cluster(recovery, tmp_path / "new", nodes)
-        report = recovery.report
+        report, old_token = recovery.report, recovery.first.cluster_token
+    with StoppedNode(made.directories[nodes[0]]) as stopped:
+        token = stopped.system().cluster_token or ""
+    assert (report.cluster_id, made.cluster_id) == (old_token[:16], token[:16])
     assert sorted(path.name for path in (tmp_path / "new").iterdir()) == sorted(["recovered.json", *map(str, nodes)])
     last = {10: (3, 0, takeover(0, above=1 << 32)), 11: (3, 0, lasting(0, 0))}
-    epoch = batch_value(SYSTEM_ID, [NewEpoch(77, report.cluster_token, cluster=made.cluster_token).encode()])
+    epoch = batch_value(SYSTEM_ID, [NewEpoch(77, old_token, cluster=token).encode()])
     assert made.chain == epoch.chained(chain_behind({**old.chosen, **last}, 12), 12)
     assert made.directories == {node: str(tmp_path / "new" / str(node)) for node in nodes}
     told = json.loads((tmp_path / "new" / "recovered.json").read_text())
-    assert (told["new_cluster_token"], told["certain"]) == (made.cluster_token, 10)
+    assert (told["new_cluster_id"], told["certain"]) == (made.cluster_id, 10)
     incarnations = set()
     for node in nodes:
         assert verify(made.directories[node]).good
@@ -495,7 +498,7 @@ def test_new_logs_belong_to_a_new_cluster_and_hold_all_values(
             types = [record.type for record in stopped.records()]
             body = next(record.body for record in stopped.records() if record.type == "base")
             (manifest,) = CheckpointStore(stopped.folder.files()).list()
-        assert manifest.cluster_token.hex() == made.cluster_token
+        assert manifest.cluster_token.hex() == token
         assert body.endswith(manifest.membership), "the new members are in it, otherwise no other node could install it"
         assert len(manifest.membership) > 30 * len(nodes)
         assert types == [
@@ -509,12 +512,12 @@ def test_new_logs_belong_to_a_new_cluster_and_hold_all_values(
             "watermark",
         ]
         assert (system.cluster_token, system.bootstrapped, system.chosen, system.first_instance) == (
-            made.cluster_token,
+            token,
             True,
             13,
             7,
         )
-        assert made.cluster_token != report.cluster_token
+        assert made.cluster_id != report.cluster_id
         assert [member["node"] for member in system.members] == nodes
         assert (system.incarnation, node) in [(member["incarnation"], member["node"]) for member in system.members]
         incarnations.add(system.incarnation)

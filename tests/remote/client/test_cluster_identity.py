@@ -19,6 +19,7 @@ from nodes import DEADLINE, book, until
 from paxos.offline import Recovery, make_cluster, restore
 from paxos.recipes import Counter
 from paxos.remote.rpc.cluster_identity import Identity
+from paxos.status import id_of
 
 pytestmark = pytest.mark.usefixtures("patient_clients")
 
@@ -38,7 +39,7 @@ def opened(path: Path, address: str) -> paxos.SyncNode:
 
 def refused(client: paxos.SyncClient, node: paxos.SyncNode, caplog: pytest.LogCaptureFixture) -> None:
     """Checks that the only node that runs is not used."""
-    line = f"the node belongs to the cluster {node._engine.cluster_token()}"
+    line = f"the node belongs to another cluster (cluster id {id_of(node._engine.cluster_token())},"
     waiting = submit(client, ADD, timeout=DEADLINE)
     asyncio.run(until(lambda: line in caplog.text, "the refusal"))
     assert waiting.cancel()
@@ -199,7 +200,7 @@ def test_a_move_ends_the_connections_to_the_old_cluster(tmp_path: Path) -> None:
             write = client.propose(b"a", timeout=DEADLINE)
             with pytest.raises(paxos.NotAvailable):
                 await client.read(b"a", timeout=DEADLINE)
-            with pytest.raises(paxos.OutcomeUnknown, match="has gone on in the cluster b"):
+            with pytest.raises(paxos.OutcomeUnknown, match=r"has gone on in another cluster \(cluster id b\)"):
                 await write
 
     asyncio.run(main())

@@ -269,7 +269,7 @@ async def use_cluster(script: Script, node: Any, peer: paxos.Node, path: Path) -
     await expect(paxos.ConfigError, node, "admin.backup", path / "backup")
     await expect(TypeError, node, "admin.backup", io.StringIO())
     with await script.call(node, "admin.open_backup") as stream:
-        assert (await asyncio.to_thread(save_backup, stream.read, io.BytesIO())).cluster_token == info.cluster_token
+        assert (await asyncio.to_thread(save_backup, stream.read, io.BytesIO())).cluster_id == info.cluster_id
         assert await asyncio.to_thread(stream.read, 1) == b""
     with pytest.raises(paxos.PaxosError, match="closed"):
         await asyncio.to_thread(stream.read, 1)
