@@ -151,11 +151,19 @@ peers: build $(VENV)/.peers
 instructions: build
 	$(TOOL) instructions $(ARGS)
 
-# Write maintenance, schema violation, model checker, fix and poison call instead, as the field does.
-PRIVATE_WORDS := upkeep|relie(f|ve)|\bchores?\b|committer|misfit|explorer|\bmend(s|ed)?\b|\bdeadly (call|command|value)|make proof
+# Private words, and what the field says in their place. Stored and sent names begin with a quote or a hyphen, and stay.
+# maintenance; schema violation; model checker; fix; poison call
+PRIVATE_WORDS := upkeep|misfit|explorer|\bmend(s|ed)?\b|\bdeadly (call|command|value)
+# write set; backfill or schema step; leadership transfer; checker; long test
+PRIVATE_WORDS += |committer|\bchores?\b|relie(f|ve)|judg(e|ing)|make proof|mark\.proof
+# bootstrap; cluster token; corruption
+PRIVATE_WORDS += |(^|[^a-z"])formation|\bfound(ing|ers?)\b|signature of (the|a) cluster|cluster.?s? signature|\bdamage\b|(^|[^-"])damaged
+# unauthenticated; reason; cls; in flight
+PRIVATE_WORDS += |stranger|obstacle|\bkinds?: (list\[)?type\b|under[ _-]way
+SPACE := $() $()
 
 lint: build $(VENV)/.dev
-	! grep -rniIE '$(PRIVATE_WORDS)' paxos docs examples benchmarks tests *.md
+	! grep -rniIE '$(subst $(SPACE)|,|,$(PRIVATE_WORDS))' paxos docs examples benchmarks tests *.md
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy

@@ -47,7 +47,7 @@ class Closing:
         must_catch_up = applier.machines.replication.catches_up_at_close or group.agreed.has_timers
         if not must_catch_up or applier.stopped or applier.suspended:
             return False
-        if (group.proposals.waiting or applier.unproven()) and has_majority(group):
+        if (group.proposals.waiting or applier.unverified()) and has_majority(group):
             return True
         # Fix the goal once, because other nodes may keep proposing for ever.
         return group.applied + 1 < self._goals.setdefault(group.id, engine.chosen())

@@ -67,7 +67,7 @@ LEFT_BEHIND: Final = (
 
 
 class _Verification(NamedTuple):
-    """How far the replay after a restart must get before the state counts as verified; see :meth:`Applier.unproven`."""
+    """How far the replay after a restart must get before the state counts as verified; see :meth:`Applier.unverified`."""
 
     own_end: int
     """The number of chosen instances in this node's log at startup."""
@@ -411,7 +411,7 @@ class Applier(Receiver):
         """The state machines, including those of the library."""
         return self.machines.machines
 
-    def unproven(self) -> bool:
+    def unverified(self) -> bool:
         """Returns whether the state is not verified yet, so that reads and checkpoints must wait. Any thread may call it.
 
         After a restart, the replay may give other results than the first execution, for example because the code has changed.
@@ -436,7 +436,7 @@ class Applier(Receiver):
 
     def stale_reads_must_wait(self) -> bool:
         """Returns whether even a stale read must wait. Any thread may call it."""
-        return self.machines.replication.reads_wait or self.unproven()
+        return self.machines.replication.reads_wait or self.unverified()
 
     def own_check(self) -> Check | None:
         """Returns the checksums of the present state, for a mirror. None: this node computes none."""

@@ -96,7 +96,7 @@ class WaitingReads:
     _timer_at: int | None
     slice_ns: int
     known: Callable[[], int]
-    unproven: Callable[[], bool]
+    unverified: Callable[[], bool]
 
     def __init__(
         self,
@@ -104,7 +104,7 @@ class WaitingReads:
         state: GroupState,
         machines: Mapping[int, StateMachine],
         known: Callable[[], int],
-        unproven: Callable[[], bool],
+        unverified: Callable[[], bool],
         callers: Callers,
     ) -> None: ...
     @property

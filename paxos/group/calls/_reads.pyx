@@ -94,16 +94,16 @@ cdef class WaitingReads:
     cdef readonly int64_t answered
     cdef readonly Callers _callers
     cdef public RunningCall running
-    cdef readonly object known, unproven
+    cdef readonly object known, unverified
     cdef object machines, acquire, release
     cdef public int64_t slice_ns
     cdef int64_t spent              # ns that queries have taken since `answer` last began
     cdef bint must_yield            # true if no query may run before the next call of `answer`
     cdef object fresh_at            # the state contains everything that was chosen before this time; None: no such time is known
 
-    def __init__(self, engine, state, machines, known, unproven, Callers callers not None):
+    def __init__(self, engine, state, machines, known, unverified, Callers callers not None):
         self._callers, self.running = callers, RunningCall()
-        self._engine, self._state, self.machines, self.known, self.unproven = engine, state, machines, known, unproven
+        self._engine, self._state, self.machines, self.known, self.unverified = engine, state, machines, known, unverified
         self._lock = threading.Lock()
         self.acquire, self.release = self._lock.acquire, self._lock.release     # `with` takes twice as long
         self._new, self._asked = [], []
@@ -138,7 +138,7 @@ cdef class WaitingReads:
             # because the read arrived earlier.
             if by_lease:
                 leased = self._engine.lease()
-            held = stale and self.unproven()
+            held = stale and self.unverified()
             if held:
                 self._hold()
             read.local = (stale and not held) or leased >= 0
@@ -209,7 +209,7 @@ cdef class WaitingReads:
                 break
             self._ready.popleft()
             self.fresh_at = asked_at
-        while self._now and self.answered < last and not self.must_yield and not self.unproven():
+        while self._now and self.answered < last and not self.must_yield and not self.unverified():
             wakeups = self.take(self._now, wakeups)
         if self.must_yield and self._now:
             self.watch_deadlines()
@@ -218,7 +218,7 @@ cdef class WaitingReads:
 
     cdef older(self, reads):
         """Returns `reads` or the stale reads, whichever have waited longer. So neither kind starves the other."""
-        if self._now and (<Read>self._now[0]).begun <= (<Read>reads[0]).begun and not self.unproven():
+        if self._now and (<Read>self._now[0]).begun <= (<Read>reads[0]).begun and not self.unverified():
             return self._now
         return reads
 

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from paxos.group.life_cycle.group_state import GroupState
     from paxos.native.engine._node_engine import GroupEngine
 
-LEADER_WAIT_SECONDS = 2.0  # seconds after a crash for which stale reads wait for a leader; see `Applier.unproven`
+LEADER_WAIT_SECONDS = 2.0  # seconds after a crash for which stale reads wait for a leader; see `Applier.unverified`
 #: Cancelled reads are dropped within this many ns. Otherwise reads without a timeout would stay queued until there is a leader.
 SWEEP_NS = 10 * 10**9
 PIPELINED_REQUESTS = 8  # read-index requests per round trip; at most twice as many are in flight
@@ -57,7 +57,7 @@ class Reads(WaitingReads):
     a slow ``apply``. ``tokens`` numbers the questions to the leader. These numbers must rise as long as the process runs, even
     if the group moves away and returns. The leader ignores a lower number, and repeats its old answer to an equal one (rule 20).
 
-    While ``unproven()``, stale reads wait, because the next instances may show that the state is wrong (rule 19). All other
+    While ``unverified()``, stale reads wait, because the next instances may show that the state is wrong (rule 19). All other
     reads wait for these instances anyway.
 
     Slow reads are reported to ``callers``. ``failed("read", start_time)`` is called for each read that times out.
@@ -73,9 +73,9 @@ class Reads(WaitingReads):
         tokens: Iterator[int],
         callers: Callers,
         failed: Callable[[str, int], object],
-        unproven: Callable[[], bool] = bool,
+        unverified: Callable[[], bool] = bool,
     ) -> None:
-        super().__init__(engine, state, machines, known, unproven, callers)
+        super().__init__(engine, state, machines, known, unverified, callers)
         self._background = background
         self._tokens = tokens
         self._failed = failed
@@ -175,7 +175,7 @@ class Reads(WaitingReads):
             self._end_paused(read, "did not end within its timeout")
             return False
         if (known := self.known()) != read.progress.position:
-            if known < read.progress.position or self.unproven():
+            if known < read.progress.position or self.unverified():
                 self._end_paused(read, "were interrupted, because this node builds its state again")
                 return False
             if read.same_state:

@@ -37,7 +37,7 @@ The manager reads these conditions of the group:
 - *stopped*: the group has failed on this node, and applies no more values.
 - *hangs*: a method of a state machine does not return.
 - *suspended*: the state machines catch up from files instead of the log (:mod:`paxos.group.applying.group_recovery`).
-- *unproven*: a comparison of checksums is still outstanding, and may show that the state is wrong.
+- *unverified*: a comparison of checksums is still outstanding, and may show that the state is wrong.
 - *differs*: this node has diverged from other nodes.
 """
 
@@ -391,7 +391,7 @@ class CheckpointManager:
             and self.retention.newest_is_verified
             and not self._fetching
             and not self._state.suspended
-            and not self._state.unproven()
+            and not self._state.unverified()
             and self._why_state_is_unfit() is None
         )
 
@@ -440,7 +440,7 @@ class CheckpointManager:
         if self.retention.newest is not None and instance == self.newest and not state.stopped:
             self._answer_callers(self.retention.newest, None)  # nothing was applied since the newest checkpoint
             return
-        if self.supported and not state.stopped and state.unproven():
+        if self.supported and not state.stopped and state.unverified():
             self._postponed = where
             return
         why = self._why_state_is_unfit() if self.supported else UNABLE

@@ -243,7 +243,7 @@ class CheckpointUploads:
         applier = group.applier
 
         def confirmation() -> _Confirmation:
-            if applier.stopped or applier.suspended or applier.unproven() or applier.applied + 1 < instance:
+            if applier.stopped or applier.suspended or applier.unverified() or applier.applied + 1 < instance:
                 return _Confirmation.PENDING
             if group.checks.confirms(instance):
                 return _Confirmation.CONFIRMED

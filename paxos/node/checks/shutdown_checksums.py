@@ -96,7 +96,7 @@ class ShutdownChecksums:
     def _follow(self, group: GroupRuntime, change: StateChange) -> None:
         if change is StateChange.DIVERGE or isinstance(group.state.error, Diverged):
             tail = self.of(group.id)  # discard this run's checksums: they would keep the correct code from starting
-        elif change is StateChange.FAIL and not (group.state.differs or group.applier.unproven()):
+        elif change is StateChange.FAIL and not (group.state.differs or group.applier.unverified()):
             tail = max(self._next.get(group.id), group.applier.machines.results.before_failure, key=_end)
         else:
             return
@@ -134,7 +134,7 @@ class ShutdownChecksums:
         for id_, group in running.items():
             applier, end = group.applier, group.applied + 1
             results = applier.machines.results
-            if applier.applying or applier.stopped or group.applier.unproven() or _end(self._next.get(id_)) > end:
+            if applier.applying or applier.stopped or group.applier.unverified() or _end(self._next.get(id_)) > end:
                 continue  # the next replay is checked against the old checksums
             self._next.pop(id_, None)
             if results.unrecorded and results.revision is not None:

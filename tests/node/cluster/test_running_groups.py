@@ -279,7 +279,7 @@ def test_a_checkpoint_that_had_to_wait_goes_on() -> None:
     (side,) = named(runtime).values()
     policy = CheckpointPolicy(1 << 30)
     state = Mock(by_id={}, applied=-1, busy=0, stopped=False, suspended=False, applying=True)
-    state.unproven.return_value = False
+    state.unverified.return_value = False
     side.checkpoints = CheckpointManager(
         cast("Any", engine), Mock(), Mock(), Mock(), state, policy, Mock(), Path(), Alarms(1),
         lambda mirror: True, lambda: 1 << 40, StoredSizes(),

@@ -160,7 +160,7 @@ def test_a_late_group_drops_before_the_name_is_used_again() -> None:
     request = Eligibility._request_schema_step
 
     async def late_in_near(self: Eligibility, *arguments: Any) -> None:
-        if self._group.name == "near":
+        if self._host.state.name == "near":
             self._look_again(0.5)
         else:
             await request(self, *arguments)
