@@ -77,7 +77,7 @@ def test_two_threads_that_connect_at_once_keep_one_client(stage: Stage) -> None:
 
     others, closed = [], threading.Event()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(paxos, "connect_sync", overtaken)
+        patch.setattr("paxos.sql.session.connect_sync", overtaken)
         assert SqlSession("unix:s", "shop")._shared is others[0]._shared
     assert closed.is_set()
 

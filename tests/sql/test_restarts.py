@@ -57,13 +57,13 @@ def test_a_lone_write_does_not_run_again_after_the_limit(stage: Stage, error: ty
 
 def test_a_missing_right_gets_one_attempt(stage: Stage) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(paxos, "connect_sync", Mock(side_effect=down(1, "Permission denied")))
+        patch.setattr("paxos.sql.session.connect_sync", Mock(side_effect=down(1, "Permission denied")))
         with pytest.raises(Unavailable, match="Permission denied"):
             paxos.sql.connect("unix:s", "shop")
 
 
 def test_the_error_of_a_real_client_says_that_the_node_is_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(paxos, "connect_sync", partial(paxos.connect_sync, timeout=0.05))
+    monkeypatch.setattr("paxos.sql.session.connect_sync", partial(paxos.connect_sync, timeout=0.05))
     monkeypatch.setattr("paxos.sql.session._NODE_WAIT_SECONDS", 0.1)
     with pytest.raises(Unavailable, match=r"the node is down .*/no/body"):
         paxos.sql.connect(f"unix:{tmp_path}/no/body", "shop")
