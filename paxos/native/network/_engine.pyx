@@ -38,7 +38,7 @@ cdef enum:
     FRAME_OVERHEAD_BYTES = 1114112  # a frame may exceed its largest value by this much
 
 
-cdef list own(object what, object address):
+cdef list resolve_own(object what, object address):
     """Resolves the address to listen on. Returns the result of socket.getaddrinfo()."""
     host, port = address
     try:
@@ -117,7 +117,8 @@ cdef class Engine(NodeEngine):
         self.host.queues.gather_for = gather_ns
         book = {node: address_text(*addresses[node]) for node in sorted(addresses)}
         listens_only = reachable_from(addresses[node_id][0]) == "nowhere"
-        where = own("bind=", bind) if bind is not None else own(f"node {node_id} in cluster=", addresses[node_id])
+        where = (resolve_own("bind=", bind) if bind is not None
+                 else resolve_own(f"node {node_id} in cluster=", addresses[node_id]))
         if credentials is not None:
             context_free(self.context(credentials))     # a wrong file is refused before the log is touched
         sock = None
@@ -134,6 +135,7 @@ cdef class Engine(NodeEngine):
                 self.host.bootstrap.empty = 0       # so this node takes part in no bootstrap (rule 9)
             sock = listen(node_id, where, named)
             self.open_net(book, sock, where_found, credentials, insecure)
+            # Ask the peers whether this data directory is an old copy (rule 31). If so, give up its log, and open again.
             with nogil:
                 native_ask(self.native)
             self.refuse_outgrown()

@@ -8,6 +8,9 @@
 A connection delivers bytes in order. So a receipt proves that the process of the peer has read all bytes before the probe. The
 acknowledgements of TCP prove less, because a proxy or the kernel of a hung process sends them, too.
 
+The *window* is the limit on the bytes in flight. `trip` is the round trip of a probe. `transit` is its one-way time, which
+includes the unknown offset between the two clocks, so only its rise above the least transit is used.
+
 A heartbeat cannot overtake bytes that have left this process. So the window keeps all downstream queues short, in kernels,
 proxies and routers alike. The rate is sampled as in BBR (Cheng et al., "Delivery Rate Estimation", section 3). The queue is
 measured in one direction as in LEDBAT (RFC 6817, section 2.4), so data in the other direction does not shrink the window.

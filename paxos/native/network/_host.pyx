@@ -1,7 +1,25 @@
 # cython: language_level=3
-"""The loop of the engine with a real network. It runs in one native thread, without the GIL.
+"""The event loop of the engine on a real network, and the handshake between nodes. Both run without the GIL.
 
-Each pass of the loop is a round. _round contains the steps of a round.
+_engine calls native_ask while the node opens, and then runs native_run in the engine's thread. Each pass of that loop is a
+*round*: it polls the sockets, reads frames, and runs the steps in engine/_round.
+
+**The handshake (rule 29).** Each node dials every other node. After the handshake, frames flow only from the node that dialled.
+
+    node 1, which has dialled                                            node 2, which has accepted
+    say_hello                          |-- HELLO to node 2 ------------>| receive: round_hello checks the sender
+    read_answer checks who answers     |<------------ HELLO to node 1 --| answer_hello
+    greet tells the replicas           |-- MEMBERS, if they changed --->|
+                                       |-- all other frames ----------->|
+
+A HELLO names the sender's cluster, its *incarnation* (the random id of its log), and the receiver's last known log position.
+So a node can find out that its data directory is an *old copy*, which has lost promises (rule 31). Other answers to a HELLO:
+
+- REFUSE, with a reason. An old copy first gets the HELLO. A removed or replaced node first gets HELLO and MEMBERS, as proof.
+- An unknown node of this cluster with a newer membership (HELLO_NEWER) gets the HELLO, and must then send MEMBERS that list it.
+  Until then, `conn.peer` is NO_PEER_INDEX.
+- `hello.to == 0` means "any member". It comes from a node that asks to join, or from `paxos init`: see asked_to_join. Such a
+  connection stays open with `conn.node == 0`, and carries only the answers.
 """
 from libc.signal cimport SIGALRM, SIG_DFL, signal
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
@@ -148,6 +166,7 @@ cdef void native_init(Native *n) noexcept nogil:
 # ---- received frames ----
 
 cdef void refuse(Native *n, Conn *conn, int reason, const Frame *frame) noexcept nogil:
+    """Answers the HELLO in `frame` with a REFUSE that explains `reason`, a RefuseReason. Ends the connection."""
     cdef Host *h = &n.host
     cdef const Hello *hello = <const Hello *>(frame + 1)
     cdef uint8_t out[640]
@@ -202,6 +221,7 @@ cdef void refuse(Native *n, Conn *conn, int reason, const Frame *frame) noexcept
 
 
 cdef int member_of(const Native *n, uint32_t node) noexcept nogil:
+    """Returns the index of a node in `net.peers`, or -1."""
     cdef uint32_t i
     for i in range(n.net.peer_count):
         if n.net.peers[i].node == node and node != 0:
@@ -209,21 +229,23 @@ cdef int member_of(const Native *n, uint32_t node) noexcept nogil:
     return -1
 
 
-cdef bint answer(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
+cdef bint answer_hello(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
     """Answers a valid HELLO with the HELLO of this node. The two frames determine which version both nodes use."""
     cdef uint8_t hello[HELLO_FRAME_BYTES]
     bootstrap_hello(&n.host.bootstrap, frame.sender, hello)
     return net_hello(&n.net, conn, bootstrap_version(<const Hello *>(frame + 1)), hello, HELLO_FRAME_BYTES)
 
 
-cdef void prove(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
+cdef void send_proof_of_removal(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
     """Sends the membership to a node that is refused because it was removed or replaced.
 
-    The refused node needs the membership as proof, because it does not trust a refusal alone (rule 30).
+    The refused node needs the membership as proof, because it does not trust a refusal alone (rule 30). A node of another
+    cluster gets nothing: bootstrap_kin compares the cluster tokens.
     """
     cdef uint8_t members[MEMBERS_FRAME_BYTES]
     cdef size_t size = bootstrap_members(&n.host.bootstrap, members)
-    if size != 0 and conn.state == CONN_HANDSHAKE and bootstrap_kin(&n.host.bootstrap, frame) and answer(n, conn, frame):
+    if (size != 0 and conn.state == CONN_HANDSHAKE and bootstrap_kin(&n.host.bootstrap, frame)
+            and answer_hello(n, conn, frame)):
         net_hello(&n.net, conn, conn.version, members, size)
 
 
@@ -306,11 +328,12 @@ cdef void asked_to_join(Native *n, Conn *conn, const Frame *frame) noexcept nogi
 
 
 cdef void receive(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
+    """Handles a frame on an accepted connection: first the handshake (see the top of this file), then all other frames."""
     cdef Host *h = &n.host
     cdef Net *net = &n.net
     cdef int reason, taken
     cdef int index
-    if conn.state == CONN_OPEN and conn.node == 0:      # the sender has asked to join
+    if conn.state == CONN_OPEN and conn.node == 0:      # the sender has asked to join, and may send nothing more
         net_refuse(net, conn, REASON_NOT_MEMBER, NULL, 0)
         return
     if frame.type == FRAME_HELLO:
@@ -322,30 +345,32 @@ cdef void receive(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
         reason = round_hello(h, frame)
         if reason == HELLO_NEWER:
             if conn.state == CONN_HANDSHAKE:
-                if answer(n, conn, frame):
+                if answer_hello(n, conn, frame):
                     net_open_for_non_member(net, conn, frame.sender)
                 return
             reason = REFUSE_NOT_MEMBER          # the peer should have sent MEMBERS after its first HELLO
         index = member_of(n, frame.sender)
         if reason == REFUSE_NONE and (index < 0 or <uint32_t>index == h.bootstrap.self):
             reason = REFUSE_NOT_MEMBER
+        # Refuse the HELLO, or accept it. A valid HELLO on an open connection (see dial_back) needs no answer.
         if reason != REFUSE_NONE:
             note_connect_failure(net, conn, frame.sender, <uint32_t>reason)
-            if reason == REFUSE_OLD_COPY and conn.state == CONN_HANDSHAKE and not answer(n, conn, frame):
+            if reason == REFUSE_OLD_COPY and conn.state == CONN_HANDSHAKE and not answer_hello(n, conn, frame):
                 return
             if reason == REFUSE_NOT_MEMBER or reason == REFUSE_OTHER_INCARNATION:
-                prove(n, conn, frame)
+                send_proof_of_removal(n, conn, frame)
             refuse(n, conn, reason, frame)
             if reason == REFUSE_OLD_COPY and index >= 0:
                 note_old_copy(net, conn, <uint32_t>index, FAILURE_OLD_COPY)
                 dial_back(n, <uint32_t>index)
         elif conn.state == CONN_OPEN and conn.node != frame.sender:
             net_refuse(net, conn, REASON_SENDER, NULL, 0)
-        elif conn.state == CONN_HANDSHAKE and answer(n, conn, frame):
+        elif conn.state == CONN_HANDSHAKE and answer_hello(n, conn, frame):
             note_old_copy(net, conn, <uint32_t>index, FAILURE_NONE)
             net_opened(net, conn, <uint32_t>index)
             dial_named(net, <uint32_t>index, (<const Hello *>(frame + 1)).address)
         return
+    # The frame is not a HELLO.
     if conn.state == CONN_HANDSHAKE:
         net_refuse(net, conn, REASON_NO_HELLO, NULL, 0)
         return
@@ -409,6 +434,7 @@ cdef void read_frames(Native *n, Conn *conn) noexcept nogil:
 
 
 cdef void read_connection(Native *n, Conn *conn) noexcept nogil:
+    """Reads an accepted connection. With TLS, _gate limits the processor time for senders that are not known members yet."""
     cdef bint unproved = conn.more and conn.peer == NO_PEER_INDEX and n.net.tls != NULL
     cdef int64_t begun = gate_clock() if unproved else 0
     read_frames(n, conn)
@@ -472,7 +498,8 @@ cdef void say_hello(Native *n) noexcept nogil:
 
 
 cdef void greet(Native *n) noexcept nogil:
-    """Sends HELLO on new connections. Tells the replicas which connections were opened and closed."""
+    """Sends HELLO on new connections, and MEMBERS to the peers that have answered (`came_up`). Tells the replicas which
+    connections were opened and closed."""
     cdef uint8_t members[MEMBERS_FRAME_BYTES]
     cdef size_t size = 0
     cdef uint32_t i, up, down
@@ -498,7 +525,7 @@ cdef void greet(Native *n) noexcept nogil:
             round_peer(&n.host, i, True)
 
 
-cdef bint forgotten(Net *net, Conn *conn) noexcept nogil:
+cdef bint is_unacknowledged(Net *net, Conn *conn) noexcept nogil:
     """Returns whether the machine of the peer has acknowledged neither sent bytes nor their retransmission.
 
     The kernel of the peer acknowledges bytes, however slow its process is. So a busy or paused peer keeps its connection.
@@ -526,7 +553,7 @@ cdef void replace_forgotten(Native *n) noexcept nogil:
     cdef HostedGroup *g
     for i in range(n.net.peer_count):
         conn = n.net.peers[i].dialled
-        if conn != NULL and n.net.now >= conn.deadline and conn.state == CONN_OPEN and forgotten(&n.net, conn):
+        if conn != NULL and n.net.now >= conn.deadline and conn.state == CONN_OPEN and is_unacknowledged(&n.net, conn):
             drop(&n.net, conn)
             closed = True
     if not closed:
@@ -539,8 +566,12 @@ cdef void replace_forgotten(Native *n) noexcept nogil:
             busy_wake(&n.host, g)
 
 
-cdef void tell_missing(Native *n) noexcept nogil:
-    """Logs what a node without a cluster waits for, after two seconds and then every minute."""
+cdef void report_missing_cluster(Native *n) noexcept nogil:
+    """Sets `knows_cluster` on a node without a cluster. Logs what the node waits for, after two seconds and then every minute.
+
+    `f.empty` and `f.met_bootstrapped` are the members that have said that they have no cluster, or that they have one. `f.lost`
+    means that this node has lost its log. `f.fresh_lo` is 0 unless this node may create a cluster (auto_init).
+    """
     cdef const Bootstrap *f = &n.host.bootstrap
     cdef Net *net = &n.net
     cdef uint32_t missing = (f.members.present & ~bit(f.self)
@@ -548,21 +579,22 @@ cdef void tell_missing(Native *n) noexcept nogil:
     cdef char text[1024]
     cdef size_t size
     cdef uint32_t i
-    cdef bint counted = not f.empty & bit(f.self)
+    # A node that does not call itself empty, or that a peer knows with other data, must wait for an existing cluster.
+    cdef bint expects_cluster = not f.empty & bit(f.self)
     if f.state == STATE_BOOTSTRAPPED:
         return
     for i in range(f.members.count):
-        counted |= net.connect_failures[i].cause in (REFUSE_OTHER_INCARNATION, REFUSE_OLD_COPY)
-    shared_set(&n.knows_cluster, f.state != STATE_BOOTSTRAPPING and (counted or f.met_bootstrapped != 0))
+        expects_cluster |= net.connect_failures[i].cause in (REFUSE_OTHER_INCARNATION, REFUSE_OLD_COPY)
+    shared_set(&n.knows_cluster, f.state != STATE_BOOTSTRAPPING and (expects_cluster or f.met_bootstrapped != 0))
     if f.met_bootstrapped:
-        return
+        return                          # this node has found the cluster, and asks to join it
     if net.waits_since == 0:
         net.waits_since = net.now
     if (net.now - net.waits_since < 2 * <int64_t>SECOND
             or (net.told_missing and net.now - net.told_missing < 60 * <int64_t>SECOND)):
         return
     net.told_missing = net.now
-    if f.state != STATE_BOOTSTRAPPING and (f.lost or counted):
+    if f.state != STATE_BOOTSTRAPPING and (f.lost or expects_cluster):
         queues_log(&n.host.queues, 30, KNOWS_CLUSTER)
         if not f.lost:
             return
@@ -583,6 +615,7 @@ cdef void tell_missing(Native *n) noexcept nogil:
 # ---- before the node takes part ----
 
 cdef bint _greeted_by_all(const Host *h) noexcept nogil:
+    """Whether each other member has both answered this node's HELLO and sent its own, from the same process."""
     return (h.bootstrap.members.present & ~bit(h.bootstrap.self) & ~h.greeted_by) == 0
 
 
@@ -620,6 +653,11 @@ cdef uint32_t _dial_non_members(Native *n) noexcept nogil:
 
 
 cdef void native_ask(Native *n) noexcept nogil:
+    """Runs only handshakes, until all peers have reported what they know of this node's log, or the time is up (rule 31).
+
+    Bad news ends the wait early: `old_copy_reason` is set if the log is an old copy, and `outgrown` if this node takes itself for
+    the only voter although a peer has a newer membership. The caller acts on both.
+    """
     cdef Host *h = &n.host
     cdef Net *net = &n.net
     cdef Conn *conn
@@ -687,7 +725,11 @@ cdef int wait_time(Native *n) noexcept nogil:
 
 
 cdef void watch_commands(Native *n) noexcept nogil:
-    """Keeps the leadership of a group whose own calls take long. Each next leader would need as long (rule 78)."""
+    """Exempts the group whose calls Python is running from the hand-over that follows when Python seems stuck (rule 78).
+
+    Any other leader would need as long for these calls. The exemption ends when a call passes its time limit. `working` and
+    `excused` hold the id of the group plus 1, or 0 for none.
+    """
     cdef int64_t working = shared_get(&n.host.queues.working)
     if n.calls == NULL:
         return
@@ -720,7 +762,7 @@ cdef void native_run(Native *n) noexcept nogil:
         replace_forgotten(n)
         net_tick(&n.net)
         greet(n)
-        tell_missing(n)
+        report_missing_cluster(n)
         if round_steps(&n.host):
             return
         if round_writes(&n.host):

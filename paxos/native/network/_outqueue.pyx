@@ -5,6 +5,9 @@
     LANE_DATA --- three quarters ---+                    +--> ready bytes, in order --> socket
     LANE_BULK --- one quarter ------+-- in pieces, while the window is not full (_flow_control)
 
+A *lane* is a queue of data frames: LANE_DATA for values that are not chosen yet, LANE_BULK for catching up. A frame to send is a
+*head*, which is copied, and an optional value, which is shared. A *probe* is a frame that measures the link (_flow_control).
+
 A lane keeps the order of the frames of each group. A short frame may overtake those of other groups.
 
 A control frame may refer to a value that is still queued in a lane. So a probe first tells the peer that frames are queued, which
@@ -224,6 +227,7 @@ cdef void lane_push(OutLane *lane, int64_t now, const uint8_t *head, size_t size
 
 cdef bint lane_holds(const OutLane *lane, const Frame *frame, const uint8_t *head, size_t size,
                      const Value *value) noexcept nogil:
+    """Whether the same message already waits in the lane, so that a retransmission need not be queued."""
     cdef const Waiting *other = lane.first
     while other != NULL:
         # The bytes after the frame header identify a message of a group, for example by ballot and instance.

@@ -1,5 +1,9 @@
 # cython: language_level=3
-"""The bytes of a connection, with or without TLS. All frames pass through this module (rule 40)."""
+"""The bytes of a connection, with or without TLS. All frames pass through this module (rule 40).
+
+A connection is `undecided` until its first byte shows whether the other side speaks TLS. A TLS connection is *unproved* until the
+TLS handshake is complete and the other side is known as a member. Until then, its reads are limited in size and number.
+"""
 from libc.errno cimport EAGAIN, EINTR, errno
 from libc.stdint cimport SIZE_MAX, int64_t, uint8_t, uint32_t
 from libc.string cimport memset
