@@ -3,6 +3,8 @@
 
     EMPTY --all members have said that they are empty--> BOOTSTRAPPING --all hold the bootstrap record durably--> BOOTSTRAPPED
 
+An *incarnation* is the random id of a node's log. The *cluster token* is the random number that tells clusters apart.
+
 **Bootstrapping a cluster.** The member with the lowest id is the coordinator. It logs the bootstrap record. This record
 contains the cluster token, alpha, and the members with their incarnations. The coordinator tells other nodes about the
 bootstrap only after the record is durable. So after a crash it continues with the same record. No node votes before the

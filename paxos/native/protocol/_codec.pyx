@@ -167,7 +167,7 @@ cdef uint32_t crc_joined(uint32_t first, uint32_t second, uint32_t size) noexcep
 cdef uint32_t crc_with_value(uint32_t crc, const Value *value) noexcept nogil:
     if value.size < CRC_JOIN_BYTES:
         return _extend(crc, value.data, value.size)
-    if not value.known:
+    if not value.known:             # `known` caches the crc of the value in its low half; bit 32 marks it as set
         (<Value *>value).known = 1ULL << 32 | _extend(0, value.data, value.size)
     return crc_joined(crc, <uint32_t>value.known, value.size)
 

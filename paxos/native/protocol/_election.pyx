@@ -248,6 +248,7 @@ cdef void _probe(Replica *r) noexcept nogil:
 
 cdef void election_prevote(Replica *r, uint32_t index, const Frame *frame, const Prevote *body) noexcept nogil:
     cdef PrevoteReply *reply
+    # A Prevote from the leader itself shows that it has stepped down. A candidate that is receiving reports refuses rivals.
     cdef bint has_live_leader = r.role == ROLE_LEADER or (
         r.members.members[index].node != r.leader and _has_live_leader(r)) or (
         r.role == ROLE_PREPARING and r.now < r.report_until)

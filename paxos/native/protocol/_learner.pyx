@@ -17,6 +17,9 @@ The chain checksum covers all values below the watermark (rule 19). It changes e
 asks for the missing values (LEARN). It sends one request at a time. If a member does not answer, the node asks other
 members for a while. If a member has deleted the values, EFFECT_BEHIND tells the host, and the host fetches a
 checkpoint.
+
+A *chunk* is the values of one proposal; a batch consists of chunks (see _proposer). A *receipt* is the chunk that stands for a
+request in a write set (see _requests). The timers use `slack`, which is three round trips to a member.
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
@@ -68,7 +71,7 @@ cdef void _settle_chunks(Replica *r, const Value *value) noexcept nogil:
                 value_unref(p.bytes)
                 p.bytes = NULL
                 p.state = CHUNK_FREE
-                p.chosen = r.chosen + 1
+                p.chosen = r.chosen + 1         # the instance plus 1, because 0 means "not chosen"
         elif r.role == ROLE_LEADER and head.origin != 0:        # no caller waits for a timestamp
             r.notice_due = r.now
             member_index = membership_index(&r.members, head.origin)
@@ -110,7 +113,7 @@ cdef void _advance(Replica *r, Slot *s) noexcept nogil:
     cdef Effect *e = out_effect(&r.out, EFFECT_CHOSEN)
     r.chain = chain_next(r.chain, r.chosen, value)
     e.instance = r.chosen
-    e.after = r.chain
+    e.after = r.chain               # in this effect, `after` carries the chain checksum
     e.value = value_ref(value)
     if value.kind == VALUE_CHANGE:
         membership_chosen(r, r.chosen, value)
@@ -205,7 +208,7 @@ cdef void learner_serve(Replica *r, uint32_t index, const Learn *body) noexcept 
     e.peers = bit(index)
     e.instance = body.first
     e.end = body.end if body.end < r.chosen else r.chosen
-    e.after = body.max_bytes
+    e.after = body.max_bytes        # in this effect, `after` carries the size limit
 
 
 cdef void learner_serve_expected(Replica *r) noexcept nogil:
@@ -317,6 +320,7 @@ cdef void _send_learn(Replica *r, uint32_t index, uint64_t end) noexcept nogil:
 
 
 cdef void learner_wonder(Replica *r) noexcept nogil:
+    """Asks the next member for any chosen values. A node that cannot start an election does this while it has no leader."""
     if not r.learning and others(r):
         _send_learn(r, _after(r, r.learn_peer), 0xFFFFFFFFFFFFFFFF)
 
@@ -334,8 +338,10 @@ cdef bint _awaits_accept(Replica *r) noexcept nogil:
     """Whether to delay fetching, because a new watermark may have overtaken the Accept that carries the chosen value. After the
     Accept arrives, this node also waits for the leader's next notice."""
     cdef uint32_t leader = membership_index(&r.members, r.leader)
+    # The previous gap is closed, so record the end of the new gap, and when this node noticed it.
     if r.chosen >= r.gap_end:
         r.gap_end, r.gap_at = r.reported_chosen, r.now
+    # Data that the leader had queued by then is still arriving, and may contain the Accept. So extend the wait.
     if r.leader != 0 and votes(r) and arriving(r, leader, LANE_DATA, r.gap_at):
         r.accept_from = r.leader
         r.accept_until = r.now + r.options.resend + 2 * r.leader_every + slack(r, leader)

@@ -2,7 +2,8 @@
 """Membership: which nodes are members, which of them vote at an instance, and how the voters change.
 
 **The table** of members is the same on all nodes that know the same instances. Each member has one row in the table,
-and keeps that row until it is removed. Everywhere in the core, the index of a member is the number of its row.
+and keeps that row until it is removed. Everywhere in the core, the index of a member is the number of its row. A row
+names a node id and an *incarnation*, which is the random id of that node's log.
 
 **A change** is a value that is proposed and chosen like any other. It contains the whole new table. A change that is
 chosen at instance c is in force from instance e = c + alpha on (rule 7). The alpha of a group never changes.
@@ -240,7 +241,7 @@ cdef void membership_self(Replica *r) noexcept nogil:
 cdef void membership_chosen(Replica *r, uint64_t instance, const Value *value) noexcept nogil:
     cdef Change change
     cdef Membership next
-    cdef bint others = False
+    cdef bint has_new_voter = False
     cdef uint32_t i
     memcpy(&change, value.data, sizeof(Change))
     # The change has no effect if it was made for another version of the table than the present one, or if it was chosen
@@ -264,8 +265,8 @@ cdef void membership_chosen(Replica *r, uint64_t instance, const Value *value) n
             next.since[i] = r.members.since[i]
         else:
             next.since[i] = instance + r.alpha
-            others = True
-    if others or next.voters != r.members.voters:
+            has_new_voter = True
+    if has_new_voter or next.voters != r.members.voters:
         next.before = r.members.voters
         next.in_force = instance + r.alpha
     _take(r, &next)

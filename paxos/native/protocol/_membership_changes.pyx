@@ -51,7 +51,7 @@ cdef void changes_join(Replica *r, uint32_t index, uint64_t inc_hi, uint64_t inc
 
 
 cdef bint _joins(Replica *r, Membership *next) noexcept nogil:
-    """Prepares a membership in which the new incarnation replaces the old one. Returns False if the old incarnation was seen
+    """Prepares a membership in which the new incarnation replaces the old one. Returns False if the old incarnation was heard
     from recently. In that case two processes use the same node id, and the old incarnation stays the member."""
     cdef uint32_t index = r.joiner - 1
     cdef Member *m = &r.members.members[index]

@@ -22,6 +22,9 @@ its log (rule 18). A FORWARD names the ballot of the leader that it is meant for
 (rule 6). It also remembers the chunks that it has refused, so it ignores late copies of them.
 
 The calls of typed classes travel in the same way, but the leader proposes a write set in their place: see _requests.
+
+To *settle* a chunk is to report to the host that it was refused, or that its outcome is unknown. The timers and the flow control
+use link measurements (_links.pxd): `slack` is three round trips, and a link is `thin` once data has queued in the network.
 """
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
@@ -472,7 +475,7 @@ cdef inline int64_t _every(const Replica *r) noexcept nogil:
     return min(r.options.heartbeat * HEARTBEAT_FACTOR, r.options.election_min * 2 // 3)
 
 
-cdef bint _spared(const Replica *r) noexcept nogil:
+cdef bint _can_skip_heartbeat(const Replica *r) noexcept nogil:
     """Returns whether the Accepts since the last heartbeat, and their answers, make the next heartbeat unnecessary.
 
     This saves most heartbeats of a group that always has new values. The first group, and groups with leases, always need their
@@ -581,6 +584,7 @@ cdef void proposer_submit(Replica *r, uint64_t seq, Value *chunk, int64_t deadli
 
 
 cdef void _settle(Replica *r, Pending *p, uint32_t code) noexcept nogil:
+    """Ends a chunk that is not known to be chosen. `code` is one of SETTLE_..., and tells the caller why."""
     cdef Effect *e = out_effect(&r.out, EFFECT_SETTLED)
     e.instance = p.seq
     e.code = code
@@ -849,7 +853,7 @@ cdef void proposer_tick(Replica *r) noexcept nogil:
             _check_forwarded(r)
     if r.role == ROLE_LEADER and r.now >= r.heartbeat_due:
         proposer_resend(r, others(r), False)
-        if _spared(r):
+        if _can_skip_heartbeat(r):
             r.heartbeat_due = r.accept_at + _every(r)
         else:
             # In an idle group, every other heartbeat gets replies. So no member is silent for `election_min`.

@@ -6,7 +6,9 @@
                                                                                |
     finds its receipt <------ proposes the write set with its receipts <-- submit_write_set
 
+A *chunk* is the values of one proposal (see _proposer). A *write set* holds the changes and outcomes of calls that Python ran.
 A *receipt* is a small chunk with the head of its request. So the origin takes it for its own chunk when it is chosen.
+The *credit* limits `given`, the requests that Python has and has not answered, to about one batch.
 
 Calls take effect only through the write set that has their receipt. A leader that steps down refuses the requests whose receipts
 it has not proposed, even if Python has run them. That is safe, because it proposes a receipt only under its request's ballot.

@@ -1,5 +1,11 @@
 # cython: language_level=3
-"""Which run of each member this node has seen last, and how far its log reached (rule 31). See _starts.pxd."""
+"""Which run of each member this node has seen last, and how far its log reached (rule 31). See _starts.pxd.
+
+A *run* is one lifetime of a node's process, and a `Start` describes it. An *incarnation* is the random id of the node's log. The
+table has three columns for each other node: `entries` is its newest known run, `met` is the run that answered when this node
+dialled, and `greeted` is the random number of the run whose HELLO this node accepted. If `met` and `greeted` agree, the process
+that sends frames is the one at the member's address, and not a copy that runs elsewhere.
+"""
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcpy, memmove, memset
 
