@@ -16,9 +16,11 @@ reads without a log write. `_requests` brings the calls of typed classes to the 
 
 Where the state changes, `invariant` states what safety rests on. No effect of a step that breaks an invariant is executed.
 
-docs/explanation/protocol.md explains the protocol, docs/glossary.md the terms, and docs/internals/rules.md the safety rules. In
-the charts below, 42 is the number of an instance. Each instance gets one value. A ballot is the number under which a
-node leads.
+docs/explanation/protocol.md explains the protocol, docs/internals/rules.md the safety rules, and docs/glossary.md this project's
+own terms. The standard terms are those of "Paxos Made Simple". An *instance*, such as 42 in the charts below, is a log index, and
+gets one value. A *ballot* is the number under which a node leads (Raft: term). A node that *promises* a ballot refuses all lower
+ones from then on. To *accept* a value is to vote for it. The *watermark*, `chosen`, is the first instance for which a node knows
+no chosen value (Raft: commit index).
 
 **How a value is chosen.** This costs one round trip, and one log write per node. The leader sends ACCEPT before its own
 log write, because ACCEPT depends only on the ballot, which is already durable.
@@ -370,7 +372,7 @@ cdef void replica_receive(Replica *r, int64_t now, const Frame *frame) noexcept 
     cdef const uint8_t *data = <const uint8_t *>frame + sizeof(Frame)
     cdef uint32_t index = membership_index(&r.members, frame.sender)
     cdef Value *value
-    cdef bint level
+    cdef bint caught_up
     _now(r, now)
     if index == NO_ROW or index == r.self or election_leaps(r, frame):
         r.counters.refused_frames += 1
@@ -444,12 +446,12 @@ cdef void replica_receive(Replica *r, int64_t now, const Frame *frame) noexcept 
         _receive_reject(r, <const Reject *>data)
     # True if this frame shows that the sender has caught up, and can now vote on Accepts that it left unanswered
     # (rule 23).
-    level = (r.known[index] < r.members.in_force <= frame.chosen
-             or (frame.type == FRAME_HEARTBEAT_REPLY and (<const HeartbeatReply *>data).sent_at == 0
-                 and r.known[index] + r.alpha < r.next_instance <= frame.chosen + r.alpha))
+    caught_up = (r.known[index] < r.members.in_force <= frame.chosen
+                 or (frame.type == FRAME_HEARTBEAT_REPLY and (<const HeartbeatReply *>data).sent_at == 0
+                     and r.known[index] + r.alpha < r.next_instance <= frame.chosen + r.alpha))
     learner_observe(r, index, frame)
     _finish(r)
-    if level and r.role == ROLE_LEADER:
+    if caught_up and r.role == ROLE_LEADER:
         proposer_resend(r, bit(index), True)
 
 
@@ -500,6 +502,7 @@ cdef void replica_tick(Replica *r, int64_t now) noexcept nogil:
         _step_down(r)               # without a new election, this leader could never hold a lease again
         r.election_deadline = now
     if r.role == ROLE_FOLLOWER and now >= r.election_deadline and sleep_asks(r):
+        # This node cannot start an election, so it polls the members for chosen values.
         learner_wonder(r)
     if r.role == ROLE_LEADER and now >= r.heartbeat_due and sleep_due(r):
         return
