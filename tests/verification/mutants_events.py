@@ -173,7 +173,7 @@ EVENTS: Final[tuple[Mutant, ...]] = (
         "replaced-leader-sleeps-on",
         "liveness: a sleeping leader never asks whether a silent member has replaced it",
         "native/engine/_alive.pyx:alive_check",
-        "_doubt(h)",
+        "_wake_doubtful_leaders(h)",
         "pass",
         hunt="test node/cluster/test_groups_simulated.py::test_a_sleeping_leader_learns_that_it_was_replaced",
     ),

@@ -161,7 +161,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
         "read-wakes-nobody",
         "liveness: a read does not wake the native thread, which sees it only at its next timer or frame",
         "native/engine/_queues.pyx:queues_order",
-        "    handed_over(d)\n",
+        "    unlock_and_wake_engine(d)\n",
         "    unlock(d)\n",
     ),
     # -- chosen by a reader who did not know the tests

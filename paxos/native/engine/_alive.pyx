@@ -1,8 +1,8 @@
 # cython: language_level=3
 """Shows the other nodes that this node is alive, and finds nodes that have failed without notice.
 
-The first group notices such a failure by itself, because its leader sends frequent heartbeats. The leaders of the other
-groups send few heartbeats, and none while their group sleeps (native/protocol/_sleep). Instead, each node with several groups
+The first group (id 0, which all nodes have) notices such a failure by itself: its leader sends frequent heartbeats. Other leaders
+send few heartbeats, and none while their idle group sleeps (native/protocol/_sleep). Instead, each node with several groups
 sends ALIVE to all other nodes. If a node falls silent, the others treat this like a lost connection: each group that the silent
 node led elects a new leader. A sleeping leader that no longer hears from a majority wakes, so that it steps down.
 
@@ -53,7 +53,7 @@ cdef inline int64_t _period(const Host *h) noexcept nogil:
     return idle_heartbeat(&h.options) if h.group_count > 1 else WALL_EVERY_NS
 
 
-cdef inline int64_t _tell_all_at(const Host *h) noexcept nogil:
+cdef inline int64_t _broadcast_at(const Host *h) noexcept nogil:
     """Returns when to next broadcast ALIVE. With several groups this is rarer: signs of life bring most members the clock."""
     return h.alive_told + (2 * WALL_EVERY_NS if h.group_count > 1 else WALL_EVERY_NS)
 
@@ -72,7 +72,7 @@ cdef inline int64_t _lost_at(const Host *h, uint32_t index) noexcept nogil:
     return h.alive[index] + (DELAY_MAX_NS if link_crowded(&h.links[index], h.now, h.options.election_min) else 0)
 
 
-cdef inline bint _tells(const Host *h) noexcept nogil:
+cdef inline bint _may_send(const Host *h) noexcept nogil:
     # The frame names the cluster, so the bootstrap record must be durable (rule 9).
     return (h.group_count > 1 or (h.wall_known and h.groups[0].begun)) and h.bootstrap.durable >= h.bootstrap.record
 
@@ -82,7 +82,7 @@ cdef void _send(Host *h, uint32_t peers, bint asks) noexcept nogil:
     cdef Frame f
     cdef Alive body
     note_sign_of_life(h, peers)
-    if not _tells(h) or h.stopped_voting:
+    if not _may_send(h) or h.stopped_voting:
         return
     body.every = <uint64_t>_period(h)
     body.wall = clock_now(&h.queues.clock) + h.wall_offset if h.wall_known else 0
@@ -95,14 +95,14 @@ cdef void _send(Host *h, uint32_t peers, bint asks) noexcept nogil:
     h.link.send(h.link.context, peers & ~bit(h.bootstrap.self), out, sizeof(out), NULL)
 
 
-cdef void _rouse(Host *h, HostedGroup *g, uint32_t member_index) noexcept nogil:
+cdef void _wake_leader(Host *h, HostedGroup *g, uint32_t member_index) noexcept nogil:
     """Makes a sleeping leader talk to a member, as after a new connection. One of the two may have missed an election."""
     if member_index != NO_ROW and g.replica.asleep and g.replica.role == ROLE_LEADER:
         replica_peer(g.replica, h.now, member_index, True)
         execute_effects(h, &g.replica.out, g)
 
 
-cdef void _doubt(Host *h) noexcept nogil:
+cdef void _wake_doubtful_leaders(Host *h) noexcept nogil:
     """Wakes a few sleeping leaders that have a silent member. The other nodes may have elected that member as leader."""
     cdef uint32_t stride = max(DOUBT_PERIODS, h.group_count // DOUBTS_AT_ONCE)
     cdef uint32_t k = <uint32_t>(h.now // _period(h) % stride) + 1
@@ -122,7 +122,7 @@ cdef void _doubt(Host *h) noexcept nogil:
                 else:
                     reachable = i
         if silent:
-            _rouse(h, g, reachable)
+            _wake_leader(h, g, reachable)
 
 
 cdef void alive_receive(Host *h, const Frame *frame) noexcept nogil:
@@ -134,7 +134,7 @@ cdef void alive_receive(Host *h, const Frame *frame) noexcept nogil:
     if h.alive[member_index] == 0:
         for i in range(1, h.group_count):
             if h.groups[i].replica != NULL:
-                _rouse(h, h.groups[i], group_member_index(h.groups[i], member_index))
+                _wake_leader(h, h.groups[i], group_member_index(h.groups[i], member_index))
     if frame.type == FRAME_ALIVE:
         memcpy(&body, frame + 1, sizeof(Alive))
         # The sender may have other options than this node.
@@ -168,6 +168,7 @@ cdef void _check_majority(Host *h, HostedGroup *g) noexcept nogil:
 
 
 cdef void _lost(Host *h, uint32_t index) noexcept nogil:
+    """Handles a member that has fallen silent: its followers lose their leader, and local leaders check their quorum."""
     cdef uint32_t i, member_index
     cdef HostedGroup *g
     for i in range(1, h.group_count):
@@ -182,7 +183,7 @@ cdef void _lost(Host *h, uint32_t index) noexcept nogil:
 
 cdef void alive_check(Host *h) noexcept nogil:
     cdef uint32_t i
-    cdef uint32_t up = h.link.connected(h.link.context) if h.wall_known and _tells(h) else 0
+    cdef uint32_t up = h.link.connected(h.link.context) if h.wall_known and _may_send(h) else 0
     if up & ~h.alive_peers:
         _send(h, up & ~h.alive_peers, True)     # a new leader should know all wall clocks before its first batch
     h.alive_peers = up
@@ -190,7 +191,7 @@ cdef void alive_check(Host *h) noexcept nogil:
         h.peer_clocks_asked = h.now
         _send(h, h.bootstrap.members.present, True)
     h.peer_clocks_wanted = False
-    if h.now >= _tell_all_at(h) or h.alive_period != _period(h):
+    if h.now >= _broadcast_at(h) or h.alive_period != _period(h):
         h.alive_told = h.now
         h.alive_period = _period(h)
         _send(h, h.bootstrap.members.present, False)
@@ -198,7 +199,7 @@ cdef void alive_check(Host *h) noexcept nogil:
             peer_clocks_check_own(h)
     if h.now >= h.doubted_at + h.alive_period:
         h.doubted_at = h.now
-        _doubt(h)
+        _wake_doubtful_leaders(h)
     for i in range(h.bootstrap.members.count):
         if h.now >= _send_at(h, i):
             _send(h, bit(i), False)
@@ -216,16 +217,16 @@ cdef void alive_deaf(Host *h, int64_t time) noexcept nogil:
 
 
 cdef int64_t alive_deadline(const Host *h) noexcept nogil:
-    cdef int64_t when = min(_tell_all_at(h), h.doubted_at + _period(h)) if _tells(h) else INT64_MAX
+    cdef int64_t when = min(_broadcast_at(h), h.doubted_at + _period(h)) if _may_send(h) else INT64_MAX
     cdef uint32_t i
     for i in range(h.bootstrap.members.count):
-        when = min(when, _lost_at(h, i), _send_at(h, i) if _tells(h) else INT64_MAX)
+        when = min(when, _lost_at(h, i), _send_at(h, i) if _may_send(h) else INT64_MAX)
     return when
 
 
 # ---- long log writes ----
 
-cdef void _show(Host *h, HostedGroup *g) noexcept nogil:
+cdef void _send_signs_of_life(Host *h, HostedGroup *g) noexcept nogil:
     # The log may also write while the host carries out the effects of a step. So save the outbox, and restore it below.
     cdef Outbox out = g.replica.out
     cdef Effect *e
@@ -258,5 +259,5 @@ cdef void long_write_pause(void *host) noexcept nogil:
         if h.groups[i].replica != NULL and not h.groups[i].replica.asleep:
             election_deaf(h.groups[i].replica, deaf)
             if show:
-                _show(h, h.groups[i])
+                _send_signs_of_life(h, h.groups[i])
     h.link.flush(h.link.context, now)

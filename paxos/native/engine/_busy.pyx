@@ -1,5 +1,9 @@
 # cython: language_level=3
-"""Finds the groups that have something to do. The .pxd file describes the functions."""
+"""Finds the groups that have something to do, so that a round need not visit thousands of idle groups.
+
+A round visits only the *busy* groups. Each other group waits in a heap of timers, until its next timeout or its next step.
+The .pxd file describes the functions.
+"""
 from libc.stdint cimport int64_t, uint32_t
 from paxos.native.engine._ids cimport ids_put, ids_remove
 from paxos.native.engine._state cimport Host, HostedGroup

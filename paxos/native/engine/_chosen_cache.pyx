@@ -5,6 +5,9 @@ The newest chosen values stay in memory until they are queued for Python. If Pyt
 values from the log. A peer that missed values always gets them from the log. The index of instances contains the
 position of each value in the log.
 
+For each group, `cursor` is the next instance for Python, and `tail` is the ring of the values in memory. A *chunk* is the part
+of a value that one call has proposed; its head names the process that has submitted it.
+
 Each record is verified when it is read from the log. If the record has changed since it was written, the process ends,
 as after a failed write.
 """
@@ -77,7 +80,7 @@ cdef void cache_jump(Host *h, HostedGroup *g, uint64_t instance) noexcept nogil:
         tail_pop(g)
 
 
-cdef bint handed_in_here(const Host *h, const Value *value) noexcept nogil:
+cdef bint has_own_chunk(const Host *h, const Value *value) noexcept nogil:
     """Returns whether the value contains a chunk that this process has submitted."""
     cdef ChunkHead head
     cdef size_t at = 0
@@ -104,7 +107,7 @@ cdef void cache_chosen(Host *h, HostedGroup *g, uint64_t instance, Value *value)
     if instance < g.cursor:
         # The state machine claims that it applied this instance before this process started. If the instance contains
         # a chunk that this process submitted, the claim is wrong. An event then reports this to Python.
-        if value.kind == VALUE_BATCH and handed_in_here(h, value):
+        if value.kind == VALUE_BATCH and has_own_chunk(h, value):
             queues_event(&h.queues, EVENT_AHEAD, g.id).instance = instance
         return
     if instance == g.cursor and queues_have_space(&h.queues):

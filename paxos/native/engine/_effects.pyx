@@ -5,6 +5,9 @@ An effect is an action that a step of the protocol requests, such as sending a f
 
 A frame that depends on log records is held until these records are durable (rule 2). Records are written through
 _log_backlog, which keeps them in memory while the disk is full.
+
+A member is addressed by its *row*, its index in the table of members of a group. The connections use the rows of the first group
+(id 0, which all nodes have), so the rows of other groups are translated. A *chunk* holds the values that one call has proposed.
 """
 cimport cython
 from libc.stdint cimport INT64_MIN, int64_t, uint8_t, uint32_t, uint64_t
@@ -63,7 +66,7 @@ cdef void send(Host *h, uint32_t peers, uint8_t *head, size_t size, Value *value
 
 # ---- frames that wait for records ----
 
-cdef void hold(HeldQueue *q, uint32_t peers, const Effect *e, const uint8_t *head) noexcept nogil:
+cdef void hold_frame(HeldQueue *q, uint32_t peers, const Effect *e, const uint8_t *head) noexcept nogil:
     cdef HeldSend *s
     if q.count == q.capacity:
         q.capacity = q.capacity * 2 if q.capacity else 64
@@ -110,7 +113,7 @@ cdef void held_free(HeldQueue *q) noexcept nogil:
 
 # ---- effects ----
 
-cdef void tell_leader(Host *h, uint32_t group, uint32_t leader, uint64_t round, bint settled) noexcept nogil:
+cdef void queue_leader_event(Host *h, uint32_t group, uint32_t leader, uint64_t round, bint settled) noexcept nogil:
     cdef Event *event = queues_event(&h.queues, EVENT_LEADER, group)
     event.a = leader
     event.instance = round
@@ -118,6 +121,7 @@ cdef void tell_leader(Host *h, uint32_t group, uint32_t leader, uint64_t round, 
 
 
 cdef inline void _note_learned(Host *h, HostedGroup *g, uint64_t end) noexcept nogil:
+    """Records that this node knows all instances below `end` to be chosen, and since when. Timestamps need this (_timeline)."""
     g.learned = end
     g.learned_at = clock_now(&h.queues.clock)       # h.now may predate the frame that reported the chosen value
 
@@ -154,7 +158,7 @@ cdef void execute_effects(Host *h, Outbox *out, HostedGroup *g) noexcept nogil:
                 if shows_life(<const Frame *>(out.arena + e.head)):
                     note_sign_of_life(h, peers)
             else:
-                hold(held, peers, e, out.arena + e.head)
+                hold_frame(held, peers, e, out.arena + e.head)
             continue
         if e.type == EFFECT_LOG:
             log_record(h, group, e, out.arena + e.head, g)
@@ -192,7 +196,7 @@ cdef void execute_effects(Host *h, Outbox *out, HostedGroup *g) noexcept nogil:
             event.instance = e.instance
             event.a = e.code
         elif e.type == EFFECT_LEADER:
-            tell_leader(h, group, e.code, e.instance, e.end != 0)
+            queue_leader_event(h, group, e.code, e.instance, e.end != 0)
             if group == 0:
                 h.met_at = h.now        # after a change of the leader, this node waits before it trusts unknown nodes
         elif e.type == EFFECT_DIVERGED:
@@ -294,6 +298,7 @@ cdef void members_changed(Host *h, HostedGroup *g) noexcept nogil:
             _without_leader(h, h.groups[i])
         return
     _find_member_indexes(h, g)
+    # The group lists this node's id, but has never admitted this incarnation. groups_ask then asks to rejoin.
     outside = r.outsider and not r.was_member and r.self != NO_ROW
     h.outside = h.outside + outside - g.outside
     g.outside = outside
@@ -365,7 +370,7 @@ cdef void begin_delivery(Host *h, HostedGroup *g, uint64_t instance) noexcept no
         event.b = r.members.leadership
         event.instance = r.members.lease
     if r.leader != 0:
-        tell_leader(h, g.id, r.leader, r.leader_ballot.round, r.leader_settled)
+        queue_leader_event(h, g.id, r.leader, r.leader_ballot.round, r.leader_settled)
     if g.cursor < r.first_instance:
         queues_event(&h.queues, EVENT_BEHIND, g.id).instance = r.first_instance
 

@@ -9,6 +9,9 @@ had a replica of the group. Or the node has lost its log. Then the node is a new
 know yet. The node votes only after the group has accepted the new incarnation as a member (rule 10).
 
 **A dropped group** leaves its id in the log for good (rule 35).
+
+The *first group* (id 0) exists on every node, and its members are the members of the cluster. An *incarnation* is the random id
+of a node's log. To *stand* means to stand for election.
 """
 cimport cython
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
@@ -123,7 +126,7 @@ cdef bint group_stamp(Host *h, HostedGroup *g) noexcept nogil:
 
 # ---- dropped groups ----
 
-cdef size_t _after(const Host *h, uint32_t id) noexcept nogil:
+cdef size_t _first_range_above(const Host *h, uint32_t id) noexcept nogil:
     """Returns the index of the first range with an id above `id`."""
     cdef size_t low = 0, high = h.dropped_count, middle
     while low < high:
@@ -136,13 +139,13 @@ cdef size_t _after(const Host *h, uint32_t id) noexcept nogil:
 
 
 cdef bint groups_dropped(const Host *h, uint32_t id) noexcept nogil:
-    cdef size_t at = _after(h, id)
+    cdef size_t at = _first_range_above(h, id)
     return at > 0 and id <= h.dropped[at - 1].last
 
 
-cdef void _note(Host *h, uint32_t first, uint32_t last) noexcept nogil:
+cdef void _add_dropped_range(Host *h, uint32_t first, uint32_t last) noexcept nogil:
     """Marks the ids from `first` to `last` as dropped. Overlapping or adjacent ranges are merged."""
-    cdef size_t at = _after(h, first), end
+    cdef size_t at = _first_range_above(h, first), end
     if at > 0 and h.dropped[at - 1].last + 1 >= first:
         at -= 1
     end = at
@@ -159,7 +162,7 @@ cdef void _note(Host *h, uint32_t first, uint32_t last) noexcept nogil:
     h.dropped[at].last = last
 
 
-cdef bint _log(Host *h, const Dropped *ranges, size_t count) noexcept nogil:
+cdef bint _log_dropped_ranges(Host *h, const Dropped *ranges, size_t count) noexcept nogil:
     """Adds ranges to the pending log write. Returns False if the log has no space, or if older records wait for space."""
     cdef int error = 0
     if h.backlog.count or store_append(
@@ -177,9 +180,9 @@ cdef void groups_drop(Host *h, uint32_t id) noexcept nogil:
         return
     if h.dropped_segment == 0:
         h.dropped_segment = h.store.writer.segment
-    _note(h, id, id)
+    _add_dropped_range(h, id, id)
     id_range.first = id_range.last = id
-    if not _log(h, &id_range, 1):
+    if not _log_dropped_ranges(h, &id_range, 1):
         h.dropped_unlogged = True
     if h.oldest_log_user == id:
         h.log_pinned = False
@@ -197,7 +200,7 @@ cdef void groups_log(Host *h) noexcept nogil:
     if not h.dropped_unlogged:
         return
     while at < h.dropped_count:
-        if not _log(h, h.dropped + at, min(h.dropped_count - at, <size_t>MAX_RANGES)):
+        if not _log_dropped_ranges(h, h.dropped + at, min(h.dropped_count - at, <size_t>MAX_RANGES)):
             return                  # no space: a later call retries with all ranges
         at += MAX_RANGES
     h.dropped_unlogged = False
@@ -213,7 +216,7 @@ cdef int groups_restore(Host *h, const uint8_t *body, uint32_t size, uint64_t se
         memcpy(&id_range, body + i * sizeof(Dropped), sizeof(Dropped))
         if not 0 < id_range.first <= id_range.last <= GROUP_ID_MAX:
             return -1
-        _note(h, id_range.first, id_range.last)
+        _add_dropped_range(h, id_range.first, id_range.last)
     h.dropped_segment = segment
     return 0
 

@@ -19,6 +19,8 @@ would use the space that a checkpoint needs to free old segments. So only these 
 - The records of the bootstrap. There are at most two while the process runs.
 - For each checkpoint made while the disk was full: a RECORD_BASE, and the records of the bootstrap that follow it.
   There are few such checkpoints, because a full disk seldom has space for a checkpoint.
+
+A *seal* is an extra write at the end of an idle log. It proves to recovery that the previous write was durable (rule 13).
 """
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdio cimport snprintf
@@ -62,7 +64,7 @@ cdef uint64_t _append(Host *h, HostedGroup *g, uint8_t type, uint32_t group, uin
     return position
 
 
-cdef void _wait(Host *h, HostedGroup *g, const Effect *e, const uint8_t *head, uint32_t group) noexcept nogil:
+cdef void _add_to_backlog(Host *h, HostedGroup *g, const Effect *e, const uint8_t *head, uint32_t group) noexcept nogil:
     cdef LogBacklog *q = &h.backlog
     cdef BacklogRecord *u
     if q.count == q.capacity:
@@ -84,7 +86,7 @@ cdef void _wait(Host *h, HostedGroup *g, const Effect *e, const uint8_t *head, u
 
 cdef void log_record(Host *h, uint32_t group, const Effect *e, const uint8_t *head, HostedGroup *g) noexcept nogil:
     if h.backlog.count or _append(h, g, <uint8_t>e.code, group, e.instance, head, e.head_size, e.value) == 0:
-        _wait(h, g, e, head, group)
+        _add_to_backlog(h, g, e, head, group)
 
 
 cdef bint log_takes(Host *h, size_t size) noexcept nogil:

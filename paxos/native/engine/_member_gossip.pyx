@@ -1,5 +1,9 @@
 # cython: language_level=3
-"""Handles messages and requests about the members of the cluster. The .pxd file describes the functions."""
+"""Handles messages and requests about the members of the cluster. The .pxd file describes the functions.
+
+An *incarnation* is the random id of a node's log, so a node that has lost its log returns as a new incarnation. A *copy* is a
+process that runs on a copied or restored data directory (_old_copies). The members of the *first group* are the cluster's nodes.
+"""
 from libc.stdint cimport int64_t, uint32_t
 from libc.stdio cimport snprintf
 from libc.string cimport memcpy
@@ -52,7 +56,7 @@ cdef void members_met(Host *h) noexcept nogil:
     h.contact_at = h.now
 
 
-cdef void _outgrown(Host *h, const Frame *frame) noexcept nogil:
+cdef void _alarm_if_outgrown(Host *h, const Frame *frame) noexcept nogil:
     """Raises an alarm if this node believes that it is the only voter, but another node has a newer membership.
 
     A sole voter chooses each membership itself. So a newer one proves that a copy of its data directory runs somewhere (rule 31).
@@ -77,6 +81,8 @@ cdef void members_told(Host *h, const Frame *frame, bint answers) noexcept nogil
     node was stopped. But the sender may also be a copy that runs elsewhere, and may have chosen other members together with
     other copies (rule 31). So this node believes an unknown sender only while this node finds no leader. This node
     believes a member only if that member answers at its address.
+
+    `answers` is true if the frame has arrived on a connection that this node has dialled.
     """
     cdef Membership members
     cdef HostedGroup *g = h.groups[0]     # the sender's membership is that of the first group
@@ -84,7 +90,7 @@ cdef void members_told(Host *h, const Frame *frame, bint answers) noexcept nogil
     if g.replica == NULL or not (answers or (starts_newest(&h.bootstrap.starts, frame) if known
                                              else _is_alone(h, g.replica))):
         if g.replica != NULL and not known:
-            _outgrown(h, frame)
+            _alarm_if_outgrown(h, frame)
         return
     if bootstrap_newer(&h.bootstrap, frame, &members):
         replica_members(g.replica, h.now, &members)
@@ -92,6 +98,7 @@ cdef void members_told(Host *h, const Frame *frame, bint answers) noexcept nogil
 
 
 cdef bint members_rival_alive(const Host *h, const Frame *frame) noexcept nogil:
+    """Whether the membership lists another incarnation of the sender, which was heard from within the election timeout."""
     cdef const Replica *r = h.groups[0].replica
     cdef const Member *m
     cdef uint32_t member_index

@@ -1,5 +1,10 @@
 # cython: language_level=3
-"""Counts and times the work of the Python side of a node, for its metrics and its slow calls. The GIL protects all fields."""
+"""Counts and times the work of the Python side of a node, for its metrics and its slow calls. The GIL protects all fields.
+
+To explain a slow call, the node must know how much of its time went into log writes, and how much into state machines. So the
+meter has a running total of each, and keeps recent samples of these totals in two rings, `writing` and `applying`. The
+difference between a total now and at the beginning of the call is the answer. _meter.pyi describes the methods.
+"""
 cimport cython
 from libc.stdint cimport int64_t
 from paxos.native.engine._histogram cimport BOUNDS, BUCKET_COUNT, Histogram, shared_get
@@ -54,7 +59,7 @@ cdef class Meter:
         if self.timings == NULL:
             return 0
         cdef int64_t ended = shared_get(&self.timings.log_write.micros) * 1000, at = shared_get(&self.timings.round_at)
-        return ended + (max(now + at, 0) if at < 0 else 0)      # see round_writes
+        return ended + (max(now + at, 0) if at < 0 else 0)      # at < 0: a write has been in progress since -at
 
     cpdef object call_begins(self, int64_t now):
         if not 0 <= now - self.called < 10_000:     # calls within 10 microseconds reuse one Python int
@@ -84,6 +89,7 @@ cdef class Meter:
 
     def unpack(self, moment):
         # Both halves of `moment` are truncated: take the high bits from the current values. See `stamp_events` in _round.pyx.
+        # The high half is the time in units of 2**14 ns. The low half is `log_time` in units of 16 microseconds.
         now = clock_now(&self.clock)
         ticks, written = <object>now >> 14, <object>self.log_time(now) // 1000 >> 4
         ticks -= (ticks - (moment >> 32)) % WRAP_TICKS

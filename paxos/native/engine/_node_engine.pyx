@@ -2,6 +2,10 @@
 """The calls from Python to the engine: NodeEngine for the whole node, and GroupEngine for one group.
 
 NodeEngine also checks the options, opens the log, and replays the log. The real and the simulated engine derive from it.
+
+The engine has its own thread, so most methods only queue a *chunk* (the values of one call) or an *order* (any other request),
+or read the status that the engine has published; see _queues. OrderType in _queues.pxd explains the arguments of each order.
+Group 0, the *first group*, exists on every node. _node_engine.pyi describes the methods.
 """
 import logging
 
@@ -155,6 +159,10 @@ cdef class NodeEngine:
 
     cdef int recover(self, object directory, object segment_size, bint direct, bint quarantine, uint64_t seed,
                      uint64_t fresh_hi, uint64_t fresh_lo) except -1:
+        """Opens and replays the log. Moves a corrupt or distrusted log to the quarantine, and begins an empty one.
+
+        It raises CorruptLog instead if `quarantine` is off, or if the other voters could not readmit this node without its vote.
+        """
         cdef Host *h = self.host
         cdef bint unused = False        # true if the log belongs to no cluster, and so holds no data
         folder = directory if isinstance(directory, DataDir) else DataDir(directory)
@@ -327,6 +335,7 @@ cdef class NodeEngine:
         return 0
 
     cdef int restore_one(self, size_t n, const RecordRef *r, int reading) except -1:
+        """Restores one record. `reading` is the pass of replay(): 0 bootstrap, 1 newest RECORD_BASE, 2 all other records."""
         cdef int bad
         if reading == 2:
             bad = host_restore(self.host, r.type, r.group, r.instance, r.body, r.size, r.position)
@@ -394,6 +403,7 @@ cdef class NodeEngine:
         if not s.bootstrapped:
             raise NotAvailable(f"group {id} cannot be made here before the cluster is bootstrapped")
         memset(&m, 0, sizeof(Membership))
+        # In a first membership all members vote, and the log has not chosen any change or leader yet.
         if (membership_read(&m, <const uint8_t *><const char *>membership, len(membership)) != 0 or m.version != 1
                 or m.voters != m.present or m.before != m.voters or m.in_force or m.as_of or m.leader_as_of):
             raise ConfigError(f"these bytes are not the first membership of group {id}")
@@ -594,7 +604,7 @@ cdef class GroupEngine:
     # -- proposals and their delivery
 
     def submit(self, uint32_t machine, values not None, int64_t deadline_ns, bint is_admitted=False):
-        cdef bint others = False
+        cdef bint others = False        # set to whether the disks of too many other voters are full
         self.ensure_open()
         if queues_disk_full(&self.host.queues, self.id, &others):
             raise DiskFull(f"the disk of {self.node.directory} is full: this node takes no writes until there is "
@@ -608,6 +618,7 @@ cdef class GroupEngine:
         cdef const GroupQueue *q = queues_group(&self.host.queues, self.id)
         cdef bint others = False
         cdef int64_t now, deadline
+        # This is the fast path for one value. In each unusual case it returns False, and the caller takes the general path.
         if (type(value) is not bytes or len(value) > callers.fast_limit or machine != callers.machine
                 or not timeout < 1e8 or q == NULL or self.node.stopped or not Callers.may_skip_queue(callers, timeout * 1e9)
                 or queues_disk_full(&self.host.queues, self.id, &others) or others):

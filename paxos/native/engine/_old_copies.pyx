@@ -1,6 +1,9 @@
 # cython: language_level=3
 """Finds data directories that are old copies (rule 31). The .pxd file describes the functions.
 
+A node that runs on a restored snapshot of its directory has forgotten promises and votes, so it must not vote. A *run* is one
+start of a node's process, and a `Start` describes it. An *incarnation* is the random id of a log, which all its copies share.
+
 Each frame without a value names the position up to which the sender's log is durable (_effects.send). Each node keeps
 the highest position of every other node, and the run that has named this position. The node adds these positions to its
 next log write, and sends them to the other members. A HELLO contains what the sender knows about the receiver.
@@ -31,7 +34,7 @@ cdef enum:
     STARTS_EVERY_NS = 100000000     # minimum ns between two STARTS frames, and between two RECORD_STARTS
 
 
-cdef void _claimed(Host *h, uint32_t node, const Start *claim) noexcept nogil:
+cdef void _check_claim(Host *h, uint32_t node, const Start *claim) noexcept nogil:
     """Checks a peer's claim of how far this node's log once reached, to detect that the data directory is an old copy."""
     cdef const Start *own
     if not starts_proved(&h.bootstrap.starts, node):
@@ -48,21 +51,22 @@ cdef void _claimed(Host *h, uint32_t node, const Start *claim) noexcept nogil:
              own.restart_count)
 
 
-cdef void _proved(Host *h, uint32_t node, const Start *claim) noexcept nogil:
+cdef void _after_hello(Host *h, uint32_t node, const Start *claim) noexcept nogil:
     """Handles a HELLO. Together with an earlier HELLO, it may prove that this run of the sender answers at its address."""
-    _claimed(h, node, claim)
+    _check_claim(h, node, claim)
     if (h.bootstrap.members.present & ~bit(h.bootstrap.self) & ~h.link.connected(h.link.context)) == 0:
         bootstrap_try(&h.bootstrap)
     execute_effects(h, &h.bootstrap.out, NULL)
 
 
-cdef bint _lives(Host *h, const Start *next) noexcept nogil:
+cdef bint _other_run_is_alive(Host *h, const Start *next) noexcept nogil:
     """Whether another run of the sender is alive. That run then keeps its connections."""
     cdef const Replica *r = h.groups[0].replica
     cdef const Starts *s = &h.bootstrap.starts
     cdef uint32_t member_index = membership_index(&h.bootstrap.members, next.node), at = 0
     while at < s.count and s.entries[at].node != next.node:
         at += 1
+    # There is no rival if the known run is the sender itself, has not sent the last HELLO, or has lost its connection.
     if (r == NULL or member_index == NO_ROW or at == s.count or s.entries[at].number == next.number
             or s.greeted[at] == 0 or s.greeted[at] != s.entries[at].number or r.down & bit(member_index)):
         return False
@@ -81,10 +85,10 @@ cdef int copies_hello(Host *h, const Frame *frame) noexcept nogil:
     if h.bootstrap.state == STATE_BOOTSTRAPPED:
         # Check even a sender that knows no cluster yet: its log may be a copy from before the member joined.
         known = starts_find(&h.bootstrap.starts, frame.sender, frame.inc_hi, frame.inc_lo)
-        if (known != NULL and not start_follows(known, &hello.own)) or _lives(h, &hello.own):
+        if (known != NULL and not start_follows(known, &hello.own)) or _other_run_is_alive(h, &hello.own):
             return REFUSE_OLD_COPY
     starts_greeted(&h.bootstrap.starts, &h.bootstrap.members, &hello.own)
-    _proved(h, frame.sender, &hello.known)
+    _after_hello(h, frame.sender, &hello.known)
     return REFUSE_NONE
 
 
@@ -99,7 +103,7 @@ cdef void copies_answer(Host *h, const Frame *frame) noexcept nogil:
     if hello.own.node == frame.sender and hello.own.inc_hi == frame.inc_hi and hello.own.inc_lo == frame.inc_lo:
         starts_met(&h.bootstrap.starts, &h.bootstrap.members, &hello.own)
         h.bootstrap.starts.untold = True
-        _proved(h, frame.sender, &hello.known)
+        _after_hello(h, frame.sender, &hello.known)
 
 
 cdef void copies_told(Host *h, const Frame *frame) noexcept nogil:
@@ -111,7 +115,7 @@ cdef void copies_told(Host *h, const Frame *frame) noexcept nogil:
     for i in range((frame.length - sizeof(Frame)) // sizeof(Start)):
         memcpy(&entry, entries + i, sizeof(Start))
         if entry.node == h.options.node:
-            _claimed(h, frame.sender, &entry)
+            _check_claim(h, frame.sender, &entry)
         elif entry.node != frame.sender:
             starts_learn(&h.bootstrap.starts, &h.bootstrap.members, &entry)
 

@@ -1,5 +1,9 @@
 # cython: language_level=3
-"""Carries out the orders from Python. The comments of OrderType in _queues.pxd describe them."""
+"""Carries out the orders from Python on the engine's thread. An *order* is any request other than a proposal.
+
+All orders share one struct, so its fields `node`, `instance` and `chain` are general arguments: they often hold a flag or another
+number. The comments of OrderType in _queues.pxd say what they mean for each order, and _node_engine.pyx fills them in.
+"""
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 
@@ -34,7 +38,10 @@ cdef enum:
 
 
 cdef uint32_t ranked(uint32_t priority, uint32_t rank) noexcept nogil:
-    """Returns the priority that a node reports in a group. The rank counts first (rule 89)."""
+    """Returns the priority that a node reports in a group. The rank counts first (rule 89).
+
+    `priority` comes from the node's option; 0: never lead. Python sets `rank` for each group; 0: lead only if no other node can.
+    """
     if priority == 0:
         return 0
     if rank == 0:
@@ -43,7 +50,10 @@ cdef uint32_t ranked(uint32_t priority, uint32_t rank) noexcept nogil:
 
 
 cdef bint would_keep_leading(const Replica *r, uint32_t node) noexcept nogil:
-    """A node with a lower priority would hand the leadership back. Node 0 is the best one, which must have a higher priority."""
+    """Whether `node` would stay the leader after a transfer. A node with a lower priority would hand the leadership back.
+
+    Node 0 stands for the most suitable node, which must have a higher priority than this one.
+    """
     cdef uint32_t index = membership_index(&r.members, node) if node else leadership_best(r)
     if index == NO_ROW:
         return False
@@ -136,6 +146,7 @@ cdef void _for_group(Host *h, HostedGroup *g, const Order *o) noexcept nogil:
     elif o.type == ORDER_CHAIN:
         tell_chain(h, g, o.instance)
     elif o.type == ORDER_CHECKPOINT:
+        # o.chain: whether new values wait at the budget; o.instance: the new budget, or 0; o.node: the rank
         h.awaits_checkpoint = h.awaits_checkpoint + (o.chain != 0) - g.awaits_checkpoint
         g.awaits_checkpoint = o.chain != 0
         if o.instance:
@@ -144,7 +155,7 @@ cdef void _for_group(Host *h, HostedGroup *g, const Order *o) noexcept nogil:
             g.replica.options.priority = ranked(h.options.priority, o.node)
     elif g.replica == NULL:
         return
-    elif o.type == ORDER_DELIVER and o.node:
+    elif o.type == ORDER_DELIVER and o.node:    # pause the delivery
         g.delivers = False          # Python gets the values from the log later, so none may stay in memory
         cache_free(g)
     elif o.type == ORDER_DELIVER:
@@ -157,7 +168,7 @@ cdef void _for_group(Host *h, HostedGroup *g, const Order *o) noexcept nogil:
         replica_read(g.replica, h.now, o.instance)
     elif o.type == ORDER_TRANSFER:
         # If the handover cannot begin, nothing changes, and the call in Python ends with a timeout.
-        if o.chain or would_keep_leading(g.replica, o.node):
+        if o.chain or would_keep_leading(g.replica, o.node):    # o.chain: transfer regardless of priorities
             replica_transfer(g.replica, h.now, o.node)
     elif o.type == ORDER_OFFER:
         if stalls_host_is_free(&h.queues.stalls, h.now):

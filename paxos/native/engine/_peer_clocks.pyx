@@ -2,8 +2,10 @@
 """The wall clocks of all nodes, as this node knows them (rule 37). The timestamps of all groups take their time from here.
 
 Python tells the engine the wall clock of this node. ALIVE frames bring the other clocks, so no timestamp waits for the Python
-code of another node. Each wall clock is kept as its offset from the steady clock of this node. A frame that is late
+code of another node. Each wall clock is kept as its offset from the monotonic clock of this node. A frame that is late
 makes a wall clock seem earlier, but never later.
+
+A timestamp gets the latest time that the clocks of a majority of the voters have reached. So a minority cannot push it ahead.
 """
 from libc.stdint cimport int64_t, uint32_t
 from libc.stdio cimport snprintf

@@ -1,10 +1,17 @@
 # cython: language_level=3
 """Python's side of the queues. This module tracks pending chunks, and converts engine events into Python objects.
 
-A chunk is pending until Python knows its outcome. All functions need the GIL.
+A *chunk* holds the values of one call, such as `propose`. It is pending until Python knows its outcome; then it is *settled*.
+All functions need the GIL.
 
 Each group numbers its chunks from 1 on. The number is in the head of the chunk, so it also identifies the chunk among
 the chosen values.
+
+A typed group runs its calls at the leader before they are logged (rule 87). It uses three special kinds of chunks:
+
+- A *request* carries calls to the leader. The engine *gives* it to the leader's Python side instead of proposing it.
+- A *write set* has the changes that these calls have made. The leader proposes it.
+- A *receipt* follows the write set, and repeats the head of a request. So it settles the request at the node that has sent it.
 """
 import logging
 
@@ -110,6 +117,7 @@ cdef bint _has_capacity(const Queues *d, const GroupQueue *q, uint64_t size, bin
 
 
 cdef inline bint _lacks_numbers(const GroupQueue *q) noexcept nogil:
+    """Whether the next chunk number would be too far ahead of the oldest pending one; see WINDOW_CHUNKS."""
     return q.next_seq - q.oldest >= WINDOW_CHUNKS - 1
 
 
@@ -161,7 +169,7 @@ cdef inline uint8_t *_fill(uint8_t *p, object value) noexcept:
     return p + 4 + length
 
 
-cdef uint64_t _hand_in(Queues *d, uint32_t group, int64_t deadline, Value *chunk) noexcept:
+cdef uint64_t _enqueue(Queues *d, uint32_t group, int64_t deadline, Value *chunk) noexcept:
     cdef uint64_t seq = (<ChunkHead *>chunk.data).seq       # the engine may free the chunk as soon as it is in the queue
     queues_put(d, group, deadline, chunk)
     return seq
@@ -171,7 +179,7 @@ cdef object proposals_submit_one(Queues *d, uint32_t group, uint32_t machine, by
     proposals_admit(d, group, now)
     cdef Value *chunk = _new_chunk(d, group, machine, now, 1, 4 + <uint64_t>len(value), False)
     _fill(chunk.data + sizeof(ChunkHead), value)
-    return _hand_in(d, group, deadline, chunk)
+    return _enqueue(d, group, deadline, chunk)
 
 
 cdef object proposals_submit(Queues *d, uint32_t group, uint32_t machine, object values, int64_t deadline, bint is_admitted):
@@ -203,12 +211,15 @@ cdef object proposals_submit(Queues *d, uint32_t group, uint32_t machine, object
     for value in items:
         p = _fill(p, value)
     if machine == REQUEST_ID:
-        return _hand_in_request(d, group, deadline, chunk, now)
-    return _hand_in(d, group, deadline, chunk)
+        return _enqueue_request(d, group, deadline, chunk, now)
+    return _enqueue(d, group, deadline, chunk)
 
 
-cdef uint64_t _hand_in_request(Queues *d, uint32_t group, int64_t deadline, Value *chunk, int64_t now) noexcept:
-    """The only pending chunk of a leader overtakes no other one, and needs no flow control. So it saves two thread switches."""
+cdef uint64_t _enqueue_request(Queues *d, uint32_t group, int64_t deadline, Value *chunk, int64_t now) noexcept:
+    """Queues a request. If this node leads and has no other pending chunk, also gives the request straight to its Python side.
+
+    Such a request overtakes no other one, and needs no flow control. The shortcut saves two thread switches.
+    """
     cdef const GroupQueue *q = queues_group(d, group)
     cdef uint64_t seq = (<ChunkHead *>chunk.data).seq
     cdef bint may_bypass = seq == q.oldest and q.given_round != 0 and now - q.given_at < WALL_FRESH_NS and now < deadline
@@ -232,7 +243,7 @@ cdef object proposals_submit_write_set(Queues *d, uint32_t group, bytes record, 
     cdef Value *unit = value_new(VALUE_BATCH, <uint32_t>count + 1, <uint32_t>(sizeof(ChunkHead) + size + count * sizeof(Receipt)))
     _write_head(d, unit, WRITE_SETS_ID, pend(d, q, clock_now(&d.clock), 0, 0), 1, size)
     memcpy(_fill(unit.data + sizeof(ChunkHead), record), <const char *>receipts, count * sizeof(Receipt))
-    return _hand_in(d, group, deadline, unit)
+    return _enqueue(d, group, deadline, unit)
 
 
 # ---- events from the engine ----
@@ -293,7 +304,8 @@ cdef object decode_request(Queues *d, const Event *e):
     cdef const uint8_t *p = chunk_head(&head, e.value.data, e.value.data + e.value.size, e.instance)
     chunk_values(&head, p, e.instance, values)
     cdef const RequestHead *request = <const RequestHead *>(p + 4)
-    del values[0]
+    del values[0]                   # the RequestHead
+    # Turn the head of the request into the head of its receipt. The origin and the chunk number stay.
     head.size, head.count, head.machine = <uint32_t>(sizeof(Receipt) - sizeof(ChunkHead)), 1, WRITE_SETS_ID
     receipt.head = head
     receipt.length = head.size - 4

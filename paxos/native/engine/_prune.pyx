@@ -18,8 +18,8 @@ A corrupt segment is not kept for other nodes. It is deleted as soon as a checkp
 log is intact again. If the corrupt segment is still being written, the log first continues in a new segment.
 
 **Many groups.** The oldest segment may hold the newest records of a group that has had no work since. If a checkpoint
-covers all instances of this group, prune_idle_groups writes these records again. Otherwise the group must make a
-checkpoint.
+covers all instances of this group, prune_idle_groups *moves* the group: it writes these records again. Otherwise the group
+*pins* the segment until it has made a checkpoint.
 
 The log of a leader may reach its budget while a checkpoint is being made. If the disk has little space beyond the budget,
 the leader then proposes no new values until the checkpoint is complete.
@@ -95,6 +95,7 @@ cdef void prune_base(Host *h, HostedGroup *g, uint64_t instance) noexcept nogil:
             if g.reading & bit(i) and g.reads[i].next < first:
                 first = g.reads[i].next
     first = min(first, g.cursor)    # Python still has to get the instances from g.cursor on
+    # If the beginning stays the same, a new RECORD_BASE is needed only to get rid of a corrupt segment.
     if first == g.replica.first_instance and _has_corrupt_segment(h) and g.base_segment <= h.corrupt_segment < segment:
         if not replica_base_again(g.replica, h.now):
             return                  # the checkpoint does not cover all chosen instances; wait for a later checkpoint
@@ -106,7 +107,7 @@ cdef void prune_base(Host *h, HostedGroup *g, uint64_t instance) noexcept nogil:
     _rewritten(h, g, segment)
 
 
-cdef void _passed_over(Host *h, HostedGroup *g, uint64_t first, uint64_t end) noexcept nogil:
+cdef void _settle_skipped_chunks(Host *h, HostedGroup *g, uint64_t first, uint64_t end) noexcept nogil:
     """Reports an unknown outcome for chunks of this process that were chosen in the instances `first` to `end` - 1.
 
     Python gets these instances as part of a checkpoint, so Python never sees the results of the chunks.
@@ -116,7 +117,7 @@ cdef void _passed_over(Host *h, HostedGroup *g, uint64_t first, uint64_t end) no
     cdef Event *event
     for seq in range(g.seq + 1 - min(g.seq, <uint64_t>WINDOW_CHUNKS), g.seq + 1):
         p = &g.replica.pending[seq & (g.replica.pending_capacity - 1)]
-        if p.seq == seq and first < p.chosen <= end:
+        if p.seq == seq and first < p.chosen <= end:    # p.chosen is the instance plus 1
             event = queues_event(&h.queues, EVENT_SETTLED, g.id)
             event.instance = seq
             event.a = SETTLE_UNKNOWN
@@ -125,7 +126,7 @@ cdef void _passed_over(Host *h, HostedGroup *g, uint64_t first, uint64_t end) no
 cdef void prune_install(Host *h, HostedGroup *g, uint64_t instance, uint32_t chain, const Membership *members) noexcept nogil:
     cdef uint64_t segment = h.store.writer.segment
     if g.cursor < instance:
-        _passed_over(h, g, g.cursor, instance)
+        _settle_skipped_chunks(h, g, g.cursor, instance)
         cache_jump(h, g, instance)
     if instance <= g.replica.chosen:
         return
@@ -200,6 +201,7 @@ cdef uint64_t prune_next(Host *h) noexcept nogil:
     cdef uint64_t oldest = h.store.writer.oldest
     cdef uint32_t i
     # While records wait in the backlog, a RECORD_BASE may be among them. So no segment can be deleted yet.
+    # The newest copies of the bootstrap record, of RECORD_STARTS and of the dropped ids must be in later segments.
     cdef bint free = (h.pruning and h.backlog.count == 0 and oldest < h.store.writer.segment
                       and oldest < h.bootstrap_segment and oldest < h.starts_segment and not h.dropped_unlogged
                       and (h.dropped_count == 0 or oldest < h.dropped_segment))

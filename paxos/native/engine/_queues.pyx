@@ -1,7 +1,8 @@
 # cython: language_level=3
 """The two queues between the engine's thread and Python. They are designed to need few system calls.
 
-One queue brings chunks and orders from Python to the engine. The engine empties this queue at the start of a round.
+One queue brings *chunks* (the values of one call) and *orders* (all other requests) from Python to the engine. The engine
+empties this queue at the start of a round. Python may announce a *burst* of submissions, which the engine then takes together.
 Python signals the engine only while the engine sleeps. Therefore, a series of submissions needs only one
 system call, and submissions to a busy engine need none.
 
@@ -14,6 +15,9 @@ at most once in `wake_every` ns. The first value after a pause is not delayed.
 
 Applying an instance to a state on disk runs a lot of code. That code is several times as fast while it is in the CPU cache.
 So the values of a *patient* group wait DELAY_FACTOR times as long, and more of them are applied in a row.
+
+The engine collects the events of a round in `fresh` without the mutex, and queues_publish moves them to `ring`. The fields named
+`seen_*` are the engine's copies of shared fields. _queues.pxd describes all fields and functions.
 """
 from libc.errno cimport errno
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -77,7 +81,7 @@ cdef void signal(const Wake *w) noexcept nogil:
         abort()
 
 
-cdef void silence(const Wake *w) noexcept nogil:
+cdef void clear_signal(const Wake *w) noexcept nogil:
     if wake_clear(w) != 0:
         fprintf(stderr, "paxos: clearing the signal of a thread failed (errno %d)\n", errno)
         abort()
@@ -119,7 +123,7 @@ cdef void withdraw_lease(GroupQueue *q) noexcept nogil:
         q.lease_file = NULL
 
 
-cdef int show_lease(GroupQueue *q, uint64_t chosen, int64_t until) noexcept nogil:
+cdef int write_lease_file(GroupQueue *q, uint64_t chosen, int64_t until) noexcept nogil:
     """Writes the lease file. Returns 0 or an errno. Readers take no lock: they detect a torn read by the checksum."""
     cdef uint64_t[3] words = [chosen, <uint64_t>until, 0]
     words[2] = crc32c(0, words, 16)
@@ -281,7 +285,7 @@ cdef void push(Queues *d, const Event *e) noexcept nogil:
     d.tail += 1
 
 
-cdef void handed_over(Queues *d) noexcept nogil:
+cdef void unlock_and_wake_engine(Queues *d) noexcept nogil:
     """Releases the mutex after new work for the engine was queued. Wakes the engine if it sleeps."""
     cdef bint wake = d.sleeping
     d.sleeping = False
@@ -307,6 +311,7 @@ cdef void queues_publish(Queues *d, const Status *status, bint blocked) noexcept
     for i in range(d.fresh_count):
         push(d, &d.fresh[i])
     wake = d.head != d.tail and not d.signalled
+    # If no call waits for any of the new events, the wakeup is put off until `due`.
     cdef int64_t due = d.signalled_at + d.wake_every * (DELAY_FACTOR if d.patient == d.fresh_count else 1)
     if d.wake_due:
         due = min(due, d.wake_due)  # earlier events may have an earlier deadline
@@ -392,6 +397,7 @@ cdef bint queues_sleep(Queues *d) noexcept nogil:
     lock(d)
     # Python may have freed space in its queue after the engine last called copy_for_engine(). Then Python will not wake
     # the engine for the values that are still in the log. So the engine must stay awake to deliver them.
+    # Work that waits for the end of a burst does not keep the engine awake, if the engine has set its timer for it (`seen_due`).
     idle = ((d.inbox_count + d.order_count == 0 or d.inbox_due == d.seen_due != 0) and not d.stop
             and (d.seen_bytes < QUEUE_BYTES or d.bytes >= QUEUE_BYTES / 2))
     d.sleeping = idle
@@ -444,7 +450,7 @@ cdef bint queues_put_given(Queues *d, uint32_t group, int64_t deadline, Value *c
 
 
 cdef void join_burst(Queues *d) noexcept nogil:
-    """Like `handed_over`, but during a burst, a submission or peer message is held until the burst ends."""
+    """Like `unlock_and_wake_engine`, but during a burst, a submission or peer message is held until the burst ends."""
     if d.inbox_bytes + d.order_bytes >= GATHER_BYTES:
         d.inbox_due = 0
     elif d.inbox_due:
@@ -452,7 +458,7 @@ cdef void join_burst(Queues *d) noexcept nogil:
         return
     elif d.gathering and d.inbox_count + d.order_count == 1:
         d.inbox_due = clock_now(&d.clock) + d.gather_for
-    handed_over(d)
+    unlock_and_wake_engine(d)
 
 
 cdef void queues_gather(Queues *d, bint begin) noexcept nogil:
@@ -462,7 +468,7 @@ cdef void queues_gather(Queues *d, bint begin) noexcept nogil:
         unlock(d)
         return
     d.inbox_due = 0
-    handed_over(d)
+    unlock_and_wake_engine(d)
 
 
 cdef bint queues_order(Queues *d, uint32_t group, int type, uint32_t node, uint64_t instance, uint32_t chain,
@@ -490,7 +496,7 @@ cdef bint queues_order(Queues *d, uint32_t group, int type, uint32_t node, uint6
         join_burst(d)
     else:
         d.inbox_due = 0             # the order must neither wait, nor overtake earlier submissions
-        handed_over(d)
+        unlock_and_wake_engine(d)
     return True
 
 
@@ -525,7 +531,7 @@ cdef void queues_note_turn(Queues *d) noexcept nogil:
 cdef void queues_stop(Queues *d) noexcept nogil:
     lock(d)
     d.stop = True
-    handed_over(d)
+    unlock_and_wake_engine(d)
 
 
 cdef const GroupStatus *status_of(Queues *d, uint32_t group) noexcept nogil:
@@ -558,7 +564,7 @@ cdef void queues_lease(Queues *d, uint32_t group, uint64_t chosen, int64_t until
     q = queues_group(d, group)
     if q != NULL:
         if q.lease_file != NULL and (until or q.leased_until):
-            show_lease(q, chosen, until)
+            write_lease_file(q, chosen, until)
         q.leased_chosen = chosen
         q.leased_until = until
     unlock(d)
@@ -585,7 +591,7 @@ cdef int queues_share_lease(Queues *d, uint32_t group, int descriptor) noexcept 
     hide_from_forks(words, LEASE_BYTES)
     lock(d)
     q.lease_file = <uint64_t *>words
-    code = show_lease(q, q.leased_chosen, q.leased_until)
+    code = write_lease_file(q, q.leased_chosen, q.leased_until)
     unlock(d)
     return code
 
@@ -694,7 +700,7 @@ cdef size_t queues_pop(Queues *d, int64_t now, size_t most, Event **events) noex
     # Also clear the signal if there were no events: it is sent outside the mutex, so it may arrive after they were drained.
     if d.head == d.tail and (d.signalled or count == 0):
         d.signalled = False
-        silence(&d.wake_python)     # hold the mutex here, so that this does not remove the signal of a newer event
+        clear_signal(&d.wake_python)     # hold the mutex here, so that this does not remove the signal of a newer event
     if d.blocked and d.bytes < QUEUE_BYTES / 2:
         d.blocked = False
         wake = d.sleeping

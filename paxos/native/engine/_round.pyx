@@ -18,6 +18,13 @@ The replicas and the bootstrap make all decisions. This module makes sure that e
 - The effects of a step are carried out before the next step.
 - A frame that depends on log records waits until they are durable.
 - Python gets each instance once and in order. If Python has fallen behind, the instances come from the log.
+
+Terms:
+
+- The *first group* (id 0) exists on every node, and its members are those of the cluster. The others are *named* groups.
+- A round visits only the *busy* groups, which may have something to do (_busy).
+- An *incarnation* is the random id of a node's log, and a *run* is one start of its process (_old_copies).
+- A *seal* is an extra write at the end of an idle log. It proves to recovery that the previous write was durable.
 """
 from libc.errno cimport ENOENT
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
@@ -107,7 +114,7 @@ cdef void receive_peer_message(Host *h, const Frame *frame) noexcept nogil:
     value_unref(bytes)
 
 
-cdef void leave_old_copy(Host *h) noexcept nogil:
+cdef void stop_voting_if_old_copy(Host *h) noexcept nogil:
     """Stops voting if the data directory has turned out to be an old copy.
 
     Votes cast in this round are still waiting for their log write, so they are never sent.
@@ -171,7 +178,7 @@ cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
         if bootstrap_admits(&h.bootstrap, frame):
             copies_told(h, frame)
         return ROUND_TAKEN
-    if frame.type < FRAME_PREVOTE:
+    if frame.type < FRAME_PREVOTE:  # the frames of the bootstrap, and of joining
         bootstrap_receive(&h.bootstrap, h.now, frame)
         execute_effects(h, &h.bootstrap.out, NULL)
         _check_earlier_log(h)
@@ -255,7 +262,7 @@ cdef void watch_python(Host *h) noexcept nogil:
             queues_log(&h.queues, 30, "the Python side takes chosen values again")
             groups_stand(h)
         else:
-            group_stand(h, h.groups[0])     # it may no longer be excused. round_steps does this for the other groups
+            group_stand(h, h.groups[0])     # its call may have passed its time limit. round_steps checks the other groups
         return
     if not h.queues.seen_signalled:
         if h.now - last >= PING_AFTER_SECONDS * <int64_t>SECOND:
@@ -371,7 +378,7 @@ cdef void fill_node(Host *h, Status *s) noexcept nogil:
     h.link.report(h.link.context, s)
 
 
-cdef void tell_groups(Host *h) noexcept nogil:
+cdef void publish_groups(Host *h) noexcept nogil:
     cdef GroupStatus s
     cdef uint32_t i
     for i in range(h.busy_count):
@@ -381,7 +388,7 @@ cdef void tell_groups(Host *h) noexcept nogil:
             queues_tell(&h.queues, h.busy[i].id, &s)
 
 
-cdef void tell_links(Host *h) noexcept nogil:
+cdef void publish_links(Host *h) noexcept nogil:
     cdef const LinkState *link
     cdef LinkStatistics *statistics
     cdef uint32_t i
@@ -399,7 +406,7 @@ cdef void publish_restored(Host *h) noexcept nogil:
     h.queues.status.bootstrapped = h.bootstrap.state == STATE_BOOTSTRAPPED
     h.queues.status.token_hi = h.bootstrap.token_hi
     h.queues.status.token_lo = h.bootstrap.token_lo
-    tell_groups(h)
+    publish_groups(h)
 
 
 cdef inline void stamp_events(Host *h) noexcept nogil:
@@ -416,7 +423,7 @@ cdef inline void stamp_events(Host *h) noexcept nogil:
     for i in range(h.queues.fresh_count):
         e = &h.queues.fresh[i]
         if e.type == EVENT_CHOSEN:
-            e.b = moment if e.b else 0
+            e.b = moment if e.b else 0  # cache_chosen sets `b` for a value that was queued without delay
         elif e.type == EVENT_READ_INDEX and group_of(h, e.group) != NULL and group_of(h, e.group).cursor >= e.instance:
             e.b = moment
 
@@ -425,7 +432,7 @@ cdef void publish(Host *h, bint blocked) noexcept nogil:
     """Gives Python the events of this round, and the present state of the node and of all busy groups."""
     cdef Status s
     stamp_events(h)
-    tell_groups(h)
+    publish_groups(h)
     fill_node(h, &s)
     fill_group(h, h.groups[0], &s.group)
     queues_publish(&h.queues, &s, blocked)
@@ -433,7 +440,7 @@ cdef void publish(Host *h, bint blocked) noexcept nogil:
 
 # ---- the log ----
 
-cdef void time_trip(Host *h, HostedGroup *g, uint64_t before) noexcept nogil:
+cdef void measure_round_trip(Host *h, HostedGroup *g, uint64_t before) noexcept nogil:
     """Measures a leader's time from proposing to choosing, one instance at a time. Instances from `before` on are new."""
     cdef const Replica *r = g.replica
     if r.role != ROLE_LEADER:
@@ -448,6 +455,7 @@ cdef void time_trip(Host *h, HostedGroup *g, uint64_t before) noexcept nogil:
 
 
 cdef void pump(Host *h) noexcept nogil:
+    """Lets each busy replica propose its queued values. First tells the replica whether it must hold them back."""
     cdef uint32_t i
     cdef uint64_t before
     cdef HostedGroup *g
@@ -465,7 +473,7 @@ cdef void pump(Host *h) noexcept nogil:
                 g.replica.host_is_busy = stalls_host_is_busy(&h.queues.stalls, h.now)
             before = g.replica.next_instance
             replica_pump(g.replica, h.now)
-            time_trip(h, g, before)
+            measure_round_trip(h, g, before)
             execute_effects(h, &g.replica.out, g)
 
 
@@ -475,7 +483,7 @@ cdef void flush(Host *h) noexcept nogil:
     cdef HostedGroup *g
     cdef uint64_t oldest
     cdef int error
-    cdef int64_t begun = -h.timings.round_at if h.timings.round_at < 0 else h.now
+    cdef int64_t begun = -h.timings.round_at if h.timings.round_at < 0 else h.now      # see round_writes
     cdef uint64_t writes = h.store.writes
     copies_log(h)
     groups_log(h)
@@ -561,7 +569,7 @@ cdef void round_begin(Host *h, int64_t now) noexcept nogil:
     h.now = now
 
 
-cdef void stopping(Host *h) noexcept nogil:
+cdef void begin_stop(Host *h) noexcept nogil:
     """Begins to stop this node. A leader first hands over to the most suitable node, so that there is no long election.
 
     The old leader keeps running until the new one leads, because the election may need the vote of the old leader.
@@ -582,7 +590,8 @@ cdef void stopping(Host *h) noexcept nogil:
     groups_stand(h)
 
 
-cdef bint stopped(Host *h) noexcept nogil:
+cdef bint may_stop_now(Host *h) noexcept nogil:
+    """Whether `stop_at` has come. Brings that time forward once other nodes lead all groups."""
     cdef const Replica *r
     cdef uint32_t i
     cdef bint succeeded = True
@@ -610,8 +619,8 @@ cdef bint round_steps(Host *h) noexcept nogil:
             arrays_ahead(group_of(h, taken[n + 1].group))
         submit(h, &taken[n])
     if stop and h.stop_at == 0:
-        stopping(h)
-    if h.stop_at != 0 and stopped(h):
+        begin_stop(h)
+    if h.stop_at != 0 and may_stop_now(h):
         h.link.flush(h.link.context, h.now)
         if h.seal_due:
             seal(h)
@@ -620,7 +629,7 @@ cdef bint round_steps(Host *h) noexcept nogil:
         return True
     watch_python(h)
     watch_disk(h)
-    leave_old_copy(h)
+    stop_voting_if_old_copy(h)
     expire(h)
     if (h.bootstrap.state != STATE_BOOTSTRAPPED or bootstrap_outside(&h.bootstrap)) and h.now >= h.bootstrap_due:
         h.bootstrap_due = h.now + BOOTSTRAP_TICK_MS * <int64_t>MILLISECOND
@@ -658,11 +667,14 @@ cdef bint quiet(const HostedGroup *g) noexcept nogil:
 
 
 cdef inline int64_t _due(HostedGroup *g) noexcept nogil:
-    """A replica that abstains has no timers. If it asked for values, a leader could take it for a learner that has caught up."""
+    """Returns the time of the replica's next timeout.
+
+    A replica that abstains has no timers. If it asked for values, a leader could take it for a learner that has caught up.
+    """
     return INT64_MAX if g.abstains else replica_deadline(g.replica)
 
 
-cdef void rest(Host *h) noexcept nogil:
+cdef void rest_quiet_groups(Host *h) noexcept nogil:
     """Removes the quiet groups from the busy list. Frees memory that a group does not need while it sleeps."""
     cdef HostedGroup *g
     cdef uint32_t k = h.busy_count
@@ -696,11 +708,11 @@ cdef void round_end(Host *h) noexcept nogil:
                 break               # one frame per round is enough: a peer that catches up must not delay other work
         if g.replica.members.lease:
             tell_lease(h, g)        # the lease may have been extended
-    tell_links(h)
+    publish_links(h)
     publish(h, blocked)
     shared_set(&h.timings.round_at, h.now)
     shared_set(&h.timings.stuck_since, h.stuck_since)
-    rest(h)
+    rest_quiet_groups(h)
 
 
 cdef int64_t round_deadline(Host *h) noexcept nogil:

@@ -1,5 +1,16 @@
 # cython: language_level=3
-"""Notes which calls run now, where the native thread and the next process can read it. See the stub _running.pyi."""
+"""Records which calls of the user's code are running, to find a call that hangs or that kills the process.
+
+A thread that runs such code takes a `Slot`, and writes the group, the instance and the phase (value, timer or query) into it.
+The slots are in memory that the caller supplies, such as a mapped file, so this needs no system call. They have two readers:
+
+- The engine's thread calls `watch_calls`, which needs no GIL. It reports a call that blocks the node, and may end the process.
+- After a crash, the next process finds the instance that was running. That instance is the *suspect*: it is applied again under
+  the control of an *inquiry*, which may refuse a call that must not run again.
+
+A call is *apart* if it does not run on the applying thread. An instance is *proven* if it has succeeded before, so it has no
+time limit. `RunningCall.blank` is the template for the slots of a group. _running.pyi describes the methods.
+"""
 cimport cython
 from cpython.buffer cimport PyBUF_WRITABLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
@@ -56,7 +67,7 @@ cdef class CallSlots:
         self.__init__(bytearray(SIZE))
 
 
-cdef inline void _note(RunningCall running, int64_t index, object call) noexcept:
+cdef inline void _record_call(RunningCall running, int64_t index, object call) noexcept:
     cdef Slot *s = &running.slots.watch.slots[running.at]
     running.slots.serial += 1
     s.serial, s.index, s.call[0] = running.slots.serial, index, 0
@@ -107,7 +118,7 @@ cdef class RunningCall:
         if self.blank.instance == self.suspect != -1:
             self.inquiry.check(phase, part)
         cdef Slot *s = &self.slots.watch.slots[self.at]
-        _note(self, -1, None)
+        _record_call(self, -1, None)
         s.limit = INFINITY if 0 <= s.instance < self.proven else <double>calls * self.limit
         s.part, s.phase, self.blank.phase = part, phase, phase
         return 0
@@ -125,7 +136,7 @@ cdef class RunningCall:
         self.begin(QUERY, 0, count)
         if self.typed and count == 1:
             query = queries[0]
-            _note(self, 0, (<EncodedCall>query).data if isinstance(query, EncodedCall) else query)
+            _record_call(self, 0, (<EncodedCall>query).data if isinstance(query, EncodedCall) else query)
         return 0
 
     cpdef void end(self) noexcept:
@@ -134,7 +145,7 @@ cdef class RunningCall:
     cpdef object track(self, int64_t machine, list values):
         self.begin(VALUE, machine)
         if len(values) == 1:
-            _note(self, 0, values[0])
+            _record_call(self, 0, values[0])
             return [values[0]]
         cdef TrackedValues batch = TrackedValues(values)
         batch.running, batch.instance, batch.taken = self, self.blank.instance, -1
@@ -173,16 +184,16 @@ cdef class _Tracker:
         cdef RunningCall running = self.batch.running
         if self.count >= len(<list>self.batch):
             self.batch.taken = -1
-            _note(running, -1, None)
+            _record_call(running, -1, None)
             raise StopIteration
         value = (<list>self.batch)[self.count]
         self.batch.taken = self.count
-        _note(running, self.count, value)
+        _record_call(running, self.count, value)
         self.count += 1
         return value
 
 
-cdef void _name(const Slot *s, uint32_t node, double seconds, const char *effect) noexcept nogil:
+cdef void _report_call(const Slot *s, uint32_t node, double seconds, const char *effect) noexcept nogil:
     """Writes to stderr, because the logger needs the GIL. A full pipe must not block the native thread."""
     cdef char text[512]
     cdef char place[48]
@@ -202,10 +213,11 @@ cdef void watch_calls(Watch *w, uint32_t node, int64_t now, bint stuck) noexcept
     if w == NULL or now - w.looked_at < LOOK_EVERY_NS:
         return
     cdef double passed = min(<double>(now - w.looked_at) / 1e9, 1.0)    # after a longer gap, the process was paused
-    cdef int64_t named = w.named
-    cdef int at, overdue = -1
-    cdef bint waits = False
+    cdef int64_t named = w.named    # calls up to this serial number were reported already
+    cdef int at, overdue = -1       # the slot of a call that has blocked the node for too long; -1: none
+    cdef bint waits = False         # true if another blocking call still has time, so the process must not end yet
     cdef const Slot *s
+    # `silence`: the seconds for which no Python thread has run. `ages`: the seconds for which each slot has had the same call.
     w.looked_at, w.silence, w.python_ran = now, w.silence + passed if stuck and not w.python_ran else 0, False
     w.is_late = False
     for at in range(CALL_SLOTS):
@@ -222,14 +234,16 @@ cdef void watch_calls(Watch *w, uint32_t node, int64_t now, bint stuck) noexcept
             continue
         if min(w.silence, w.ages[at]) > SLACK_SECONDS and s.serial > named:
             w.named = max(w.named, s.serial)
-            _name(s, node, w.ages[at], "It may hold the GIL, because Python does not respond")
+            _report_call(s, node, w.ages[at], "It may hold the GIL, because Python does not respond")
         if (min(w.ages[at], w.silence) if s.apart else w.ages[at]) > max(exit_after, s.limit + <double>SLACK_SECONDS):
             overdue = at
         else:
             waits = True
     if overdue >= 0 and not waits:
+        # If Python still responds, only the overdue call is to blame. Otherwise any running call may hold the GIL.
         for at in range(CALL_SLOTS if w.silence <= SLACK_SECONDS else 0):
             if at != overdue:
                 w.slots[at].phase = 0       # this death must not count against a call that has blocked nothing
-        _name(&w.slots[overdue], node, w.ages[overdue], "The process ends with status 75 (exit_after_stuck). Start it again")
+        _report_call(&w.slots[overdue], node, w.ages[overdue],
+                     "The process ends with status 75 (exit_after_stuck). Start it again")
         _exit(EXIT_BLOCKED)

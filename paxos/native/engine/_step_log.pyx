@@ -1,8 +1,8 @@
 # cython: language_level=3
 """The debug log of the protocol of a group.
 
-After each step, the engine's thread compares the state of the replica with its state after the previous step. It also
-examines the frames that the step sends. Each change becomes an event for Python that contains only numbers. Python
+After each step, the engine's thread compares the state of the replica with its state after the previous step, which
+is in `g.told`. It also examines the frames that the step sends. Each change becomes an event that contains only numbers. Python
 makes the text of the log message when it takes the event from the queue.
 
 The replica does not know about this log. So this module derives the reason for a change from the replica's state.
@@ -92,7 +92,7 @@ if len(TEXTS) != FOLLOWER_REFUSED + 1:
 
 # ---- engine's thread ----
 
-cdef void tell(Host *h, HostedGroup *g, int what, uint32_t nodes, const Ballot *ballot, const Ballot *other,
+cdef void emit(Host *h, HostedGroup *g, int what, uint32_t nodes, const Ballot *ballot, const Ballot *other,
                uint64_t number) noexcept nogil:
     """Queues a message of the debug log. Bit i of `nodes` stands for the member in row i."""
     cdef Step s
@@ -125,97 +125,98 @@ cdef bint sends(const Replica *r, uint32_t type) noexcept nogil:
     return False
 
 
-cdef void tell_role(Host *h, HostedGroup *g) noexcept nogil:
+cdef void emit_role(Host *h, HostedGroup *g) noexcept nogil:
     cdef const Replica *r = g.replica
     cdef uint32_t leader = member_bit(r, g.told.leader)
     if r.role == ROLE_PRE_CANDIDATE:
         if g.told.role == ROLE_PREPARING:
-            tell(h, g, CANDIDATE_NO_PROMISES, 0, NULL, NULL, 0)
+            emit(h, g, CANDIDATE_NO_PROMISES, 0, NULL, NULL, 0)
         elif leader == 0:
-            tell(h, g, CANDIDATE_NO_LEADER, 0, NULL, NULL, 0)
+            emit(h, g, CANDIDATE_NO_LEADER, 0, NULL, NULL, 0)
         else:
-            tell(h, g, CANDIDATE_CUT_OFF if r.down & leader else CANDIDATE_SILENCE, leader, NULL, NULL, 0)
+            emit(h, g, CANDIDATE_CUT_OFF if r.down & leader else CANDIDATE_SILENCE, leader, NULL, NULL, 0)
     elif r.role == ROLE_PREPARING:
-        if r.released_by.round != 0:
-            tell(h, g, PREPARING_HANDED_OVER, 0, NULL, NULL, 0)
+        if r.released_by.round != 0:    # the ballot of the leader that has sent a TRANSFER
+            emit(h, g, PREPARING_HANDED_OVER, 0, NULL, NULL, 0)
         elif is_quorum(&r.members, r.chosen, r.granted):
-            tell(h, g, PREPARING_AGREED, r.granted, NULL, NULL, 0)
+            emit(h, g, PREPARING_AGREED, r.granted, NULL, NULL, 0)
         else:
-            tell(h, g, PREPARING_FORCED, 0, NULL, NULL, 0)
+            emit(h, g, PREPARING_FORCED, 0, NULL, NULL, 0)
     elif r.role == ROLE_LEADER:
-        tell(h, g, LEADER_ELECTED, r.promises | bit(r.self), &r.ballot, NULL, 0)
+        emit(h, g, LEADER_ELECTED, r.promises | bit(r.self), &r.ballot, NULL, 0)
     elif not votes(r):
-        tell(h, g, FOLLOWER_NO_VOTE, 0, NULL, NULL, 0)
+        emit(h, g, FOLLOWER_NO_VOTE, 0, NULL, NULL, 0)
     elif not r.may_lead or r.options.priority == 0:
-        tell(h, g, FOLLOWER_MAY_NOT_LEAD, 0, NULL, NULL, 0)
+        emit(h, g, FOLLOWER_MAY_NOT_LEAD, 0, NULL, NULL, 0)
     elif r.leader != 0:
-        tell(h, g, FOLLOWER_HAS_LEADER, member_bit(r, r.leader), &r.leader_ballot, NULL, 0)
+        emit(h, g, FOLLOWER_HAS_LEADER, member_bit(r, r.leader), &r.leader_ballot, NULL, 0)
     elif ballot_compare(&r.promised, &g.told.promised) != 0:
-        tell(h, g, FOLLOWER_PROMISED, 0, &r.promised, NULL, 0)
-    elif sends(r, FRAME_ASK_TRANSFER):
-        tell(h, g, FOLLOWER_NO_QUORUM, 0, NULL, NULL, 0)
+        emit(h, g, FOLLOWER_PROMISED, 0, &r.promised, NULL, 0)
+    elif sends(r, FRAME_ASK_TRANSFER):  # a leader without a quorum sends this frame when it steps down
+        emit(h, g, FOLLOWER_NO_QUORUM, 0, NULL, NULL, 0)
     elif g.told.role == ROLE_LEADER and r.released:
-        tell(h, g, FOLLOWER_NO_LEASE, 0, NULL, NULL, 0)
+        emit(h, g, FOLLOWER_NO_LEASE, 0, NULL, NULL, 0)
     else:
-        tell(h, g, FOLLOWER_REFUSED, 0, NULL, NULL, 0)
+        emit(h, g, FOLLOWER_REFUSED, 0, NULL, NULL, 0)
 
 
-cdef void tell_frame(Host *h, HostedGroup *g, const Effect *e) noexcept nogil:
+cdef void emit_frame(Host *h, HostedGroup *g, const Effect *e) noexcept nogil:
     cdef const Frame *frame = <const Frame *>(g.replica.out.arena + e.head)
     cdef const void *body = frame + 1
     if e.peers == 0:
         return                      # the frame has no receiver
     if frame.type == FRAME_PREVOTE and g.replica.role == ROLE_PRE_CANDIDATE:
-        tell(h, g, ASKS, e.peers, &(<const Prevote *>body).ballot, NULL, 0)
+        emit(h, g, ASKS, e.peers, &(<const Prevote *>body).ballot, NULL, 0)
     elif frame.type == FRAME_PREVOTE_REPLY:
-        tell(h, g, AGREES if (<const PrevoteReply *>body).granted else DISAGREES, e.peers,
+        emit(h, g, AGREES if (<const PrevoteReply *>body).granted else DISAGREES, e.peers,
              &(<const PrevoteReply *>body).ballot, NULL, 0)
     elif frame.type == FRAME_PREPARE:
-        tell(h, g, PREPARES, e.peers, &(<const Prepare *>body).ballot, NULL, 0)
+        emit(h, g, PREPARES, e.peers, &(<const Prepare *>body).ballot, NULL, 0)
     elif frame.type == FRAME_PROMISE:
-        tell(h, g, PROMISES, e.peers, &(<const Promise *>body).ballot, NULL, 0)
+        emit(h, g, PROMISES, e.peers, &(<const Promise *>body).ballot, NULL, 0)
     elif frame.type == FRAME_REJECT:
-        tell(h, g, REFUSES, e.peers, &(<const Reject *>body).ballot, &(<const Reject *>body).promised, 0)
+        emit(h, g, REFUSES, e.peers, &(<const Reject *>body).ballot, &(<const Reject *>body).promised, 0)
     elif frame.type == FRAME_TRANSFER:
-        tell(h, g, HANDS_OVER, e.peers, NULL, NULL, 0)
+        emit(h, g, HANDS_OVER, e.peers, NULL, NULL, 0)
 
 
-cdef void tell_leader(Host *h, HostedGroup *g, const Effect *e) noexcept nogil:
+cdef void emit_leader(Host *h, HostedGroup *g, const Effect *e) noexcept nogil:
+    """Logs an EFFECT_LEADER. Its `code` is the id of the leader or 0, and its `end` says whether the leader has taken over."""
     cdef const Replica *r = g.replica
     if e.code == 0:
         if g.told.role == r.role:   # otherwise the message about the new role covers the loss of the leader
-            tell(h, g, NO_LEADER, 0, NULL, NULL, 0)
+            emit(h, g, NO_LEADER, 0, NULL, NULL, 0)
     elif e.end:
-        tell(h, g, TAKEN_OVER, member_bit(r, e.code), &r.leader_ballot, NULL, 0)
+        emit(h, g, TAKEN_OVER, member_bit(r, e.code), &r.leader_ballot, NULL, 0)
     elif e.code != r.options.node:
-        tell(h, g, FOLLOWS, member_bit(r, e.code), &r.leader_ballot, NULL, 0)
+        emit(h, g, FOLLOWS, member_bit(r, e.code), &r.leader_ballot, NULL, 0)
 
 
 cdef void step_log(Host *h, HostedGroup *g) noexcept nogil:
     cdef const Replica *r = g.replica
     cdef size_t i
     if ballot_compare(&r.promised, &g.told.promised) != 0:
-        tell(h, g, BALLOT, 0, &r.promised, &g.told.promised, 0)
+        emit(h, g, BALLOT, 0, &r.promised, &g.told.promised, 0)
     if r.role != g.told.role:
-        tell_role(h, g)
+        emit_role(h, g)
     for i in range(r.out.count):
         if r.out.effects[i].type == EFFECT_SEND:
-            tell_frame(h, g, &r.out.effects[i])
+            emit_frame(h, g, &r.out.effects[i])
         elif r.out.effects[i].type == EFFECT_LEADER:
-            tell_leader(h, g, &r.out.effects[i])
+            emit_leader(h, g, &r.out.effects[i])
     if r.grant_lease != 0 and r.grant.round != 0 and (
             ballot_compare(&r.grant, &g.told.grant) != 0 or r.grant_lease != g.told.lease):
-        tell(h, g, LEASE, member_bit(r, r.grant.node), &r.grant, NULL, r.grant_lease // 1000000)
+        emit(h, g, LEASE, member_bit(r, r.grant.node), &r.grant, NULL, r.grant_lease // 1000000)
     if r.members.version != g.told.version:
-        tell(h, g, MEMBERS_CHOSEN, r.members.voters, NULL, NULL, r.members.in_force)
+        emit(h, g, MEMBERS_CHOSEN, r.members.voters, NULL, NULL, r.members.in_force)
         g.told.in_force = False
     if not g.told.in_force and r.chosen >= r.members.in_force:
-        tell(h, g, MEMBERS_IN_FORCE, r.members.voters, NULL, NULL, 0)
+        emit(h, g, MEMBERS_IN_FORCE, r.members.voters, NULL, NULL, 0)
         g.told.in_force = True
-    note(g)
+    save_state(g)
 
 
-cdef void note(HostedGroup *g) noexcept nogil:
+cdef void save_state(HostedGroup *g) noexcept nogil:
     """Stores the present state of the replica, so that its state after the next step can be compared with it."""
     g.told.role = g.replica.role
     g.told.leader = g.replica.leader
@@ -232,9 +233,9 @@ cdef void step_log_switch(Host *h, bint on) noexcept nogil:
     for i in range(h.group_count):
         g = h.groups[i]
         if on and g.replica != NULL:
-            note(g)
+            save_state(g)
             g.told.in_force = g.replica.chosen >= g.replica.members.in_force
-            tell(h, g, BEGINS, g.replica.members.voters, &g.replica.promised, NULL, 0)
+            emit(h, g, BEGINS, g.replica.members.voters, &g.replica.promised, NULL, 0)
 
 
 # ---- Python's threads ----

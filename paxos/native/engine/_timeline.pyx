@@ -1,6 +1,11 @@
 # cython: language_level=3
 """Computes the two times of a group from the timestamps in its log (rules 37 and 45).
 
+- The *agreed time* is the group's wall clock. It follows the clocks of a majority, but does not go back with them.
+- The *steady time* measures durations. It never advances by more than the time that has really passed.
+
+Each timestamp has a reading of the leader's monotonic clock. Readings of different clocks cannot be compared.
+
 The steady time is a sum of intervals, each measured by a single clock. An interval is added only if it began after all earlier
 timestamps in the log were made. So the intervals do not overlap, and no interval precedes an earlier instance. See rule 45 for
 the full argument.
@@ -47,6 +52,7 @@ cdef class Timeline:
             self.last_reading = stamp.learned_at
             self.ordered = False
             self.others_end = self.end
+        # This clock counts only from a moment at which its leader knew that all timestamps of other clocks were chosen.
         if not self.ordered and stamp.learned >= self.others_end:
             self.last_reading = max(self.last_reading, stamp.learned_at)
             self.ordered = True

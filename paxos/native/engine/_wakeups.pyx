@@ -141,7 +141,7 @@ cdef TaskFuture new_task_future(object loop):
 
 
 cdef class Wakeups:
-    """The callbacks of futures that were completed consecutively."""
+    """The callbacks of futures that were completed consecutively. `calls` has three items for each: callback, context, future."""
 
     def __call__(self):
         if self.gather is None:

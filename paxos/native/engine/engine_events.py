@@ -1,4 +1,9 @@
-"""The events that the engine reports to Python. ``NodeEngine.drain`` returns them."""
+"""The events that the engine reports to Python. ``NodeEngine.drain`` returns them.
+
+A *chunk* holds the values of one call of ``submit``. In a typed group, a *request* carries calls to the leader, which runs them
+and proposes their changes as a write set. A *receipt* in the same instance tells the sender that its request was executed. The
+*chain checksum* after an instance covers all values up to that instance.
+"""
 
 from __future__ import annotations
 

@@ -69,7 +69,8 @@ def decide(node: int | None, voters: Collection[int] | None) -> Others:
     """
     if not voters:
         return Others.UNKNOWN
-    others = len(voters) - (node is None or node in voters)
+    may_be_voter = node is None or node in voters
+    others = len(voters) - may_be_voter
     if not others:
         return Others.NONE
     return Others.MAJORITY if 2 * others > len(voters) else Others.TOO_FEW
@@ -146,7 +147,13 @@ def newest(folder: DataDir) -> bytes | None:
     for log in (folder, *folder.aside()):
         if (table := _in_log(log).get(0)) is not None:
             found.append(table)
-    return max(found, key=lambda table: (voters_in(table) or ((-1, 0),))[0], default=None)
+    return max(found, key=_version_of, default=None)
+
+
+def _version_of(table: bytes) -> tuple[int, int]:
+    """Returns a key that sorts tables of members from old to new. A malformed table comes first."""
+    version, _ = voters_in(table) or ((-1, 0), [])
+    return version
 
 
 def owner_of(folder: DataDir) -> int | None:
@@ -175,16 +182,17 @@ def _manifests(files: Files) -> Iterator[tuple[bytes, bytes]]:
         data = _read(files, name)
         if len(data) < MANIFEST.size or checksum(data[8:]) != int.from_bytes(data[4:8], "little"):
             continue
-        table = data[MANIFEST.size :][: MANIFEST.unpack_from(data)[7]]
+        *_, table_bytes, _, _, cluster_token = MANIFEST.unpack_from(data)
+        table = data[MANIFEST.size :][:table_bytes]
         if voters_in(table) is not None:
-            yield table, MANIFEST.unpack_from(data)[-1]
+            yield table, cluster_token
 
 
 def _in_log(folder: DataDir) -> dict[int, bytes]:
     """Returns the table of members of each group after the last intact record of a log. The result is empty if the
     disk cannot read the log."""
     found = _recovered(folder)
-    return {} if found is None else _logged(found)
+    return {} if found is None else _replay_memberships(found)
 
 
 def _recovered(folder: DataDir) -> RecoveredLog | None:
@@ -195,7 +203,8 @@ def _recovered(folder: DataDir) -> RecoveredLog | None:
         return None
 
 
-def _logged(found: RecoveredLog) -> dict[int, bytes]:
+def _replay_memberships(found: RecoveredLog) -> dict[int, bytes]:
+    """Replays each group from its newest base record through the intact records. Returns its table of members, by group."""
     bootstrap = None
     bases: dict[int, tuple[int, bytes]] = {}
     replays: dict[int, Replay] = {}
