@@ -11,6 +11,7 @@ A `_Cursor` finds the chosen value of an instance in the same way as a node that
   is the chosen value. The values must lead to the chain checksum of the watermark.
 
 The log may contain values that no record has marked as chosen yet. A watermark that the node supplies can confirm such values.
+The *chain checksum* at an instance covers all earlier values of the group.
 
 The log has a gap if values below a watermark are missing, or do not match its checksum. `LogTail` tails many groups for the
 archive, and starts a new run of values after a gap. `LogReader` reads one group for a mirror or a tool, and raises at a gap.
@@ -292,6 +293,7 @@ cdef class LogTail:
         cdef int error = self.log.error if outcome == BAD_DISK else EBADMSG
         if outcome == TAKEN:
             return True
+        # The error is permanent if the file is gone, or if the previous failure was at the same place.
         lasts = error == ENOENT or (error in (EIO, EBADMSG) and self.failed == (self.log.number, self.log.walk.offset))
         if lasts and self.log.number < self.newest:         # never skip the newest segment: it may stay in use forever
             self._leave_for(self.log.number + 1)
@@ -328,6 +330,7 @@ cdef class LogTail:
         return self._collect(cursor)
 
     cdef int _advance(self, _Run cursor, uint64_t chosen, uint32_t chain) except -1:
+        """Advances a cursor to a watermark. At a gap, ends the cursor's run, and begins a new run at the watermark."""
         if cursor.confirm(chosen, chain):
             return self._collect(cursor)
         if cursor.parts:
@@ -529,6 +532,7 @@ cdef class LogReader(_Cursor):
         return self.choose(end, chain)
 
     cdef int _compare(self, uint32_t chain) except -1:
+        """Raises StorageError unless `chain` is the checksum at `chosen`. Adopts `chain` if the checksum was not known."""
         if not self.chained:
             self.chain, self.chained = chain, True
         if chain == self.chain:

@@ -3,6 +3,10 @@
 
 The store makes one aligned write at a time. After a write or sync has failed, all later writes fail with the same errno
 (rule 11). After such an error, the contents of the file are unknown. Only recovery at the next start can check them.
+
+Appended records collect in a buffer, the *pending write*, until store_flush. When a segment is full, the log continues in a
+*spare*: a file that was prepared in advance (_segment_pool). Each group also has two tables in memory: an `Index` of the position
+of each instance's value, and `Highs` with the highest instance in each segment, which shows if the segment is still needed.
 """
 from libc.errno cimport EBADMSG, EINVAL, EMSGSIZE, ENOENT, EOVERFLOW
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -51,6 +55,7 @@ cdef int store_open_segment(Store *s, const char *name, int *fd) noexcept nogil:
 
 
 cdef void _pause(Store *s, size_t size) noexcept nogil:
+    """Lets the engine send signs of life during a large write; see long_write_pause in engine/_alive."""
     if s.between != NULL and size > PIECE_BYTES and s.failed == 0:  # after an error, no message may be sent (rule 11)
         s.between(s.context)
 
@@ -150,7 +155,7 @@ cdef void _written(Store *s) noexcept nogil:
     s.records += s.writer.records
     pool_written(&s.spares, s.writer.used)
     log_written(&s.writer)
-    if s.counts:
+    if s.counts:                    # the position that peers learn advances only after a promise or a value; see log_counts
         s.told = s.writer.durable
 
 

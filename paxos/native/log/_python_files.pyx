@@ -4,6 +4,9 @@ module.
 
 A descriptor is closed only after all calls that use it have returned. Otherwise the system could give the number of the
 descriptor to another file, and a running call would access the wrong file.
+So each call is counted between `enter` and `leave`, and the last one closes the descriptor if `close` was called meanwhile.
+
+All groups share one directory. A *part* is a view of the files whose names have one prefix; it passes each call to its `whole`.
 """
 cimport cython
 import os
@@ -83,6 +86,7 @@ cdef class Files:
         return 0
 
     cdef OpenFile reach(self, name, int flags):
+        """Opens or creates a file, as the DISK_* flags say."""
         if self.whole is not None:
             return self.whole.reach(self.prefix + name, flags)
         cdef bytes raw = _checked_name(self, name)

@@ -17,7 +17,7 @@ A recycled file still contains old bytes. Recovery never uses them, for two reas
 
 The last write of a segment has the flag LOG_END_FLAG. The writer changes from segment n to segment n+1 in this order:
 
-    1. It writes the header of n+1 into a spare and makes it durable.
+    1. It writes the header of n+1 into a spare (a preallocated or recycled file) and makes it durable.
     2. It renames the spare to segment n+1 and syncs the directory.
     3. It ends n with a durable write that has the flag LOG_END_FLAG.
     4. It makes the first write in n+1.
@@ -137,7 +137,7 @@ cdef void _note(Walk *k, const RecordWrite *write) noexcept nogil:
         k.restart_count = write.restart_count
 
 
-cdef void _found(RecordTable *t, uint64_t position, const Record *r, const uint8_t *body) noexcept nogil:
+cdef void _add_record(RecordTable *t, uint64_t position, const Record *r, const uint8_t *body) noexcept nogil:
     cdef RecordRef *ref
     if t.count == t.capacity:
         t.capacity = t.capacity * 2 if t.capacity else 256
@@ -177,7 +177,7 @@ cdef int recovery_records(Walk *k, const uint8_t *data, uint64_t position, uint3
                 return OTHER_IDENTITY
         chain = r.crc
         end = at + RECORD_HEAD_BYTES + r.size
-        _found(&k.table, position + at, &r, data + at + RECORD_HEAD_BYTES)
+        _add_record(&k.table, position + at, &r, data + at + RECORD_HEAD_BYTES)
         at = at + RECORD_HEAD_BYTES + log_aligned(r.size)
         if at > write.length:
             return IMPOSSIBLE_RECORD        # lengths are multiples of 8, so only a bug in the writer leads here
@@ -329,6 +329,7 @@ cdef class RecoveredLog:
         self.walk.table.count = 0       # the log is incomplete, so `records` must be empty
 
     cdef _classify(self):
+        """Finds the row of the table above: checks the headers, reads the writes up to P, then searches the blocks after P."""
         cdef Py_buffer *views = <Py_buffer *>self.views
         cdef Walk *k = &self.walk
         cdef size_t i, length = 0, n = self.view_count, at = 0
@@ -345,7 +346,7 @@ cdef class RecoveredLog:
             return
         for i in range(n):
             state = recovery_header(<const uint8_t *>views[i].buf, views[i].len, &h)
-            if state > 0:
+            if state > 0:                   # an unknown version. Below 0: not a valid header
                 return self._bad(3, self.numbers[i], 0, f"the segment has format version {h.version}, but this "
                                  f"version of the library knows only version {SEGMENT_VERSION}")
             if state < 0:
@@ -406,7 +407,7 @@ cdef class RecoveredLog:
                 last = _scan(k, data, self.numbers[i], k.offset if i == at else BLOCK_BYTES,
                              min(<uint64_t>views[i].len, k.segment_size))
             if i > at:
-                valid = max(valid, last)
+                valid = max(valid, last)    # not 0: a segment after S has a valid write
         if k.durable > position:
             return self._bad(8, self.numbers[at], k.offset, f"{_REASONS[reason]}, but the log was durable up to "
                              f"segment {k.durable // k.segment_size}, offset {k.durable % k.segment_size}")
@@ -434,6 +435,7 @@ cdef class RecoveredLog:
             self.rewrite.append((self.numbers[i], last, write.length))
 
     cdef _list_erase(self, const uint8_t *data, uint64_t number, uint64_t offset):
+        """Adds the runs of blocks that are not zero, from `offset` to the end of the segment, to `erase`."""
         cdef uint64_t begin = 0, size = self.walk.length
         while offset < size:
             if _zeros(data + offset, BLOCK_BYTES):

@@ -101,6 +101,7 @@ cdef bint _pause(SegmentPool *f) noexcept nogil:
 cdef void pool_written(SegmentPool *f, uint64_t size) noexcept nogil:
     # Cap `size`, so that one huge write does not dominate the moving average.
     f.mean_write = (f.mean_write * (MEAN_OF_WRITES - 1) + min(size, <uint64_t>8 * LONG_WRITE_BYTES)) // MEAN_OF_WRITES
+    # Switch the mode with hysteresis: to long writes at LONG_WRITE_BYTES, and back below half of that.
     if f.mean_write < LONG_WRITE_BYTES // 2 if f.long_writes else f.mean_write >= LONG_WRITE_BYTES:
         pthread_mutex_lock(&f.mutex)
         f.long_writes = not f.long_writes
@@ -169,7 +170,7 @@ cdef int _shortest(const SegmentPool *f, uint64_t need) noexcept nogil:
     return best
 
 
-cdef Spare _removed(SegmentPool *f, int index) noexcept nogil:
+cdef Spare _remove_spare(SegmentPool *f, int index) noexcept nogil:
     """Removes a spare from the pool and returns it. The caller holds the mutex."""
     cdef Spare spare = f.spares[index]
     f.ready -= 1
@@ -185,7 +186,7 @@ cdef bint _enough(const SegmentPool *f) noexcept nogil:
     return count >= SPARES_WANTED
 
 
-cdef bint _joined(SegmentPool *f, uint64_t number, uint64_t length, bint bare) noexcept nogil:
+cdef bint _add_spare(SegmentPool *f, uint64_t number, uint64_t length, bint bare) noexcept nogil:
     """Adds a spare to the pool. Returns False if the pool is full. The caller holds the mutex.
 
     When the pool has enough spares, it no longer reports a full disk.
@@ -208,13 +209,13 @@ cdef bint _joined(SegmentPool *f, uint64_t number, uint64_t length, bint bare) n
 cdef bint pool_adopt(SegmentPool *f, uint64_t number, uint64_t length) noexcept nogil:
     cdef bint joined
     pthread_mutex_lock(&f.mutex)
-    joined = _joined(f, number, length, False)
+    joined = _add_spare(f, number, length, False)
     f.next_spare = max(f.next_spare, number + 1)
     pthread_mutex_unlock(&f.mutex)
     return joined
 
 
-cdef uint64_t _longer(const SegmentPool *f, uint64_t length, uint64_t need) noexcept nogil:
+cdef uint64_t _doubled_length(const SegmentPool *f, uint64_t length, uint64_t need) noexcept nogil:
     """Doubles a length until it is at least `need`. The result exceeds the limit only if `need` does."""
     while length < need:
         length *= 2
@@ -223,7 +224,7 @@ cdef uint64_t _longer(const SegmentPool *f, uint64_t length, uint64_t need) noex
 
 cdef void pool_grow(SegmentPool *f, uint64_t size) noexcept nogil:
     pthread_mutex_lock(&f.mutex)
-    f.length = max(f.least, min(f.longest, _longer(f, f.least, size // SEGMENTS_PER_LOG)))
+    f.length = max(f.least, min(f.longest, _doubled_length(f, f.least, size // SEGMENTS_PER_LOG)))
     pthread_mutex_unlock(&f.mutex)
 
 
@@ -264,7 +265,7 @@ cdef bint pool_make(SegmentPool *f, bint paced) noexcept nogil:
         return False
     surplus.length = 0
     if f.ready == SPARES_MAX:
-        surplus = _removed(f, _shortest(f, 0))    # this spare is too short for the largest record
+        surplus = _remove_spare(f, _shortest(f, 0))    # this spare is too short for the largest record
     spare.number = f.next_spare
     spare.length = f.length
     f.next_spare += 1
@@ -276,7 +277,7 @@ cdef bint pool_make(SegmentPool *f, bint paced) noexcept nogil:
     pthread_mutex_lock(&f.mutex)
     if error == 0:
         f.full = 0
-        _joined(f, spare.number, spare.length, spare.bare)
+        _add_spare(f, spare.number, spare.length, spare.bare)
     elif pool_no_space(error):
         _handle_no_space(f, &spare, f.least, error)
         if _enough(f):
@@ -318,7 +319,7 @@ cdef bint _replace_bare(SegmentPool *f) noexcept nogil:
             f.disk.unlink(f.disk, name)         # if this fails, the next start finds the file
             pthread_mutex_lock(&f.mutex)
             return True
-    _joined(f, spare.number, spare.length, spare.bare)          # the log has taken the bare spare meanwhile
+    _add_spare(f, spare.number, spare.length, spare.bare)          # the log has taken the bare spare meanwhile
     return True
 
 
@@ -346,7 +347,7 @@ cdef int pool_take(SegmentPool *f, uint64_t need, Spare *out, uint64_t *made_her
     cdef bint again = True
     pthread_mutex_lock(&f.mutex)
     if need > f.least:
-        f.least = _longer(f, f.least, need)     # from now on, each new spare holds a record of this size
+        f.least = _doubled_length(f, f.least, need)     # from now on, each new spare holds a record of this size
         f.length = max(f.length, f.least)
     at = _shortest(f, need)
     if at < 0 and f.full:
@@ -354,7 +355,7 @@ cdef int pool_take(SegmentPool *f, uint64_t need, Spare *out, uint64_t *made_her
         pthread_mutex_unlock(&f.mutex)
         return error
     if at >= 0:
-        out[0] = _removed(f, at)
+        out[0] = _remove_spare(f, at)
     else:
         out.number = f.next_spare
         out.length = f.least        # the engine's thread waits for this spare, so it must not be longer than necessary
@@ -389,7 +390,7 @@ cdef bint pool_supply(SegmentPool *f, uint64_t need, uint64_t *made_here) noexce
     error = pool_take(f, need, &spare, made_here)
     if error == 0:
         pthread_mutex_lock(&f.mutex)
-        _joined(f, spare.number, spare.length, spare.bare)
+        _add_spare(f, spare.number, spare.length, spare.bare)
         pthread_mutex_unlock(&f.mutex)
     return not pool_no_space(error)             # the next segment rotation reports any other error
 
@@ -426,6 +427,6 @@ cdef int pool_give(SegmentPool *f, uint64_t segment, uint64_t length) noexcept n
     if error or not keep:
         return error
     pthread_mutex_lock(&f.mutex)
-    _joined(f, number, length, False)
+    _add_spare(f, number, length, False)
     pthread_mutex_unlock(&f.mutex)
     return 0

@@ -157,6 +157,7 @@ cdef class LogStore:
         raise StorageError(f"{self._folder.log}: {what} failed: {cause.strerror} (errno {error})") from cause
 
     cdef _allocate(self, uint32_t node_id, uint64_t segment_size, uint64_t longest, uint64_t least, RecoveredLog found):
+        """Sets up the store in memory. A new log gets a new incarnation, and each start gets the next restart count."""
         cdef bytes fresh
         if not SEGMENT_MIN_BYTES <= segment_size <= SEGMENT_MAX_BYTES or segment_size % BLOCK_BYTES != 0:
             raise StorageError(f"segment_size must be a multiple of {BLOCK_BYTES} from {SEGMENT_MIN_BYTES} to {SEGMENT_MAX_BYTES}, "
@@ -276,6 +277,7 @@ cdef class LogStore:
             store_added(s, number, found.length_of(number))
 
     cdef _identify(self, RecoveredLog found):
+        """Durably logs who runs now: the node, its incarnation (the random id of this log) and its restart count."""
         cdef RecordIdentity identity
         cdef int error = 0
         memset(&identity, 0, sizeof(identity))

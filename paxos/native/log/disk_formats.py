@@ -1,7 +1,7 @@
 """Refuses a data directory of a format that this build does not know, before anything in the directory is changed.
 
 Without this check, a node could mistake unknown formats for corruption. It would then move the log to the quarantine, or delete
-the checkpoints. Each version of a segment or manifest keeps its magic, its checksum and its version at the same offsets.
+the checkpoints. All versions of one kind of file keep the magic, the checksum and the version at the same offsets.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ MAX_MANIFEST_BYTES: Final = 16 << 20
 
 
 class _Kind(NamedTuple):
-    """A kind of file. It begins with 4 bytes of magic and a checksum of the bytes from offset 8 up to ``checked``."""
+    """A kind of file. It begins with 4 bytes of magic and a checksum of the bytes from offset 8 up to ``checksum_end``."""
 
     ending: str
     magic: bytes
     version_at: slice
-    checked: int
+    checksum_end: int
 
 
 _SEGMENT: Final = _Kind(".seg", b"PXS1", slice(8, 12), 4096)
@@ -63,7 +63,7 @@ def _other_version(path: str, kind: _Kind, known: int) -> int | None:
             version = int.from_bytes(data[kind.version_at], "little")
             if data[:4] != kind.magic or version == known:
                 return None
-            data += file.read(kind.checked - len(data))
+            data += file.read(kind.checksum_end - len(data))
     except OSError:
         return None  # the code that needs the file reports this corruption
     return version if checksum(data[8:]).to_bytes(4, "little") == data[4:8] else None
