@@ -1,4 +1,8 @@
-"""Alarms report problems that need an operator. The node logs and counts each alarm, and passes it to ``on_alarm``."""
+"""Alarms report problems that need an operator. The node logs and counts each alarm, and passes it to ``on_alarm``.
+
+The code raises an alarm with a *cause*, an internal name such as ``log-corrupt``. Users see its *kind*, such as ``data-corrupt``.
+The kinds are public, and causes with the same remedy share one.
+"""
 
 from __future__ import annotations
 
@@ -251,7 +255,10 @@ def ends_process(error: BaseException) -> bool:
 
 
 def is_from_signal(error: BaseException) -> bool:
-    """Like :func:`ends_process`, for a call of a typed class. Its own ``sys.exit()`` would end one leader after the other."""
+    """Like :func:`ends_process`, but only if Ctrl-C or a signal handler has raised the exception.
+
+    This is for the calls of a typed class. If such a call's own ``sys.exit()`` counted, it would end one leader after the other.
+    """
     if not ends_process(error):
         return False
     frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
@@ -440,20 +447,23 @@ class Alarms:
         logger.log(level, text, *arguments, exc_info=error, stacklevel=2, extra={"node_id": self._node_id})
         kind = kind_of(cause)
         self.by_cause[cause] = self.by_cause.get(cause, 0) + 1
-        said = text % arguments if arguments else text
-        shortened = said[:_LONGEST_TEXT_CHARS]
+        message = text % arguments if arguments else text
+        shortened = message[:_LONGEST_TEXT_CHARS]
         if error is not None and (shown := error_repr(error)[:_LONGEST_ERROR_CHARS]) not in shortened:
             # Append the exception, because the status shows no traceback.
             shortened = f"{shortened[: _LONGEST_TEXT_CHARS - _LONGEST_ERROR_CHARS]}. The exception: {shown}"
         self._raised.pop((cause, self._group), None)
         self._raised[cause, self._group] = LastAlarm(cause, self._group, self._group_id, shortened, self._now())
-        if len(self._raised) > _KEPT_ALARMS:  # thousands of groups must not push out the alarms of the node
-            causes = Counter(each.cause for each in self.raised)  # nor the last active alarm of another cause
-            spare = max(self.raised, key=lambda each: (each.group is not None, each.ended, causes[each.cause]))
-            self._raised.pop((spare.cause, spare.group), None)
+        if len(self._raised) > _KEPT_ALARMS:
+            # Evict one alarm: preferably of a named group, then one that has ended, then one of the most frequent cause. So
+            # thousands of groups push out neither the alarms of the node, nor the last active alarm of another cause.
+            causes = Counter(each.cause for each in self.raised)
+            evicted = max(self.raised, key=lambda each: (each.group is not None, each.ended, causes[each.cause]))
+            self._raised.pop((evicted.cause, evicted.group), None)
         if self._callback is not None:
             self._call(
-                self._tell, Alarm(kind, said, self._node_id, instance, path, error, index, checksum, self._group, cause)
+                self._run_on_alarm,
+                Alarm(kind, message, self._node_id, instance, path, error, index, checksum, self._group, cause),
             )
 
     def run_callback(self, what: str, call: Callable[..., object], *arguments: object) -> None:
@@ -471,7 +481,7 @@ class Alarms:
                 error=error,
             )  # fmt: skip
 
-    def _tell(self, alarm: Alarm) -> None:
+    def _run_on_alarm(self, alarm: Alarm) -> None:
         assert self._callback is not None
         try:
             self._callback(alarm)

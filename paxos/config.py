@@ -103,7 +103,9 @@ def _check_share(share: object) -> None:
             raise ConfigError(
                 f"option share: the name {name!r} may have only letters, digits and _, and then also . and -"
             )
-        if not (0 <= group < (1 << 32) - 1 if type(group) is int else isinstance(group, str) and group.isprintable()):
+        is_group_id = type(group) is int and 0 <= group < (1 << 32) - 1
+        is_group_name = isinstance(group, str) and group.isprintable()
+        if not (is_group_id or is_group_name):
             raise ConfigError(f"option share: {group!r} is neither the name nor the number of a Unix group")
 
 
@@ -580,38 +582,38 @@ def doubts(node_id: int, book: Mapping[int, tuple[str, int]], listening: str, bo
     :param listening: the IP address on which the node listens.
     :param bootstrapped: whether the node already belongs to a cluster, so that ``cluster=`` no longer decides its members.
     """
-    said = []
+    warnings = []
     reach = {node: reachable_from(host) for node, (host, _) in book.items()}
     far = [node for node in book if reach[node] == "anywhere"]
     for node, address in book.items():
         if len(book) > 1 and reach[node] == "nowhere":
-            said.append(
+            warnings.append(
                 f"cluster= names node {node} {address_text(*address)}. A node can listen there, but others cannot find it "
                 "there. Name the address of its machine in cluster=, and listen on all addresses with bind="
             )
         elif far and reach[node] == "this machine":
-            said.append(
+            warnings.append(
                 f"cluster= names node {node} {address_text(*address)}. This address leads each machine to itself, but node "
                 f"{far[0]} is at {address_text(*book[far[0]])}. Name the address at which other machines find node {node}"
             )
     if set(far) - {node_id} and reach[node_id] == "anywhere" and reachable_from(listening) == "this machine":
-        said.append(
+        warnings.append(
             f"this node listens only on {listening}, so other machines cannot connect to it. To listen on all addresses, "
             f"use bind=0.0.0.0:{book[node_id][1]}"
         )
     if bootstrapped or not far:  # a cluster on one machine is a test
-        return said
+        return warnings
     if len(book) == 1:
-        said.append(
+        warnings.append(
             "cluster= names only this node, so init would bootstrap a cluster of its own. If its disk fails, all data is lost. "
             "For a larger cluster, name the same nodes on each of them, and start with empty data directories"
         )
     elif len(book) in (2, 4):  # a larger cluster has its nodes for capacity, often in three equal zones
-        said.append(
+        warnings.append(
             f"cluster= names {len(book)} nodes. Such a cluster stops when {len(book) // 2} of them are down, like a "
             f"cluster of {len(book) - 1}. Use three or five nodes"
         )
-    return said
+    return warnings
 
 
 def unprotected(book: Mapping[int, tuple[str, int]], bind: str | None, options: Options) -> str | None:

@@ -286,6 +286,8 @@ class CorruptState(StorageError):
 
 
 class _Made(threading.local):
+    """The arguments of the last CorruptState that this thread has created. So the node finds one that was caught."""
+
     def __init__(self) -> None:
         self.corruption: list[tuple[object, ...]] = []
 

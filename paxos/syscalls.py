@@ -144,7 +144,7 @@ def process_start() -> int:
             return int(begun * 1e9)
         ticks = round((begun - psutil.boot_time()) * os.sysconf("SC_CLK_TCK"))  # psutil's boot time is in whole seconds
     else:
-        ticks = int(_stat("self")[19])
+        ticks = int(_stat("self")[19])  # starttime
     since_boot: int = (ticks + 1) * 10**9 // os.sysconf("SC_CLK_TCK")
     return wall_clock() - time.clock_gettime_ns(time.CLOCK_BOOTTIME) + since_boot
 
@@ -161,7 +161,7 @@ def process_work(pid: int) -> tuple[int, int]:
         except psutil.Error as error:
             raise ProcessLookupError(str(error)) from error
         return cpu, cpu
-    cpu = sum(map(int, _stat(pid)[11:13]))
+    cpu = sum(map(int, _stat(pid)[11:13]))  # utime and stime
     try:
         words = Path(f"/proc/{pid}/io").read_text().split()  # rchar: 5 wchar: 7 …
     except (FileNotFoundError, PermissionError):
@@ -276,6 +276,7 @@ def _group_limits(root: Path) -> Iterator[int]:
 def _lock_byte(descriptor: int, number: int, kind: int, asks: bool) -> int:
     """Calls F_OFD_GETLK or F_OFD_SETLK by number, since some Python builds lack the names. Returns the reported lock type."""
     if sys.platform == "darwin":
+        # struct flock has start, length, pid, type and whence here. On Linux, it begins with the type and whence.
         answer = fcntl.fcntl(descriptor, 92 if asks else 90, struct.pack("qqihh", number, 1, 0, kind, 0))[20:]
     else:
         answer = fcntl.fcntl(descriptor, 36 if asks else 37, struct.pack("hhqqi0q", kind, 0, number, 1, 0))
