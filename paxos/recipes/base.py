@@ -1,4 +1,8 @@
-"""The base class of the recipes' state machines. A user's class may derive from one recipe, or from several at once."""
+"""The base class of the recipes' state machines. A user's class may derive from one recipe, or from several at once.
+
+A recipe is a ready-made replicated class, such as a lock or a queue. A state machine has only one timer: ``wake_at`` returns
+when it is due, and the node then calls ``wake``. So this module merges the timers of a class and of its recipes.
+"""
 
 from __future__ import annotations
 
@@ -116,6 +120,7 @@ def _check_names(cls: type) -> None:
 
 
 def _share_timer(cls: Any) -> None:
+    """Replaces ``wake_at`` and ``wake`` of a class by methods that serve its own timer and those of all its recipes."""
     timers = [(each.wake_at, each.wake) for each in _recipes(cls, "wake_at")]
     own_at, own_wake = _own(cls, "wake_at"), _own(cls, "wake")
     if timers and (own_at or own_wake):

@@ -1,4 +1,8 @@
-"""A dict that is replicated on all nodes, and that reports its changes (rule 51)."""
+"""A dict that is replicated on all nodes, and that reports its changes (rule 51).
+
+Each change gets a rising number, and emits an event. A watch first lists the present values page by page, and then follows the
+events since its first page; see ``_Listing``. Deadlines are in *steady time*, the monotonic clock that the log records.
+"""
 
 from __future__ import annotations
 
@@ -366,6 +370,7 @@ class _AnyWatch(_DictHandle, Generic[V]):
             self._events.close()
 
     async def _next(self, timeout: float | None) -> Change[V] | None:
+        """Returns the next change. The steps: read the first page, subscribe, deliver all pages, and then deliver events."""
         until = self._runner.now() + wait_limit(timeout)
         while not self._closed:
             if self._start is None:

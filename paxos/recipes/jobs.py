@@ -3,6 +3,14 @@
 A worker labels each request for a job with a random *ticket*. The ticket gets a job, or it joins its queue's wait list. A new
 job *calls* one ticket with an event, and its worker asks again. Nothing is reserved for a called worker, because it may be dead.
 If nobody takes the job, more and more tickets are called.
+
+    added -> delayed -> ready -> taken -> deleted by an ack
+                ^         ^        |
+                +---------+--------+  a nack or a timeout; after the last attempt, the job is dead until `retry_job`
+
+A job without a delay is ready at once. A job's timer ends its delay or its visibility timeout. A *void* ticket was withdrawn,
+and a late ``take_job`` with it does nothing. Timers use *steady time*, the monotonic clock that the log records. A group is
+*paused* if it was restored as a copy; it then hands out no jobs.
 """
 
 from __future__ import annotations
@@ -346,12 +354,14 @@ class JobMachine(Recipe, Generic[T]):
     # -- the wait list
 
     def _call(self, name: str, count: int) -> None:
+        """Wakes the workers of the first ``count`` waiting tickets, and takes these tickets off the wait list."""
         for ticket in [*itertools.islice(self._job_wait_lists.values(prefix=(name,)), count)]:
             self._stop_waiting(ticket)
             self.emit(CALLS + ticket, JobReady())
         self._tidy(name)
 
     def _stop_waiting(self, ticket: str) -> bool:
+        """Takes a ticket off its wait list. Returns whether it was on one."""
         if (place := self._job_waiters.get(ticket)) is not None:
             del self._job_waiters[ticket], self._job_wait_lists[place]
             self._job_queues[name := place[0]].waiting -= 1

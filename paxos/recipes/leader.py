@@ -111,7 +111,7 @@ class _Term:
         self._stop_job: Callable[[], object] = lambda: None
 
     async def lead(self, job: Callable[..., Any]) -> tuple[Any] | None:
-        """Runs the job, and returns its result. Returns None if the job had to be stopped, or did not begin."""
+        """Runs the job, and returns ``(result,)``. Returns None if the job had to be stopped, or did not begin."""
         runner, node = self._runner, self._node
         forget = node.on_leader_change(lambda now: self._stop() if now != self._leader else None)
         try:

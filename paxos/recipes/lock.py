@@ -4,6 +4,14 @@ Each attempt to get a lock is a *claim*, with a random id. A release hands the l
 this claim. Waiters write nothing, so the lock cannot know whether they are alive. A claim that has waited long must therefore
 confirm its grant quickly. If a holder times out, the lock asks all its waiters to confirm at once. So 1,000 dead waiters cost
 no more time than two.
+
+    acquire -> waits in the queue -> holds the lock -> release, or the lease ends
+
+A waiter *confirms* by calling ``acquire`` again. A ``Grant`` event without a token asks it to do so, and the claim expires if
+it does not. Asking all waiters is a *roll call*. *Steady time* is the monotonic clock that the log records. An *epoch* begins
+with each restore or recovery, and its fencing tokens are above those of earlier epochs.
+
+:class:`Lock` is the state machine. ``_Claim`` is the caller's side of one claim. ``_AnyLock`` maps ``with`` blocks to claims.
 """
 
 from __future__ import annotations
@@ -217,10 +225,12 @@ class Lock(Recipe):
         return token < self.paxos.next_number(0)
 
     def _give(self, lock: _Line, claim: bytes) -> None:
+        """Makes a claim the holder, with a new fencing token."""
         self._paxos_token = self.paxos.next_number(self._paxos_token)
         lock.holder, lock.token, lock.since = claim, self._paxos_token, self.paxos.steady
 
     def _end_at(self, name: str, claim: bytes, until: float | None) -> None:
+        """Sets the time at which a claim expires. None: it does not expire."""
         entry = self._lock_claims[name, claim]
         if entry.until is not None:
             del self._ends[entry.until, name, claim]
@@ -229,6 +239,7 @@ class Lock(Recipe):
             self._ends[until, name, claim] = None
 
     def _end_claim(self, name: str, claim: bytes) -> int | None:
+        """Removes a claim. If it held the lock, hands the lock on, and returns its token."""
         self._end_at(name, claim, None)
         entry, lock = self._lock_claims.pop((name, claim)), self._lines[name]
         if claim != lock.holder:
@@ -263,6 +274,7 @@ class Lock(Recipe):
         return self.paxos.steady - entry.heard < min(RECENT_SECONDS, entry.lease / 4)
 
     def _ask(self, name: str, claim: bytes) -> None:
+        """Asks a claim to confirm, and gives it a deadline for that."""
         entry = self._lock_claims[name, claim]
         if not entry.asked:
             entry.asked = True
@@ -365,7 +377,7 @@ class _Claim(Handle):
         #: The time until which the lock is certainly held.
         self.sure = -math.inf
         self._on_loss: Callable[[], None] | None = None
-        self._trouble: PaxosError | None = None
+        self._trouble: PaxosError | None = None  # why the last renewal has failed
 
     def holds(self) -> bool:
         """Returns whether this claim still holds the lock. Thread-safe. Once it has returned False, it never returns True."""

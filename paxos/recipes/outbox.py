@@ -1,4 +1,10 @@
-"""An outbox: a command records a side effect in the same instance as its change, and a handler carries it out afterwards."""
+"""An outbox: a command records a side effect in the same instance as its change, and a handler carries it out afterwards.
+
+This is the transactional outbox pattern. The effects are jobs in a queue; see :mod:`paxos.recipes.jobs`. :func:`run_outbox`
+repeats these steps for each group, which it calls a *tenant*:
+
+    event -> _want_search -> _search -> _on_taken -> _carry_out (each effect) -> _on_success -> _acknowledge (in batches)
+"""
 
 from __future__ import annotations
 
@@ -175,7 +181,8 @@ def _check_handler(handler: object, with_asyncio: bool) -> None:
     # A lambda, a decorator or an object may return a coroutine. Only a call would show that.
     is_plain = inspect.isfunction(handler) and handler.__name__ != "<lambda>" and not hasattr(handler, "__wrapped__")
     is_async = inspect.iscoroutinefunction(handler)
-    if not callable(handler) or (is_plain and not is_async if with_asyncio else is_async):
+    is_wrong_style = (is_plain and not is_async) if with_asyncio else is_async
+    if not callable(handler) or is_wrong_style:
         wanted = "an `async def`" if with_asyncio else "a plain"
         raise TypeError(f"the handler for this node or client must be {wanted} function, not {handler!r:.80}")
 
@@ -189,8 +196,8 @@ class _Tenant:
     events: AnySubscription | None = None
     worker: Worker | None = None
     failures: int = 0
-    gone: bool = False
-    looking: bool = False
+    gone: bool = False  # the group is no longer served
+    looking: bool = False  # a search is queued or running
     wanted: bool = False
     """Whether the group needs another search for effects."""
     running: set[str] = field(default_factory=set)
@@ -215,7 +222,7 @@ class _Delivery:
         self._posted: deque[Callable[[], object]] = deque()
         self._wakeup, self._idle = self._runner.flag(), self._runner.flag()
         self._stopped = self._told_of_others = False
-        self._due: deque[_Tenant] = deque()
+        self._due: deque[_Tenant] = deque()  # the tenants whose search waits to begin
         self._visits: dict[object, asyncio.Task[Any] | None] = {}
         self._young: dict[object, float] = {}  # the visits that count towards _MOST_VISITS, and until when
         self._finished: dict[Worker, tuple[_Tenant, list[Job[Any]]]] = {}  # the effects that wait for their deletion
@@ -251,7 +258,7 @@ class _Delivery:
                         "run_outbox() at a node skips the groups that only other nodes hold. Run it at every node, or give "
                         "it a client of paxos.connect()"
                     )
-                self._post(partial(self._follow, {0: ""} | {each.id: each.name for each in held}))
+                self._post(partial(self._update_tenants, {0: ""} | {each.id: each.name for each in held}))
                 if not confirmed:
                     return False
                 await self._runner.sleep(_PAUSE_SECONDS[0])  # debounce, so that one listing covers many new groups
@@ -280,11 +287,11 @@ class _Delivery:
                     heapq.heappop(self._timers)[2]()
                 self._young = {visit: until for visit, until in self._young.items() if until > now}
                 while self._due and len(self._young) < _MOST_VISITS:
-                    self._begin_visit(partial(self._look, self._due.popleft()))
+                    self._begin_visit(partial(self._search, self._due.popleft()))
                 until = min(self._young.values()) if self._due else math.inf
                 if not self._stopped:
                     await self._wakeup.wait_for(min(until, self._timers[0][0] if self._timers else until) - now)
-            self._follow({})
+            self._update_tenants({})
             for task in filter(None, self._visits.values()):
                 task.cancel()
             while self._visits or self._finished:
@@ -299,9 +306,9 @@ class _Delivery:
 
     def _add(self, id_: int, name: str) -> None:
         tenant = self._tenants[id_] = _Tenant(name, self._node.group(name) if name else self._node)
-        self._want(tenant)
+        self._want_search(tenant)
 
-    def _follow(self, names: dict[int, str]) -> None:
+    def _update_tenants(self, names: dict[int, str]) -> None:
         for id_ in [id_ for id_ in self._tenants if id_ not in names]:
             tenant = self._tenants.pop(id_)
             tenant.gone = True
@@ -311,30 +318,30 @@ class _Delivery:
             if id_ not in self._tenants and not self._stopped:
                 self._add(id_, name)
 
-    def _want(self, tenant: _Tenant) -> None:
+    def _want_search(self, tenant: _Tenant) -> None:
         tenant.wanted = True
-        self._consider(tenant)
+        self._queue_search(tenant)
 
-    def _consider(self, tenant: _Tenant) -> None:
+    def _queue_search(self, tenant: _Tenant) -> None:
         if tenant.wanted and not (tenant.looking or tenant.gone) and len(tenant.running) < self._concurrency:
             tenant.wanted, tenant.looking = False, True
             self._due.append(tenant)
 
-    def _looked(self, tenant: _Tenant, again: bool) -> None:
+    def _on_search_ended(self, tenant: _Tenant, again: bool) -> None:
         tenant.looking = False
         tenant.wanted |= again
-        self._consider(tenant)
+        self._queue_search(tenant)
 
-    def _took(self, tenant: _Tenant, worker: Worker, jobs: list[Job[Any]]) -> None:
+    def _on_taken(self, tenant: _Tenant, worker: Worker, jobs: list[Job[Any]]) -> None:
         for job in jobs:
             tenant.running.add(job.ticket)
             # A hung thread cannot be stopped. Free its slot after the time limit, so that it does not block its group.
             if isinstance(self._node, SyncGroup):
-                self._later(self._time_limit, partial(self._release, tenant, [job.ticket]))
+                self._later(self._time_limit, partial(self._free_slots, tenant, [job.ticket]))
             self._begin_visit(partial(self._carry_out, tenant, worker, job))
-        self._looked(tenant, True)
+        self._on_search_ended(tenant, True)
 
-    def _succeeded(self, tenant: _Tenant, worker: Worker, job: Job[Any]) -> None:
+    def _on_success(self, tenant: _Tenant, worker: Worker, job: Job[Any]) -> None:
         """Collects finished effects. They are deleted in one write, and the next search fills their slots in one write."""
         _, jobs = self._finished.setdefault(worker, (tenant, []))
         jobs.append(job)
@@ -345,15 +352,15 @@ class _Delivery:
         if worker in self._finished and self._finished[worker][1] is jobs:
             self._begin_visit(partial(self._acknowledge, worker, *self._finished.pop(worker)))
 
-    def _release(self, tenant: _Tenant, tickets: list[str]) -> None:
+    def _free_slots(self, tenant: _Tenant, tickets: list[str]) -> None:
         tenant.running.difference_update(tickets)
-        self._consider(tenant)
+        self._queue_search(tenant)
 
     def _begin_visit(self, work: Callable[[], Awaitable[None]]) -> None:
         self._young[work], self._visits[work] = self._runner.now() + _SLOW_VISIT_SECONDS, None
         self._runner.spawn(self._visit(work), "paxos-outbox")
 
-    def _ended(self, visit: object) -> None:
+    def _on_visit_ended(self, visit: object) -> None:
         del self._visits[visit]
         self._young.pop(visit, None)
 
@@ -365,19 +372,19 @@ class _Delivery:
                 self._visits[work] = asyncio.current_task()
             await work()
         finally:
-            self._post(partial(self._ended, work))
+            self._post(partial(self._on_visit_ended, work))
 
-    async def _look(self, tenant: _Tenant) -> None:
+    async def _search(self, tenant: _Tenant) -> None:
         """Takes effects. If there are none, arranges another search at the right time."""
         try:
             ready = 0 if tenant.gone else await self._count_ready(tenant)
             worker = await self._worker_of(tenant) if ready else None
             if worker is not None and (jobs := await self._take(tenant, worker, ready)) is not None:
-                self._post(partial(self._took, tenant, worker, jobs))
+                self._post(partial(self._on_taken, tenant, worker, jobs))
             else:
                 if tenant.events is not None:
-                    tenant.events.when_ready(partial(self._post, partial(self._want, tenant)))
-                self._post(partial(self._looked, tenant, False))
+                    tenant.events.when_ready(partial(self._post, partial(self._want_search, tenant)))
+                self._post(partial(self._on_search_ended, tenant, False))
             tenant.failures = 0
         except Exception as error:
             if tenant.events is not None:
@@ -389,7 +396,7 @@ class _Delivery:
                 logger.warning("the outbox of the group %r waits, and tries again: %r", tenant.name, error)
             pause = min(_PAUSE_SECONDS[0] * 2 ** min(tenant.failures, 20), _PAUSE_SECONDS[1])
             tenant.failures += 1
-            self._post(partial(self._later, pause, partial(self._looked, tenant, True)))
+            self._post(partial(self._later, pause, partial(self._on_search_ended, tenant, True)))
         finally:
             if tenant.gone and (events := tenant.events) is not None:
                 events.close()
@@ -449,15 +456,15 @@ class _Delivery:
             try:
                 await worker.end(job, error, stopped=stopped)
             finally:
-                self._post(partial(self._release, tenant, [job.ticket]))
+                self._post(partial(self._free_slots, tenant, [job.ticket]))
             if not isinstance(error, Exception):
                 raise
         else:
-            self._post(partial(self._succeeded, tenant, worker, job))
+            self._post(partial(self._on_success, tenant, worker, job))
 
     async def _acknowledge(self, worker: Worker, tenant: _Tenant, jobs: list[Job[Any]]) -> None:
         try:
             with contextlib.suppress(PaxosError):  # the worker keeps trying, and at worst the effects run again
                 await worker.ack(*jobs)
         finally:
-            self._post(partial(self._release, tenant, [job.ticket for job in jobs]))
+            self._post(partial(self._free_slots, tenant, [job.ticket for job in jobs]))

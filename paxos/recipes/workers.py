@@ -1,4 +1,9 @@
-"""The calls that workers and operators make to a queue or an outbox. They work with asyncio and with threads."""
+"""The calls that workers and operators make to a queue or an outbox. They work with asyncio and with threads.
+
+A *ticket* is the random id of one request for a job; see :mod:`paxos.recipes.jobs`. A request that fails or is cancelled is
+withdrawn, so that no job stays hidden. It is *unsure* if its ``take_job`` may still be in flight. A job is *unreadable* if this
+process or the leader cannot decode its item, as during a rolling upgrade.
+"""
 
 from __future__ import annotations
 
@@ -127,7 +132,7 @@ class Worker(Jobs):
         while True:
             with contextlib.suppress(ResultNotKept):  # retry: the job is back at the front of the queue
                 job = await self._take(self._runner.new_id().hex(), until, seconds > 0)
-                if not isinstance(job, int):
+                if not isinstance(job, int):  # an int is the id of an unreadable job
                     return job
                 # A call that does not wait still looks at each ready job once.
                 if self._runner.now() >= until and (seconds > 0 or job in unreadable):
@@ -194,6 +199,7 @@ class Worker(Jobs):
         return id_
 
     async def _take(self, ticket: str, until: float, wait: bool) -> Job[Any] | int | None:
+        """Like :meth:`_ask`, but with ``wait`` it asks again after each wake-up, until the time ``until``."""
         unsure = True
         try:
             while (job := await self._ask(ticket, wait)) is None and wait:

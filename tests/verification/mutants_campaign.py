@@ -243,8 +243,8 @@ CAMPAIGN: Final[tuple[Mutant, ...]] = (
     _outbox(
         "outbox-sleeps-after-an-error",
         "liveness: an outbox does not look at a group again after an error",
-        "recipes/outbox.py:_look",
-        "partial(self._looked, tenant, True)",
-        "partial(self._looked, tenant, False)",
+        "recipes/outbox.py:_search",
+        "partial(self._on_search_ended, tenant, True)",
+        "partial(self._on_search_ended, tenant, False)",
     ),
 )
