@@ -1,6 +1,15 @@
 """Hash trees in a file of slots. See the .pyi stub for the API, and docs/internals/sql-format.md for the file format.
 
 The pages are the leaves, at level 0. A change copies the path to the root, so no slot of an earlier state is overwritten.
+
+The file is a node's *store* of one database, and a *slot* is 4,096 bytes of it. Slot 0 has the *head*, which names the newest
+root. Each new head has the next *generation*. A reader *pins* its generation with a file lock, as with MVCC. ``Trees`` reads,
+and ``Slots`` also writes and allocates:
+
+    free -- store --> held -- no tree links to it any more --> dropped -- collect --> free
+
+``collect`` keeps a dropped slot while a pinned or durable generation uses it. It ignores the oldest pins of other processes if
+they hold too much. Such a reader then fails a hash check, so it never gets a wrong page.
 """
 
 import os
@@ -576,6 +585,7 @@ cdef class Slots(Trees):
         cdef int pin, count = len(found), oldest = count
         for pin in range(count):
             pins[pin], held[pin] = found[pin], 0
+        # Charge each dropped slot to the newest pin that needs it. Then honour pins, newest first, within `allowed`.
         for at in range(self.dropped_count if count else 0):
             each = self.dropped[at]
             pin = holder(pins, count, self.lifetimes[each.slot].born, each.died)

@@ -1,6 +1,18 @@
 """The file system layer (VFS) below SQLite: the part that runs without the GIL. ``file.py`` talks to the node.
 
 A connection sees one state of the node's store, overlaid with the connection's own changes.
+
+The *store* is the file in which the node keeps the pages; see ``_tree.pyx``. A reader *pins* a state of it with a file lock. A
+state's *base* identifies it, and its *position* counts its commits. SQLite drives ``Pages`` like this:
+
+    lock(SHARED)     pins the newest state; calls `start_reading` if the node must be asked first
+    lock(RESERVED)   calls `start_writing`, which takes the replicated write lock
+    write_page       keeps the page in a spool; the store is never written here
+    control          calls `commit`, which proposes the changed pages
+    unlock           calls `stop_writing`, drops uncommitted pages, and unpins at LOCK_NONE
+
+The other parts are ``Summary``, which lists the tables that a transaction writes, and ``ConnectionGate``, a mutex around the
+calls of one connection. ``usual`` is SQLite's default VFS, and ``hooks`` is the class ``DatabaseFile`` of ``file.py``.
 """
 
 import functools
@@ -412,6 +424,7 @@ cdef class Pages:
     def begin(self, int64_t position):
         return self.look(position)
 
+    # Pins the newest state. Returns BUSY if it is not served or is below the position `least`, and MISMATCH in a new epoch.
     cdef int look(self, int64_t least) noexcept nogil:
         cdef Head head
         cdef int code = IOERR if self.store is None else code_of(self.store.pin_head(&head))
@@ -453,7 +466,7 @@ cdef class Pages:
             return NULL
         return self.blocks[number // BLOCK_ENTRIES] + number % BLOCK_ENTRIES
 
-    cdef int keep(self, int64_t number, const char *data) noexcept nogil:
+    cdef int spool_page(self, int64_t number, const char *data) noexcept nogil:
         cdef int64_t block = number // BLOCK_ENTRIES, count = 2 * block + 1
         cdef Entry **blocks
         if block >= self.block_count:
@@ -513,7 +526,7 @@ cdef class Pages:
 
     def overlay(self, changes):
         for number, _, page in changes:
-            if self.keep(number, <bytes?>page) != OK:
+            if self.spool_page(number, <bytes?>page) != OK:
                 raise MemoryError
         self.settle(True)
         self.cache_is_old, self.linearizable = True, False
@@ -530,7 +543,7 @@ cdef class Pages:
     cdef int call(self, const char *method) noexcept with gil:
         return call(self, method, ())
 
-    cdef int tell(self, int64_t number, int code) noexcept with gil:
+    cdef int report_read_error(self, int64_t number, int code) noexcept with gil:
         try:
             return call(self, b"read_failed", (number, code))
         except MemoryError:
@@ -555,7 +568,7 @@ cdef class Pages:
             return self.call(b"refuse_page_size")
         code = self.load(<uint32_t>number, page, True)
         if code != OK:
-            return self.tell(number, code)
+            return self.report_read_error(number, code)
         if number == 0:
             memcpy(self.version, page + 24, 16)
         memcpy(into, page + start, amount)
@@ -568,7 +581,7 @@ cdef class Pages:
         if amount != PAGE_BYTES or offset % PAGE_BYTES or (offset == 0 and number_at(data + 16) >> 16 != PAGE_BYTES):
             return self.call(b"refuse_page_size")
         if offset:
-            return self.keep(offset // PAGE_BYTES, data)
+            return self.spool_page(offset // PAGE_BYTES, data)
         # SQLite increments the change counter and its copy at each commit. `base` does their job, so zero both: most commits then
         # need not send this page. Modify `data` in place, because it is SQLite's cached page and must match the store.
         memset(<char *>data + 24, 0, 4)
@@ -578,7 +591,7 @@ cdef class Pages:
         if page[18] == 2 or page[19] == 2:  # a backup has copied the header of a file in WAL mode
             page[18] = page[19] = 1
             self.cache_is_old = True
-        return self.keep(0, page)
+        return self.spool_page(0, page)
 
     def leased(self):
         return self.read_lease()
@@ -658,7 +671,7 @@ cdef class Pages:
         memset(zeros, 0, PAGE_BYTES)
         for number in range(self.old_size, self.size):  # fill the holes: SQLite does not write unused pages
             if self.entry(number) == NULL or not self.entry(number).changed:
-                if self.keep(number, zeros) != OK:
+                if self.spool_page(number, zeros) != OK:
                     return IOERR    # after any other code, SQLite would keep the changes in its cache
         self.committing, self.repeated = True, False
         code = self.call(b"commit")

@@ -1,4 +1,9 @@
-"""Connections of the module ``sqlite3`` to a replicated database."""
+"""Connections of the module ``sqlite3`` to a replicated database.
+
+The classes here subclass those of ``sqlite3``. Each call into SQLite passes the connection's *gate* (``ConnectionGate``), which
+admits one thread at a time. The wrapper ``guarded`` also replaces "disk I/O error" by the exception that our VFS, the *layer*,
+has recorded. A *plain* connection is a ``sqlite3.Connection`` without these wrappers.
+"""
 
 from __future__ import annotations
 
@@ -146,7 +151,7 @@ def _guard(gate: str, names: str) -> Callable[[type[T]], type[T]]:
 
 def _can_repeat(db: Connection, sql: str, parameters: Any) -> bool:
     """Whether a statement can be repeated: it commits by itself, and a failed run has no effect that the program can see."""
-    mode = getattr(db, "autocommit", -1)
+    mode = getattr(db, "autocommit", -1)  # -1 is sqlite3.LEGACY_TRANSACTION_CONTROL
     if not (mode is True or (mode == -1 and db.isolation_level is None)) or not _WRITES(sql) or db.in_transaction:
         return False
     if db in with_callbacks or db.text_factory is not str or "returning" in (text := sql.lower()) or "changes" in text:
@@ -160,6 +165,7 @@ def _can_repeat(db: Connection, sql: str, parameters: Any) -> bool:
 
 
 def _execute_ahead(cursor: Any, sql: str, parameters: Any) -> object:
+    """Runs a statement that does not begin like SELECT. A repeatable write skips the linearizable read (rule 67)."""
     file = cursor.connection._paxos_gate.main
     if file and file.owner and not (file.level or file.stale) and _can_repeat(cursor.connection, sql, parameters):
         return file.run_ahead(functools.partial(_execute, cursor, sql, parameters))
@@ -342,13 +348,14 @@ class Connection(sqlite3.Connection):
             pragmas = [f"PRAGMA {name}={cursor.execute(f'PRAGMA {name}').fetchone()[0]}" for name in _PRAGMAS]
             settings = {"row_factory": self.row_factory, "text_factory": self.text_factory}
             runner = WriteThread(
-                functools.partial(_second, *self._paxos_arguments, pragmas, settings), self._paxos_definitions
+                functools.partial(_open_second_connection, *self._paxos_arguments, pragmas, settings),
+                self._paxos_definitions,
             )
             runner = self._paxos_runners.setdefault(os.getpid(), runner)
         return runner.submit(function, arguments)
 
 
-def _second(
+def _open_second_connection(
     given: tuple[Any, ...], named: dict[str, Any], pragmas: list[str], settings: dict[str, object]
 ) -> Connection:
     arguments = dict(zip(_ARGUMENTS, given, strict=False)) | named
@@ -391,7 +398,9 @@ for _name in ("create_function", "create_aggregate", "create_window_function", "
     setattr(Connection, _name, guarded(_shared(_name), attrgetter("_paxos_gate")))
 
 
-def _calling_back(method: Callable[..., None]) -> Callable[..., None]:
+def _noting_callbacks(method: Callable[..., None]) -> Callable[..., None]:
+    """Wraps a method that registers a callback. Unless that is deterministic, the connection joins ``with_callbacks``."""
+
     @functools.wraps(method)
     def define(self: Connection, *arguments: Any, **keywords: Any) -> None:
         if not keywords.get("deterministic"):
@@ -403,6 +412,6 @@ def _calling_back(method: Callable[..., None]) -> Callable[..., None]:
 
 for _name in dir(Connection):
     if _name.startswith(("create_", "set_")) or _name.endswith("load_extension"):
-        setattr(Connection, _name, _calling_back(getattr(Connection, _name)))
+        setattr(Connection, _name, _noting_callbacks(getattr(Connection, _name)))
 
 _cursor = sqlite3.Connection.cursor

@@ -1,4 +1,16 @@
-"""The state machine of a database. It stores pages, and runs no SQL of the user. docs/explanation/sql.md says why."""
+"""The state machine of a database. It stores pages, and runs no SQL of the user. docs/explanation/sql.md says why.
+
+A client runs SQLite on a state of the *store*, the node's file of pages, and proposes the pages that it has changed. The *base*
+identifies a state: it is the group's epoch, which rises at each restore or recovery, and a hash of all writes. A write is
+applied only if it names the current base. This compare-and-swap makes transactions serializable (rule 54).
+
+The write lock is a queue of leases, which only saves retries. An *owner* is a client process, and its *site* is the folder in
+which its node sees that it is alive; see :mod:`paxos.sql.presence`. Leases use *steady time*, the monotonic clock that the log
+records. A large transaction arrives in *parts*, which form an *upload* that readers do not see until the last part.
+
+The *position* counts commits, and the *serial* counts commands and timer runs. A *mark* is opaque data of the node that ties
+the store to an instance of the log. The *seat* limits the open files; see :mod:`paxos.sql.open_stores`.
+"""
 
 from __future__ import annotations
 
@@ -62,6 +74,7 @@ class _Lease(msgspec.Struct, array_like=True):
     serial: int = 0
     """The serial at which the owner last sent a command or got the lock. A ``leave`` with an older serial is ignored."""
     lingers: bool = False
+    """Whether the owner's last command was a write that has asked to keep the lock."""
     held_at: float = math.inf
     wanted_at: float = math.inf
     """When the owner's current transaction first kept another process waiting."""
@@ -146,9 +159,9 @@ class Database(StateMachine):
         self._watcher: Watcher | None = None
         self._folders: list[str] = []  # the folders in which processes show their presence
         self._stops_at: int | None = None  # the position when the node began to close
-        self._forget()
+        self._reset_state()
 
-    def _forget(self) -> None:
+    def _reset_state(self) -> None:
         self._state = _State()
         self._located = b""  # the answer of `locate`, until the next instance
         self._spent = 0  # the part of _PAGES_PER_INSTANCE that this instance has used
@@ -301,7 +314,7 @@ class Database(StateMachine):
 
     def _watched(self) -> tuple[list[str], list[WatchedOwner]]:
         state, watched = self._state, []
-        for at, lease in enumerate(state.line):
+        for at, lease in enumerate(state.line):  # the holder is at 0
             if lease.until < math.inf:
                 grace = LINGER_SECONDS if at or lease.lingers else GRACE_SECONDS
                 awaited = not at and len(state.line) > 1 and not state.busy
@@ -373,6 +386,7 @@ class Database(StateMachine):
         upload = state.upload if state.upload is not None and state.upload.name == onto else None
         if upload is None and onto != state.base:  # the writer has read another state (rule 54)
             return WriteOutcome.OUTDATED
+        # If the lock is held, only its holder may write. If it is free, a commit in one part needs no lock.
         # Only a holder of the write lock may upload parts, because the end of its lease is what discards them.
         if state.line[0].owner != owner if state.line else size is None:
             return WriteOutcome.NO_WRITE_LOCK
@@ -397,6 +411,7 @@ class Database(StateMachine):
         return WriteOutcome.DONE
 
     def _abandon(self) -> None:
+        """Drops the upload, if there is one."""
         if self._state.upload is not None:
             self._opened().abandon()
             self._state.upload = None
@@ -459,7 +474,7 @@ class Database(StateMachine):
             create(directory, self._opener)
         if len(paths := list(directory.absolute().glob("*.db"))) != 1:
             raise CorruptState(f"the folder {directory} must have one store, but has {len(paths)}")
-        self._forget()
+        self._reset_state()
         self._seat = Seat(lambda: self._store.release())
         self._seat.use()
         self._store = store = PageStore(paths[0], self._opener)
@@ -481,7 +496,7 @@ class Database(StateMachine):
                 store.close()
                 self._closed_at = store.path, store.durable[0]
             seat.leave()
-        self._forget()
+        self._reset_state()
 
     def marks(self) -> Iterable[tuple[int, bytes]]:
         marks = self._opened().marks()

@@ -1,4 +1,17 @@
-"""Presents a replicated database to SQLite as a file. This part of the VFS talks to the node; ``_vfs.pyx`` calls it."""
+"""Presents a replicated database to SQLite as a file. This part of the VFS talks to the node; ``_vfs.pyx`` calls it.
+
+A connection reads pages straight from the *store*, the file in which its node keeps them. A *base* identifies a state of the
+store, and its *position* counts the commits. A transaction calls these methods. False makes SQLite run its busy handler.
+
+    start_reading -> start_writing -> commit -> stop_writing
+          ^                | False
+          +---- wait_for_write_lock
+
+``start_reading`` asks the node which position the store must have; by default, that is a linearizable read. An autocommit write
+may skip this read, and run *ahead* (rule 67), because its commit checks the base. It may also join the *chain* of another
+connection as a *guest*, which is a group commit (rule 70). A *plain* connection is a bare ``sqlite3.Connection``, without the
+*gate* that serializes the calls of ours.
+"""
 
 from __future__ import annotations
 
@@ -143,10 +156,11 @@ class DatabaseFile(Pages):
         self._reads = parameters.get("reads")
         self.stale, self.lease_file = self._reads == "stale", -1
         self._behind = False  # a newer state may exist, so the next read must not be stale
-        self._refused = False
+        self._refused = False  # whether the last request for the write lock was refused
         self._waited = False  # whether the next lock request is a retry by the busy handler
         self._interruption: BaseException | None = None  # caught in the busy handler; raised by `start_reading`
-        self._commits = True
+        self._commits_allowed = True
+        # Monotonic times: the last check of the store's file, the last lock request, and the end of the busy handler's wait.
         self._checked = self._asked = self._due = 0.0
         self._progress: Callable[[int, int], None] | None = None
         self._process, self._path = os.getpid(), ""
@@ -203,7 +217,7 @@ class DatabaseFile(Pages):
             "Close it, and make a new one"
         )
 
-    def _let_go(self) -> None:
+    def _close_store(self) -> None:
         self._close_lease()
         self.detach()
         store, self._store, self._path = self._store, None, ""
@@ -216,7 +230,7 @@ class DatabaseFile(Pages):
         if self.failed_commits.get(self.owner) is self:
             del self.failed_commits[self.owner]
         self._refused = False
-        self._let_go()
+        self._close_store()
         self._session.release_write_lock()
 
     # -- reading
@@ -227,7 +241,7 @@ class DatabaseFile(Pages):
             self._interruption = None
             raise interruption
         if self._inherited:
-            self._let_go()
+            self._close_store()
             _close_inherited()
             self._process = os.getpid()
         now = time.monotonic()
@@ -250,10 +264,10 @@ class DatabaseFile(Pages):
                 if now >= self._checked + _TRUST_SECONDS:
                     self._checked = now
                     if self._store is not None and _identity(self._path) != _identity(self._store.descriptor):
-                        self._let_go()
-                code = sqlite3.SQLITE_OK if path == self._path else self._use(path)
+                        self._close_store()
+                code = sqlite3.SQLITE_OK if path == self._path else self._open_store(path)
             except UnknownGroup as error:
-                self._let_go()
+                self._close_store()
                 raise Unavailable(f"the database {self._group!r} was dropped or restored. {_AGAIN}") from error
             except (PaxosError, OSError) as error:
                 self._session.release_write_lock()  # a stopping node must not mistake this wait for a transaction
@@ -279,6 +293,7 @@ class DatabaseFile(Pages):
         return reached() is self.reached
 
     def _watermark(self, now: float) -> int:
+        """Returns the node's chosen watermark from its lease file, or 0 unless the node holds the leader's lease (rule 69)."""
         if self._path and (self.lease_file < 0 or now >= self._checked + _TRUST_SECONDS):  # a restart replaces the file
             self._close_lease()
             with contextlib.suppress(OSError), open(f"{os.path.dirname(self._path)}.lease", "rb", 0) as file:
@@ -291,8 +306,8 @@ class DatabaseFile(Pages):
         if descriptor >= 0:
             os.close(descriptor)
 
-    def _use(self, path: str) -> int:
-        self._let_go()
+    def _open_store(self, path: str) -> int:
+        self._close_store()
         try:
             self._store = StoreFile(Path(path), os.O_RDONLY)
         except FileNotFoundError:
@@ -303,7 +318,7 @@ class DatabaseFile(Pages):
         return sqlite3.SQLITE_OK
 
     def _wait_for_store(self, code: int, path: str, since: float) -> None:
-        self._let_go()
+        self._close_store()
         # The disk may have lost the file, or the write of a later head.
         if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_BUSY, sqlite3.SQLITE_CANTOPEN):
             self._report(-1)
@@ -413,7 +428,7 @@ class DatabaseFile(Pages):
         self._session.release_write_lock()
 
     def allow_commits(self, allowed: bool) -> None:
-        self._commits = allowed
+        self._commits_allowed = allowed
 
     def watch_commits(self, progress: Callable[[int, int], None]) -> None:
         """Makes each commit call ``progress`` with the current page number and the total number of pages."""
@@ -422,7 +437,7 @@ class DatabaseFile(Pages):
     def commit(self) -> None:
         if self._inherited:
             self.refuse_inherited()
-        if not self._commits:
+        if not self._commits_allowed:
             raise NotCommitted("not committed: a function of `run` must not end the transaction, which others share")
         ahead, self.ahead = self.ahead, False
         try:

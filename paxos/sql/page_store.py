@@ -2,6 +2,14 @@
 
 A commit writes only free slots, and does not sync: the node can replay it from the log. ``_tree.pyx`` has the trees and the
 slots. This module decides when a state becomes durable, and when the file shrinks.
+
+The file consists of *slots* of one page each. It holds three copy-on-write trees: the committed *pages*, the *upload* (a large
+transaction that is still arriving), and the *notes*. The notes hold the state machine's other state and its *marks*, opaque
+data that ties the store to instances of the log.
+
+Each commit *publishes* a head in slot 0 for the readers, with the next *generation*. A reader *pins* its generation, so that
+its slots are not reused. A sync writes a *durable head* to slot 1 or 2 in turn, so a torn write leaves the other one intact.
+Syncing and shrinking are generators, which :meth:`PageStore.step` advances in the background.
 """
 
 from __future__ import annotations
@@ -292,7 +300,7 @@ class PageStore:
             self.durable.append(generation)
         yield
         self._file.sync()  # the slots must be durable before the head that points to them
-        older = 3 - self._durable_head(self._file)[1]
+        older = 3 - self._durable_head(self._file)[1]  # the other one of the slots 1 and 2
         self._file.write(older * PAGE_BYTES, _sealed(self.path, head))
         yield
         self._file.sync()
@@ -317,6 +325,7 @@ class PageStore:
     # -- shrinking
 
     def _waste(self) -> int:
+        """Returns the number of free slots beyond a reserve of about an eighth of the used slots."""
         return self._slots.end - self._slots.used * 9 // 8 - 2 * _SPARE_SLOTS
 
     def tend(self, open_it: Callable[[], object]) -> None:
@@ -338,6 +347,7 @@ class PageStore:
             self.sync_soon()
 
     def _shrinking(self) -> Iterator[None]:
+        """Moves pages from the end of the file to free slots near its start, syncs, and truncates the file."""
         yield from self._syncing()
         limit = self._slots.used * 33 // 32 + _SPARE_SLOTS
         for notes, size in ((True, self._notes[2]), (False, self.pages[2])):

@@ -3,6 +3,9 @@
 A process locks one byte of the database's folder while it writes or waits. The byte's offset is its owner number. The kernel
 keeps that lock while the interpreter is busy, and frees it when the process ends. No process id or write access is needed.
 Processes that see only a shared folder lock a byte there.
+
+An *owner* is such a process, named by a random number. Its *site* identifies the folder that it locks. :class:`Presence` is the
+process's side. :class:`Watcher` is the node's side: it polls the bytes, and proposes ``renew`` or ``leave`` for their owners.
 """
 
 from __future__ import annotations
@@ -107,15 +110,15 @@ class Watcher:
     ) -> None:
         self._queue, self._later, self._report = queue, later, report
         self._seen: dict[tuple[int, int], _Seen] = {}
-        self._due = False
+        self._poll_scheduled = False
 
     def wake(self) -> None:
         """Call this after an instance if the lease of any owner is counting down."""
-        if not self._due:
-            self._look()
+        if not self._poll_scheduled:
+            self._poll()
 
-    def _look(self) -> None:
-        (folders, queue), pause, self._due = self._queue(), math.inf, False
+    def _poll(self) -> None:
+        (folders, queue), pause, self._poll_scheduled = self._queue(), math.inf, False
         before, self._seen, work = self._seen, {}, 0.0
         with contextlib.suppress(OSError):  # the owners then expire, like those of a dead node
             sites = {_site(folder): folder for folder in folders}
@@ -132,12 +135,13 @@ class Watcher:
                         pause = 10 * work
                         break
         if pause < math.inf:
-            self._due = True
-            self._later(pause, self._look)
+            self._poll_scheduled = True
+            self._later(pause, self._poll)
 
     def _report_if_due(self, each: WatchedOwner, seen: _Seen, now: float, present: bool) -> None:
         # `now` is taken before a check, and `absent_since` after a check. So an absence never seems longer than it was.
         seen.absent_since = math.inf if present else min(seen.absent_since, monotonic())
+        # Renew after a quarter of the lease, or sooner to tell the waiters that the transaction is long.
         renewal = min(seen.renewed_at + each.seconds / 4, seen.since + LONG_SECONDS if each.awaited else math.inf)
         if now >= (renewal if present else seen.absent_since + each.grace) and seen.answered():
             seen.renewed_at, seen.answered = now, self._report(each, present)

@@ -2,6 +2,10 @@
 
 The sessions of a process share one client for each node, and one place in the write-lock queue of each database. The node keeps
 that place for as long as the process signals its presence; see :mod:`paxos.sql.presence`.
+
+The *store* is the node's file of pages, which a connection reads directly. A *base* identifies a state of it, and a commit
+succeeds only on the base that it has read. A large commit is sent in *parts*. A *lone* write is an autocommit statement. Lone
+writes of one process may share a commit: a *chain*, which the others join as *guests*; see :mod:`paxos.sql.commit_chain`.
 """
 
 from __future__ import annotations
@@ -127,7 +131,7 @@ class _Shared:
         self.gone = False
         self.most_pages = MOST_PAGES
         self._socket = os.path.realpath(address.removeprefix("unix:")) if address.startswith("unix:") else ""
-        self._last = b"", Location("", 0)
+        self._last = b"", Location("", 0)  # the node's last answer to `locate`, and its decoded form
         self._found = b"", ""  # the store's path as the node sees it, and as this process sees it
         self.boot = ""  # the boot id as the node sees it
         if (why := self._no_database()) is not None:
@@ -366,6 +370,7 @@ class SqlSession:
                 f"lock_timeout={lock_timeout!r} must be {LEASE_SECONDS[0]:g} to {LEASE_SECONDS[1]:g} seconds"
             )
         self._arguments = address, group, float(lock_timeout), options
+        # `_used`: the session is bound to its group. `_lone`: the running statement may begin or join a chain.
         self._used = self._lone = False
         #: The chain whose pending pages this connection reads.
         self.chain: CommitChain | None = None
@@ -377,9 +382,9 @@ class SqlSession:
 
     def pause(self, since: float, error: Exception | None = None) -> bool:
         """Sleeps before retrying a call to the node. Returns False if the caller must give up."""
-        passes = isinstance(error, NotAvailable | NodeClosed | OutcomeUnknown | None)
+        is_transient = isinstance(error, NotAvailable | NodeClosed | OutcomeUnknown | None)
         in_time = self._interrupted_at < since and time.monotonic() < since + self.node_timeout
-        if again := passes and in_time and not any(phrase in str(error) for phrase in _MISTAKES):
+        if again := is_transient and in_time and not any(phrase in str(error) for phrase in _MISTAKES):
             time.sleep(_PAUSE_SECONDS)
         return again
 
@@ -454,6 +459,7 @@ class SqlSession:
         :param names: the summary for the history.
         :raises NotCommitted, MayBeCommitted: with the reason.
         """
+        # `sent` is true while the last part is in flight. Only then can an error leave the outcome unknown.
         shared, sent = self._shared, False
         if shared.closed:
             raise NotCommitted("not committed: the transaction has begun before a fork, or before disconnect()")
@@ -468,7 +474,7 @@ class SqlSession:
             onto = base
             frees = size < write_lock.size
             # An upload checks the free space before each part, because other databases use up space meanwhile.
-            asks = written > UNASKED_PAGES or size // UNASKED_PAGES > write_lock.size // UNASKED_PAGES
+            checks_space = written > UNASKED_PAGES or size // UNASKED_PAGES > write_lock.size // UNASKED_PAGES
             timeout = max(PART_SECONDS if written > UNASKED_PAGES else 0, self.node_timeout)
             while True:
                 waiting += islice(pages, max(shared.most_pages + 1 - len(waiting), 0))
@@ -479,7 +485,7 @@ class SqlSession:
                         raise NotCommitted(f"not committed: {_REFUSALS[WriteOutcome.OUTDATED]}")
                     return base
                 part = waiting[: shared.most_pages]
-                if asks and part:
+                if checks_space and part:
                     added = size - max(write_lock.size, part[0][0])
                     frees = frees or _frees_pages(*part[0])
                     self._patiently(shared.check_space, size, added, written, frees)

@@ -1,4 +1,4 @@
-"""The system calls of a store. The simulator has a subclass with faults, and without threads."""
+"""The system calls of a store, the file of a database's pages. The simulator has a subclass with faults, and without threads."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ _PAUSE_SECONDS: Final = 0.001  # seconds between two steps, in which the applyin
 class StoreFile:
     """An open file. ``flags`` are those of ``os.open``."""
 
-    #: Whether compiled code may use the descriptor in place of :meth:`read` and :meth:`write`. Pins always use it.
+    #: Whether compiled code may use the descriptor in place of :meth:`read` and :meth:`write`.
+    #: The file locks by which readers pin a state always use the descriptor. This has nothing to do with O_DIRECT.
     direct = True
 
     def __init__(self, path: Path, flags: int) -> None:

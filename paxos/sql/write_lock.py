@@ -1,6 +1,17 @@
 """How the connections of a process take the write lock of a database, wait for it, and hand it on.
 
 :mod:`paxos.sql.database` has the replicated queue of the processes, and :mod:`paxos.sql.presence` keeps their places.
+
+    take -- True --> the transaction runs --> keeps (at its commit) --> end
+     ^  | False
+     +- wait
+
+``who`` is a connection's session. One connection at a time is *active*: it acts for the process in the replicated queue. While
+a connection is active or waits, the process *shows its presence* with a file lock. Its node releases the write lock once the
+process has been absent for a *grace* period. While other processes wait, a busy process keeps the lock for a time *slice*.
+
+The active connection may invite waiting autocommit (*lone*) writes as *guests* into its commit, a *chain* (rule 70). Safety
+does not depend on the write lock: each commit names the state that it has read, its *base*, and fails if that is outdated.
 """
 
 from __future__ import annotations
@@ -74,6 +85,7 @@ class SharedDatabase(Protocol):
 class _Place:
     """A connection that wants the write lock."""
 
+    #: When the place expires, because SQLite does not report that it has stopped waiting.
     until: float = math.inf
     #: Whether the connection is waiting, or has just waited. If not, it may have given up, so others may overtake it.
     coming: bool = False
@@ -99,14 +111,14 @@ class WriteLocks:
         self._chain: CommitChain | None = None  # the chain of the active connection
         self._presence, self._site = Presence(self.owner), ""  # `_site` is the site sent with the last `take`
         self._grace = 0.0  # the node tolerates one absence of this length
-        self._back_by = -math.inf
-        self._missed = False  # whether the node may have seen this process absent, and may be dequeuing it
+        self._back_by = -math.inf  # when the grace for the current absence ends
+        self._may_be_dequeued = False  # whether the node may have seen this process absent, and may be dequeuing it
         self._asked_at = math.inf  # when other processes began to wait for this one
         self._begun_at = self._ended_at = self._waited_at = -math.inf
-        self._quick = False  # whether the last transaction has begun soon after the one before it
-        self._linger = _HAND_OVER_SECONDS[0]
+        self._back_to_back = False  # whether the last transaction has begun soon after the one before it
+        self._hand_over_seconds = _HAND_OVER_SECONDS[0]
         # The duration of the fastest `take` so far, or 0. A read, or a distant node's answer, may take twice as long.
-        self._quickest = 0.0
+        self._fastest_take = 0.0
         self._events: SyncSubscription | None = None
         self._listener: object = None  # the connection that receives the events for all waiters
         self._timer: threading.Timer | None = None
@@ -115,7 +127,7 @@ class WriteLocks:
         return self.write_lock.holder == self.owner
 
     def _delay(self) -> float:
-        return min(2 * self._quickest, _LEASE_SECONDS)
+        return min(2 * self._fastest_take, _LEASE_SECONDS)
 
     def _queued(self) -> bool:
         return self.owner in self.write_lock.queue
@@ -129,7 +141,7 @@ class WriteLocks:
             self.write_lock = write_lock
             self._asked_at = min(self._asked_at, monotonic()) if self._holds() and write_lock.queue else math.inf
 
-    def _first(self) -> object:
+    def _first_waiter(self) -> object:
         """Returns the first connection that is waiting or has just waited for the write lock, or None."""
         now = monotonic()
         for who, place in self._places.copy().items():  # a finalizer may remove a place at any moment
@@ -137,16 +149,16 @@ class WriteLocks:
                 self._places.pop(who, None)
         return next((who for who, place in self._places.copy().items() if place.coming), None)
 
-    def _show(self) -> None:
+    def _show_presence(self) -> None:
         if not self._presence.shown:
             try:
                 self._presence.show(self._shared.folder, self._shared.boot)
             except OSError as error:
                 raise NotAvailable(f"cannot lock the folder of {self._shared.title}: {error}") from error
-            self._missed |= monotonic() >= self._back_by
+            self._may_be_dequeued |= monotonic() >= self._back_by
 
     def _hide_if_idle(self) -> None:
-        if self._first() is None and self.active is None:
+        if self._first_waiter() is None and self.active is None:
             if self._presence.shown:
                 self._back_by = monotonic() + self._grace
                 if self._holds():  # use the grace only once: the node could mistake two short absences for a long one
@@ -154,17 +166,18 @@ class WriteLocks:
             self._presence.hide()
 
     def take(self, who: object, base: bytes, timeout: float) -> bool:
+        """Returns whether ``who`` has got the write lock, and ``base`` is still the newest state."""
         with self._lock:
             if self.active is who:
                 return True
-            first = self._first()
+            first = self._first_waiter()
             place = self._places.setdefault(who, _Place())
             if self.active is not None or first not in (None, who):
                 place.until, place.coming = monotonic() + _GONE_SECONDS, False
                 self._hide_if_idle()
                 return False
             if not place.waited:
-                self._quick = monotonic() < self._ended_at + self._linger
+                self._back_to_back = monotonic() < self._ended_at + self._hand_over_seconds
             self.active, place.until, self._begun_at = who, math.inf, monotonic()
         got = False
         try:
@@ -187,14 +200,18 @@ class WriteLocks:
             return not self._queued() or self.write_lock.base != base or self.write_lock.busy
 
         with self._lock:
-            self._show()
-        if self._missed and (self._holds() or self._queued()):
+            self._show_presence()
+        if self._may_be_dequeued and (self._holds() or self._queued()):
             self._shared.locate(True)  # the node can have noticed the absence only if `asked` is set
-            self._missed = self.write_lock.asked
+            self._may_be_dequeued = self.write_lock.asked
         if self._ended_at > self._asked_at and not self._in_slice(0):  # no commit has handed the write lock on
-            self._leave(timeout)
-        if self._missed or self._site != self._presence.site or not (self._holds() or (waited and self._queued())):
-            self._join(timeout)
+            self._leave_queue(timeout)
+        if (
+            self._may_be_dequeued
+            or self._site != self._presence.site
+            or not (self._holds() or (waited and self._queued()))
+        ):
+            self._join_queue(timeout)
         elif self._holds() and self.write_lock.base != base:
             self._shared.locate(False)
         if self._queued():
@@ -206,27 +223,27 @@ class WriteLocks:
             self._await(who, is_decided, monotonic() + (0 if waited else _SILENT_SECONDS + self._delay()))
         return self._holds() and self.write_lock.base == base
 
-    def _join(self, timeout: float) -> None:
+    def _join_queue(self, timeout: float) -> None:
         begun, site = monotonic(), self._presence.site
         seconds = min(max(_LEASE_SECONDS, self._limit / 30), PART_SECONDS)
         command = Take(self.owner, seconds, self._limit, _process_name(), site)
         self.learn(read_lock(self._shared.group.execute(command.encode(), timeout=timeout)))
         took = monotonic() - begun
-        self._quickest = min(self._quickest or took, took)
-        self._linger = min(max(2 * took, _HAND_OVER_SECONDS[0]), _HAND_OVER_SECONDS[1])
-        self._missed, self._site, self._grace = False, site, GRACE_SECONDS
+        self._fastest_take = min(self._fastest_take or took, took)
+        self._hand_over_seconds = min(max(2 * took, _HAND_OVER_SECONDS[0]), _HAND_OVER_SECONDS[1])
+        self._may_be_dequeued, self._site, self._grace = False, site, GRACE_SECONDS
 
-    def _leave(self, timeout: float) -> None:
-        self._missed = True  # a call that fails may still be applied
+    def _leave_queue(self, timeout: float) -> None:
+        self._may_be_dequeued = True  # a call that fails may still be applied
         command = Leave(self.owner, self.write_lock.serial)
         self.learn(read_lock(self._shared.group.propose(command.encode(), timeout=timeout)))
 
-    def _await(self, who: object, has_come: Callable[[], bool], until: float) -> None:
-        """Waits for ``has_come``. One of the waiting connections receives the events, so a hand-over needs no extra thread."""
+    def _await(self, who: object, is_ready: Callable[[], bool], until: float) -> None:
+        """Waits for ``is_ready``. One of the waiting connections receives the events, so a hand-over needs no extra thread."""
         while True:
             try:
                 with self._lock:
-                    if has_come() or (left := until - monotonic()) <= 0:
+                    if is_ready() or (left := until - monotonic()) <= 0:
                         return
                     if (events := self._events) is None or self._listener is not None or not self._queued():
                         self._pause(left)
@@ -255,19 +272,20 @@ class WriteLocks:
             raise
 
     def _is_next(self, who: object) -> bool:
-        return self.active is None and self._first() is who and not self._queued()
+        return self.active is None and self._first_waiter() is who and not self._queued()
 
     def refuses(self, who: object) -> bool:
+        """Returns True if :meth:`take` is not worth a call yet. The place of ``who`` is then treated as after a refusal."""
         with self._lock:
-            deaf = self._queued() and self._events is None
-            if deaf or self._is_next(who) or (place := self._places.get(who)) is None:
+            gets_no_events = self._queued() and self._events is None
+            if gets_no_events or self._is_next(who) or (place := self._places.get(who)) is None:
                 return False
             place.until, place.coming = monotonic() + _GONE_SECONDS, False
             self._hide_if_idle()
             return True
 
     def wait(self, who: object, seconds: float, lone: bool) -> None:
-        def has_come() -> bool:
+        def is_ready() -> bool:
             if self.invitation(who):
                 return True
             return self._is_next(who) and (len(self.write_lock.queue) < MOST_WAITERS or self._holds())
@@ -279,11 +297,11 @@ class WriteLocks:
             round_ends = monotonic() + _ROUND_SECONDS if place.overtaken and not place.waited else until
             place.until, place.coming, place.waited, place.lone = until + _COMING_SECONDS, True, True, lone
             with contextlib.suppress(NotAvailable):  # the next attempt reports the error
-                self._show()
+                self._show_presence()
         try:
             self._tidy_later()
-            self._await(who, has_come, until)
-            self._await(who, lambda: has_come() or self.write_lock.busy, round_ends)
+            self._await(who, is_ready, until)
+            self._await(who, lambda: is_ready() or self.write_lock.busy, round_ends)
         finally:
             place.until = monotonic() + _COMING_SECONDS + self._delay()  # SQLite reads before it tries to lock again
 
@@ -299,6 +317,7 @@ class WriteLocks:
         return None
 
     def gather(self, chain: CommitChain) -> None:
+        """Invites the waiting autocommit writes one at a time, and waits briefly for each to add its pages to the chain."""
         asked: set[object] = set()
         with self._lock:
             self._chain, until = chain, monotonic() + _GATHER_SECONDS
@@ -325,7 +344,8 @@ class WriteLocks:
         raise copy.copy(chain.outcome)
 
     def _in_slice(self, ahead: float) -> bool:
-        seconds = min(_SLICE_FACTOR * self._linger, _ROUND_SECONDS / max(len(self.write_lock.queue), 1))
+        """Whether the time slice of this process still lasts ``ahead`` seconds from now."""
+        seconds = min(_SLICE_FACTOR * self._hand_over_seconds, _ROUND_SECONDS / max(len(self.write_lock.queue), 1))
         return monotonic() + ahead < self._asked_at + seconds
 
     def keeps(self) -> bool:
@@ -334,7 +354,7 @@ class WriteLocks:
         A hand-over is free as part of a commit. So release the lock now if the time slice may end during the commit.
         """
         with self._lock:
-            keep = (self._quick or self._first() is not None) and self._in_slice(self._linger)
+            keep = (self._back_to_back or self._first_waiter() is not None) and self._in_slice(self._hand_over_seconds)
             self._grace = LINGER_SECONDS if keep else GRACE_SECONDS
             return keep
 
@@ -404,7 +424,7 @@ class WriteLocks:
     def give_back(self) -> None:
         if self._holds() and not self._shared.gone:
             with contextlib.suppress(PaxosError):  # best effort: leaving only saves time if the node stops too
-                self._leave(_RELEASE_SECONDS + self._quickest)
+                self._leave_queue(_RELEASE_SECONDS + self._fastest_take)
 
 
 def _process_name() -> str:

@@ -156,7 +156,9 @@ class Stage:
         patch.setattr(file, "time", SimpleNamespace(monotonic=lambda: self.now, sleep=sleep))
         patch.setattr(session, "time", file.time)
         patch.setattr(session, "stay_at_node", lambda client: None)
-        patch.setattr("paxos.sql.session.connect_sync", lambda at, **options: self.clients.append((at, options)) or self)
+        patch.setattr(
+            "paxos.sql.session.connect_sync", lambda at, **options: self.clients.append((at, options)) or self
+        )
 
     # -- for the test
 

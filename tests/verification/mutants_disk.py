@@ -61,8 +61,8 @@ DISK: Final[tuple[Mutant, ...]] = (
         "sql-room-is-asked-once",
         "liveness: concurrent uploads fill the disks",
         "sql/session.py:commit",
-        "if asks and part:",
-        "if asks and part and onto == base:",
+        "if checks_space and part:",
+        "if checks_space and part and onto == base:",
         hunt="test sql/test_room.py::test_an_upload_ends_when_others_take_its_room",
     ),
     Mutant(

@@ -282,7 +282,7 @@ VFS: Final[tuple[Mutant, ...]] = (
         "sql-function-commits-for-others",
         "60: a function of `run` commits the changes of others, which are then made again",
         "sql/file.py:commit",
-        "not self._commits",
+        "not self._commits_allowed",
         "False",
         hunt=f"{_CONNECTION}test_a_function_that_ends_the_transaction_or_breaks_a_key_harms_no_other",
     ),
