@@ -101,8 +101,8 @@ class _InLog:
 
     def __init__(self, proposer: _Calls, caller: Submitter, queries: list[Any]) -> None:
         self._caller = caller
-        self._own = not isinstance(queries[0], Transaction)
-        self._transaction: Transaction = Transaction(queries, 0) if self._own else queries[0]
+        self._is_pipeline = not isinstance(queries[0], Transaction)  # False: the client has sent EXEC
+        self._transaction: Transaction = Transaction(queries, 0) if self._is_pipeline else queries[0]
         value = self._transaction.encode()
         proposer.submit(self, [value], len(value))
 
@@ -110,14 +110,14 @@ class _InLog:
         outcome = outcomes[0]
         if isinstance(outcome, PaxosError):  # the value changes no key, so the client may always try again
             outcome = ErrorReply(f"UNAVAILABLE this read needs a log write, because a key may have expired: {outcome}")
-        self._caller.complete(self._transaction.replies(outcome) if self._own else [outcome])
+        self._caller.complete(self._transaction.replies(outcome) if self._is_pipeline else [outcome])
 
 
 class _Calls:
     """Collects the batches of all connections, passes them to the node in one call, and distributes the outcomes.
 
     ``start`` calls the node, which returns one outcome for each value or raises an error. ``start_one`` does this
-    for a single value, which is faster for a write. ``doubt`` makes the outcome of a value after an unexpected error.
+    for a single value, which is faster for a write. ``error_outcome`` makes the outcome of a value after an unexpected error.
     Only reads have :class:`Unsure` outcomes. ``repeat`` then retries the batch. Without ``repeat``, the outcomes are final.
     """
 
@@ -125,14 +125,14 @@ class _Calls:
         self,
         start_one: Callable[[Any], asyncio.Future[Any]],
         start: Callable[[list[Any]], asyncio.Future[list[Any]]],
-        doubt: Callable[[str], object],
+        error_outcome: Callable[[str], object],
         *,
         reads: bool = False,
         repeat: Callable[[Submitter, list[Any]], object] | None = None,
     ) -> None:
         self._start_one = start_one
         self._start = start
-        self._doubt = doubt
+        self._error_outcome = error_outcome
         self._reads = reads
         self._repeat = repeat
         self._waiting: list[tuple[Submitter, list[Any], int]] = []
@@ -146,29 +146,29 @@ class _Calls:
 
     def _flush(self) -> None:
         waiting, self._waiting = self._waiting, []
-        group: list[tuple[Submitter, int]] = []
+        callers: list[tuple[Submitter, int]] = []  # each with the number of its values
         values: list[Any] = []
         size = 0
         for caller, own, own_size in waiting:
             # Begin a new call, so that a small command need not wait for a large command of another connection.
-            if group and (size + own_size > BATCH_BYTES or len(values) + len(own) > BATCH_VALUES):
-                self._call(group, values)
-                group, values, size = [], [], 0
-            group.append((caller, len(own)))
+            if callers and (size + own_size > BATCH_BYTES or len(values) + len(own) > BATCH_VALUES):
+                self._call(callers, values)
+                callers, values, size = [], [], 0
+            callers.append((caller, len(own)))
             values += own
             size += own_size
-        self._call(group, values)
+        self._call(callers, values)
 
-    def _call(self, group: list[tuple[Submitter, int]], values: list[Any]) -> None:
+    def _call(self, callers: list[tuple[Submitter, int]], values: list[Any]) -> None:
         try:
             call = asyncio.ensure_future(self._start_one(values[0]) if len(values) == 1 else self._start(values))
         except Exception as error:  # the node may also raise an error at once
             call = asyncio.get_running_loop().create_future()
             call.set_exception(error)
         self.in_flight.add(call)
-        call.add_done_callback(lambda done: self._done(group, values, done))
+        call.add_done_callback(lambda done: self._done(callers, values, done))
 
-    def _done(self, group: list[tuple[Submitter, int]], values: list[Any], done: asyncio.Future[Any]) -> None:
+    def _done(self, callers: list[tuple[Submitter, int]], values: list[Any], done: asyncio.Future[Any]) -> None:
         self.in_flight.discard(done)
         count = len(values)
         outcomes: Sequence[object]
@@ -180,10 +180,10 @@ class _Calls:
             outcomes = [error] * count
         except (Exception, asyncio.CancelledError) as error:  # the node has a bug, but the clients need an answer
             logger.exception("a call of the node failed in an unexpected way")
-            outcomes = [self._doubt(f"internal error: {type(error).__name__}")] * count
+            outcomes = [self._error_outcome(f"internal error: {type(error).__name__}")] * count
         unsure = self._reads and Unsure in map(type, outcomes)
         at = 0
-        for caller, size in group:
+        for caller, size in callers:
             own = outcomes[at : at + size]
             if not (unsure and Unsure in map(type, own)):
                 caller.complete(own)

@@ -6,6 +6,10 @@ effect in the order in which they were sent, and a busy connection makes larger 
 
 Requests and unread replies both occupy memory. The server charges these bytes to a budget; see
 :mod:`paxos.remote.server.budgets`.
+
+A connection's *account* is its entry in that budget, and its user's *share* is the sum for all connections of that user. A
+*paced* connection asks its account how many commands it may start in one step, so that the users take turns. Bytes are *left
+behind* if their commands are still in flight after their connection has ended. The *tunnel* is the TLS layer, if there is one.
 """
 
 from __future__ import annotations
@@ -132,6 +136,7 @@ class KvConnection(PortConnection, asyncio.Protocol):
     def _receive(self, data: bytes) -> None:
         if self._tunnel is not None and self._tunnel.ended:
             self._idle = False
+        # The fast path needs an idle, authenticated connection, and data that is only plain SETs or only plain GETs.
         paced = self._clients.budgets.sole_user is not self.account.share
         if (
             self._idle
@@ -274,18 +279,18 @@ class KvConnection(PortConnection, asyncio.Protocol):
         if self.session.multi is not None:
             arriving += self.session.multi.size
         unread = 0 if self._writable else self.transport.get_write_buffer_size() + sum(map(size_of, ready))
-        held = arriving + self._unanswered + unread
-        if held > _FEW_BYTES or self.account.charged_bytes:
+        buffered = arriving + self._unanswered + unread
+        if buffered > _FEW_BYTES or self.account.charged_bytes:
             self.account.report_bytes(arriving, self._unanswered, unread)
         waiting = len(queue) + len(self._batch) + len(ready)
-        self._idle = not (waiting or held or self._closing) and self._writable and self.session.multi is None
+        self._idle = not (waiting or buffered or self._closing) and self._writable and self.session.multi is None
         if self._closing:
             if not waiting:
                 self.end()
             return
         # After a pause, reading resumes only when usage has fallen to half of the limits.
-        share = 1 if self._reading else 2
-        if waiting * share > _PAUSE_COMMANDS or self._unanswered * share > _PAUSE_BYTES or not self._writable:
+        factor = 1 if self._reading else 2
+        if waiting * factor > _PAUSE_COMMANDS or self._unanswered * factor > _PAUSE_BYTES or not self._writable:
             self._pause(True)
         elif self._reader.more or self.account.is_waiting:
             self._pause(True)

@@ -11,6 +11,9 @@ when the data has reached the limit, whatever else is in the memory of each node
 A key expires once the agreed time of an instance reaches its deadline (rule 50). From then on, no command sees the key. Expired
 keys are freed later, a few per instance, so that a mass expiry does not stall the node. A query changes nothing. If a key has
 expired by this node's clocks, but not yet by the agreed time, the answer is :class:`Unsure`.
+
+The *agreed time* is the wall-clock timestamp that the log records for an instance, so it is the same on all nodes. The *steady
+time* is its monotonic counterpart, which timers use.
 """
 
 from __future__ import annotations
@@ -108,9 +111,10 @@ class KvStateMachine(StateMachine):
         self._clock = clock or Clock()
         # The number of keys expired since this process started, for INFO. It is not part of the replicated state.
         self._expired = 0
-        self._take(KvState())
+        self._set_state(KvState())
 
-    def _take(self, state: KvState) -> None:
+    def _set_state(self, state: KvState) -> None:
+        """Replaces the state, and rebuilds the indexes and counts that are derived from it."""
         self._state = state
         # The first append to a string turns it into a bytearray. So n appends cost O(n) and not O(n^2).
         self._data = state.data
@@ -208,7 +212,7 @@ class KvStateMachine(StateMachine):
         :raises MalformedSnapshot: the bytes are not a valid snapshot of this service.
         :raises UnsupportedSnapshot: the snapshot has another version.
         """
-        self._take(read_snapshot(reader))
+        self._set_state(read_snapshot(reader))
 
     def apply(self, instance: int, value: bytes) -> object:
         """Applies one command; see :meth:`apply_batch`."""
@@ -227,6 +231,7 @@ class KvStateMachine(StateMachine):
         rest = iter(values)  # after an error, the node asks this iterator which value has failed
         while True:
             changed = self._changed if self._watched else None
+            # Native code applies plain SETs. It returns the first value that it cannot apply, or None at the end.
             value, self._used = apply_sets(
                 rest, results, self._data, self._deadlines, self._used, self._limit, self._by_position.add_key, changed
             )
@@ -293,7 +298,9 @@ class KvStateMachine(StateMachine):
                     raise ValueError(f"{query[:40]!r} is not a command that only reads")
                 reply = operation(query)
             else:
-                query.take_answer(self._together(True, query.watched, [b""] * len(query.commands), query.commands))
+                query.take_answer(
+                    self._run_transaction(True, query.watched, [b""] * len(query.commands), query.commands)
+                )
                 reply = None
             if self._unsure:
                 self._unsure = False
@@ -319,12 +326,14 @@ class KvStateMachine(StateMachine):
         self._sweep(SWEEP_KEYS)
 
     def _take_time(self) -> None:
+        """Advances the state's time to the agreed time of this instance."""
         state, now = self._state, int(self.paxos.now * 1000)
         if now < state.time:
             self._sweep(len(self._deadlines))  # after reset_time(), no expired key may come back (rule 50)
         state.time = now
 
     def _sweep(self, most: int) -> None:
+        """Frees up to ``most`` expired keys, the earliest first."""
         for _ in range(most):
             first = self._by_deadline.first()
             if first is None or first[0] > self._state.time:
@@ -387,13 +396,13 @@ class KvStateMachine(StateMachine):
         token, whole, watched, writes = v.decode_exec(value)
         asked = ASKED.get(token)
         self._earliest = self._latest = self._state.time  # in an instance, the time is known
-        answer = self._together(whole, watched, writes, asked.commands if asked is not None else None)
+        answer = self._run_transaction(whole, watched, writes, asked.commands if asked is not None else None)
         if asked is not None:
             asked.take_answer(answer)
         # The result must be the same on all nodes, including those that do not answer the client.
         return None
 
-    def _together(
+    def _run_transaction(
         self, whole: bool, watched: Mapping[bytes, int], writes: Sequence[bytes], asked: Sequence[bytes] | None
     ) -> Reply:
         """Executes a transaction, and returns a list with a reply for each command.
@@ -401,7 +410,7 @@ class KvStateMachine(StateMachine):
         If a watched key has changed, or the memory limit was reached, it executes nothing and returns another reply.
 
         ``writes``: an empty value stands for a command that only reads. ``asked``: all commands, if this process has to
-        answer them.
+        answer them. ``whole``: the transaction is an EXEC, so the memory limit refuses all of its commands or none.
         """
         state = self._state
         if any([self._watched.get(name) != version for name, version in watched.items()]):
@@ -416,9 +425,8 @@ class KvStateMachine(StateMachine):
                 return FULL_EXEC
             self._limit = NO_LIMIT_BYTES  # the limit must not reject a command in mid-transaction
         replies: list[Reply] = []
-        bytes_left = (
-            resp_replies.MAX_ANSWER_BYTES // 2
-        )  # shared by all pops, so that their elements fit in the EXEC reply
+        # All pops share this limit, so that their elements fit in the EXEC reply.
+        bytes_left = resp_replies.MAX_ANSWER_BYTES // 2
         for write, command in zip(writes, asked or writes, strict=True):
             if write and self._used >= self._limit and write[1] in v.GROWING:
                 replies.append(FULL)
@@ -648,12 +656,11 @@ class KvStateMachine(StateMachine):
         if type(found) is not Elements:
             return WRONGTYPE
         popped: list[Reply] = [*islice(found if left else reversed(found), 1 if count < 0 else count)]
-        if (size := size_of(popped)) > min(
-            bytes_left, resp_replies.MAX_ANSWER_BYTES
-        ):  # they would never reach the client
+        size = size_of(popped)
+        if size > min(bytes_left, resp_replies.MAX_ANSWER_BYTES):  # the elements would never reach the client
             return too_large(size, ", or half of that for all pops of a transaction. Nothing was removed")
         if popped:
-            self._shrunk(key, found.pop(len(popped), left))
+            self._note_removed_elements(key, found.pop(len(popped), left))
         return popped[0] if count < 0 else popped
 
     def _ltrim(self, value: bytes) -> Reply:
@@ -662,7 +669,7 @@ class KvStateMachine(StateMachine):
         if type(found) is not Elements:
             return OK if found is None else WRONGTYPE
         start, stop = _bounds(len(found), start, stop)
-        self._shrunk(key, found.pop(len(found) - stop, left=False) + found.pop(start, left=True))
+        self._note_removed_elements(key, found.pop(len(found) - stop, left=False) + found.pop(start, left=True))
         return OK
 
     def _lrem(self, value: bytes) -> Reply:
@@ -671,10 +678,10 @@ class KvStateMachine(StateMachine):
         if type(found) is not Elements:
             return 0 if found is None else WRONGTYPE
         if removed := found.remove(element, abs(count) or len(found), left=count >= 0):
-            self._shrunk(key, [element] * removed)
+            self._note_removed_elements(key, [element] * removed)
         return removed
 
-    def _shrunk(self, key: bytes, removed: list[bytes]) -> None:
+    def _note_removed_elements(self, key: bytes, removed: list[bytes]) -> None:
         """Notes that a list has lost elements. Removes the key if the list is empty."""
         self._used -= sum(map(len, removed)) + ELEMENT_BYTES * len(removed)
         if not self._data[key]:
