@@ -1,4 +1,9 @@
-"""Clients that use a node of another process. The node was opened with the option ``serve``."""
+"""Clients that use a node of another process. The node was opened with the option ``serve``.
+
+A *link* (:class:`ClientLink`) is a client's connection to its node, with retries and fail-over. It runs in an event loop: the
+caller's loop for :class:`Client`, and a loop on a thread of its own for :class:`SyncClient`. A thread that waits for its answer
+anyway may bypass that loop, and use a *direct* connection.
+"""
 
 from __future__ import annotations
 
@@ -133,6 +138,7 @@ def connect(
 
 
 _threads: weakref.WeakSet[_ClientThread] = weakref.WeakSet()
+# The link threads of the parent process. A forked child keeps them here, so that their finalizers do not run.
 _inherited: list[object] = []
 
 
@@ -190,8 +196,8 @@ class _ClientThread:
 
     def begin(self, call: Call) -> None:
         made = self._made or self._make()
-        waits = type(call.completion) is ThreadAnswer and call.name == "READ"
-        if not (waits and (direct := made.direct.of(call.group)) and direct.begin(call)):
+        is_blocking_read = type(call.completion) is ThreadAnswer and call.name == "READ"
+        if not (is_blocking_read and (direct := made.direct.of(call.group)) and direct.begin(call)):
             made.begin(call)
 
     def post(self, begin: Callable[..., None], done: Completion, /, *arguments: Any) -> None:

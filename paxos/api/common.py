@@ -45,7 +45,7 @@ class Endpoints:
     def __init__(self, path: str | os.PathLike[str], options: Options) -> None:
         self._shared = shared_folders(path, options.share)
         self.open: list[Endpoint] = []
-        self._telling: threading.Thread | None = None
+        self._turning_away: threading.Thread | None = None
         self._stop = threading.Event()
         #: The text of the alarm that is raised if other machines can connect without authentication.
         self.danger: str | None = None
@@ -59,20 +59,20 @@ class Endpoints:
 
     def turn_away(self, options: Options) -> None:
         """Tells clients why the node may not open yet, until :meth:`stop_turning_away`. Otherwise they would get no answer."""
-        if self.open and self._telling is None:
+        if self.open and self._turning_away is None:
             joins = f"to join a cluster, because it has the setting join. {IF_NO_MEMBER}"
             why = f"this node waits {joins if options.join else 'until its own host name resolves'}"
-            self._telling = show_in_top(
+            self._turning_away = show_in_top(
                 threading.Thread(
                     target=self.open[0].turn_away, args=(why, self._stop), name="paxos-waiting", daemon=True
                 )
             )
-            self._telling.start()
+            self._turning_away.start()
 
     def stop_turning_away(self) -> None:
         self._stop.set()
-        if self._telling is not None:
-            self._telling.join()
+        if self._turning_away is not None:
+            self._turning_away.join()
 
     def add_shared(self) -> None:
         """Call this only when the node is open, because the node makes the folders of the shared sockets."""

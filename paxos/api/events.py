@@ -1,4 +1,9 @@
-"""Events, and the subscriptions that deliver them, for asyncio and for threads."""
+"""Events, and the subscriptions that deliver them, for asyncio and for threads.
+
+A subscription takes its events from a :class:`Feed`, a buffer that a *source* fills: the group at a node, or the link at a
+client. After an error, the source detaches the feed, and the next wait attaches it again. An ``Entry`` of a feed is the tuple
+(number, instance, id of the state machine, topic, value).
+"""
 
 from __future__ import annotations
 
@@ -202,7 +207,7 @@ class Subscription(_AnySubscription):
                 break
             await self._change(min(left, self._watch_node()))
             if (left := until - self._waiter.now()) <= 0:
-                left = -1
+                left = -1  # the time is up: check the feed once more, and then return
         return None
 
     def __aiter__(self) -> Self:

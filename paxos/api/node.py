@@ -109,7 +109,7 @@ class Node(FirstGroup, AnyNode):
     def _drain(self) -> None:
         if self._forked:  # a forked child may continue to run the event loop
             return
-        if self._runtime.drain() > 2:
+        if self._runtime.drain() > 2:  # the number of groups that have applied values on the fast path
             # Tasks of several groups will wake in the next loop iteration. Batch their new proposals into one log write.
             self._runtime.first.proposals.gather(True)
             self._loop.call_soon(self._runtime.first.proposals.gather, False)

@@ -62,6 +62,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
         local = LocalNode(runtime, Applying(self._thread, has_callers=False))
         AnyNode.__init__(self, engine, runtime, local)
         SyncFirstGroup.__init__(self, local)
+        # While `_settling`, the node refuses new proposals, but still applies values.
         self._settling = self._closed = False  # the two steps of `close`
         self._closing = threading.Lock()
         self._tick_at = 0.0

@@ -105,6 +105,7 @@ class ThreadAnswer:
     __slots__ = ("_done", "_late", "_longer", "_outcomes", "_result", "_timeout", "unchecked")
 
     def __init__(self, timeout: float, late: type[PaxosError], longer: float = 0.0) -> None:
+        """``wait`` raises ``late`` if there is no outcome after ``timeout + GRACE_SECONDS + longer`` seconds."""
         if timeout != timeout:  # reject a NaN timeout before the call begins
             nanoseconds(timeout)
         self._timeout, self._late, self._longer = timeout, late, longer
@@ -280,23 +281,23 @@ class _Changes(AsyncIterator[Any]):
 
     def __init__(self, waiter: Waiter, next_: NextChange) -> None:
         self._waiter, self._next = waiter, next_
-        self._known: object = self  # differs from every value
+        self._last_value: object = self  # the last value yielded; `self` differs from every value
 
     async def __anext__(self) -> Any:
-        if self._known is not ENDED:
+        if self._last_value is not ENDED:
             done = self._waiter.expect(math.inf)
-            stop = self._next(done, self._known)
+            stop = self._next(done, self._last_value)
             try:
-                self._known = await done
+                self._last_value = await done
             finally:
                 stop()
-        if self._known is ENDED:
+        if self._last_value is ENDED:
             raise StopAsyncIteration
-        return self._known
+        return self._last_value
 
     async def aclose(self) -> None:
         """Ends the iteration, as for an async generator."""
-        self._known = ENDED
+        self._last_value = ENDED
 
 
 def changes(waiter: Waiter, next_: NextChange) -> AsyncIterator[Any]:
