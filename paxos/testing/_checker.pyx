@@ -37,6 +37,10 @@ records of the group.
 
 The checker learns from the simulated disks which data is durable. It does not rely on reports of the nodes. `SafetyChecker.why`
 describes the first broken rule.
+
+A node's ``Ledger`` is what the checker knows of its durable state, and ``index`` is its id - 1. An *incarnation* is the
+identity of one log of a node. *Alpha* is the number of instances after which a membership change takes effect. Here, an
+``Epoch`` is a range of instances with the same voters. _checker.pxd describes the structures and the entry points.
 """
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
@@ -184,7 +188,7 @@ cdef void nodes_bootstrap(SafetyChecker *c, uint32_t index, const BootstrapHead 
             c.ledgers[member.node - 1].inc_lo = member.inc_lo
 
 
-cdef void starts_told(SafetyChecker *c, uint32_t index, const uint8_t *rows, size_t count) noexcept nogil:
+cdef void check_starts(SafetyChecker *c, uint32_t index, const uint8_t *rows, size_t count) noexcept nogil:
     """Checks that the restart counts and log positions in a frame are durable. Otherwise a node could restart with a log that
     ends below a position known to others, and would discard that log."""
     cdef const Ledger *l
@@ -200,7 +204,7 @@ cdef void starts_told(SafetyChecker *c, uint32_t index, const uint8_t *rows, siz
             checker_found(c, "a start, or a position in a log, was told before it was durable (rule 31)", index, 0)
 
 
-cdef void members_told(SafetyChecker *c, uint32_t index, const uint8_t *table, size_t size) noexcept nogil:
+cdef void check_members(SafetyChecker *c, uint32_t index, const uint8_t *table, size_t size) noexcept nogil:
     cdef const Ledger *l
     cdef const Member *member
     cdef Membership m
@@ -212,7 +216,7 @@ cdef void members_told(SafetyChecker *c, uint32_t index, const uint8_t *table, s
     for i in range(m.count if m.version == c.changes else 0):
         member = &m.members[i]
         if member.node == 0 or member.node > c.nodes or (member.inc_hi == 0 and member.inc_lo == 0):
-            continue                # changed() reports nodes that do not exist; a removed node has no incarnation
+            continue                # apply_membership_change() reports nodes that do not exist; a removed node has no incarnation
         l = &c.ledgers[member.node - 1]
         if member.inc_hi != l.inc_hi or member.inc_lo != l.inc_lo:
             checker_found(c, "a node told others of an incarnation that is not the chosen one (rule 10)", index, 0)
@@ -232,13 +236,13 @@ cdef void nodes_introduced(SafetyChecker *c, uint32_t index, const Frame *f, con
         memcpy(&hello, body, sizeof(hello))
         token_lo = hello.token_lo
         calls_bootstrapped = hello.state == STATE_BOOTSTRAPPED
-        starts_told(c, index, <const uint8_t *>&hello.own, 1)
-        starts_told(c, index, <const uint8_t *>&hello.known, 1)
+        check_starts(c, index, <const uint8_t *>&hello.own, 1)
+        check_starts(c, index, <const uint8_t *>&hello.known, 1)
     elif f.type == FRAME_STARTS:
-        starts_told(c, index, body, (f.length - sizeof(Frame)) // sizeof(Start))
+        check_starts(c, index, body, (f.length - sizeof(Frame)) // sizeof(Start))
     elif f.type == FRAME_WELCOME or f.type == FRAME_MEMBERS:
         calls_bootstrapped = True
-        members_told(c, index, body + sizeof(BootstrapHead), f.length - sizeof(Frame) - sizeof(BootstrapHead))
+        check_members(c, index, body + sizeof(BootstrapHead), f.length - sizeof(Frame) - sizeof(BootstrapHead))
     if token_lo != l.token_lo:
         checker_found(c, "a node with a bootstrap record called itself empty (rule 9)" if token_lo == 0
                     else "a cluster was named before its bootstrap record was durable (rule 9)", index, 0)
@@ -261,7 +265,7 @@ cdef void tally(SafetyChecker *c, uint32_t index, uint64_t instance, const Ballo
     t.nodes |= bit(index)
 
 
-cdef void made(SafetyChecker *c, uint32_t index, const uint8_t *table, size_t size) noexcept nogil:
+cdef void read_first_members(SafetyChecker *c, uint32_t index, const uint8_t *table, size_t size) noexcept nogil:
     """Reads a group's first members from a node's first log record for that group."""
     cdef Membership m
     cdef Ledger *l
@@ -296,7 +300,7 @@ cdef void made(SafetyChecker *c, uint32_t index, const uint8_t *table, size_t si
         checker_found(c, "two nodes made a group with different members (rule 7)", index, 0)
 
 
-cdef void dropped(SafetyChecker *main, uint32_t index, const uint8_t *rows, size_t count) noexcept nogil:
+cdef void record_dropped_groups(SafetyChecker *main, uint32_t index, const uint8_t *rows, size_t count) noexcept nogil:
     cdef Dropped row
     cdef uint32_t id
     cdef size_t i
@@ -325,7 +329,7 @@ cdef void checker_record(SafetyChecker *c, uint32_t index, bint again, const Rec
     elif r.type == RECORD_BASE:
         memcpy(&base, body, sizeof(base))
         if c.group:
-            made(c, index, body + sizeof(base), r.size - sizeof(base))
+            read_first_members(c, index, body + sizeof(base), r.size - sizeof(base))
         if ballot_compare(&base.promised, &l.promised) < 0 and not again:
             checker_found(c, "the log would begin with a promise below an earlier one", index, r.instance)
         elif ballot_compare(&base.promised, &l.promised) > 0:
@@ -394,7 +398,7 @@ cdef void checker_persisted(SafetyChecker *main, uint32_t index, uint64_t positi
             return
         l.sealed = l.sealed and (r.type == RECORD_WATERMARK or r.type == RECORD_STARTS)
         if r.type == RECORD_DROPPED:
-            dropped(main, index, data + at + RECORD_HEAD_BYTES, r.size // sizeof(Dropped))
+            record_dropped_groups(main, index, data + at + RECORD_HEAD_BYTES, r.size // sizeof(Dropped))
         else:
             checker_record(checker_of(main, r.group), index, again, &r, data + at + RECORD_HEAD_BYTES)
         at += RECORD_HEAD_BYTES + log_aligned(r.size)
@@ -447,8 +451,8 @@ cdef void checker_replica(SafetyChecker *c, uint32_t index, const Replica *r) no
 
 # ---- frames that a node sends ----
 
-cdef void own_ballot(SafetyChecker *c, uint32_t index, uint32_t run_number, const Ballot *ballot,
-                     uint64_t instance) noexcept nogil:
+cdef void check_own_ballot(SafetyChecker *c, uint32_t index, uint32_t run_number, const Ballot *ballot,
+                           uint64_t instance) noexcept nogil:
     cdef Ledger *l = &c.ledgers[index]
     cdef int order = ballot_compare(ballot, &l.prepared)
     if ballot_compare(&l.promised, ballot) < 0:
@@ -532,11 +536,11 @@ cdef void checker_sent(SafetyChecker *main, uint32_t index, uint32_t run_number,
             if i >= f.chosen + c.alpha or f.chosen < _epoch_of(c, i).first:
                 checker_found(c, "a node voted before it knew all values of the earlier voters (rule 23)", index, i)
     elif f.type == FRAME_SLEEP:
-        own_ballot(c, index, run_number, &(<const Sleep *>body).ballot, f.chosen)
+        check_own_ballot(c, index, run_number, &(<const Sleep *>body).ballot, f.chosen)
     elif f.type == FRAME_PREPARE:
-        own_ballot(c, index, run_number, &(<const Prepare *>body).ballot, (<const Prepare *>body).first)
+        check_own_ballot(c, index, run_number, &(<const Prepare *>body).ballot, (<const Prepare *>body).first)
     elif f.type == FRAME_ACCEPT:
-        own_ballot(c, index, run_number, &(<const Accept *>body).ballot, (<const Accept *>body).instance)
+        check_own_ballot(c, index, run_number, &(<const Accept *>body).ballot, (<const Accept *>body).instance)
         if not majority(checker_voters(c, (<const Accept *>body).instance),
                         promisers(c, &(<const Accept *>body).ballot, (<const Accept *>body).instance)):
             checker_found(c, "a ballot was used without a durable majority of promises", index,
@@ -570,7 +574,7 @@ cdef bint by_quorum(const SafetyChecker *c, uint64_t instance) noexcept nogil:
     return t != NULL
 
 
-cdef void changed(SafetyChecker *c, uint64_t instance, const Value *value) noexcept nogil:
+cdef void apply_membership_change(SafetyChecker *c, uint64_t instance, const Value *value) noexcept nogil:
     """Updates the voters after a membership change was chosen. The ids of simulated nodes are 1, 2, …"""
     cdef Change change
     cdef MembershipRow row
@@ -609,7 +613,7 @@ cdef void changed(SafetyChecker *c, uint64_t instance, const Value *value) noexc
         _epoch(c, instance + c.alpha, voters)
 
 
-cdef void reigned(SafetyChecker *c, uint64_t instance, const Value *value) noexcept nogil:
+cdef void compute_leadership(SafetyChecker *c, uint64_t instance, const Value *value) noexcept nogil:
     """Computes the leadership that is in force after an instance."""
     cdef Reign *r = &c.chosen[instance].reign
     cdef Leadership body
@@ -664,9 +668,9 @@ cdef void checker_chosen(SafetyChecker *c, uint32_t index, const Replica *r, uin
     c.chosen = <Chosen *>array_reach(c.chosen, &c.chosen_count, instance, sizeof(Chosen))
     c.chosen[instance].value = value_ref(value)
     c.chosen[instance].chain = chain
-    reigned(c, instance, value)
+    compute_leadership(c, instance, value)
     if value.kind == VALUE_CHANGE:
-        changed(c, instance, value)
+        apply_membership_change(c, instance, value)
     if not by_quorum(c, instance):
         checker_found(c, "a value without a durable majority under one ballot was treated as chosen", index, instance)
     if r.role == ROLE_LEADER and instance > r.takeover_end and c.chosen[instance].reign.leader != index + 1:
@@ -702,13 +706,13 @@ cdef void checker_sent_under_lease(SafetyChecker *c, uint32_t index, uint64_t vi
 
 cdef void checker_lost(SafetyChecker *main, uint32_t index, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil:
     cdef uint32_t id
-    lost(main, index, inc_hi, inc_lo)
+    record_lost_log(main, index, inc_hi, inc_lo)
     for id in range(1, main.other_count):
         if main.others[id] != NULL:
-            lost(main.others[id], index, inc_hi, inc_lo)
+            record_lost_log(main.others[id], index, inc_hi, inc_lo)
 
 
-cdef void lost(SafetyChecker *c, uint32_t index, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil:
+cdef void record_lost_log(SafetyChecker *c, uint32_t index, uint64_t inc_hi, uint64_t inc_lo) noexcept nogil:
     cdef Ledger *l = &c.ledgers[index]
     cdef uint64_t i
     l.dropped = False               # the new incarnation knows nothing of the drop, but it has no vote either

@@ -8,6 +8,11 @@ of these calls (see process_end). Then the remaining calls do not happen.
 
 The network may lose, delay, duplicate and reorder single frames. These faults are harsher than those of TCP. A world
 with links models TCP instead (see _wires). Each connection begins with a HELLO, as in production.
+
+    world_run -> happen (one event) -> step_round -> step_written (only if it logs) -> schedule_next_round
+
+A *copy* is a second process with a member's id and a copy of its disk. So a node has an ``index`` in ``World.nodes``, a
+``peer`` number (its id - 1), and a ``row`` in the membership. _world.pxd describes the structures and the events.
 """
 cimport cython
 from libc.errno cimport ENOSPC
@@ -73,7 +78,7 @@ cdef void add_to_timeline(World *w, int64_t since, int kind, uint32_t node, uint
 
 
 @cython.overflowcheck(False)     # the multiplication overflows on purpose
-cdef inline void note(World *w, uint64_t what) noexcept nogil:
+cdef inline void add_to_hash(World *w, uint64_t what) noexcept nogil:
     w.hash = (w.hash ^ what) * <uint64_t>0x9FB21C651E98DF25
     w.hash ^= w.hash >> 29
 
@@ -192,7 +197,7 @@ cdef void dial_later(SimNode *n, uint32_t peer, int64_t wait) noexcept nogil:
     heap_push(n.world, n.world.now + wait + 4 * distance(n, peer), EVENT_DIAL, n.index, peer, n.run_number, NULL, 0)
 
 
-cdef void tell_down(SimNode *n, uint32_t index, int64_t wait, bint refused) noexcept nogil:
+cdef void notify_closed(SimNode *n, uint32_t index, int64_t wait, bint refused) noexcept nogil:
     """Lets another process notice that its connection to this node has ended."""
     cdef SimNode *other = &n.world.nodes[index]
     heap_push(n.world, n.world.now + wait + distance(n, other.id - 1), EVENT_DOWN, index, n.id - 1, other.run_number, NULL,
@@ -328,7 +333,7 @@ cdef void link_report(void *context, Status *status) noexcept nogil:
 cdef void hang_up(SimNode *n, uint32_t index) noexcept nogil:
     """Closes the connection from another process to this node."""
     n.accepted &= ~bit(index)
-    tell_down(n, index, n.world.delay_low, False)
+    notify_closed(n, index, n.world.delay_low, False)
 
 
 cdef void link_members(void *context, const Membership *m) noexcept nogil:
@@ -374,7 +379,7 @@ cdef void dial(World *w, SimNode *n, uint32_t peer) noexcept nogil:
     n.second ^= bit(peer)
     answers = w.nodes[target].host != NULL and not w.cut[n.index] & bit(target) and not w.cut[target] & bit(n.index)
     if answers:
-        greet(w, n, peer, target)
+        send_hello(w, n, peer, target)
         world_hello(&w.nodes[target], n.id, members)
         if ((<const Frame *>members).sender != peer + 1
                 or bootstrap_answered(&n.host.bootstrap, <const Frame *>members) != REFUSE_NONE):
@@ -417,14 +422,14 @@ cdef void world_hello(SimNode *n, uint32_t node, uint8_t *out) noexcept nogil:
         checker_sent(&n.world.checker, n.index, n.run_number, out, HELLO_FRAME_BYTES, NULL)
 
 
-cdef void greet(World *w, SimNode *n, uint32_t peer, uint32_t target) noexcept nogil:
+cdef void send_hello(World *w, SimNode *n, uint32_t peer, uint32_t target) noexcept nogil:
     """Sends a HELLO for the node with the id `peer` + 1 to a process."""
     cdef uint8_t *hello = <uint8_t *>xalloc(HELLO_FRAME_BYTES)
     world_hello(n, peer + 1, hello)
     heap_push(w, w.now + w.delay_low, EVENT_FRAME, target, n.index, 0, hello, HELLO_FRAME_BYTES)
 
 
-cdef void down(World *w, SimNode *n, uint32_t peer, bint refused) noexcept nogil:
+cdef void connection_broke(World *w, SimNode *n, uint32_t peer, bint refused) noexcept nogil:
     """Handles a broken connection, and connects again later, or much later if the other node has refused a frame."""
     cdef int64_t wait = random_between(&w.random, 10 * MILLISECOND, 100 * MILLISECOND)
     if n.host == NULL or not n.connected & bit(peer):
@@ -440,7 +445,7 @@ cdef void down(World *w, SimNode *n, uint32_t peer, bint refused) noexcept nogil
     dial_later(n, peer, wait * 10 if refused else wait)
 
 
-cdef void take(SimNode *n, uint32_t index) noexcept nogil:
+cdef void accept_connection(SimNode *n, uint32_t index) noexcept nogil:
     """Accepts the connection of a process. It replaces the connection of another process with the same node id."""
     cdef World *w = n.world
     cdef uint32_t i
@@ -457,7 +462,7 @@ cdef void take(SimNode *n, uint32_t index) noexcept nogil:
 cdef void dial_back(SimNode *n, uint32_t peer) noexcept nogil:
     """Sends a HELLO to a peer's address soon, so that the peer learns what this node knows about the peer's log (rule 31)."""
     if n.connected & bit(peer):
-        greet(n.world, n, peer, n.targets[peer])
+        send_hello(n.world, n, peer, n.targets[peer])
     else:
         dial_later(n, peer, 0)
 
@@ -485,7 +490,7 @@ cdef void arrived(SimNode *n, const Event *e) noexcept nogil:
         if good and (hello.to != n.id or hello.oldest > WIRE_VERSION):
             checker_found(&w.checker, "a node took a HELLO for another node or another version (rule 29)", n.id - 1, 0)
         if reason == REFUSE_NONE or (good and world_leads(&w.nodes[e.other], n)):
-            take(n, e.other)
+            accept_connection(n, e.other)
         elif reason == REFUSE_OLD_COPY:
             dial_back(n, peer)
         elif reason == REFUSE_NOT_FOR_ME:
@@ -509,7 +514,7 @@ cdef void arrived(SimNode *n, const Event *e) noexcept nogil:
         # The frame was refused, so the connection ends.
         w.refused += 1
         n.accepted &= ~bit(e.other)
-        tell_down(n, e.other, random_between(&w.random, w.delay_low, w.delay_high), True)
+        notify_closed(n, e.other, random_between(&w.random, w.delay_low, w.delay_high), True)
         return
     add_to_timeline(w, e.since, EVENT_FRAME, n.index, e.other, frame.type, frame.length)
 
@@ -592,7 +597,7 @@ cdef void world_clear(SimNode *n) noexcept nogil:
     n.inbox.count = 0
 
 
-cdef void keep(SimNode *n, const Event *e) noexcept nogil:
+cdef void add_to_inbox(SimNode *n, const Event *e) noexcept nogil:
     n.inbox.items = <Event *>array_reach(n.inbox.items, &n.inbox.count, n.inbox.count, sizeof(Event))
     n.inbox.items[n.inbox.count - 1] = e[0]
 
@@ -620,7 +625,7 @@ cdef void schedule_spares(SimNode *n, bint failed) noexcept nogil:
     heap_push(w, w.now + wait, EVENT_SPARE, n.index, 0, n.run_number, NULL, 0)
 
 
-cdef int prepare(SimNode *n) noexcept nogil:
+cdef int make_spare_segment(SimNode *n) noexcept nogil:
     """Does the work of the thread that makes spare segments. Returns a RunEnd."""
     cdef World *w = n.world
     cdef bint made
@@ -652,7 +657,7 @@ cdef void check_full_disk(SimNode *n) noexcept nogil:
         checker_found(&n.world.checker, "a node with a full disk remains leader", n.index, 0)
 
 
-cdef void after(SimNode *n) noexcept nogil:
+cdef void schedule_next_round(SimNode *n) noexcept nogil:
     """Schedules the next round."""
     cdef World *w = n.world
     cdef int64_t due = round_deadline(n.host), wait
@@ -707,7 +712,7 @@ cdef void step_round(void *context) noexcept nogil:
         elif n.inbox.items[i].kind == EVENT_DIAL:
             dial(w, n, n.inbox.items[i].other)
         elif n.inbox.items[i].kind == EVENT_DOWN:
-            down(w, n, n.inbox.items[i].other, n.inbox.items[i].size != 0)
+            connection_broke(w, n, n.inbox.items[i].other, n.inbox.items[i].size != 0)
         elif row_of(n, n.inbox.items[i].other) != NO_ROW:
             round_peer(n.host, row_of(n, n.inbox.items[i].other), False)
     world_clear(n)
@@ -725,7 +730,7 @@ cdef void step_round(void *context) noexcept nogil:
         schedule_python(n)
         return
     round_end(n.host)
-    after(n)
+    schedule_next_round(n)
 
 
 cdef void step_written(void *context) noexcept nogil:
@@ -735,7 +740,7 @@ cdef void step_written(void *context) noexcept nogil:
     add_to_timeline(n.world, n.write_since, EVENT_WRITTEN, n.index, 0, n.host.store.writer.used, n.host.store.writer.records)
     round_write(n.host)
     round_end(n.host)
-    after(n)
+    schedule_next_round(n)
 
 
 cdef void step_start(void *context) noexcept nogil:
@@ -750,7 +755,8 @@ cdef void step_start(void *context) noexcept nogil:
             observer.start(n.host.groups[i].replica)
 
 
-cdef int live(SimNode *n, void (*step)(void *) noexcept nogil) noexcept nogil:
+# Runs one step of a node's engine. Returns RUN_ENDED if the process has ended or stopped in it.
+cdef int run_step(SimNode *n, void (*step)(void *) noexcept nogil) noexcept nogil:
     n.in_engine = True
     cdef bint has_ended = process_live(&n.exit, step, n) or n.stopped
     n.in_engine = False
@@ -764,7 +770,7 @@ cdef int world_start(SimNode *n) noexcept nogil:
     n.run_number += 1
     n.stopped = False
     n.failure = NULL
-    end = live(n, step_start)
+    end = run_step(n, step_start)
     if end != RUN_UNTIL:
         return end
     for i in range(w.node_count):
@@ -797,6 +803,7 @@ cdef void world_woken(World *w) noexcept nogil:
             world_wake(n)
 
 
+# Forces an election: makes the node's election timer due, and forges a granted pre-vote from each other member.
 cdef int world_stand(SimNode *n, uint32_t group) noexcept nogil:
     cdef World *w = n.world
     cdef HostedGroup *g = group_of(n.host, group) if n.host != NULL else NULL
@@ -813,7 +820,7 @@ cdef int world_stand(SimNode *n, uint32_t group) noexcept nogil:
     busy_wake(n.host, g)
     sleep_end(r)
     r.election_deadline = world_local(n)
-    if live(n, step_round) != RUN_UNTIL:
+    if run_step(n, step_round) != RUN_UNTIL:
         return RUN_ENDED
     if r.role != ROLE_PRE_CANDIDATE or n.writing:
         return RUN_UNTIL
@@ -842,8 +849,8 @@ cdef int world_stand(SimNode *n, uint32_t group) noexcept nogil:
         reply.ballot = r.asked
         reply.granted = 1
         frame.crc = crc32c(0, e.data + 12, e.size - 12)
-        keep(n, &e)
-    return live(n, step_round)
+        add_to_inbox(n, &e)
+    return run_step(n, step_round)
 
 
 # ---- events ----
@@ -859,22 +866,22 @@ cdef int happen(World *w, Event *e, uint64_t *which) noexcept nogil:
         free(e.data)                # the event was for a process that has ended
         return RUN_UNTIL
     if e.kind in (EVENT_FRAME, EVENT_DIAL, EVENT_DOWN, EVENT_CLOSED):
-        keep(n, e)
-        return RUN_UNTIL if n.writing or n.paused else live(n, step_round)
+        add_to_inbox(n, e)
+        return RUN_UNTIL if n.writing or n.paused else run_step(n, step_round)
     if e.kind == EVENT_TIMER:
         if e.at == n.timer_at:
             n.timer_at = 0
             if not n.writing and not n.paused:
-                return live(n, step_round)
+                return run_step(n, step_round)
     elif e.kind == EVENT_ROUND:
         n.round_due = False
         if not n.writing and not n.paused:
-            return live(n, step_round)
+            return run_step(n, step_round)
     elif e.kind == EVENT_WRITTEN:
         if n.paused:
             n.write_came = True
         else:
-            return live(n, step_written)
+            return run_step(n, step_written)
     elif e.kind == EVENT_PYTHON:
         n.python_due = False
         if not python_blocked(n):
@@ -883,12 +890,12 @@ cdef int happen(World *w, Event *e, uint64_t *which) noexcept nogil:
         if w.now < n.busy_until:
             schedule_python(n)
     elif e.kind == EVENT_SPARE:
-        return prepare(n)
+        return make_spare_segment(n)
     elif e.kind == EVENT_RESUME:
         n.paused = False
         if n.write_came:
             n.write_came = False
-            return live(n, step_written)
+            return run_step(n, step_written)
         world_wake(n)
     return RUN_UNTIL
 
@@ -905,10 +912,10 @@ cdef int world_run(World *w, int64_t until, uint64_t *which) noexcept nogil:
         e = heap_pop(w)
         w.now = e.at
         w.events += 1
-        note(w, <uint64_t>e.at)
-        note(w, (<uint64_t>e.kind << 32) | (e.node << 16) | e.other)
+        add_to_hash(w, <uint64_t>e.at)
+        add_to_hash(w, (<uint64_t>e.kind << 32) | (e.node << 16) | e.other)
         if e.kind == EVENT_FRAME and e.size >= sizeof(Frame):
-            note(w, (<const Frame *>e.data).crc)
+            add_to_hash(w, (<const Frame *>e.data).crc)
         end = happen(w, &e, which)
         leases_check(w)
         if end != RUN_UNTIL:
@@ -988,4 +995,4 @@ cdef void world_ended(SimNode *n, bint power) noexcept nogil:
             continue
         w.nodes[i].accepted &= ~bit(n.index)
         if world_leads(&w.nodes[i], n):
-            tell_down(n, i, random_between(&w.random, 1000, 5_000_000), False)
+            notify_closed(n, i, random_between(&w.random, 1000, 5_000_000), False)

@@ -3,6 +3,13 @@
 Only time, the network, the disks and process exits are simulated (in ``_world`` and ``simfolders``). All other layers below
 :class:`paxos.Node` run as in production, and the same function builds them: see :mod:`paxos.node.assemble`. The
 whole cluster runs in one thread, and no call blocks.
+
+A :class:`SimReplica` is one node, with all its groups. A *side* is the runtime of one group on one node. A *copy* is a second
+process that runs on a copy of a node's disk. Replicas are *level* if they have applied the same chosen instances.
+
+State machines of bytes are compared by their values and results; see :class:`Watched`. With a *typed* class (``Replicated``),
+only the leader runs commands, and logs their changes as a *write set*. So those replicas are compared by state checksums. A
+write set is *void*, and has no effect, unless it is applied to its *base*, the state from which it was computed.
 """
 
 from __future__ import annotations
@@ -99,6 +106,7 @@ class Diverged(Violation):
         self.instance = instance
 
 
+#: A restored group begins with a checkpoint at a multiple of this instance number.
 RESTORE_STRIDE_INSTANCES: Final = 2000
 
 
@@ -557,7 +565,7 @@ class Cluster:
         self.world = World(nodes, seed, first)
         self.links: dict[tuple[int, int], Link] = {}  # by the ids of sender and receiver; empty without ``links``
         if links is not None:
-            self._lay(links)
+            self._install_links(links)
         #: The objects in the archive, by name.
         self.archived: dict[str, bytes] = {}
         self.replicas = [SimReplica(self, index) for index in range(nodes)]
@@ -760,9 +768,9 @@ class Cluster:
     def set_links(self, links: Links) -> None:
         """Replaces all links. Bytes that are already in flight keep their arrival time."""
         assert self.links, "this cluster was made without links"
-        self._lay(links)
+        self._install_links(links)
 
-    def _lay(self, links: Links) -> None:
+    def _install_links(self, links: Links) -> None:
         self.links = each_direction(links, self.nodes)
         for (a, b), link in self.links.items():
             self.world.link(a - 1, b - 1, int(link.round_trip * SECOND / 2), int(link.rate), link.loss)
@@ -819,4 +827,4 @@ class Cluster:
                 return False
             status = replica.status(group)
             states.add((status.chosen, status.chain, side.applied + 1, side.applier.chain or 0))
-        return len(states) == 1 and next(iter(states))[0] == next(iter(states))[2]
+        return len(states) == 1 and all(chosen == applied for chosen, _, applied, _ in states)

@@ -3,6 +3,10 @@
 A schedule is a plain list, so it can be printed, shortened and played again. Each fault has a start time, a kind, a
 target node and a duration. At the end of the duration, the fault is undone: for example, a node is started again, or a
 partition is healed. The target may be the node that is leader when the fault begins.
+
+A node is *rotten* from the time that a fault corrupts, removes or rolls back its log. A later fault that destroys a log first
+clears this for the nodes that vote again as a new *incarnation*, that is, with a new log. By default, only a minority may be
+rotten. In ``GROUPS``, a group is a family of faults. Elsewhere in :class:`Faults`, it is a consensus group.
 """
 
 from __future__ import annotations
@@ -204,9 +208,8 @@ class Faults:
         self.hits: Counter[str] = Counter()
         self.log: list[tuple[int, int, str, int]] = []  # begin, end, kind, node id
         self.over = False
-        self.during_bootstrap = (
-            0  # the number of faults that have hit a node before it knew that the cluster is bootstrapped
-        )
+        #: the number of faults that have hit a node before it knew that the cluster is bootstrapped
+        self.during_bootstrap = 0
         #: for each node whose log a fault has corrupted or removed: the incarnation of the node at that time
         self.rotten: dict[int, tuple[int, int]] = {}
         self.contradicted: set[int] = set()  # nodes that must quarantine their log when they start again
@@ -214,9 +217,9 @@ class Faults:
         #: at the time of the snapshot
         self.older: dict[int, tuple[tuple[int, list[tuple[str, bytes]], tuple[int, ...]], bool, tuple[int, ...]]] = {}
         self._older_files: dict[int, Image] = {}  # the state machines' old files, if they are rolled back too
-        self.down_until: dict[int, int] = {}
+        self.down_until: dict[int, int] = {}  # by node id: the earliest time of its restart
         self.held: set[int] = set()  # nodes that a test has stopped, and will start itself
-        self.cut_number = 0
+        self.cut_number = 0  # the number of the newest partition
         self.jumped = 0  # total ns by which steady clocks have jumped
         self.lasting: list[Callable[[], None]] = []  # ends the faults that would otherwise outlive ``stop``
         self._rot_limits: list[Callable[[SimReplica], bool]] = [self._is_minority]
@@ -253,7 +256,7 @@ class Faults:
         for replica in self.cluster.replicas:
             self.world.disk(replica.index, low=100_000, high=400_000, hang=0, full=False)
             self.world.disk(replica.index, fails=False, read_fails=False, directory_fails=False)
-            self.cluster.crash(replica, within=1 << 60)
+            self.cluster.crash(replica, within=1 << 60)  # postpones a pending crash for ever
         for undo in self.lasting:
             undo()
         self.lasting.clear()
@@ -449,6 +452,7 @@ class Faults:
         number = self.cut_number
 
         def heal() -> None:
+            # `heal` ends all partitions. Half of the older faults skip it, so that a newer partition lasts.
             if number == self.cut_number or fault.number % 2:
                 self.world.heal()
 
