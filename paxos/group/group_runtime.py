@@ -1,6 +1,20 @@
-"""One Paxos group on one node. The group dispatches the events of the engine to its components.
+"""One Paxos group on one node. The group dispatches the events of the native engine to its components.
 
-Most chosen values never reach this module: they take the fast path in ``native/engine/_receiver.pyx``.
+This is the counterpart of the loop over ``Ready`` in etcd, without the log and the network, which the engine handles itself.
+``NodeRuntime`` calls ``start``, then ``handle`` whenever the engine has events, and at last ``close``. Most chosen values never
+reach this module: they take the *fast path* in ``native/engine/_receiver.pyx``. That path is closed while events are queued here,
+so no instance overtakes another one.
+
+    handle:   _handle_urgent_parts --> _queue_events --> _handle_events --> _finish_batch
+              at once, for each event                    in log order       answers reads, reopens the fast path
+
+- The *applying thread* runs ``handle``. With ``own_thread``, the state machines run on another thread, and events stay queued
+  while ``applier.applying``. If such a method *hangs*, the group handles only the events that need no state machine.
+- While the applier is *suspended*, it drops chosen instances, and ``recovery`` brings the state up to the log.
+- *Files of unapplied values* hold the instances that were cut from the log before a checkpoint covered them.
+- A *tombstone* ends the log of a dropped group. A *skip* record makes all nodes leave out a value that they cannot apply.
+- ``applier.marked`` is set if a state machine keeps its state on disk. ``leader_work`` runs the calls of a *typed* group, in
+  which only the leader runs code. ``guard(f)`` calls ``f``, and turns an unexpected exception into an alarm.
 """
 
 from __future__ import annotations
@@ -64,7 +78,7 @@ from paxos.native.engine.engine_events import (
 
 #: A checkpoint of a new group waits this many ns for the first instance.
 FIRST_STATE_WAIT_NS = 5 * 10**9
-#: Lets ``handle`` continue with the events that it has left, without those that have waited for a restore.
+#: Pass this to ``handle`` after it has run out of time. It then continues with its queue, and adds no events to it.
 REST: list[EngineEvent] = []
 
 #: Tells the owner of a group that the group has handled events. The owner may then read the state machines.
@@ -109,7 +123,7 @@ class GroupRuntime:
     _readiness: Signal = field(default_factory=Signal, init=False)
 
     def __post_init__(self) -> None:
-        self.state.watch(self._follow_state)
+        self.state.watch(self._on_state_change)
 
     @property
     def name(self) -> str:
@@ -154,7 +168,7 @@ class GroupRuntime:
     # -- startup
 
     def lead_with(self, leader_work: LeaderWork) -> None:
-        """Completes a typed group. This part needs the others, so it is made last."""
+        """Gives a typed group the part that runs its calls at the leader. That part needs the others, so it is made last."""
         self.leader_work = leader_work
 
     def start(self, recovered: Notify) -> None:
@@ -186,13 +200,18 @@ class GroupRuntime:
         applier = self.applier
         if restored is not None:
             applier.restored(restored)
-        later, until = applier.own_thread, self.engine.now() + TURN_NS if self.id else sys.maxsize
+        # Instances before the log may be in files of unapplied values. A named group gets one time slice for them here.
+        is_deferred = applier.own_thread
+        until = self.engine.now() + TURN_NS if self.id else sys.maxsize
         if applier.applied + 1 < first_logged:
-            while not (later or applier.suspended) and self.recovery.apply_piece(self._read_records, until):
-                later = self.engine.now() >= until
+            while not (is_deferred or applier.suspended) and self.recovery.apply_piece(
+                self._learn_skips_and_tombstone, until
+            ):
+                is_deferred = self.engine.now() >= until
         first = max(applier.applied + 1, 0 if restored is None else restored.instance)
-        from_files = (later or applier.suspended) and self._files_fill_gap(first, first_logged)
-        self.state.change(StateChange.RECOVER if first >= first_logged or from_files else StateChange.LOSE_STATE)
+        from_files = (is_deferred or applier.suspended) and self._files_fill_gap(first, first_logged)
+        can_reach_log = first >= first_logged or from_files
+        self.state.change(StateChange.RECOVER if can_reach_log else StateChange.LOSE_STATE)
         self._start_engine(first, first_logged, recovered, from_files=from_files)
 
     def _start_then_recover(self, manifest: Manifest, first_logged: int, recovered: Notify) -> None:
@@ -239,17 +258,18 @@ class GroupRuntime:
         applier, unfinished = self.applier, False
         applier.close_fast_path()  # until all these events are handled
         try:
-            queued = new is not REST and self._queue(applier.admit(self._take_values(new)))
+            queued = new is not REST and self._queue_events(applier.admit(self._handle_urgent_parts(new)))
             only_values, unfinished = self._handle_events(until)
+            # A batch of nothing but chosen values needs less follow-up work.
             only_values = only_values and queued and not applier.suspended
             if applier.suspended and not applier.applying:
-                self.recovery.advance(self._read_records, until)
+                self.recovery.advance(self._learn_skips_and_tombstone, until)
                 if not (applier.suspended or applier.applying):
                     self.guard(self.checkpoints.start_postponed)
             if applier.applying:  # on another thread
-                self._await_method(notify)
+                self._wait_for_running_method(notify)
             else:
-                self._finish(notify, only_values)
+                self._finish_batch(notify, only_values)
                 self.guard(self.leader_work.run, until)
         except MemoryError as error:
             self.out_of_memory(error)
@@ -259,7 +279,7 @@ class GroupRuntime:
         return unfinished
 
     def is_up_to(self, read_index: int) -> bool:
-        """Whether the group has reached a read index, and no other work is due. A request may wait without an event."""
+        """Whether the group has reached a read index, and no other work is due, such as a call that the leader must run."""
         has_requests = bool(self.leader_work.inbox)
         return self.applier.fast_path and read_index <= self.applier.applied + 1 and not has_requests
 
@@ -276,7 +296,7 @@ class GroupRuntime:
                 self.applier.close_fast_path()
                 self.engine.poke()
 
-    def _take_values(self, new: Sequence[EngineEvent]) -> Sequence[EngineEvent]:
+    def _handle_urgent_parts(self, new: Sequence[EngineEvent]) -> Sequence[EngineEvent]:
         """Does the urgent part of handling events, even while a state machine is busy. Returns events that need more work."""
         for event in new:
             if type(event) is Chosen:
@@ -289,7 +309,7 @@ class GroupRuntime:
                 self.applier.marked.on_log_chain(event.instance, event.logged)
         return [event for event in new if type(event) is not Chosen] if self.applier.suspended else new
 
-    def _queue(self, new: Sequence[EngineEvent]) -> bool:
+    def _queue_events(self, new: Sequence[EngineEvent]) -> bool:
         """Queues events for ``_handle_events``, unless a method hangs. Returns whether it has queued any."""
         if self.state.hangs:
             self._handle_during_hang(new)
@@ -317,7 +337,7 @@ class GroupRuntime:
                 self.applier.defer_event(event)
         self.guard(self.members.refresh)
 
-    def _read_records(self, instance: int, runs: Runs) -> None:
+    def _learn_skips_and_tombstone(self, instance: int, runs: Runs) -> None:
         """Handles the skip records and the tombstone in an instance that comes from a file of unapplied values."""
         self.skip_vote.learn(instance, runs)
         self._find_tombstone(runs)
@@ -330,7 +350,7 @@ class GroupRuntime:
                 return True
         return False
 
-    def _finish(self, notify: Notify, only_values: bool) -> None:
+    def _finish_batch(self, notify: Notify, only_values: bool) -> None:
         """Does the follow-up work after a batch of events. Opens the fast path if nothing waits for a later instance."""
         if not only_values or self.reads.ready() or self.members.now.pending:
             self._do_due_work()
@@ -339,12 +359,14 @@ class GroupRuntime:
         if not (self._events or self.reads.ready() or self.members.now.pending):
             self.applier.open_fast_path()
 
-    def _await_method(self, notify: Notify) -> None:
+    def _wait_for_running_method(self, notify: Notify) -> None:
         """Only times out overdue calls. All other work waits until the running method of a state machine has returned."""
-        self._end_late()
-        self.applier.before_next_instance(partial(self.guard, notify, self), partial(self._continue, notify))
+        self._time_out_overdue_calls()
+        self.applier.before_next_instance(
+            partial(self.guard, notify, self), partial(self._continue_after_method, notify)
+        )
 
-    def _continue(self, notify: Notify) -> None:
+    def _continue_after_method(self, notify: Notify) -> None:
         """Continues after a method of the state machines has returned on another thread."""
         self._do_due_work()
         self.guard(notify, self)
@@ -359,6 +381,7 @@ class GroupRuntime:
     def _handle_events(self, until: int) -> tuple[bool, bool]:
         """Handles the queued events. Returns whether all were chosen values or failed chunks, and whether time ran out."""
         events, applier, only_values = self._events, self.applier, True
+        # A long read that spans several time slices must see one state, so it may hold back the chosen values.
         if (paused := self.reads.paused()) and not applier.suspended and self.reads.holds_back(paused, events):
             return False, False
         # Take one event at a time. If an exception such as Ctrl-C ends this method, later events must not be lost.
@@ -370,11 +393,11 @@ class GroupRuntime:
                     applier.save_waiting_proposals(event.instance, event.settled)
                 elif not self.state.stopped:
                     applier.apply(event.instance, event.chain, event.runs, event.settled)
-                    goes_on = events and not (applier.applying or applier.suspended)
-                    if goes_on and self.engine.now() >= until:
+                    can_apply_more = events and not (applier.applying or applier.suspended)
+                    if can_apply_more and self.engine.now() >= until:
                         self.engine.poke()
                         return only_values, True
-                else:
+                else:  # a failed first group still applies the records about the cluster
                     applier.apply_cluster_records(event.instance, event.runs, event.settled)
             elif type(event) is ChunkFailed:
                 self.proposals.settle(event.number, event.code)
@@ -385,7 +408,8 @@ class GroupRuntime:
 
     def _handle_event(self, event: EngineEvent) -> None:
         if type(event) is ReadAnswer:
-            self.applier.check_claim(event.index)  # a new read index proves that no later instance was chosen
+            # A new read index bounds what was chosen before this node started. A state on disk must not be beyond it.
+            self.applier.check_claim(event.index)
             self.skip_vote.note_read_index(event.index)
             self.reads.readable(event.index, event.token)
         elif type(event) is PeerMessage:
@@ -439,6 +463,7 @@ class GroupRuntime:
             self.divergence.known(event.instance, event.chain)
 
     def _on_leader(self, leader_id: int, settled: bool) -> None:
+        """Handles a change of the leader. ``leader_id`` 0: none is known. ``settled``: it has completed its takeover."""
         if leader_id != self.leadership.leader_id:
             self.alarms.log(logging.INFO, "%s", f"leader is node {leader_id}" if leader_id else "no leader is known")
         self.leadership.observe(leader_id, settled)
@@ -459,20 +484,20 @@ class GroupRuntime:
     def _do_due_work(self) -> None:
         """Does the work that belongs to no single event."""
         self.guard(self.members.refresh)
-        if not self.applier.own_thread:  # else a digest would be taken during the reads
+        if not self.applier.own_thread:  # on another thread, the digest of the state would run during the reads below
             self.checks.evaluate_objections()
         if not (self._events and self.reads.gives_way(self._events)):
             self.reads.answer()
-        self._end_late()
+        self._time_out_overdue_calls()
 
-    def _end_late(self) -> None:
+    def _time_out_overdue_calls(self) -> None:
         now = self.engine.now()
-        if self.proposals.begins_search(now):
+        if self.proposals.begin_scan_if_due(now):
             self.proposals.end_late(now)
             if self.applier.applying:
                 self.reads.end_late(now)
 
-    def _follow_state(self, change: StateChange) -> None:
+    def _on_state_change(self, change: StateChange) -> None:
         """Closes the fast paths after a life-cycle change of the group. Fails the calls that can no longer succeed."""
         self.applier.close_fast_path()
         self.proposals.follow_state()
@@ -495,14 +520,17 @@ class GroupRuntime:
         self.last_resort.follow_changes()
         if self.state.error is not None:
             if self.applier.machines.results.contradicts_own_tail:
-                self.tasks.start(self._object())
+                self.tasks.start(self._repeat_objection())
             self.fetcher.rescue()
             self.skip_vote.start_witness_search()
             if self.recovery.repair is not None:
                 self.recovery.repair.follow_failure()
 
-    async def _object(self) -> None:
-        """Repeats the objection for two seconds, so that nodes that are also starting get it before they elect a leader."""
+    async def _repeat_objection(self) -> None:
+        """Tells the others that a replay has given other results than this node had before its restart (an *objection*).
+
+        Repeats it for two seconds, so that nodes that are also starting get it before they elect a leader.
+        """
         async for _ in self.tasks.attempts(self.engine.now() + 2 * 10**9, first=0.005, most=0.1):
             self.checks.send_objection()
 

@@ -3,6 +3,14 @@
 
 Threads share these objects. No method runs Python code, or makes an object that the garbage collector tracks, while it
 changes their fields. So each change is atomic.
+
+    a call --> CallCollector --> Together --> FastSender.attempt --> the engine --> _Attempt --> the callers
+               collects calls    one batch    proposes it                           takes the answer
+
+A batch is safe to retry, because it has a *ticket* (a caller id and a number; see group/system/caller_table.py) or idempotency
+keys. Its *expiry* is the time after which no copy of it has an effect, in *steady time*, the group's replicated monotonic clock.
+In a *mixed* batch, the calls have different timeouts. A *form* decodes the result of a call. All that is unusual, such as a
+retry, goes to the *general path* in node/calls/execute.py.
 """
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize

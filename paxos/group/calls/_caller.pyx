@@ -1,5 +1,9 @@
 # cython: language_level=3
-"""Numbers the batches of ``execute``, and delivers their results. Nodes and clients both use this module."""
+"""Numbers the batches of ``execute``, and delivers their results. Nodes and clients both use this module.
+
+The numbers let the group detect a retry; see group/system/caller_table.py. A `Ticket` is the number of one batch. It is closed
+when the batch will not be sent again. The *watermark* of a caller is its lowest number that is not closed.
+"""
 cimport cython
 from cpython.list cimport PyList_GET_ITEM
 from libc.stdint cimport uint64_t

@@ -1,5 +1,14 @@
 # cython: language_level=3
-"""The work that is done for each read. See reads.py, and the stub _reads.pyi."""
+"""The work that is done for each read. See reads.py, and the stub _reads.pyi.
+
+    linearizable:   _new --> _asked --------------------> _ready ------------------------> answered
+                             waits for the read index     waits until `known()` reaches it
+    by lease:                                             _ready
+    stale:          _now: any state will do. A read that has used up its time slice is *paused*, and waits here, too.
+
+`known()` is the number of applied instances. `unverified()` is true while the next instances may still show that the state is
+wrong. Stale reads are then *held*.
+"""
 cimport cython
 from libc.stdint cimport int64_t, uint64_t
 from paxos.native.engine._meter cimport Meter

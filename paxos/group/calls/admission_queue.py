@@ -11,6 +11,9 @@ short, and each node gets an equal share of it. A call in this queue was certain
 The waiting calls may be much cheaper than the recent ones. So the estimate refuses nothing until some call has really waited for
 half of the timeout. No burst that needs less can then fail, whatever its calls are.
 
+A *chunk* is one submission, with one or more calls. The leader of a typed group runs calls for one time *slice* per write set. If
+that splits a batch, its *rest* comes back here as a BEGUN chunk. So does the retry of a call *in doubt* (unknown outcome).
+
 Slow disks and links are the subject of native/engine/_admission.pxd. They never fill the window, because waiting costs no work.
 """
 
@@ -97,13 +100,11 @@ class AdmissionQueue:
         tuning: Tuning,
         send: Callable[[Chunk], None],
     ) -> None:
-        self._callers, self._engine, self._background, self._tuning, self._send = (
-            callers,
-            engine,
-            background,
-            tuning,
-            send,
-        )
+        self._callers = callers
+        self._engine = engine
+        self._background = background
+        self._tuning = tuning
+        self._send = send
         self._begun: deque[Chunk] = deque()
         self._new: deque[Chunk] = deque()
         self._calls = self._bytes = 0
@@ -152,6 +153,7 @@ class AdmissionQueue:
         return (self._callers.in_flight + ahead + 1) * self._callers.call_ns * self._slowdown
 
     def _refusal(self, chunk: Chunk, wait_ns: float, now: int) -> PaxosError | None:
+        """Refuses a chunk if it would be late, and some call has really waited for half of this chunk's timeout."""
         left_ns = max(chunk.deadline - now, 0)
         if wait_ns <= WAIT_SHARE * left_ns or 2 * self._longest_wait_ns <= chunk.deadline - chunk.arrived_at:
             return None
@@ -202,7 +204,7 @@ class AdmissionQueue:
         """Fills the window, if half of it is free. The calls then share instances, whose fixed cost would else stay high."""
         callers, failed = self._callers, []
         with callers.lock:
-            if callers.queue is not self or not self._has_capacity(next(iter(self._whose_turn()), None), share=0.5):
+            if callers.queue is not self or not self._has_capacity(next(iter(self._next_queue()), None), share=0.5):
                 return
             if not (self._begun or self._new):
                 self._sample_begun_at = 0  # idle time says nothing about the speed
@@ -211,25 +213,26 @@ class AdmissionQueue:
                 return
             callers.gather(True)
             try:
-                while (waiting := self._whose_turn()) and self._has_capacity(waiting[0]):
+                while (waiting := self._next_queue()) and self._has_capacity(waiting[0]):
                     chunk = waiting.popleft()
                     self._count(chunk, -1)
-                    self._note_turn(chunk)
+                    self._charge_turn(chunk)
                     if (error := self._release(chunk)) is not None:
                         failed.append((chunk, error))
             finally:
                 callers.gather(False)
         self._fail(failed)
 
-    def _whose_turn(self) -> deque[Chunk]:
+    def _next_queue(self) -> deque[Chunk]:
         """Begun and new calls get equal shares. Otherwise a few long lists would starve all other callers."""
         return self._new if self._new and (self._credit_of_new > 0 or not self._begun) else self._begun
 
-    def _note_turn(self, chunk: Chunk) -> None:
+    def _charge_turn(self, chunk: Chunk) -> None:
+        """Updates the credit of the new calls: a begun chunk earns them credit, and a new chunk spends it."""
         calls, per_slice = len(chunk.calls), self._callers.batch_calls
         if chunk.priority is Priority.BEGUN:
             self._credit_of_new = min(self._credit_of_new, 0) + min(calls, per_slice)
-        else:  # a long batch also pays for its rest, or more would begin than can end
+        else:  # a long batch pays for several slices. Otherwise batches would begin faster than their rests can finish
             self._credit_of_new = max(self._credit_of_new, 0) - min(calls, DEBT_FACTOR * per_slice)
 
     def _release(self, chunk: Chunk) -> PaxosError | None:
@@ -269,7 +272,10 @@ class AdmissionQueue:
         self._fail(failed)
 
     def _reason_to_drop(self, chunk: Chunk, ahead: int, now: int) -> PaxosError | None:
-        """Checks a chunk behind ``ahead`` queued calls. Its margin is smaller than on arrival, so noise does not drop it."""
+        """Returns the error for a chunk behind ``ahead`` queued calls, or None if it may stay.
+
+        Only a share of these calls counts. So the test is milder than on arrival, and noise in the estimate drops no chunk.
+        """
         self._longest_wait_ns = max(self._longest_wait_ns, now - chunk.arrived_at)
         if now >= chunk.deadline:
             return _hopeless(not_run_in_time()) if self._answered_at > chunk.arrived_at else NotAvailable(_NO_PROGRESS)

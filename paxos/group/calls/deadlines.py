@@ -1,7 +1,7 @@
 """Lets calls with different timeouts share a batch, at a node or at a client (rule 39).
 
 Such a *mixed* batch lasts until its last deadline, so no call fails another one. This module ends the other calls on time.
-Retries leave these calls out, or one that ends the leader's process would go on doing so (rule 64).
+Retries leave the ended calls out. Otherwise a call that crashes the leader would crash each next leader, too (rule 64).
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def not_run_in_time() -> PaxosError:
 
 
 def batch_length(advised: int, waiting: int) -> int:
-    """Returns the number of calls for a batch, if so many are ``waiting``. ``advised`` calls fit into a write set's slice."""
+    """Returns the number of calls for a batch, if so many are ``waiting``. ``advised`` calls fit into one time slice."""
     return max(advised, waiting // BURST_BATCHES)
 
 
@@ -55,7 +55,7 @@ class Deadlines:
     """Watches mixed batches. A batch has ``done()``, ``completions``, and ``deadlines`` in seconds of ``now()``."""
 
     def __init__(self, now: Callable[[], float], later: Callable[[float, Callable[[], None]], object]) -> None:
-        self._now, self._later, self._looking = now, later, False
+        self._now, self._later, self._has_timer = now, later, False
         self._batches: deque[tuple[Any, float, float, Callable[[], PaxosError]]] = deque()
 
     def watch(
@@ -64,13 +64,13 @@ class Deadlines:
         """Ends the calls that are due from ``first`` on, and before ``last``. May be called on any thread."""
         if first < last:
             self._batches.append((batch, first, last, error))
-            if not self._looking:
-                self._looking = True
-                self._later(POLL_SECONDS, self._look)
+            if not self._has_timer:
+                self._has_timer = True
+                self._later(POLL_SECONDS, self._end_due_calls)
 
-    def _look(self) -> None:
-        self._looking = False  # first, so that no batch of another thread is left without a timer
-        now = self._now() - POLL_SECONDS  # even a call with timeout=0 has a moment for its answer, as it has alone
+    def _end_due_calls(self) -> None:
+        self._has_timer = False  # clear it first, so that no batch of another thread is left without a timer
+        now = self._now() - POLL_SECONDS  # a grace period, so that even a call with timeout=0 can get its answer
         for _ in range(len(self._batches)):
             batch, first, last, error = self._batches.popleft()
             if first <= now:

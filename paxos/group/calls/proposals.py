@@ -1,4 +1,22 @@
-"""The proposals of a group: checks them, hands them to the engine, and fails those that get no result."""
+"""The writes that this node makes in one group: checks them, hands them to the engine, and fails those that get no result.
+
+This is etcd's ``Propose`` with its table of waiting callers. The engine forwards a proposal to the leader. This module never
+retries after an error; paxos.node.calls.execute does.
+
+    submit, submit_many --> hand_over --> _admit --+----------------------+--> _send --> engine; the caller is in ``waiting``
+    submit_batch, submit_record ------------^      +--> AdmissionQueue ---+
+                                                        only under load
+
+A caller leaves ``waiting`` once: with its results (``answer_all`` of the compiled base class), with the engine's error
+(``settle``), long after its deadline (``end_late``), or because the group has stopped (``end_all``). OutcomeUnknown and
+StateMachineFailed mean that the value may still take effect. Most single values skip the steps of the chart: on the *fast path*,
+``submit_one`` submits them in compiled code. Large values go through large_values.py, which splits them.
+
+A *chunk* is a list of values that are chosen together or not at all. The engine numbers it (``seq``). ``into`` or ``machine`` is
+the id of the state machine that gets it. A *record* is a value of the library itself, and a *rider* is a record that waits for
+another proposal. A *completion* is the caller's future. In a *typed* group only the leader runs the calls, and proposes their
+changes as a *write set*; see :class:`RequestProposals`.
+"""
 
 from __future__ import annotations
 
@@ -80,6 +98,8 @@ SETTLED: Final[dict[int, tuple[type[PaxosError], str]]] = {
 }
 #: If the engine has not ended a proposal this many ns after its deadline, the group ends it.
 LATE_NS: Final = 10**9
+#: The values of a chunk stay this far below the size limit of an instance, which leaves space for headers.
+_HEADROOM_BYTES: Final = 64
 _URGENT: Final = Priority.URGENT
 _CLOSING: Final = "this node is closing"
 #: On free-threaded Python, a thread gives up the GIL while it waits for the lock of a dict. So `submit_one` is not atomic there.
@@ -98,8 +118,8 @@ class Proposals(Callers):
     # A node may have thousands of groups. Slots pack the attributes into few cache lines.
     __slots__ = (
         "_engine",
-        "_late_at",
         "_names",
+        "_next_scan_at",
         "_options",
         "_rider",
         "_state",
@@ -134,8 +154,8 @@ class Proposals(Callers):
         self.machines, self.choice = machines, Choice(machines)
         self._options = options
         self.max_wait = nanoseconds(options.max_wait)
-        self._urgent = urgent_calls(machines.values())
-        self._late_at = 0  # the time of the next scan for overdue proposals
+        self._urgent = urgent_calls(machines.values())  # the prefixes of the calls that admission control never delays
+        self._next_scan_at = 0  # the time of the next scan for overdue proposals
         self._why_refusing: str | None = None  # why this node refuses values for the user's state machines
         self._rider: tuple[Completion, bytes] | None = None  # a record to piggyback on the next proposal
         self._names = map(f"{run_id} {{}}".format, itertools.count())
@@ -146,9 +166,9 @@ class Proposals(Callers):
         self.collector, self.numbers = CallCollector(shared=not FREE_THREADED), Numbers()
         #: The open batch of calls with keys; see :mod:`paxos.node.calls.keyed`.
         self.keyed = CallCollector(shared=not FREE_THREADED)
-        self.machine = next(iter(machines))
+        self.machine = next(iter(machines))  # the state machine whose values may take the fast path
         self.submit_one = engine.submit_one
-        self.gather = engine.node.gather
+        self.gather = engine.node.gather  # the submissions between gather(True) and gather(False) go out together
         # A thread holds the lock from the submission of a proposal until the proposal is in `waiting`. So the applying
         # thread always finds the proposal there.
         self.lock = threading.Lock()
@@ -171,7 +191,7 @@ class Proposals(Callers):
     def follow_state(self) -> None:
         """Enables or disables the fast path to match the group's state, which the fast path does not check itself."""
         fast = self._state.serves and self._why_refusing is None and self._rider is None
-        limit = min(self.max_value, self.large.above) if fast else -1
+        limit = min(self.max_value, self.large.above) if fast else -1  # the largest size in bytes; -1: no fast path
         self.batch_limit = limit
         self.fast_limit = -1 if FREE_THREADED or self.machine in self.choice.validating else limit
 
@@ -203,11 +223,11 @@ class Proposals(Callers):
 
     def check_commands(self, values: Sequence[bytes], machine: int) -> None:
         """Raises an error if the state machine takes only commands, and one of the values is not a command."""
-        if (taker := self.machines.get(machine)) is not None and taker.commands_of is not None:
-            command_check(taker)(values)
+        if (target := self.machines.get(machine)) is not None and target.commands_of is not None:
+            command_check(target)(values)
 
     def takes_all(self, values: Sequence[bytes], machine: int, head_bytes: int) -> bool:
-        """Whether no value of a batch needs a closer look. Most batches then need no loop in Python."""
+        """Whether all values of a batch are acceptable as they are. If so, the caller need not check them one by one."""
         try:
             self.check_commands(values, machine)
         except InvalidValue:
@@ -252,13 +272,14 @@ class Proposals(Callers):
                 raise
         values = list(values)  # another thread may change the caller's list
         if machine in self.choice.validating:
-            values = list(self.validate(self._sized(values), machine))
+            values = list(self.validate(self._checked_bytes(values), machine))
         self._submit_values(completion, values, timeout, machine)
 
     def _submit_values(self, completion: Completion, values: list[bytes], timeout: float, machine: int) -> None:
-        count, most = len(values), min(self.max_value, self._options.tuning.batch_bytes - 64, self.large.above)
+        count = len(values)
+        most_bytes = min(self.max_value, self._options.tuning.batch_bytes - _HEADROOM_BYTES, self.large.above)
         # If all values fit into one chunk, no loop over them is needed.
-        if count <= self._options.tuning.batch_values and 0 < raw_size(values) <= most:
+        if count <= self._options.tuning.batch_values and 0 < raw_size(values) <= most_bytes:
             self.hand_over(
                 ChunkCompletion(Many(completion, count), 0, count),
                 values,
@@ -266,15 +287,20 @@ class Proposals(Callers):
                 machine,
             )
             return
-        values = self._sized(values)
+        values = self._checked_bytes(values)
         many = Many(completion, len(values))
         if not values:
             completion.set_result([])
             return
-        ends = cuts(values, self._options.tuning.batch_bytes - 64, self._options.tuning.batch_values, self.large.above)
+        ends = cuts(
+            values,
+            self._options.tuning.batch_bytes - _HEADROOM_BYTES,
+            self._options.tuning.batch_values,
+            self.large.above,
+        )
         InOrder(self, many, values, ends, self._engine.now() + nanoseconds(timeout), machine).propose_next()
 
-    def _sized(self, values: Sequence[bytes]) -> list[bytes]:
+    def _checked_bytes(self, values: Sequence[bytes]) -> list[bytes]:
         """Returns the values as bytes. Checks all sizes first, so that the call cannot fail after a partial submission."""
         values = [value if type(value) is bytes else memoryview(value).tobytes() for value in values]
         for value in values:
@@ -286,10 +312,10 @@ class Proposals(Callers):
         """Hands values to the engine. ``deadline`` is on the engine's clock, in ns. ``entry`` receives the results."""
         if into != SYSTEM_ID:
             self._admit(entry, values, deadline, into, values, Priority.SINGLE_ATTEMPT)
-        else:  # of a large value, only the last record makes work for the state machine
-            self._admit(
-                entry, values, deadline, into, () if values[0].startswith(ValuePart.PREFIX) else values, Priority.NEW
-            )
+        else:
+            # Admission control counts no call for the parts of a large value. Only the record that joins them makes work.
+            calls = () if values[0].startswith(ValuePart.PREFIX) else values
+            self._admit(entry, values, deadline, into, calls, Priority.NEW)
 
     def _admit(
         self, entry: Completion | ChunkCompletion, values: Sequence[bytes], deadline: int, into: int, calls: Sequence[bytes],
@@ -316,7 +342,7 @@ class Proposals(Callers):
     def _enqueue(self, chunk: Chunk) -> None:
         chunk.values = list(map(bytes, chunk.values))  # the caller may change a bytearray
         if self._urgent and any(map(self._is_urgent, chunk.calls)):
-            chunk.priority = Priority.BEGUN
+            chunk.priority = Priority.BEGUN  # some of its calls are urgent, so the chunk may wait, but is not shed
         if self.queue is None:
             self.queue = AdmissionQueue(self, self._engine, self.background, self._options.tuning, self._send_queued)
         self.queue.add(chunk)
@@ -327,7 +353,7 @@ class Proposals(Callers):
         self._send(chunk, is_admitted=True)
 
     def _send(self, chunk: Chunk, is_admitted: bool) -> None:
-        """The caller must hold the lock."""
+        """Submits a chunk, and registers its caller. Hold the lock. ``is_admitted``: the engine must not refuse it for load."""
         if (refusal := self._state.refusal(chunk.into if chunk.into < FIRST_RESERVED_ID else None)) is not None:
             raise refusal
         begun = self.meter.call_begins(chunk.arrived_at)
@@ -358,7 +384,7 @@ class Proposals(Callers):
         self._rider = completion, record
         self.follow_state()
 
-    def call_back_rider(self) -> bytes | None:
+    def withdraw_rider(self) -> bytes | None:
         """Withdraws and returns the record of ``add_rider``. Returns None if no record is waiting."""
         if self._rider is None:
             return None
@@ -404,7 +430,8 @@ class Proposals(Callers):
     @property
     def chunk_limits(self) -> tuple[int, int]:
         """The maximum numbers of bytes and of values that one submission should have."""
-        return min(self._options.tuning.batch_bytes - 64, self.large.above), self._options.tuning.batch_values
+        tuning = self._options.tuning
+        return min(tuning.batch_bytes - _HEADROOM_BYTES, self.large.above), tuning.batch_values
 
     def validates(self, machine: int) -> bool:
         """Returns whether a state machine has a method ``validate``."""
@@ -442,11 +469,11 @@ class Proposals(Callers):
             self.add_waiting(seq, completion, deadline)
 
     def propose_timestamp(self, timeout: float) -> None:
-        """Brings the time into the log, as this node has measured it. Nobody waits for the result."""
+        """Proposes an empty record, so that the leader adds a timestamp to the log. Nobody waits for the result."""
         self.submit_cluster_record(NOBODY, EMPTY, timeout)
 
     def request_write_set(self, completion: Completion, timeout: float, record: bytes = ASK_TIME) -> None:
-        """Asks the leader of a typed group for a write set. It brings the time and due work."""
+        """Asks the leader of a typed group for a write set, which advances the time and runs the timers that are due."""
         if (refusal := self._refusal(None)) is not None:
             raise refusal
         deadline = self._engine.now() + nanoseconds(timeout)
@@ -454,17 +481,17 @@ class Proposals(Callers):
             seq = self._engine.submit_request(SYSTEM_ID, (record,), deadline, is_admitted=True)
             self.add_waiting(seq, completion, deadline)
 
-    def begins_search(self, now: int) -> bool:
+    def begin_scan_if_due(self, now: int) -> bool:
         """Returns whether it is time for :meth:`end_late`. If so, schedules the next scan."""
-        if due := now >= self._late_at:
-            self._late_at = now + LATE_NS
+        if due := now >= self._next_scan_at:
+            self._next_scan_at = now + LATE_NS
         return due
 
     def end_late(self, now: int) -> None:
         """Fails proposals that are long past their deadline. Normally the engine times them out, but not if its disk hangs."""
         # The copy is needed because `submit_one` adds callers without the lock. On free-threaded Python 3.14, the method
         # `copy` of a dict with many deleted keys waits for its own lock, and all callers would queue behind it.
-        late = [seq for seq, entry in dict(self.waiting).items() if entry[1] + LATE_NS <= now]
+        late = [seq for seq, entry in dict(self.waiting).items() if entry[1] + LATE_NS <= now]  # [1]: the deadline
         for seq in late:
             self.settle(seq, UNKNOWN_CODE)
 
@@ -474,9 +501,10 @@ class Proposals(Callers):
         with self.lock:
             entry = self.pop_waiting(seq)
         if entry is not None:
-            fail(entry[0], self.counted(self._state.explain(error_type(text))))
-            if entry[2] is not None and _is_call(entry[0]):
-                self.call_failed("write", entry[2])
+            caller, _, called_at = entry[:3]  # `called_at` is None if the call is not timed
+            fail(caller, self.counted(self._state.explain(error_type(text))))
+            if called_at is not None and _is_call(caller):
+                self.call_failed("write", called_at)
 
     def end_all(self, make: Callable[[], PaxosError]) -> None:
         """Ends each waiting proposal with a new error."""
@@ -560,10 +588,15 @@ class RequestProposals(Proposals):
     def _submit_values(self, completion: Completion, values: list[bytes], timeout: float, machine: int) -> None:
         size, count = self.chunk_limits
         send = partial(self._propose_commands, self._engine.now() + nanoseconds(timeout), machine)
-        run_call(in_batches(self._sized(values), size, min(count, MOST_VALUES), send), Uncancellable(completion))
+        run_call(
+            in_batches(self._checked_bytes(values), size, min(count, MOST_VALUES), send), Uncancellable(completion)
+        )
 
     async def _propose_commands(self, deadline: int, machine: int, values: list[bytes], is_rest: bool) -> list[object]:
-        """Returns the results of the commands that the leader has run. They have no number, so this node sends the rest."""
+        """Sends one batch, and returns the results of the commands that the leader has run.
+
+        The leader may run only a prefix. ``in_batches`` then sends the others again. ``is_rest``: this is not the first batch.
+        """
         if is_rest and self._engine.now() >= deadline:
             raise self.counted(not_run_in_time())
         answer: Future[list[object]] = Future()
@@ -581,7 +614,7 @@ def _is_call(caller: object) -> bool:
 
 
 def give_back(engine: GroupEngine, receipts: list[bytes], *, has_run: bool) -> None:
-    """Ends requests without a write set."""
+    """At the leader: ends requests without a write set. Each receipt identifies a request to the node that has sent it."""
     if receipts:
         with contextlib.suppress(NodeClosed):  # the next leader ends them
             engine.submit_write_set(GiveBack(0 if has_run else len(receipts)).encode(), receipts, WRITE_SET_DEADLINE_NS)

@@ -13,6 +13,9 @@ index, its state contains everything that was chosen before the node asked for t
 the time of the question, by the clock of this node. Wrong clocks of other nodes and slow messages cannot make the state
 seem newer than it is.
 
+A read moves from ``_new`` to ``_asked``, as (time, token, reads), and then to ``_ready``, as (time, read index, reads). Stale
+reads wait in ``_now``. The compiled base class in _reads.pyx takes them from the last two queues.
+
 The queries of a group run in time slices, so that other groups go on. A read that has queries left at the end of a slice is
 *paused*. The answers of ``read_many`` must come from one state. So its group holds back chosen instances meanwhile, within
 limits. If the state changes all the same, the read begins again (rule 20).
@@ -200,7 +203,7 @@ class Reads(WaitingReads):
         self._timer_at = at = min(deadline, now + SWEEP_NS)
         self._background.later(max(at - now, 0) / 1e9, lambda: self._expire(at))
 
-    def _behind(self) -> list[Read]:
+    def _non_stale_reads(self) -> list[Read]:
         """Returns the reads that wait for the leader, or for chosen values. The caller must hold the lock."""
         return [*self._new, *(read for queue in (self._asked, self._ready) for _, _, reads in queue for read in reads)]
 
@@ -212,22 +215,22 @@ class Reads(WaitingReads):
         self.end_late(now)
         late: list[Read] = []
         with self._lock:
-            waiting = self._behind()
+            waiting = self._non_stale_reads()
         cancelled = {read for read in waiting if read.completion.done()}  # `done` of a client's read may send replies
 
-        def living(reads: list[Read]) -> list[Read]:
+        def keep_live(reads: list[Read]) -> list[Read]:
             late.extend(read for read in reads if read.deadline <= now or read in cancelled)
             return [read for read in reads if read.deadline > now and read not in cancelled]
 
         with self._lock:
-            self._new = living(self._new)
-            self._asked = [(at, token, left) for at, token, reads in self._asked if (left := living(reads))]
+            self._new = keep_live(self._new)
+            self._asked = [(at, token, left) for at, token, reads in self._asked if (left := keep_live(reads))]
             if self._new:
                 self._ask_soon()
-            ready = [(at, index, deque(living(list(reads)))) for at, index, reads in self._ready]
+            ready = [(at, index, deque(keep_live(list(reads)))) for at, index, reads in self._ready]
             self._ready = deque(entry for entry in ready if entry[2])
             self._waiting -= len(late)
-            left = [*self._now, *self._behind()]
+            left = [*self._now, *self._non_stale_reads()]
             self._timer_at = None
             if left:
                 self._expire_at(min(read.deadline for read in left))
@@ -266,7 +269,7 @@ class Reads(WaitingReads):
     def end(self) -> None:
         """Ends all waiting reads with an error. Call this when the group stops accepting reads."""
         with self._lock:
-            waiting = [*self._now, *self._behind()]
+            waiting = [*self._now, *self._non_stale_reads()]
             self._now.clear()
             self._new, self._asked = [], []
             self._ready.clear()

@@ -178,6 +178,8 @@ class SlowCalls:
     def answered(self, group: str, kind: str, called: int, course: Course, now: int, *, alone: bool) -> None:
         """Reports a call that has got its result. ``alone``: its group has no other node."""
         parts: dict[str, int | None] = dict.fromkeys(PARTS)
+        # The order of the times: called, waited, sent, ready (the engine has the outcome), taken, begun, ended, now. Between
+        # `waited` and `sent`, this node has run the call as a typed leader. Otherwise these two are equal.
         waited, sent = course.ran or (called + course.gathered,) * 2
         parts["apply"] = sent - waited + course.ended - course.begun
         ready = sent

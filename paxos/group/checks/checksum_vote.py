@@ -123,7 +123,7 @@ class ChecksumVote:
     def _present_round(self) -> _Round:
         """Returns the round of the open range. Begins a new round if a record has closed the range of the old one."""
         if self._round is None or self._round.first != self._results.first:
-            self._proposals.call_back_rider()
+            self._proposals.withdraw_rider()
             self._round = _Round(self._results.first, self._applier.applied, self._engine.now())
         return self._round
 
@@ -149,7 +149,7 @@ class ChecksumVote:
         if not has_work:
             self._round = None
         if not (has_work and leads):
-            self._proposals.call_back_rider()
+            self._proposals.withdraw_rider()
             if self._round is not None:
                 self._round.asked = self._round.proposed = None
             return False
@@ -168,7 +168,7 @@ class ChecksumVote:
             waited_too_long = applier.applied - round_.first >= ALONE_INSTANCES or now - round_.begun >= ALONE_NS
             if not (idle or hurried or waited_too_long):
                 return True
-            rider = self._proposals.call_back_rider()
+            rider = self._proposals.withdraw_rider()
             if rider is None:
                 return True  # the record is already in flight
             if not idle:
