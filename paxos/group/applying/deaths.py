@@ -2,6 +2,11 @@
 
 A restart by the operator allows one more attempt. Typed commands are not counted, because no log has them (rule 64).
 The counts are only hints. Their loss costs more attempts, and they never count as a vote.
+
+Each running call is noted in a memory-mapped file, which survives a crash. The calls that the next process finds there are
+*suspects*. A suspect runs again, alone. If it returns, it is forgotten. If the process dies in it again, it is blocked.
+A call is identified by ``(instance, phase, part, index)``: the phase tells values from timers, the part is usually the id of the
+state machine, and the index is that of the value.
 """
 
 from __future__ import annotations
@@ -55,7 +60,8 @@ class Deaths:
 
     def __init__(self, files: Files, patience: float = 0) -> None:
         self._files, self._writing = files, threading.Lock()
-        self.turn, self.patience = threading.Lock(), patience
+        self.turn = threading.Lock()  # held while a suspect runs
+        self.patience = patience
         self.suspects: dict[int, _Suspect] = {}
         try:
             if FILE in files.names():
@@ -74,7 +80,8 @@ class Deaths:
 
     def count(self, memory: mmap.mmap | bytearray) -> None:
         """Counts the calls that the last process has left in ``memory``. The calls of this process then use it."""
-        self.slots, newest = CallSlots(memory), None
+        self.slots = CallSlots(memory)
+        newest = None  # the suspect that has begun last, among those in which the process has died again
         for _, group, call in (calls := self.slots.calls()):
             if call[:2] == (UNLOGGED_INSTANCE, VALUE):
                 continue
@@ -103,7 +110,7 @@ class Deaths:
 
 
 class _Inquiry(msgspec.Struct):
-    """Accompanies the instance of a suspect when it runs again."""
+    """Supervises the rerun of a suspect. ``RunningCall`` calls these methods while it applies the suspect's instance."""
 
     deaths: Deaths
     group: int
@@ -115,7 +122,7 @@ class _Inquiry(msgspec.Struct):
     def run_alone(self, work: Callable[..., object], *arguments: object) -> object:
         """Suspects take turns, so that a second death does not count against a call that has only run beside the culprit."""
         is_logged, self.is_met = self.suspect.call[0] != UNLOGGED_INSTANCE, False
-        has_turn = is_logged and self.deaths.turn.acquire(timeout=self.deaths.patience)  # no write set must wait
+        has_turn = is_logged and self.deaths.turn.acquire(timeout=self.deaths.patience)  # a typed leader never waits
         try:
             result = work(*arguments)
         finally:
@@ -126,6 +133,7 @@ class _Inquiry(msgspec.Struct):
         return result
 
     def _acquit(self) -> None:
+        """Forgets the suspect, also on disk."""
         self.running.suspect, self.running.inquiry = -1, None
         if self.deaths.suspects.pop(self.group, None) is not None:
             self.deaths.save()

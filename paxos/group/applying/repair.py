@@ -1,4 +1,9 @@
-"""Rebuilds an on-disk state after corruption (rule 58), and reopens it after the disk was full."""
+"""Rebuilds an on-disk state after corruption (rule 58), and reopens it after the disk was full.
+
+Such a state stores *marks*, which record its applied position; see :mod:`paxos.group.system.marked_machines`. A repair only
+empties or reopens the files, and moves the applied position back. group_recovery.py then restores a checkpoint and replays the
+log. The *table of groups* is the first group's list of all groups.
+"""
 
 from __future__ import annotations
 
@@ -130,9 +135,8 @@ def state_scrubs(tasks: Tasks, appliers: Iterable[Applier]) -> Iterator[StateScr
             verify = scrub_hook(machine)(piece) if current() else None
             return 0 if verify is None else await tasks.run(verify)
         except CorruptState as error:
-            if current() and applier.repair_if_corrupt(
-                error
-            ):  # ignore corruption in files that may have been replaced since
+            # Ignore corruption in files that may have been replaced since.
+            if current() and applier.repair_if_corrupt(error):
                 raise
             return 0
 
