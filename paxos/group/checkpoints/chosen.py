@@ -1,6 +1,9 @@
 """Reads the chosen values of a group from a data directory: from the files of ``unapplied``, and then from the log.
 
 The node may be running. Mirrors use this module, and so do the tools that show a state or its history.
+
+Those files hold the instances that were cut from the log before a checkpoint covered them. A *mirror* is a child process that
+makes checkpoints. The *chain checksum* covers all values up to an instance.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The files of checkpoints: names, manifests and pieces. The readers return only verified bytes."""
+"""The files of checkpoints: names, manifests and pieces. The readers return only verified bytes.
+
+A checkpoint has a data file for each stream, and a *manifest*, which lists a checksum for each *piece* (1 MiB) of these files. It
+exists once its manifest has the final name. The files of an unfinished transfer end in ``part``.
+"""
 
 from __future__ import annotations
 
@@ -78,13 +82,16 @@ def erase(files: Files, instance: int) -> list[str]:
     """
     mine = found(files).get(instance, {})
     removed = []
-    for first in (True, False):
-        for name, text in mine.items():
-            if (name.number is None) == first:
-                (files.remove if first else files.remove_in_steps)(text)
-                removed.append(text)
-        if first and removed:
-            files.sync_directory()
+    for name, text in mine.items():
+        if name.number is None:
+            files.remove(text)
+            removed.append(text)
+    if removed:
+        files.sync_directory()
+    for name, text in mine.items():
+        if name.number is not None:
+            files.remove_in_steps(text)
+            removed.append(text)
     return removed
 
 

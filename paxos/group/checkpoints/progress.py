@@ -99,9 +99,10 @@ class Progress:
         self.running = False
         #: Whether the newest checkpoint was given up. Its work may still run.
         self.given_up = False
+        #: The seconds without progress. Time in which the work only computes counts less; see ``COMPUTING_FACTOR``.
         self.still = 0.0
-        self._at = 0.0
-        self._seen = (0, 0)
+        self._at = 0.0  # the time of the last measurement
+        self._seen = (0, 0)  # the work done and the CPU time at that measurement
 
     def begin(self, now: float) -> None:
         """Call this when a checkpoint begins. ``now`` is the time in seconds."""

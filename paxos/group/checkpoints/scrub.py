@@ -69,7 +69,7 @@ class Scrub:
         self._oldest_log_user = oldest_log_user or (lambda: manager)
         self._rate = rate
         self._alarms = alarms
-        self._dropping = 0  # number of the newest corrupt segment that is not deleted yet; 0: none
+        self._corrupt_segment = 0  # number of the newest corrupt segment that is not deleted yet; 0: none
         #: Number of bytes that the scrub has read since startup.
         self.scrubbed_bytes = 0
         #: Number of corrupt places that the scrub has found since startup.
@@ -103,7 +103,7 @@ class Scrub:
         number = 0
         while True:
             oldest, current, _ = self._engine.node.log_span()
-            number = max(number + 1, oldest, self._dropping + 1)
+            number = max(number + 1, oldest, self._corrupt_segment + 1)
             if number > current:
                 return
             with closing(self._engine.node.scrub(number)) as segment:
@@ -168,18 +168,19 @@ class Scrub:
             "the log to quarantine/ and fetches everything from the other nodes",
             error,
         )  # fmt: skip
-        dropping, self._dropping = self._dropping, number
+        is_healing = self._corrupt_segment != 0
+        self._corrupt_segment = number
         self._engine.node.report_corrupt_segment(number)
-        if not dropping:
+        if not is_healing:
             self._tasks.start(self._heal())
 
     async def _heal(self) -> None:
         """Makes a checkpoint, and deletes the log that it covers. Repeats this until the corrupt segment is deleted."""
-        told = ""
+        last_error = ""
         while not self._manager.stopped:
-            if self._dropping < self._engine.node.log_span()[0]:
-                logger.warning("the corrupt segment %d was deleted, so the log is whole again", self._dropping)
-                self._dropping = 0
+            if self._corrupt_segment < self._engine.node.log_span()[0]:
+                logger.warning("the corrupt segment %d was deleted, so the log is whole again", self._corrupt_segment)
+                self._corrupt_segment = 0
                 return
             self._alarms.renew("log-corrupt")
             manager = self._oldest_log_user()
@@ -187,9 +188,9 @@ class Scrub:
             manager.make(made.settle, in_process=True)
             if (error := await made.error()) is None:
                 manager.trim_covered_log(made.result())
-            elif str(error) != told:
-                told = str(error)
+            elif str(error) != last_error:
+                last_error = str(error)
                 self._alarms.sound(
-                    "heal-failed", "the corrupt segment %d cannot be deleted yet: %s", self._dropping, error
+                    "heal-failed", "the corrupt segment %d cannot be deleted yet: %s", self._corrupt_segment, error
                 )
             await self._tasks.sleep(HEAL_AGAIN_SECONDS)

@@ -1,5 +1,8 @@
-"""Writes state machines to a checkpoint, and restores them from one. Both the node and the mirror process use this
-module."""
+"""Writes state machines to a checkpoint, and restores them from one.
+
+The node uses this module, and so does the *mirror*, a child process that makes checkpoints. ``snapshot()`` may *pin* its state
+instead of writing it: it then returns a function, which writes that frozen state later, while new values are applied.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
 """Transfers the files of :mod:`paxos.group.checkpoints.unapplied` from one node to another.
 
+These files hold *copied values*: instances that were cut from the log before a checkpoint covered them.
+
 If a group cannot make checkpoints on any node, some of its instances may be in no log and in no checkpoint. Without them, a new
 node could never vote in the group. So the new node fetches the last checkpoint of another node, and the files with the later
 values. Its log continues after these files, as it would after a checkpoint.
