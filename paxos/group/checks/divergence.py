@@ -1,5 +1,7 @@
 """Checks that all nodes have the same values, by comparing their chain checksums after the same instance.
 
+The *chain checksum* of an instance covers all chosen values up to it. So one equal checksum confirms the whole prefix of the log.
+
 Once a second, each node selects an instance, and asks the other nodes for their chain checksums after this instance. It
 selects the highest instance that a majority of the voters has learned. If the node itself is not that far yet, it
 selects its own newest instance. Each node knows the checksums of all instances in its log, so the other nodes can
@@ -107,7 +109,7 @@ class Divergence:
         self._next_chosen: dict[int, int] = {}  # chosen watermarks from the answers to the present comparison, by node
         # By instance: the requests that wait for a chain checksum from this node's engine, with their senders.
         self._questions: dict[int, list[tuple[int, AskChain]]] = {}
-        self._undecided = 0
+        self._undecided = 0  # the number of consecutive comparisons with the outcome OPEN
         #: This node and a majority have the same values in all instances below this one.
         self.compared = 0
         #: The reason why this node has stopped applying. None: no difference was found.
@@ -125,13 +127,13 @@ class Divergence:
         return self._tasks.closed or self.diverged is not None
 
     async def _compare_regularly(self) -> None:
-        for look in itertools.cycle(range(IDLE_FACTOR)):
+        for interval in itertools.cycle(range(IDLE_FACTOR)):
             await self._tasks.sleep(max(COMPARE_SECONDS, self._peers.stretch(0)))
             if self._ended:
                 return
             if self._instance >= 0:
                 self._conclude()
-            if look == 0 or self._undecided or self.compared < self._engine.chosen():
+            if interval == 0 or self._undecided or self.compared < self._engine.chosen():
                 self.compare()
 
     def catch_up(self, chosen: int) -> bool:
