@@ -1,4 +1,7 @@
-"""The newest events of a group (rule 48). They are a part of the system state machine, so each checkpoint contains them."""
+"""The newest events of a group (rule 48). They are a part of the system state machine, so each checkpoint contains them.
+
+State machines emit events while they apply values. An entry is ``(number, instance, state machine, topic, data)``.
+"""
 
 from __future__ import annotations
 
@@ -79,10 +82,8 @@ class EventLog:
         self._size += len(topic) + len(data) + EVENT_OVERHEAD_BYTES
         if self._size > self.limit:
             self._drop_oldest()
-        listener, unpublished = (
-            self._listener,
-            self._unpublished,
-        )  # with own_thread, the last subscriber may leave at any moment
+        # Read each field once. With own_thread, the last subscriber may leave at any moment.
+        listener, unpublished = self._listener, self._unpublished
         if listener is not None and unpublished is not None:
             unpublished.append(entry)
             if len(unpublished) == 1:
