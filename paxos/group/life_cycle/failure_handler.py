@@ -1,4 +1,10 @@
-"""Decides what an error means for a group: its next state, the alarm, and the advice for the operator."""
+"""Decides what an error means for a group: its next state, the alarm, and the advice for the operator.
+
+A node whose state machine fails stops applying, but still votes (rule 17). ``resumes_from`` is the lowest instance of another
+node's checkpoint with which it can continue; None: no checkpoint helps. If no node can apply a value, an operator may *skip* it.
+A *witness* is a member that has applied that value, and so may have acknowledged it. ``_marked`` is set if a state machine keeps
+its state on disk. A failed first group still updates the *table of groups*, and ``table_at`` says how far.
+"""
 
 from __future__ import annotations
 
@@ -66,7 +72,9 @@ class FailureHandler:
         self._machines.forget_rewind_point()
         retired = isinstance(error, UnknownVersion) and not self._is_too_old(error)
         # After a fault of the disk, the same checkpoint may do: a fetch verifies it, and replaces it if it is corrupt.
-        resumes_from = checkpoint + 1 if retired else checkpoint if isinstance(error, CorruptCheckpoint) else None
+        resumes_from = checkpoint if isinstance(error, CorruptCheckpoint) else None
+        if retired:  # this code no longer has the old rules of the checkpoint, so only a later one can help
+            resumes_from = checkpoint + 1
         if self._state.stopped and isinstance(error, UnknownVersion):
             self._alarms.log(
                 logging.WARNING, "the checkpoint of instance %d does not help this node: %s", checkpoint, error

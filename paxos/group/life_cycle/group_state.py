@@ -1,4 +1,11 @@
-"""The life cycle of a group on this node. Also makes the errors that callers get while the group does not work."""
+"""The life cycle of a group on this node. Also makes the errors that callers get while the group does not work.
+
+    RUNNING <-- RECOVER / LOSE_STATE --> RECOVERING      From each of these three:  FAIL    --> FAILED
+       ^                                     ^                                      DIVERGE --> DIVERGED (only DROP leaves it)
+       +-- RESUME -- FAILED ------ RETRY ----+                                      DROP    --> DROPPED (final)
+
+The *first group* holds the cluster's metadata, including the *table of groups*. A *tombstone* ends the log of a dropped group.
+"""
 
 from __future__ import annotations
 
@@ -94,7 +101,8 @@ class Cause(NamedTuple):
 
     def then(self, later: Cause) -> Cause:
         """Merges this cause with a later failure. The first error is kept, and ``differs`` stays true once it is set."""
-        first, differs = later if self.error is None else self, self.differs or later.differs
+        first = later if self.error is None else self
+        differs = self.differs or later.differs
         resumes_from = None if differs else later.resumes_from
         return Cause(first.error, first.text, resumes_from, differs, self.compared or later.compared)
 
@@ -217,7 +225,7 @@ class GroupState:
     def _tell_engine(self) -> None:
         """Tells the engine whether this node may lead the group."""
         works = self.error is None and not self.hangs
-        may_lead = not self.needs_checkpoint if works else self._last_resort and not self.differs
+        may_lead = (not self.needs_checkpoint) if works else (self._last_resort and not self.differs)
         may_lead &= not self.awaits_checkpoint
         if may_lead != self._may_lead and not self.closed:
             self._may_lead = may_lead

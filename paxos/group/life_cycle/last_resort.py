@@ -64,6 +64,7 @@ class LastResort:
         )
 
     async def _stand_in_for_leaders(self) -> None:
+        """Stands for election after a time without any leader. As the leader, keeps trying to hand over to a healthy node."""
         while self._failed():
             if leader := self._leadership.leader_id:
                 await self._stays(leader)
