@@ -5,8 +5,9 @@ value in its own log (rule 7). So the leader of each group compares the members 
 and proposes the next step, until both match. A new incarnation of a member needs no step here: it asks to rejoin by itself
 (rule 10).
 
-The table of groups learns of a new voter only after its promotion. So the leader of a group announces each learner in the
-table before it adds the learner. The removal of a node waits for all groups that have announced it.
+The *table of groups*, in the first group, lists the nodes of all groups. It learns of a new voter only after its promotion. So
+the leader of a group announces each learner in the table before it adds the learner. The removal of a node waits for all groups
+that have announced it. An *observer* gets all values, but never votes. ``row.instead`` is the voter that a learner replaces.
 """
 
 from __future__ import annotations
@@ -108,6 +109,7 @@ def next_members(
             return group.without(row.node)
         if row.role == OBSERVER and following is None and row.node not in wanted:
             return group.without(row.node)
+    # Add a missing voter as a learner. Prefer a node in the zone of one that leaves.
     unwanted = [row for row in group.rows if row.node and row.role in (VOTER, LEARNER) and row.node not in wanted]
     replaced = {row.instead for row in group.rows if row.instead}
     vacated = {zones.get(row.node) for row in unwanted}
@@ -125,6 +127,7 @@ def next_members(
         if not (group.learners.issubset(down) and len(group.voters) > ENOUGH_VOTERS):
             return None  # the next step comes after the learner has caught up, and has become a voter
         unwanted = [row for row in unwanted if row.node not in replaced]  # a replaced voter waits for its learner
+    # Remove an unwanted voter. If there is none that may go, add a missing observer.
     for row in fullest_first(unwanted):
         if _keeps_majority(group, cluster, row.node, down):
             return group.without(row.node)

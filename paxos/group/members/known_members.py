@@ -27,6 +27,7 @@ T = TypeVar("T")
 @lru_cache(maxsize=256)
 def _members(table: MembershipTable, pending: bool) -> Members:
     """Returns the members in a table. Cached, because periodic work reads them for each active group, and they seldom change."""
+    # `members` uses the watermark only to decide `pending`. The real one would defeat the cache.
     return table.members(0 if pending else table.in_force + 1)
 
 
@@ -34,7 +35,7 @@ class KnownMembers:
     """Reads the members of a group from the engine, and calls subscribers after every change.
 
     ``watch``, ``read`` and ``present`` may be called on any thread. Use all other methods on the applying thread only.
-    ``own`` is the id and the incarnation of this node.
+    ``own`` is the id and the incarnation of this node. ``now`` is as old as the last ``refresh``; ``present()`` asks the engine.
     """
 
     __slots__ = ("_alarms", "_changed", "_checks", "_engine", "_in_force", "_own", "_peers", "_subscriptions", "now")
@@ -171,7 +172,8 @@ async def keep_copy(engine: GroupEngine, known: KnownMembers, tasks: Tasks) -> N
     while True:
         members, status, again = known.now, engine.status(), None
         # Skip the copy if this node has never been a member with this log, because no other node relies on the log then.
-        if members.members and (status.replaced or not status.outsider):
+        is_or_was_member = status.replaced or not status.outsider
+        if members.members and is_or_was_member:
             error = await tasks.submit(partial(keep, files, engine.membership())).error()
             if error is not None:
                 logger.warning("the copy of the members in %s was not written: %s", files.path, error)

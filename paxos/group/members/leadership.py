@@ -2,6 +2,8 @@
 
 A node counts as the leader only if two sources name it: the newest chosen leadership, and the heartbeats that arrive at
 this node.
+
+A new leader writes its *leadership* into the log: its node id, with a version that rises at each change.
 """
 
 from __future__ import annotations
@@ -67,7 +69,8 @@ class Leadership:
         # The chosen leadership and the heartbeats must name the same node. Otherwise the leadership version could belong to
         # another leader.
         sender = self.leader_id if self.settled else 0
-        now = self._chosen if self._chosen is not None and self._chosen.node_id == sender != 0 else None
+        sources_agree = sender != 0 and self._chosen is not None and self._chosen.node_id == sender
+        now = self._chosen if sources_agree else None
         changed = now != self.now
         self.now = now
         with self._lock:

@@ -1,4 +1,7 @@
-"""Notices that this node was removed from the cluster, or that another process has taken its place."""
+"""Notices that this node was removed from the cluster, or that another process has taken its place.
+
+The *incarnation* of a member is the random id of its log. A node with a new data directory has a new incarnation.
+"""
 
 from __future__ import annotations
 
@@ -63,7 +66,10 @@ class OwnMembership:
         if own is None or own.incarnation == "":
             self._removed()
         elif own.incarnation != self._incarnation and self.outside is None:
-            self._replaced() if self._served else self._replaced_while_down()
+            if self._served:
+                self._replaced()
+            else:
+                self._replaced_while_down()
 
     def _lose(self, why: str) -> None:
         self.outside = why

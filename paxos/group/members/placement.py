@@ -1,5 +1,7 @@
 """Chooses the nodes of a group: different zones first, then the fewest groups (rule 81).
 
+A *zone* is a set of nodes that may fail together. The *hosts* of a group are its voters.
+
 Only the results go into the log. So a later release may choose differently, and still replay old logs.
 """
 
@@ -131,24 +133,24 @@ class Placement:
 
     def _level(self, groups: Collection[Movable], places: dict[str, frozenset[int]]) -> bool:
         """Moves one group after the other away from the fullest node. Returns whether it has changed ``places``."""
-        held: dict[int, list[Movable]] = {}
+        groups_of: dict[int, list[Movable]] = {}
         copies = [(node, group) for group in groups for node in places[group.name]]
         # A copy that only this plan has put on a node is popped first, because it costs nothing to put it elsewhere.
         for node, group in sorted(copies, key=lambda copy: copy[0] not in copy[1].hosts):
-            held.setdefault(node, []).append(group)
+            groups_of.setdefault(node, []).append(group)
         changed = False
-        while held:
-            source = max(held, key=lambda node: (self.load[node], node))
+        while groups_of:
+            source = max(groups_of, key=lambda node: (self.load[node], node))
             offers: list[tuple[int, Movable]] = []
-            while held[source] and len(offers) < COMPARED_GROUPS:
-                group = held[source].pop()
+            while groups_of[source] and len(offers) < COMPARED_GROUPS:
+                group = groups_of[source].pop()
                 if target := self._emptier(group, places[group.name], source):
                     offers.append((target, group))
             if not offers:
-                del held[source]
+                del groups_of[source]
                 continue
             target, group = min(offers, key=lambda offer: self.load[offer[0]])
-            held[source] += [other for _, other in reversed(offers) if other is not group]
+            groups_of[source] += [other for _, other in reversed(offers) if other is not group]
             places[group.name] = places[group.name] - {source} | {target}
             self.load.update({source: -1, target: 1})
             changed = True
