@@ -1,5 +1,10 @@
 # cython: language_level=3
-"""Decides whether a batch is applied, and keeps its results (rule 39). See the stub _callers.pyi."""
+"""Decides whether a batch is applied, and keeps its results (rule 39). See the stub _callers.pyi.
+
+This is Raft's table of client sessions. caller_table.py explains it, and its terms: caller, batch, watermark and expiry. Each
+user has a *share* of the table. If the results exceed their budget, the largest user loses those of a large caller. To find that
+caller without sorting, the callers are grouped by *rank*: the bit length of the size of their results.
+"""
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport uint64_t

@@ -1,13 +1,28 @@
-"""The agreed state of a group: the times, the version of the rules, and keys (rules 37 to 39).
+"""The replicated environment of the state machines: the time, the version of their code's behaviour, and idempotency keys.
 
-The agreed state is a part of the system state machine. In the first group it also has the format of the cluster, and the
-versions of all kinds: see :mod:`paxos.group.system.version_table`.
+Replicas stay equal only if all inputs of a state machine come from the log. So this *agreed state* changes only when an instance
+is applied, and each checkpoint contains it (rules 37 to 39). It is a part of the system state machine. The user's state machines
+read it through ``self.paxos``, the *context*. machines.py applies an instance in this order:
+
+    begin           takes the leader's timestamp, expires keys, and runs the timers that are due
+    the records     the library's own values; they call change, take_keyed, begin_again and change_classes
+    check_values    raises an error if the code of this node must not apply the user's values
+    the values      (not in this module)
+    end             does what the records have deferred, and asks the state machines for their next timer
+
+- *Steady time* is a monotonic clock that the timestamps advance. Timers and the expiry of keys use it.
+- The *rules* are the behaviour of the state machines. For rolling upgrades they have a version, and all nodes switch to a new one
+  at the same instance. A node whose code lacks the version *in force* raises UnknownVersion, and so cannot diverge.
+- The *first group* holds the cluster's metadata. Only there, this state also has the *format* (the version of the library's
+  records), and the versions and classes of each *kind* (type of group); see version_table.py and kind_classes.py.
+- State machines *of bytes* run each value on each node. In a *typed* group only the leader runs code, and replicates the changes
+  as a *write set*.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import ClassVar, Final
+from typing import ClassVar, Final, NamedTuple
 
 import msgspec
 
@@ -70,6 +85,13 @@ class _Saved(msgspec.Struct, omit_defaults=True):
     cluster: str = ""
 
 
+class _Descent(NamedTuple):
+    """The token of a restored or recovered cluster, and the tokens of the clusters that it replaces."""
+
+    cluster: str
+    ancestors: tuple[str, ...]
+
+
 def _read_saved(take: Callable[[int], bytes]) -> _Saved:
     return msgspec.json.decode(take_sized(take, _LONGEST_JSON_BYTES, "versions"), type=_Saved)
 
@@ -106,7 +128,7 @@ class Agreed:
         # Remove the wrappers with which the simulator checks results. Sort by id, because that determines the order of events.
         bare = {id_: unwrapped(machines[id_]) for id_ in sorted(machines)}
         classes = {id_: type(machine) for id_, machine in bare.items()}
-        #: The versions that the code of this process knows.
+        #: The oldest and the newest version of the rules that the code of this process knows.
         self.known = known_versions(classes)
         self._context = GroupContext()
         self.machines = bare
@@ -117,7 +139,7 @@ class Agreed:
         self.classes_seen = ClassesSeen()
         #: The timers of typed state machines that pause after an exception.
         self.pauses: dict[int, TimerPauses] = {}
-        self._last = last
+        self._last_stored = last
         #: Whether the state has changed since the last call of :meth:`clear_changed`.
         self.changed = False
         #: The earliest steady time in ns at which a state machine wants to be woken, or None.
@@ -126,19 +148,18 @@ class Agreed:
         self.newest_format = formats.NEWEST_FORMAT
         #: The format of the cluster. It rises only in the first group.
         self.format = formats.OLDEST_FORMAT
-        #: The version of the state, and the highest version that the log has named.
+        #: The version in force, and the highest version that the log has named. They are equal between two instances.
         self.in_force = self.goal = 1
         self._resets_time = False
         self.keys = KeyTable()
         self.versions = VersionTable(lambda: self.in_force)
-        # The token of a cluster, and those of its ancestors. Other threads must see both change together.
-        self._descent: tuple[str, tuple[str, ...]] = "", ()
+        self._descent = _Descent("", ())  # one object, because other threads must see both fields change together
         self._refusal: SchemaDiffers | None = None  # why the state machines of the first group must apply nothing more
         self._is_first = first
         self.running = RunningCall()
         self.times = Timeline(self._context, self._TIMES_BY_WRITE_SETS)
         self._context.share(bare, self.times.last_stamp)
-        #: Whether this is a first group with typed state machines, but without a recorded class.
+        #: Whether this is a first group with typed state machines, and the log has not recorded their class (their schema) yet.
         self.unbound = False
 
     @property
@@ -148,7 +169,7 @@ class Agreed:
 
     @property
     def has_begun(self) -> bool:
-        """False until typed state machines have their first state."""
+        """False until the first write set has given typed state machines their initial state."""
         return True
 
     @property
@@ -170,10 +191,11 @@ class Agreed:
         self.raise_epoch(record.least)
         self._context.paused |= record.paused
         self.versions.note_restore()
-        self._descent = record.cluster, (*self._descent[1], record.parent) if record.parent else ()
+        ancestors = (*self._descent.ancestors, record.parent) if record.parent else ()
+        self._descent = _Descent(record.cluster, ancestors)
 
     def is_copy(self, cluster_token: str) -> bool:
-        """Returns whether this cluster was restored as a copy."""
+        """Returns whether this cluster was restored as a copy: it runs beside its original, and so has no ancestors."""
         return self._descent == (cluster_token, ())
 
     def ancestors(self, cluster_token: str) -> tuple[str, ...]:
@@ -183,7 +205,10 @@ class Agreed:
         return ancestors if cluster == cluster_token else ()
 
     def return_to(self, times: bytes) -> None:
-        """Ends a failure. A failed first group has taken later timestamps, and its node has ignored all updates."""
+        """Rewinds the times when a failed group resumes. A failed first group has kept taking timestamps.
+
+        Also sets ``changed``, because the node has ignored all updates during the failure.
+        """
         self.times.restore(times)
         self.changed = True
 
@@ -191,7 +216,7 @@ class Agreed:
         """Call this when the node has noticed all changes so far."""
         self.changed = False
 
-    def _unknown(self, what: str) -> UnknownVersion:
+    def _unknown_version_error(self, what: str) -> UnknownVersion:
         classes = [type(machine) for machine in self.machines.values()]
         if all(map(of_library, classes)):
             return UnknownVersion(
@@ -211,9 +236,9 @@ class Agreed:
         self._context.instance = instance
         if not runs or runs[-1][0] != SYSTEM_ID or not is_stamp(stamp := runs[-1][1][-1]):
             return
-        self._follow_stamp(self.times.take(instance, stamp))
+        self._apply_stamp(self.times.take(instance, stamp))
 
-    def _follow_stamp(self, version: int) -> None:
+    def _apply_stamp(self, version: int) -> None:
         if version:
             self.goal = max(self.goal, version)
             self._put_in_force()
@@ -234,7 +259,7 @@ class Agreed:
         """Expires old keys, and wakes the state machines whose timers are due. Call this with each timestamp, in ns."""
         self.keys.forget(steady)
         for id_, machine in self._with_timers.items():
-            if self._applies(id_):
+            if self._is_new_to(id_):
                 self.running.begin(TIMER, id_)
                 if self._wake_at(machine) <= self._context.steady:
                     self.check_values([id_])
@@ -242,6 +267,7 @@ class Agreed:
                 self.running.end()
 
     def _wake_at(self, machine: StateMachine) -> float:
+        """Returns the steady time of the next timer, in seconds. In a paused group, only maintenance timers count."""
         if self._context.paused:
             times = [checked_wake_at(machine, base.wake_at(machine)) for base in maintenance_bases(machine)]
             return min(times, default=NEVER_SECONDS)
@@ -262,7 +288,7 @@ class Agreed:
         self.changed = True
         self.in_force = self._context.version = self.goal
         if self._context.version > self.known[1]:
-            raise self._unknown(f"since instance {self._context.instance}, the cluster uses")
+            raise self._unknown_version_error(f"since instance {self._context.instance}, the cluster uses")
 
     @property
     def too_old(self) -> bool:
@@ -278,7 +304,7 @@ class Agreed:
         return of_kind if of_kind > self.goal else 0
 
     def move(self, version: int) -> None:
-        """Makes this the state of a restored group. ``version`` is that of its new kind."""
+        """Turns this into the state of a restored group, which keeps no version table. ``version`` is that of its new kind."""
         self.unbound = False
         self.versions.restore({}, {}, {})
         self._set_version(version)
@@ -288,11 +314,16 @@ class Agreed:
         self._put_in_force()
 
     def applies(self, machine: int) -> bool:
-        """Returns whether the current instance yields results. It does not if ``machine`` has stored it without marks."""
-        return self._context.instance > self._last.get(machine, -1) or has_marks(self.machines[machine])
+        """Returns whether the current instance yields results for ``machine``.
 
-    def _applies(self, machine: int) -> bool:
-        return self._context.instance > self._last.get(machine, -1)
+        During a replay, a state on disk skips the instances that it has stored. Their results are then known only if it keeps
+        them in *marks*; see marked_machines.py.
+        """
+        return self._context.instance > self._last_stored.get(machine, -1) or has_marks(self.machines[machine])
+
+    def _is_new_to(self, machine: int) -> bool:
+        """Whether the state machine has yet to apply the current instance, because its own storage lacks it."""
+        return self._context.instance > self._last_stored.get(machine, -1)
 
     def take_keyed(self, record: KeyedCalls, step: Step, values: list[bytes] | None = None) -> Answer | GivenMany:
         """Gives the values of a batch to their state machine, except for those whose keys have an outcome already."""
@@ -338,9 +369,9 @@ class Agreed:
         if self._refusal is not None:
             raise self._refusal
         if self._context.version < self.known[0] and any(
-            id_ in self.machines and self._applies(id_) for id_ in machines
+            id_ in self.machines and self._is_new_to(id_) for id_ in machines
         ):
-            raise self._unknown(f"instance {self._context.instance} needs")
+            raise self._unknown_version_error(f"instance {self._context.instance} needs")
 
     def end(self) -> None:
         """Call this after the state machines have applied an instance, or were restored."""
@@ -350,7 +381,7 @@ class Agreed:
             self._resets_time = False
             self.times.reset_time()
         # Do not query timers while an on-disk state is ahead of the replay: its version may be later than the context shows.
-        if self._with_timers and self._context.instance >= max(self._last.values(), default=-1):
+        if self._with_timers and self._context.instance >= max(self._last_stored.values(), default=-1):
             self.plan_wake()
 
     def plan_wake(self, *_instance: object) -> None:
@@ -372,7 +403,11 @@ class Agreed:
         self.changed = True
 
     def change_classes(self, instance: int, record: AddClass | DropNames, *, has_groups: bool) -> None:
-        """Applies a record. A kind gets no first class if it may have values of bytes, because no code would fit its log."""
+        """Applies a record to the schema registry; see kind_classes.py.
+
+        A kind gets its first class only while it is unused. Otherwise its log may have values of bytes, and no code would fit
+        the whole log. The first group is unused if the record was chosen in the instance for which it was proposed.
+        """
         is_unused = isinstance(record, AddClass) and (
             instance == record.instance if record.kind == FIRST else not has_groups
         )
@@ -382,7 +417,10 @@ class Agreed:
             self._check_machines()
 
     def note_use(self) -> None:
-        """Call this for each value or record that a typed node would propose only after the first group has a class."""
+        """Call this for each value or record that a typed node would propose only after the first group has a class.
+
+        If no class is recorded yet, a node with state machines of bytes has proposed it. So this node's code does not fit.
+        """
         if self.unbound:
             self._check_machines(used=True)
 
@@ -391,6 +429,7 @@ class Agreed:
         return ()
 
     def _check_machines(self, *, used: bool = False) -> None:
+        """Sets ``_refusal`` if this node and the cluster disagree on which state machines of the first group are typed."""
         if self._is_first:
             ids = self.typed_ids()
             self._refusal = other_machines(FIRST, self.versions.classes.get(FIRST, NO_CLASSES), ids, used=used)
@@ -402,9 +441,9 @@ class Agreed:
         """Raises UnknownVersion if these state machines cannot take the checkpoint that this object has restored."""
         if self._refusal is not None:
             raise self._refusal
-        old = self._context.version < self.known[0] and any(id_ in self.machines for id_ in machines)
-        if old or self._context.version > self.known[1]:
-            raise self._unknown("the checkpoint was made under")
+        is_retired = self._context.version < self.known[0] and any(id_ in self.machines for id_ in machines)
+        if is_retired or self._context.version > self.known[1]:
+            raise self._unknown_version_error("the checkpoint was made under")
 
     def snapshot(self, write: Callable[[bytes], object]) -> None:
         """Writes the state to a checkpoint."""
@@ -417,20 +456,20 @@ class Agreed:
             self._context.instance,
             self.versions.classes,
             self.unbound,
-            self._descent[1],
+            self._descent.ancestors,
             self.classes_seen,
             self._due_to_save(),
             self.pauses,
             self._context.quota,
             self._context.paused,
-            self._descent[0],
+            self._descent.cluster,
         )
         text = msgspec.json.encode(saved)
         write(sized(text) + self.times.save())
         self.keys.snapshot(write)
 
     def _due_to_save(self) -> int | None:
-        """After a restore, ``end`` asks the state machines again."""
+        """A checkpoint of bytes needs no ``due``, because ``end`` asks the state machines again after a restore."""
         return None
 
     def restore(self, take: Callable[[int], bytes]) -> None:
@@ -448,7 +487,7 @@ class Agreed:
         self._context.epoch = saved.epoch
         self._context.quota = saved.quota
         self._context.paused = saved.paused
-        self._descent = saved.cluster, saved.ancestors
+        self._descent = _Descent(saved.cluster, saved.ancestors)
         self.pauses = saved.pauses
         self._context.instance = saved.instance
         self._context.rewind()
@@ -476,7 +515,7 @@ class AgreedByWriteSets(Agreed):
     def has_begun(self) -> bool:
         return bool(self.classes_seen.leaders)
 
-    def _follow_stamp(self, version: int) -> None:
+    def _apply_stamp(self, version: int) -> None:
         pass
 
     def after_stamp(self) -> None:

@@ -1,4 +1,12 @@
-"""The answers to system records. If a record wraps a value, this module routes the value's result back to the record."""
+"""The answers to system records. If a record wraps a value, this module routes the value's result back to the record.
+
+A *record* is a value of the library itself; see records.py. A *run* is a list of consecutive values for one state machine.
+
+    runs of an instance --> SystemMachine.unwrap --> Step.runs --> the state machines --> Step.wrap --> a result for each value
+                            calls ``give`` for each value that it unwraps
+
+:class:`Given` and :class:`GivenMany` are placeholders for answers. They say where in ``Step.runs`` the unwrapped values are.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,8 @@
 """The table of callers. A batch of calls without keys is applied once, however often it is proposed (rule 39).
 
+This is Raft's table of client sessions. A *caller* is a session of a node or a client. *Keys* are the user's own idempotency
+keys, which key_table.py handles.
+
 A caller numbers its batches. Each record names the lowest batch whose outcome the caller still waits for: the watermark. The
 table keeps the batches from the watermark on, and applies no batch below it.
 

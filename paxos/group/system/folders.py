@@ -27,7 +27,7 @@ STATE: Final = "state"
 SET_ASIDE: Final = "set-aside"
 #: A full disk has space again when a file of this many bytes fits.
 PROBE_BYTES: Final = 8 << 20
-_NO_LEASE: Final = bytes(24)
+_NO_LEASE: Final = bytes(24)  # the beginning of a lease file, all zeros while this node has no lease
 
 
 def lacks_descriptors(error: BaseException | None) -> bool:
@@ -60,7 +60,8 @@ class Folders:
         #: A progress counter that increases while a large folder is being emptied.
         self.steps = 0
 
-    def _freeing(self) -> bool:
+    def _count_step(self) -> bool:
+        """The callback of ``remove_tree``. Counts progress, and returns whether to delete at full speed."""
         self.steps += 1
         return self._hurried()
 
@@ -83,7 +84,7 @@ class Folders:
     def begin_restore(self, folder: Path) -> None:
         """Empties a folder. Until ``end_restore``, a restart discards its content."""
         self.note_restoring(folder, True)
-        remove_tree(folder, self._freeing)
+        remove_tree(folder, self._count_step)
         self._make(folder)
 
     def end_restore(self, folder: Path) -> None:
@@ -113,7 +114,7 @@ class Folders:
         return _flag(folder, "ahead").exists()
 
     def note_ahead(self, folder: Path, ahead: bool) -> None:
-        """Notes whether the state in a folder has values that the log lacks. The files may be open."""
+        """Notes whether the state in a folder has values that the log lacks, as after a loss of the log. Files may be open."""
         if ahead:
             _flag(folder, "ahead").touch(0o600)
         else:
@@ -169,8 +170,8 @@ class Folders:
         for aside in [note.parent for note in self.root.glob(f"{SET_ASIDE}/*/replaced")]:
             with suppress(FileNotFoundError):  # an operator or another group is deleting it
                 if (aside / "why.txt").read_text("utf-8", "replace").startswith(f"{folder.relative_to(self.root)}: "):
-                    remove_tree(aside / "state", self._freeing)  # first, so that the marker file survives a crash
-                    remove_tree(aside, self._freeing)
+                    remove_tree(aside / "state", self._count_step)  # first, so that the marker file survives a crash
+                    remove_tree(aside, self._count_step)
 
     def _new_folder(self) -> Path:
         top = self.root / SET_ASIDE

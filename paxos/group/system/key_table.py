@@ -4,6 +4,11 @@ The table forgets a key after some steady time. A forgotten key would look like 
 after which it has no effect, and the table keeps a key at least until the expiry of each record that has named it.
 
 Whether a value is applied never depends on a stored result, because a node with an on-disk state does not recompute old results.
+
+A *key* is an idempotency key. *Steady time* is the group's replicated monotonic clock. The *fingerprint* is a hash of the
+request, and detects a key that is reused for another value. ``digests`` has 16 bytes of the key's hash and 16 of the fingerprint
+for each call. An entry of the store is ``(fingerprint, kept until, state, result)``. To *abandon* a key is to make sure that no
+value with it is applied any more.
 """
 
 from __future__ import annotations
@@ -119,6 +124,7 @@ class KeyTable:
         is_expired = time > record.expiry
         others: dict[int, object] = {}  # the outcomes of the values that are not applied now, by their indexes
         at = 0
+        # `add_new` adds keys from `at` on, until one is known or does not fit. The body of the loop decides about that one.
         while (at := at if is_expired else self._store.add_new(digests, at, until, self.limit, record.user)) < count:
             key, fingerprint = _key_at(digests, at), digests[_CALL_BYTES * at + 16 : _CALL_BYTES * (at + 1)]
             entry = self._store.get(key)

@@ -6,7 +6,7 @@ applies the log again. A node that has lost this file learns the values again fr
 
 The file has a line for each value: instance, index, checksum, the instance of the record,
 and whether the state of this node contains the value. Before the record is chosen, its instance is ``UNDECIDED``.
-Other lines name the witnesses of a value at which this node has failed.
+Other lines name the *witnesses* of a value at which this node has failed: the members that have applied it.
 """
 
 from __future__ import annotations

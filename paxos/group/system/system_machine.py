@@ -2,6 +2,9 @@
 
 The state depends only on the records in the log, which :mod:`paxos.group.system.records` lists. So the state is the same on all
 nodes, in mirrors, and in each replay.
+
+A *record* is a value of the library itself. The state consists of the time, the versions and the idempotency keys (``agreed``),
+client sessions (``callers``), the parts of large values (``parts``), checksums of results (``results``), and ``events``.
 """
 
 from __future__ import annotations

@@ -1,5 +1,9 @@
-"""The table of versions, which the first group keeps. It has the version of each kind of bytes (rule 38), the classes of each
-typed kind (rule 84), and a *version entry* for each member, which describes the member's code."""
+"""Decides when a rolling upgrade may switch to new behaviour. The first group keeps this table for the whole cluster.
+
+A *kind* is a type of group. Each member reports in a *version entry* which code it has. A kind whose state machines take bytes
+has a version, which rises only to one that all members know (rule 38). A *span* is the oldest and the newest version that a
+member knows. A typed kind has *classes* instead, the releases of its code (rule 84); see kind_classes.py.
+"""
 
 from __future__ import annotations
 
