@@ -1,4 +1,10 @@
-"""Completions: the futures that callers wait for."""
+"""Completions: the futures that callers wait for.
+
+The library answers a call through the small protocol :class:`Completion`, so the same code serves asyncio, threads and clients.
+The classes here adapt or combine completions. A *form* is a function that decodes the result of a command. A *chunk* is the part
+of a ``propose_many`` call that goes into one proposal. The leader may run only a prefix of a batch; the other calls are its
+*rest*, and are sent again.
+"""
 
 from __future__ import annotations
 
@@ -277,7 +283,9 @@ async def in_batches(
     partial, start, end = False, 0, 0
     while len(outcomes) < len(values):
         # If the leader runs only a few values of each batch, a long rest would travel again and again.
-        is_rest, ran, start = end > 0, len(outcomes) - start, len(outcomes)
+        is_rest = end > 0
+        ran = len(outcomes) - start  # the values of the previous batch that have an outcome
+        start = len(outcomes)
         count = min(GROWTH_FACTOR * (ran + 1), most_values) if start < end else most_values
         end = start + cuts(values[start : start + count], most_bytes, count, most_bytes)[0]
         try:

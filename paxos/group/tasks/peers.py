@@ -57,14 +57,15 @@ class _Inquiry:
 class Peers:
     """The messages of one group at one node. Use it on the applying thread, unless a method says otherwise."""
 
-    __slots__ = ("_engine", "_handlers", "_inquiries", "_repeats", "_told", "_warned")
+    __slots__ = ("_engine", "_handlers", "_inquiries", "_last_hash", "_repeats", "_warned")
 
     def __init__(self, engine: Carrier) -> None:
         self._engine = engine
         self._handlers: dict[type[Message], Callable[[int, Any], object]] = {}
         # A tuple, because an empty one takes no memory, and a node may have many idle groups.
         self._inquiries: tuple[_Inquiry, ...] = ()
-        self._told = self._repeats = 0  # the hash of the last large message of `tell`, and how often it was repeated
+        self._last_hash = 0  # of the last large message of `tell`
+        self._repeats = 0  # how often that message was repeated
         self._warned = False
 
     def on(self, message_type: type[M], handler: Callable[[int, M], object]) -> None:
@@ -80,7 +81,8 @@ class Peers:
         """Sends a periodic message. Skips most repeats of a large message while an earlier copy may be queued."""
         data, due = encode(message), True
         if len(data) > SMALL_MESSAGE_BYTES:
-            self._told, self._repeats = hash(data), self._repeats + 1 if hash(data) == self._told else 0
+            self._repeats = self._repeats + 1 if hash(data) == self._last_hash else 0
+            self._last_hash = hash(data)
             due = self._repeats % REPEATS_PER_SEND == 0
         for node in nodes:
             if due or (link := self.link(node)) is None or link.queued <= SMALL_MESSAGE_BYTES:
