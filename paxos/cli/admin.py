@@ -1,4 +1,8 @@
-"""``paxos admin``: the rare tasks of an operator at a running node."""
+"""``paxos admin``: the rare tasks of an operator at a running node.
+
+The *first group* has the name "", and messages call it the main state machine. A group's *kind* says which state machines it
+has. To *skip* a value means that all nodes leave out a chosen value at which their state machines fail.
+"""
 
 from __future__ import annotations
 
@@ -85,12 +89,12 @@ def checkpoint(at: Target, group: str | None, timeout: float, as_json: bool) -> 
             async with asyncio.timeout(timeout):
                 own = (await client.status()).node_id
                 if group is None and (infos := await client.groups()):
-                    held = {info.name: own in info.voters and own not in info.leaving for info in infos}
-                    # A call for an absent group might go to another node, and wait for it.
-                    absent = {info.name for info in infos if info.instance is None and not held[info.name]}
-                    here = {name: votes for name, votes in held.items() if name not in absent}
-                    made, left = await _checkpoint_all(client, {"": True} | here)
-                    return own, made, sorted([*absent, *left])
+                    is_voter = {info.name: own in info.voters and own not in info.leaving for info in infos}
+                    # Leave out the groups that neither run nor vote here. Their calls might wait for another node.
+                    absent = {info.name for info in infos if info.instance is None and not is_voter[info.name]}
+                    here = {name: votes for name, votes in is_voter.items() if name not in absent}
+                    made, not_here = await _checkpoint_all(client, {"": True} | here)
+                    return own, made, sorted([*absent, *not_here])
                 return own, [await _checkpoint(client, group or "", patient=True)], []
         except TimeoutError:
             raise OutcomeUnknown(f"no answer within {timeout:g} s") from None
@@ -121,7 +125,8 @@ async def _checkpoint(client: Operator, name: str, patient: bool) -> dict[str, A
     making = asyncio.ensure_future(group.admin.checkpoint())
     try:
         while patient or not status.hangs or making.done():
-            if (await asyncio.wait([making], timeout=None if patient else HANG_CHECK_SECONDS))[0]:
+            done, _ = await asyncio.wait([making], timeout=None if patient else HANG_CHECK_SECONDS)
+            if done:
                 return row | {"checkpoint": making.result()}
             status = await group.status(timeout=math.inf)
     except PaxosError:
@@ -136,8 +141,11 @@ async def _checkpoint(client: Operator, name: str, patient: bool) -> dict[str, A
     )
 
 
-async def _checkpoint_all(client: Operator, held: dict[str, bool]) -> tuple[list[dict[str, Any]], list[str]]:
-    """Tries all groups, even after a failure. Returns their checkpoints, and the groups that only other nodes hold."""
+async def _checkpoint_all(client: Operator, is_voter: dict[str, bool]) -> tuple[list[dict[str, Any]], list[str]]:
+    """Tries all groups, even after a failure. Returns their checkpoints, and the groups that only other nodes hold.
+
+    ``is_voter`` has the names of the groups to try, and says for each whether this node votes in it.
+    """
     made: dict[str, dict[str, Any]] = {}
     failed: dict[str, PaxosError] = {}
     elsewhere: list[str] = []
@@ -151,20 +159,20 @@ async def _checkpoint_all(client: Operator, held: dict[str, bool]) -> tuple[list
             except UnknownGroup:  # the group was dropped meanwhile
                 continue
             except PaxosError as error:
-                if isinstance(error, NotAvailable) and not held[name]:
+                if isinstance(error, NotAvailable) and not is_voter[name]:
                     elsewhere.append(name)
                 else:
                     failed[name] = error
 
-    waiting = iter(held)
+    waiting = iter(is_voter)
     await asyncio.gather(*(work_through(waiting) for _ in range(GROUPS_AT_ONCE)))
     if failed:
-        reasons = [f"{group_title(name)}: {failed[name]}" for name in held if name in failed]
+        reasons = [f"{group_title(name)}: {failed[name]}" for name in is_voter if name in failed]
         raise RequestFailed(
             f"{len(made)} of the {len(made) + len(failed)} groups on this node have a checkpoint of their present state. "
             f"The others have failed: {listed(reasons, '; ')}"
         )
-    return [made[name] for name in held if name in made], elsewhere
+    return [made[name] for name in is_voter if name in made], elsewhere
 
 
 def _outcome(row: dict[str, Any]) -> str:
@@ -293,6 +301,7 @@ def _how_to_skip(name: str, failure: FailedValue) -> str:
 
 
 def _skip_following(at: Target, name: str, first: FailedValue, yes: bool) -> None:
+    """Skips each further value that fails like ``first``, if it was already chosen when ``first`` was reported."""
     while (failure := _next_failure(at, name, first.chosen)) is not None:
         title = f"{_value_title(name, failure.value)} ({failure.what})"
         how = _how_to_skip(name, failure)

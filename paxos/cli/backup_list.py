@@ -1,4 +1,9 @@
-"""``paxos backup list``, and the parts of ``paxos inspect verify`` for archives and trial restores."""
+"""``paxos backup list``, and the parts of ``paxos inspect verify`` for archives and trial restores.
+
+An *archive* is the continuous backup for point-in-time recovery. Valid checksums do not show that it is up to date. So
+``verify_archive`` also asks the configured node for the chosen watermark of each group, and waits for the archive to reach it.
+For a group that only other nodes hold, it relies on the archive lag that those nodes report.
+"""
 
 from __future__ import annotations
 
@@ -105,7 +110,7 @@ def _compare_with_node(archive: str, cluster_id: str | None) -> tuple[str | None
         running = id_of((node := own_node()).run(Operator.cluster_token))
         if not running or cluster_id not in (None, running):
             return None, ""
-        lacking = listed([*map(group_title, _lacking(archive, node, running))])
+        lacking = listed([*map(group_title, _groups_behind_in_archive(archive, node, running))])
     except (RequestFailed, ConfigError, click.UsageError) as error:
         if running or not isinstance(error, NotRunning):
             return running, f"the archive may lack writes, because the node cannot say what is chosen: {error}"
@@ -115,17 +120,17 @@ def _compare_with_node(archive: str, cluster_id: str | None) -> tuple[str | None
     return running, doubt if lacking else ""
 
 
-def _lacking(archive: str, node: Target, cluster_id: str) -> list[str]:
+def _groups_behind_in_archive(archive: str, node: Target, cluster_id: str) -> list[str]:
     """Returns the names of the groups whose chosen values do not reach the archive in time."""
-    chosen, begun = node.run(_chosen), time.monotonic()
+    chosen, begun = node.run(_chosen_watermarks), time.monotonic()
     while True:
         is_last = time.monotonic() - begun >= ARRIVAL_SECONDS
         if has_cluster(archive, cluster_id):
-            needed = node.run(partial(_uploaded, begun, archive_ids(archive, cluster_id), chosen))
+            needed = node.run(partial(_with_watermarks_of_other_nodes, begun, archive_ids(archive, cluster_id), chosen))
             (found,) = list_archive(archive, cluster_id=cluster_id)
             ends = {each.id: each.periods[-1].last for each in found.groups if each.periods}
-            living = {0: ""} | {each.id: each.name for each in node.run(Operator.groups)}
-            lacking = [name for id_, name in living.items() if ends.get(id_, 0) < needed.get(id_, 0)]
+            names_by_id = {0: ""} | {each.id: each.name for each in node.run(Operator.groups)}
+            lacking = [name for id_, name in names_by_id.items() if ends.get(id_, 0) < needed.get(id_, 0)]
             if is_last or not lacking:
                 return lacking
         elif is_last:
@@ -136,7 +141,7 @@ def _lacking(archive: str, node: Target, cluster_id: str) -> list[str]:
         time.sleep(ARRIVAL_SECONDS / 20)
 
 
-async def _chosen(client: Operator) -> dict[int, float]:
+async def _chosen_watermarks(client: Operator) -> dict[int, float]:
     """Returns the chosen watermarks by group id. The value is infinite if only other nodes know it."""
     await client.ask("CATCHUP")  # a partitioned node may be as stale as the archive
     status = await client.status()
@@ -150,15 +155,18 @@ async def _chosen(client: Operator) -> dict[int, float]:
     return chosen
 
 
-async def _uploaded(
-    begun: float, numbers: Container[int], chosen: dict[int, float], client: Operator
+async def _with_watermarks_of_other_nodes(
+    begun: float, own_archive_ids: Container[int], chosen: dict[int, float], client: Operator
 ) -> dict[int, float]:
-    """Fills in ``chosen`` for the groups whose nodes have put all writes before ``begun`` into an archive with these ids."""
+    """Returns ``chosen``, with the end that the archive must reach in place of each unknown (infinite) watermark.
+
+    A watermark stays infinite until the group's nodes report that all writes before ``begun`` are in this archive.
+    """
     if not (elsewhere := [each for each in await client.groups() if chosen.get(each.id) == math.inf]):
         return chosen
     waited = time.monotonic() - begun - NOTICE_SECONDS
     members = (await client.ask("OVERVIEW", every_group=False))["members"]
-    lags = {each["node_id"]: each["archive_lag"] for each in members if each["archive_id"] in numbers}
+    lags = {each["node_id"]: each["archive_lag"] for each in members if each["archive_id"] in own_archive_ids}
     ends = dict(await client.ask("ARCHIVED"))  # an old copy of the archive has the same id, but ends earlier
     return chosen | {
         each.id: ends.get(each.id) or 1

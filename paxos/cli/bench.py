@@ -61,9 +61,9 @@ class BenchWorker:
         cls, node_id: int, cluster: dict[int, str], directory: Path, loop: str = "asyncio", **options: object
     ) -> BenchWorker:
         """Starts a node with a data directory in ``directory``. ``options`` are further options of the node."""
-        told = {"node_id": node_id, "cluster": cluster, "data": str(directory / str(node_id)), "loop": loop}
+        arguments = {"node_id": node_id, "cluster": cluster, "data": str(directory / str(node_id)), "loop": loop}
         process = await asyncio.create_subprocess_exec(
-            *(*RUN_MODULE, "paxos.cli.bench_worker", json.dumps(told | {"more": options})),
+            *(*RUN_MODULE, "paxos.cli.bench_worker", json.dumps(arguments | {"more": options})),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             # Ctrl-C goes to this process only. If this process is killed, the nodes end because their stdin ends.

@@ -1,6 +1,7 @@
 """The option ``-c``, which lets a command read its defaults from the settings of ``paxos run``.
 
-A command reads the settings only for values that its own arguments do not supply.
+A command reads the settings only for values that its own arguments do not supply. The command's function does not get these
+options as arguments. They are kept in the ``meta`` of click's context, which also caches the settings and the imported classes.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ from paxos.cli import run_settings
 def config_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Adds ``-c``, ``--node-id`` and ``--set``. The command may then call the other functions of this module."""
 
-    def note(ctx: click.Context, param: click.Parameter, value: object) -> None:
+    def save_in_context(ctx: click.Context, param: click.Parameter, value: object) -> None:
         ctx.meta[str(param.name)] = value
 
     def add(*names: str, **more: Any) -> None:
-        click.option(*names, callback=note, expose_value=False, **more)(command)
+        click.option(*names, callback=save_in_context, expose_value=False, **more)(command)
 
     add("--set", metavar="KEY=VALUE", multiple=True, help="A setting, as for `paxos run`. You may repeat this.")
     add("--node-id", metavar="ID", help="Id of the node, if the settings need it.")
@@ -37,7 +38,7 @@ def has_config() -> bool:
     return bool(meta["config"] or meta["set"])
 
 
-def given_again() -> list[str]:
+def options_to_repeat() -> list[str]:
     """Returns ``--app``, ``-c``, ``--node-id`` and ``--set`` as the user gave them, for use in a suggested command."""
     meta = click.get_current_context().meta
     pairs = [("--app", meta["app"]), ("-c", meta["config"]), ("--node-id", meta["node_id"])]

@@ -190,7 +190,7 @@ class Demo:
         report.acknowledged = len(load.acknowledged)
         self._say(f"reading {report.acknowledged:,} acknowledged writes back at node {report.killed_node}")
         await self._read_back()
-        await self._until("all nodes have applied the same instances", self._level)
+        await self._until("all nodes have applied the same instances", self._have_applied_same)
         report.applied = {number: status.applied for number, status in sorted(self.status.items())}
         report.checksums = {number: str(status.checksum) for number, status in sorted(self.status.items())}
         report.ok = not report.missing and not report.repeated and len(set(report.checksums.values())) == 1
@@ -255,12 +255,14 @@ class Demo:
         """Returns the leader if all running nodes report the same one, and otherwise None."""
         running = [number for number, node in self.nodes.items() if node.running]
         named = {self.status[number].leader_id if number in self.status else 0 for number in running}
-        return named.pop() or None if len(named) == 1 else None
+        if len(named) != 1:
+            return None
+        return named.pop() or None  # 0: no leader
 
-    def _level(self) -> bool:
+    def _have_applied_same(self) -> bool:
         return len(self.status) == NODE_COUNT and len({status.applied for status in self.status.values()}) == 1
 
-    # -- the proof
+    # -- checking the writes
 
     async def _read_back(self) -> None:
         """Checks at the node that was killed and restarted that every acknowledged order was applied exactly once."""

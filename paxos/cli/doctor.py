@@ -18,7 +18,7 @@ from paxos.cli.params import json_option
 from paxos.cli.run_redis_port import FEW_CLIENTS, client_limit
 from paxos.cli.run_settings import RunSettings, settings_options
 from paxos.config import parse_address, reachable_from
-from paxos.offline.doctor import Doctor, DoctorFinding, passed_on
+from paxos.offline.doctor import Doctor, DoctorFinding, finding_from_message
 
 _COLOURS: Final = {"ok": "green", "warning": "yellow", "problem": "red"}
 
@@ -28,7 +28,7 @@ def _descriptors(nodes: int) -> Iterator[DoctorFinding]:
     try:
         clients = client_limit(nodes)
     except paxos.ConfigError as error:
-        yield passed_on("descriptors", error)
+        yield finding_from_message("descriptors", error)
         return
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     text = f"`paxos run` may open {most} files, enough for {clients} clients"
@@ -72,12 +72,12 @@ def command(settings: RunSettings, as_json: bool) -> int:
     hosts = [parse_address(address)[0] for address in cluster.values()] if cluster else ["localhost"] * 3
     if options.join:  # the other members are not known, so assume the usual number
         hosts += [parse_address(options.join)[0]] * max(3 - len(hosts), 0)
-    apart = len(set(hosts)) > 1 and any(reachable_from(host) == "anywhere" for host in hosts)
-    trial = {n: f"127.0.0.1:{port}" for n, port in enumerate(free_ports(1 if apart else len(hosts)), 1)}
+    on_several_machines = len(set(hosts)) > 1 and any(reachable_from(host) == "anywhere" for host in hosts)
+    trial = {n: f"127.0.0.1:{port}" for n, port in enumerate(free_ports(1 if on_several_machines else len(hosts)), 1)}
     checks = [
         doctor.volume(), doctor.disk(), doctor.archive(), _descriptors(len(hosts)), doctor.clock(),
         doctor.certificates(own or 1, clients),
-        doctor.addresses(own, cluster, bind) if own and cluster else iter(()), doctor.latency(trial, apart),
+        doctor.addresses(own, cluster, bind) if own and cluster else iter(()), doctor.latency(trial, on_several_machines),
     ]  # fmt: skip
     findings: list[DoctorFinding] = []
     logger = logging.getLogger("paxos")

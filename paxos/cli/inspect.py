@@ -1,4 +1,9 @@
-"""``paxos inspect``: shows and checks the data of a node, and changes nothing."""
+"""``paxos inspect``: shows and checks the data of a node, and changes nothing.
+
+This module has ``state``, ``history`` and ``verify``. The log of a *typed* group, which runs a ``Replicated`` class, has *write
+sets*: the rows that each call has changed. They can be replayed without the user's code. The log of any other group has the
+commands themselves, as bytes. A *moment* is an instance or a time.
+"""
 
 from __future__ import annotations
 
@@ -179,7 +184,7 @@ def _describe(machine: StateMachine, value: bytes) -> tuple[str, dict[str, objec
         return None
 
 
-def _call(entry: HistoryEntry) -> str:
+def _call_text(entry: HistoryEntry) -> str:
     if entry.arguments is None:
         return _json_text(to_json(entry.value))
     arguments = ", ".join(f"{name}={_json_text(to_json(value))}" for name, value in entry.arguments.items())
@@ -213,17 +218,17 @@ class _Line(NamedTuple):
 
 
 def _lines_of_values(source: GroupSource, since: Moment, before: Moment, app: Any) -> Iterator[_Line]:
-    for each in map(_as_sql, history(source, since, before, app, _describe, _gap)):
+    for each in map(_as_sql, history(source, since, before, app, _describe, _print_gap)):
         fields = {"checksum": each.checksum, "arguments": to_json(each.arguments), "notes": each.notes}
         fields["hex"] = each.value.hex() if each.arguments is None else None
         place = each.instance, each.index, each.time, each.machine
-        yield _Line(*place, each.command, _call(each), fields, f"{len(each.value):,} bytes", each.notes)
+        yield _Line(*place, each.command, _call_text(each), fields, f"{len(each.value):,} bytes", each.notes)
 
 
 def _lines_of_write_sets(source: GroupSource, since: Moment, before: Moment, *, whole: bool) -> Iterator[_Line]:
     """Without ``whole``, it formats only enough to fill each line, because a write set may have many megabytes."""
     shown = partial(to_json, length=None if whole else 4 * CHARS_SHOWN)  # a character has up to 4 bytes
-    for instance, index, time, call in logged_calls(source, since, before, _gap):
+    for instance, index, time, call in logged_calls(source, since, before, _print_gap):
         result, size = shown(call.result), f"changes: {len(call.changes):,}"
         first = call.changes if whole else call.changes[:CHARS_SHOWN]
         changes = [each._replace(key=shown(each.key), row=shown(each.row)) for each in first]
@@ -243,12 +248,12 @@ def _change_text(change: RowChange) -> str:
     return f"del {target}" if change.kind == "delete" else f"{target} = {_json_text(change.row)}"
 
 
-def _gap(first: int, last: int, wall: int) -> None:
+def _print_gap(first: int, last: int, wall: int) -> None:
     more = f". It goes on at {time_text(wall)}" if wall else ""
     click.echo(f"the log no longer has the instances {first} to {last}{more}", err=True)
 
 
-def _after(first: Moment, last: Moment | None) -> Moment | None:
+def _exclusive_end(first: Moment, last: Moment | None) -> Moment | None:
     """Returns the exclusive end for ``--to``: the next instance, or the next millisecond (the precision of the output)."""
     if type(first) is type(last) and first > last:  # type: ignore[operator]
         raise click.UsageError(f"--from {first} is above --to {last}")
@@ -306,8 +311,9 @@ def history_(
     it has changed follow. That needs no --app. For bytes, the log has only the value, and not its result. This command changes
     nothing. At a running node, the user needs the right +backup. See `paxos help inspect`.
     """
-    first, count, unknown = first or 0, 0, 0
-    end = _after(first, last)
+    first = first or 0
+    count = unknown = 0  # the printed lines, and the SQL writes in which --text cannot search all statements
+    end = _exclusive_end(first, last)
     # Also accept "Shop.pay", because slow-call warnings and metrics name commands in this form.
     wanted = {name.rpartition(".")[2].lower() for name in names}
     seen: set[str | None] = set()
@@ -361,13 +367,13 @@ def _print(report: Report) -> None:
     for file in report.files:
         click.echo(f"  {file.path:{width}}  {file.state:12}  {file.bytes:>12,} bytes  {file.what}")
     for finding in report.findings:
-        _tell(finding)
+        _print_finding(finding)
     counts = f"{report.bytes:,} bytes, {report.records:,} records, {report.all_checkpoints} checkpoints that verify"
     corrupt = sum(finding.level == "corruption" for finding in report.findings)
     click.echo(f"\n{'good' if report.good else f'CORRUPT in {corrupt} places'}: {counts}")
 
 
-def _tell(finding: Finding) -> None:
+def _print_finding(finding: Finding) -> None:
     where = finding.path + (f", offset {finding.offset}" if finding.offset is not None else "")
     click.echo(f"\n{finding.level.upper()} {where}: {finding.what}")
     click.echo(f"  at the next start: {finding.meaning}")

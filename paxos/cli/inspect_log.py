@@ -1,4 +1,8 @@
-"""``paxos inspect log``: prints the content of a stopped node's log."""
+"""``paxos inspect log``: prints the content of a stopped node's log.
+
+docs/internals/log-format.md describes the segments and records. ``System`` is the Paxos state that the node would have after
+its next start. The *chain checksum* covers all chosen values below an instance.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +55,7 @@ def run(options: LogOptions) -> bool:
                 _out(options, {"kind": "corruption", "why": str(error)}, f"CORRUPTION {error}")
                 return False
             if options.group and options.group not in node.groups():
-                raise click.UsageError(_unknown(node, options.group))
+                raise click.UsageError(_unknown_group_text(node, options.group))
             if options.instance is None:
                 system = node.system(progress, options.group or 0)
         if options.instance is not None:
@@ -63,7 +67,7 @@ def run(options: LogOptions) -> bool:
         return _print_corruption(node, options, system)
 
 
-def _unknown(node: StoppedNode, group: int) -> str:
+def _unknown_group_text(node: StoppedNode, group: int) -> str:
     if node.has_dropped(group):
         return f"group {group} was dropped, so its records do not count any more; leave --group out to see all records"
     there = ", ".join(map(str, node.groups())) or "none besides the first one, which has the number 0"
@@ -151,14 +155,14 @@ def _lines(system: System, outcome: str, newest: int | None) -> Iterator[str]:
 
 def _member(row: dict[str, Any]) -> str:
     """Returns a line about a member. An incarnation of zeros means that the node has not joined yet."""
-    told = f"node {row['node']}  {row['incarnation']}  {row['role']}"
+    line = f"node {row['node']}  {row['incarnation']}  {row['role']}"
     if row.get("address"):
-        told += f" at {row['address']}"
+        line += f" at {row['address']}"
     if row.get("since") and row["role"] not in ("learner", "observer"):
-        told += f", votes count from instance {row['since']} on"
+        line += f", votes count from instance {row['since']} on"
     if row.get("instead"):
-        told += f", instead of node {row['instead']}"
-    return told
+        line += f", instead of node {row['instead']}"
+    return line
 
 
 def _segment(segment: Segment) -> str:
@@ -174,6 +178,7 @@ def _segment(segment: Segment) -> str:
 
 
 def _print_corruption(node: StoppedNode, options: LogOptions, system: System) -> bool:
+    """Prints where the log is corrupt, if it is. Returns True if the log is intact."""
     found = node.read()
     where, why = found.where, found.why
     if where is None and (record := system.contradiction) is not None:
@@ -208,7 +213,7 @@ def _records(node: StoppedNode, options: LogOptions) -> None:
         return
     for record in islice((record for record in node.records() if _wanted(options, record)), options.limit):
         segment, offset = node.locate(record.position)
-        told = record.fields()
+        body = record.fields()
         fields: dict[str, Any] = {"kind": "record", "segment": segment, "offset": offset, "type": record.type,
                                   "group": record.group}  # fmt: skip
         about = ""
@@ -217,8 +222,8 @@ def _records(node: StoppedNode, options: LogOptions) -> None:
             about = f" {record.instance}"
         if record.group:
             about += f" of group {record.group}"
-        words = " ".join(f"{name}={_word(what)}" for name, what in told.items())
-        _out(options, fields | {"body": told}, f"{segment}:{offset}  {record.type}{about}  {words}")
+        words = " ".join(f"{name}={_word(what)}" for name, what in body.items())
+        _out(options, fields | {"body": body}, f"{segment}:{offset}  {record.type}{about}  {words}")
 
 
 def _writes(node: StoppedNode, options: LogOptions) -> None:
@@ -251,16 +256,16 @@ def _instance(node: StoppedNode, options: LogOptions, instance: int) -> bool:
             why = f"the log begins at instance {system.first_instance}; `paxos inspect history` shows older ones if it has a copy"
         elif instance >= system.chosen:
             why = f"only {system.chosen} instances are known to be chosen, and this node has accepted no value for it"
-        told = {"kind": "instance", "instance": instance, "state": None, "why": why}
-        _out(options, told, f"instance {instance}: {why}")
+        missing = {"kind": "instance", "instance": instance, "state": None, "why": why}
+        _out(options, missing, f"instance {instance}: {why}")
         return False
     for count, hit in enumerate(hits):
-        told = hit.record.fields()
+        body = hit.record.fields()
         value = hit.record.value
         this = state if count == 0 else "an older value"
         values = [] if value is None else list(value.values())
         fields = {"kind": "instance", "instance": instance, "state": this, "type": hit.record.type,
-                  "segment": hit.segment, "offset": hit.offset, "body": told,
+                  "segment": hit.segment, "offset": hit.offset, "body": body,
                   "value": [{"node": node_, "machine": id_, "checksum": value_checksum(data),
                              "hex": shown_hex(id_, data)}
                             for node_, id_, data in values]}  # fmt: skip
@@ -274,7 +279,7 @@ def _instance(node: StoppedNode, options: LogOptions, instance: int) -> bool:
             continue
         where = f"log/{node.name_of(hit.segment)}, offset {hit.offset}"
         click.echo(f"instance {instance}: {this}; {hit.record.type} at {where}")
-        click.echo("  " + " ".join(f"{name}={_word(what)}" for name, what in told.items()))
+        click.echo("  " + " ".join(f"{name}={_word(what)}" for name, what in body.items()))
         if change is not None and "members" in change:
             click.echo(f"  changes version {change['version']} of the membership into")
             for member in change["members"]:
@@ -299,12 +304,12 @@ def _instance(node: StoppedNode, options: LogOptions, instance: int) -> bool:
 def _change(value: Value) -> dict[str, Any]:
     """Returns the members after a change. The record does not contain the members before the change."""
     try:
-        told = value.change()
+        change = value.change()
     except (ValueError, struct.error):
         return {"malformed": len(value.data)}
-    for row in told["members"]:
+    for row in change["members"]:
         del row["since"]  # this field of a change is not used
-    return told
+    return change
 
 
 @click.command(

@@ -1,4 +1,10 @@
-"""``paxos inspect rehearse``: tries new code on the data of a node or of a backup."""
+"""``paxos inspect rehearse``: tries new code on the data of a node or of a backup.
+
+This module chooses the groups and prints the report; :mod:`paxos.offline.rehearsal` does the work. The *first group*
+(``first``, name and kind "") is always read, because it lists the other groups. A *kind* says which state machines a group has.
+A *typed* group runs a ``Replicated`` class. Any other group runs a *state machine of bytes*, whose log has the commands
+themselves.
+"""
 
 from __future__ import annotations
 
@@ -16,9 +22,9 @@ import click
 
 from paxos import PaxosError, UnknownGroup
 from paxos.cli.app_option import app_option, revision_option
-from paxos.cli.config_option import app_of, given_again, revision_of, settings
+from paxos.cli.config_option import app_of, options_to_repeat, revision_of, settings
 from paxos.cli.files import refusing, showing_progress
-from paxos.cli.inspect_sources import group_at, node_options
+from paxos.cli.inspect_sources import ExcerptRequest, group_at, node_options
 from paxos.cli.output import printable
 from paxos.cli.params import json_option
 from paxos.errors import group_title, kind_title, listed
@@ -40,7 +46,7 @@ def _named_groups(
         yield from (StoredGroup(first.node, name, progress, first) for name in names)
     else:
         for name in names:
-            with group_at(locations, ["ALL", name], progress) as source:
+            with group_at(locations, ExcerptRequest("ALL", name), progress) as source:
                 yield source
 
 
@@ -68,8 +74,8 @@ def _rehearse(
     reports = _rehearse_groups(first, locations, app, revision, wanted)
     if lacking := set(names) - {each.group for each in reports}:
         raise UnknownGroup(f"the backup lacks {group_title(min(lacking))}. Use a backup of a node that holds it")
-    if not reports and (away := [name for name, each in first.kinds.items() if each == kind]):
-        return _rehearse(first, locations, app, revision, "", (away[0],))  # its error names the nodes to ask
+    if not reports and (on_other_nodes := [name for name, each in first.kinds.items() if each == kind]):
+        return _rehearse(first, locations, app, revision, "", (on_other_nodes[0],))  # its error names the nodes to ask
     if not reports and kind in first.classes:
         return [rehearse_kind(kind, first.classes[kind], app or app_of(kind, here_first=True))]
     if not reports:
@@ -144,7 +150,7 @@ def _findings(reports: list[Rehearsal]) -> Iterator[str]:
         else:
             yield "A digest of the state has differed. The cause may lie in earlier instances, or in the restore."
         given = click.get_current_context().params | {"group": group}
-        args = given_again() + [
+        args = options_to_repeat() + [
             arg for key in ("at", "path", "group") if given[key] for arg in (f"--{key}", str(given[key]))
         ]
         yield f"`paxos inspect history {shlex.join(args)} --from {found.first} --to {found.last}` shows the values."
@@ -166,17 +172,18 @@ def _comparisons(reports: list[Rehearsal]) -> Iterator[str]:
 
 
 def _summary(reports: list[Rehearsal], others: dict[str, int]) -> Iterator[str]:
+    """Yields the totals. ``others`` counts the groups that were not rehearsed, by kind."""
     if of_bytes := [each for each in reports if not each.is_typed]:
         yield from _comparisons(of_bytes)
     if fitting := [each for each in reports if each.is_typed and each.problem is None]:
         what = "is new" if any(each.is_new_class for each in fitting) else "is already recorded"
         groups, seconds = sum(each.has_group for each in fitting), sum(each.seconds for each in fitting)
         yield f"the class {what}; groups that it fits: {groups:,}; their rows and indexes took {seconds:.3f} s"
-    warned: dict[str, list[str]] = {}
+    titles_by_warning: dict[str, list[str]] = {}
     for report in reports:
         for warning in report.warnings:
-            warned.setdefault(warning, []).append(_title(report))
-    for warning, titles in warned.items():
+            titles_by_warning.setdefault(warning, []).append(_title(report))
+    for warning, titles in titles_by_warning.items():
         yield from _lines(f"warning for {listed(titles)}: {warning}")
     if upgrades := [(each.upgrade, each.group) for each in reports if each.upgrade is not None]:
         longest, group = max(upgrades, key=lambda each: each[0].seconds)
@@ -228,14 +235,15 @@ def command(
     """
     if kind and names:
         raise click.UsageError("give either --kind or --group")
-    args = ["LOG", "", "0", "0"] if kind or names else ["ALL", ""]
+    # For named groups, an empty range of the first group's log is enough: each excerpt of that group lists the others.
+    request = ExcerptRequest("LOG", "", (0, 0)) if kind or names else ExcerptRequest("ALL", "")
     try:
         # The user's code may print, and stdout is reserved for the report.
         with (
             refusing(),
             showing_progress() as progress,
             redirect_stdout(sys.stderr),
-            group_at(locations, args, progress) as first,
+            group_at(locations, request, progress) as first,
         ):
             reports = _rehearse(first, locations, app, revision_of(results_revision), kind, names)
             classes = sorted({*_classes(app, {each.kind for each in reports})})

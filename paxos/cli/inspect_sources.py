@@ -1,4 +1,19 @@
-"""The locations at which ``paxos inspect`` reads a group: a running node, a data directory, a backup, or an archive."""
+"""The locations at which ``paxos inspect`` reads a group: a running node, a data directory, a backup, or an archive.
+
+``paxos export``, ``paxos sql export`` and ``paxos backup restore --as`` read groups in the same way. They all get a
+:class:`GroupSource`: the checkpoints and the chosen values of one group. A running node sends these as an *excerpt*. An
+*archive* is the continuous backup for point-in-time recovery. A *moment* is an instance or a time.
+
+    --path DIR        the directory of a stopped node
+    --backup FILE     a backup
+    --backup ARCHIVE  an archive (only in group_before)
+    --at, or none     a running node
+                        -> its data directory, if it is down and the address came from the settings
+                        -> the archive in the settings, if the user asks for a past that the node lacks (only in group_before)
+
+``locations`` has these options by name. ``locations["at"]`` is also set if the address came from the settings;
+:func:`_has_explicit_address` tells the two cases apart.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +22,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import datetime
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Literal, NamedTuple
 
 import click
 
@@ -51,28 +66,38 @@ def node_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return at_option(command)
 
 
-@contextmanager
-def group_at(locations: dict[str, Any], args: list[str], progress: Progress) -> Iterator[GroupSource]:
-    """Yields a group, read from the one location that the user specified. ``locations`` maps option names to their values.
+class ExcerptRequest(NamedTuple):
+    """Names the part of a group that a running node should send; see :mod:`paxos.remote.server.backups`."""
 
-    ``args`` is the request for an excerpt from a running node; see :mod:`paxos.remote.server.backups`. ``args[1]`` is the group.
+    mode: Literal["STATE", "LATEST", "BEFORE", "LOG", "ALL"]
+    group: str
+    bounds: tuple[int, ...] = ()
+    """For STATE, the end instance. For BEFORE, a time in ns. For LOG, the first instance and the end."""
+
+
+@contextmanager
+def group_at(locations: dict[str, Any], request: ExcerptRequest, progress: Progress) -> Iterator[GroupSource]:
+    """Yields a group, read from the one location that the user specified.
+
+    Only a running node uses the mode and the bounds of ``request``. A directory or a backup yields all that it has of the group.
     """
     _check_one(locations)
-    path, group = locations["path"], args[1]
+    node, path, group = locations["at"], locations["path"], request.group
     try:
         with exit_on_sigterm(), ExitStack() as stack:
-            if locations["at"] is not None:
+            if node is not None:
                 try:
-                    stream = stack.enter_context(locations["at"].fetch(*args, stall=_ANSWER_SECONDS))
+                    fetching = node.fetch(request.mode, group, *map(str, request.bounds), stall=_ANSWER_SECONDS)
+                    stream = stack.enter_context(fetching)
                 except NotRunning:
-                    if click.get_current_context().params["at"] or not settings().path:
+                    if _has_explicit_address() or not settings().path:
                         raise
                     path = data_directory(None)
-                    click.echo(f"no node runs at {locations['at'].address}, so this is from {path}", err=True)
+                    click.echo(f"no node runs at {node.address}, so this is from {path}", err=True)
             if path is not None:
                 yield StoredGroup(stack.enter_context(StoppedNode(path)), group, progress)
-            elif locations["at"] is not None:
-                again = args[0] == "BEFORE"  # two passes are needed: the first maps the time to an instance
+            elif node is not None:
+                again = request.mode == "BEFORE"  # two passes are needed: the first maps the time to an instance
                 yield stack.enter_context(fetched_group(io.BufferedReader(stream), group, progress, again=again))
             else:
                 yield stack.enter_context(group_in_backup(locations["backup"], group, progress))
@@ -82,55 +107,88 @@ def group_at(locations: dict[str, Any], args: list[str], progress: Progress) -> 
         raise ConfigError(f"a checkpoint is corrupt, so use another node or a backup: {error}") from error
 
 
+class _GroupAtNode(NamedTuple):
+    """What a node knows of a group for which it lacks the requested moment. The archive is checked against this."""
+
+    id: int
+    """0 for the first group."""
+    end: int
+    """The node knows that the instances below this one are chosen."""
+
+
 @contextmanager
 def group_before(
     locations: dict[str, Any], group: str, before: Moment | None, progress: Progress, *, since: Moment | None = None,
     latest: bool = False,
 ) -> Iterator[GroupSource]:  # fmt: skip
-    """Yields the data of a group up to the moment ``before``. For ``locations``, see :func:`group_at`.
-
-    ``locations`` may also name an archive in ``backup``, with a ``cluster_id``. The configured archive is used instead of the
-    node if the node has no data for that moment, or if ``cluster_id`` is given.
+    """Yields the data of a group up to the moment ``before``. ``locations`` may also have a ``cluster_id`` for an archive.
 
     With ``since``, the result can only be used to list the history. It may include instances outside the requested range.
     With ``latest``, a running node first makes sure that it has all acknowledged writes.
     """
     locations = dict(locations)
-    cluster_id, archive, known = locations.pop("cluster_id", None), locations.get("backup"), None
+    cluster_id = locations.pop("cluster_id", None)
     _check_one(locations)
-    if cluster_id is not None and not is_archive(archive):
-        if (archive := _archive_of_node(locations)) is None:
+    at_node = None
+    if is_archive(locations.get("backup")):
+        archive = locations["backup"]
+    elif cluster_id is not None:  # only an archive has several clusters, so the node is not asked
+        archive = _configured_archive(locations)
+        if archive is None:
             raise click.UsageError("--cluster-id goes with an archive")
-    elif not is_archive(archive):
-        restores = click.get_current_context().params.get("new_name")  # a restore may ask for a dropped group
-        is_past = before is not None or since is not None or restores
-        archive = _archive_of_node(locations) if is_past else None
+    else:  # read the location itself, and fall back to the archive if there is one
+        asks_for_past = before is not None or since is not None or _is_group_restore()
+        archive = _configured_archive(locations) if asks_for_past else None
+        source = None
         with ExitStack() as stack:
             try:
-                args = ["LATEST", group] if latest else _args(group, before, since)
-                known = stack.enter_context(group_at(locations, args, progress))
-                _prepare(known, before, since, strict=archive is not None)
+                request = _excerpt_request(group, before, since, latest=latest)
+                source = stack.enter_context(group_at(locations, request, progress))
+                if archive is not None:
+                    _require_full_history(source, before, since)
+                if before is not None and since is None:
+                    cut(source, before)
             except (TooEarly, UnknownGroup, NotRunning, click.UsageError) as error:  # UsageError: no data directory
-                if archive is None and isinstance(error, UnknownGroup) and _archive_of_node(locations):
+                if archive is None and isinstance(error, UnknownGroup) and _configured_archive(locations):
                     raise UnknownGroup(f"{error}. To read a dropped group from the archive, give --before") from error
                 if archive is None:
                     raise
                 click.echo(f"{str(error).partition('. ')[0]}. So this is from the archive", err=True)
             else:
-                yield known
+                yield source
                 return
-        cluster_id = _cluster_id(locations, known)
-    # Pin the group id: a re-created group with the same name numbers its instances differently.
-    id_ = known.row.id if known and known.row and not isinstance(before, datetime) else None
+        # The source is closed now, and its files are gone. Only its plain attributes may still be read.
+        cluster_id = _cluster_id_of_node(locations, source)
+        if source is not None:
+            at_node = _GroupAtNode(source.row.id if source.row else 0, source.end)
+    with _group_from_archive(str(archive), cluster_id, group, before, since, at_node, progress) as archived:
+        yield archived
+
+
+@contextmanager
+def _group_from_archive(
+    archive: str, cluster_id: str | None, group: str, before: Moment | None, since: Moment | None,
+    at_node: _GroupAtNode | None, progress: Progress,
+) -> Iterator[GroupSource]:  # fmt: skip
+    """Yields a group from an archive. If the archive ends before the moment, it warns.
+
+    It refuses instead if a state is requested, and the node has later instances that the archive lacks.
+    """
+    # Several groups may have had this name, each with its own instances. So an instance refers to the group that the node has
+    # now. A time refers to the group that had the name then.
+    group_id = None
+    if at_node is not None and at_node.id != 0 and not isinstance(before, datetime):
+        group_id = at_node.id
     with (
         exit_on_sigterm(),
         group_in_archive(
-            str(archive), group, before, since=since, cluster_id=cluster_id, group_id=id_, progress=progress
+            archive, group, before, since=since, cluster_id=cluster_id, group_id=group_id, progress=progress
         ) as source,
     ):
         if not source.complete:
             text = f"the archive has {group_title(group)} only {position_text(source.end, source.time)}"
-            if since is None and known and known.end > source.end and source.id == (known.row.id if known.row else 0):
+            node_has_more = at_node is not None and at_node.id == source.id and at_node.end > source.end
+            if since is None and node_has_more:
                 raise StorageError(
                     f"{text}, but the node knows later instances. So writes before the moment may be missing. Look at "
                     f"`paxos status`, or take this state with --before {source.end}"
@@ -139,21 +197,30 @@ def group_before(
         yield source
 
 
-def _archive_of_node(locations: dict[str, Any]) -> Any:
+def _has_explicit_address() -> bool:
+    """Whether the user gave ``--at``."""
+    return bool(click.get_current_context().params["at"])
+
+
+def _is_group_restore() -> bool:
+    """Whether the command is ``paxos backup restore --as``. It may ask for a dropped group, even without a moment."""
+    return bool(click.get_current_context().params.get("new_name"))
+
+
+def _configured_archive(locations: dict[str, Any]) -> Any:
+    """Returns the archive in the settings. Returns None if there is none, or if it may not belong to the location."""
     # With only --at, the target may not be the cluster that this machine's environment variables describe.
-    if locations["at"] is None or (click.get_current_context().params["at"] and not has_config()):
+    if locations["at"] is None or (_has_explicit_address() and not has_config()):
         return None
     return settings("archive").options.get("archive")
 
 
-def _prepare(source: GroupSource, before: Moment | None, since: Moment | None, *, strict: bool) -> None:
-    """Truncates ``source`` at ``before``. Raises TooEarly if it lacks the data or, with ``strict``, an archive may have more."""
-    if strict and isinstance(before, datetime):
+def _require_full_history(source: GroupSource, before: Moment | None, since: Moment | None) -> None:
+    """Raises TooEarly if an archive may have more for these moments than ``source`` has."""
+    if isinstance(before, datetime):
         require_group(source, before)
-    if strict and since:  # without a start moment, any history that the node still has is enough
+    if since:  # 0 means that the user gave no start, so any history that the node still has is enough
         require_values(source, since)
-    if before is not None and since is None:
-        cut(source, before)
 
 
 def running_cluster() -> str | None:
@@ -164,22 +231,25 @@ def running_cluster() -> str | None:
         return None
 
 
-def _cluster_id(locations: dict[str, Any], known: GroupSource | None) -> str | None:
-    if isinstance(known, StoredGroup):
-        return id_of(known.cluster_token)
+def _cluster_id_of_node(locations: dict[str, Any], source: GroupSource | None) -> str | None:
+    """Returns the cluster id from the node's directory if ``source`` came from there. Otherwise asks the node."""
+    if isinstance(source, StoredGroup):
+        return id_of(source.cluster_token)
     try:
         return id_of(locations["at"].run(Operator.cluster_token)) or None
     except NotRunning:
         return None
 
 
-def _args(group: str, before: Moment | None, since: Moment | None) -> list[str]:
-    end = str(before if isinstance(before, int) else BEYOND_ALL_INSTANCES)
-    if since is not None:
-        return ["LOG", group, str(since if isinstance(since, int) else 0), end]
-    return (
-        ["STATE", group, end] if before is None or isinstance(before, int) else ["BEFORE", group, str(wall_at(before))]
-    )
+def _excerpt_request(group: str, before: Moment | None, since: Moment | None, *, latest: bool) -> ExcerptRequest:
+    if latest:
+        return ExcerptRequest("LATEST", group)
+    end = before if isinstance(before, int) else BEYOND_ALL_INSTANCES
+    if since is not None:  # LOG takes only instances, so a time leaves that side of the range open
+        return ExcerptRequest("LOG", group, (since if isinstance(since, int) else 0, end))
+    if isinstance(before, datetime):
+        return ExcerptRequest("BEFORE", group, (wall_at(before),))
+    return ExcerptRequest("STATE", group, (end,))
 
 
 @contextmanager

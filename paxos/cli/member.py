@@ -68,12 +68,12 @@ async def _run(client: Operator, change: Callable[[], Awaitable[Members]]) -> tu
     return own, asdict(members) | {"waiting": waiting or []}
 
 
-def _lines(told: dict[str, Any], node: int) -> list[str]:
-    pending = "; a change of the voters is not in force yet" if told["pending"] else ""
+def _lines(result: dict[str, Any], node: int) -> list[str]:
+    pending = "; a change of the voters is not in force yet" if result["pending"] else ""
     return [
-        f"members, version {told['version']}, as node {node} knows them{pending}",
-        *columns([("node", "role", "address", "data directory"), *map(member_cells, told["members"])]),
-        *(f"waiting: {sentence}" for sentence in told["waiting"]),
+        f"members, version {result['version']}, as node {node} knows them{pending}",
+        *columns([("node", "role", "address", "data directory"), *map(member_cells, result["members"])]),
+        *(f"waiting: {sentence}" for sentence in result["waiting"]),
     ]
 
 
@@ -106,23 +106,24 @@ async def protect_keys(client: Operator, group: str, way_out: str) -> None:
         )
 
 
-def _advice(told: dict[str, Any], given: dict[str, Any]) -> list[str]:
+def _advice(result: dict[str, Any], arguments: dict[str, Any]) -> list[str]:
     """Returns the closing lines of the output: how to start a new node that has not joined yet, or the result of ``voters``."""
-    if "group" in given:
-        return [f"group {given['group']!r} has its new voters: paxos status --all shows them"]
-    new = given.get("new")
-    if not any(member["node_id"] == new and not member["incarnation"] for member in told["members"]):
+    if "group" in arguments:
+        return [f"group {arguments['group']!r} has its new voters: paxos status --all shows them"]
+    new = arguments.get("new")
+    not_joined = [member["node_id"] for member in result["members"] if not member["incarnation"]]
+    if new not in not_joined:
         return []
     context = click.get_current_context()
     file = shlex.quote(str(context.meta["config"] or "node.toml"))
     cluster = {} if context.params["at"] else settings("cluster").cluster  # --at may name another cluster
-    addresses = {member["node_id"]: member["address"] or cluster.get(member["node_id"]) for member in told["members"]}
-    named = [f"{node}={address}" for node, address in addresses.items() if address]
-    known = len(named) == len(told["members"])
-    there = ",".join(named if known else ["LIST", *named])
-    where = "" if known else ". For LIST, give the cluster= of the other nodes"
+    addresses = {member["node_id"]: member["address"] or cluster.get(member["node_id"]) for member in result["members"]}
+    pairs = [f"{node}={address}" for node, address in addresses.items() if address]
+    has_all_addresses = len(pairs) == len(result["members"])
+    cluster_option = ",".join(pairs if has_all_addresses else ["LIST", *pairs])
+    hint = "" if has_all_addresses else ". For LIST, give the cluster= of the other nodes"
     return [
-        f"now start node {new}, with an empty directory: paxos run {file} --node-id {new} --cluster {there}{where}",
+        f"now start node {new}, with an empty directory: paxos run {file} --node-id {new} --cluster {cluster_option}{hint}",
         "if the other nodes run your own program, run that instead, with the same id and cluster",
         f"if the other nodes have secret= or tls=, node {new} needs the same secret, or a certificate of its own",
         "a node with join= needs no list of the others, and may keep its directory from before a removal",
@@ -139,8 +140,8 @@ def _change(change: Callable[..., Awaitable[Members]]) -> click.Command:
     @functools.wraps(change)
     def run(at: Target, timeout: float, as_json: bool, **given: Any) -> None:
         late = ". Check with paxos status whether the change has happened"
-        node, told = at.run(lambda client: _run(client, lambda: change(client, timeout, **given)), late)
-        click.echo(json.dumps(told) if as_json else "\n".join(_lines(told, node) + _advice(told, given)))
+        node, result = at.run(lambda client: _run(client, lambda: change(client, timeout, **given)), late)
+        click.echo(json.dumps(result) if as_json else "\n".join(_lines(result, node) + _advice(result, given)))
 
     return command.command(epilog=_examples(f"paxos member {change.__name__}"))(run)
 
@@ -226,6 +227,7 @@ async def voters(client: Operator, timeout: float, group: str, ids: tuple[int, .
 
 
 def _replicas(text: str) -> int:
+    """Parses ``--replicas``. The word all gives 0, because None means that the option is absent."""
     if text.lower() != "all" and not (text.isdecimal() and int(text)):
         raise ValueError(f"{text!r} must be a number of voters, such as 3, or the word all")
     return int(text) if text.isdecimal() else 0
@@ -314,7 +316,7 @@ def rebalance(
 
     async def move_groups(client: Operator) -> None:
         if replicas is not None:
-            await client.admin.set_replicas(replicas or None)
+            await client.admin.set_replicas(replicas or None)  # for this call, None means all
         await _carry_out(client, plan, timeout)
 
     plan = at.run(show_plan)

@@ -53,9 +53,9 @@ async def serve(settings: RunSettings, machines: dict[str, Any], say: Say, stop:
     raise_file_limit()
     # Built once, outside the loop, so that reopening the node does not re-create a group that was dropped meanwhile.
     missing = dict.fromkeys(settings.databases or (), SQL) | ({REDIS: REDIS} if settings.redis else {})
-    tried: set[object] = set()
+    restart_causes: set[object] = set()
     while not stop.is_set():
-        again = asyncio.Event()
+        reopen = asyncio.Event()
         async with contextlib.AsyncExitStack() as stack:
             # Listen first. If the port is in use, the error must come before any change in the data directory.
             port = await until([stop], run_redis_port.open_port(settings, settings.redis)) if settings.redis else None
@@ -65,7 +65,7 @@ async def serve(settings: RunSettings, machines: dict[str, Any], say: Say, stop:
                 return
             if "serve" not in settings.options:
                 make_folder_above(settings.need("path"), settings.options.get("require_mount"))
-            if node := await stack.enter_async_context(opened(settings, say, stop, again, tried, **machines)):
+            if node := await stack.enter_async_context(opened(settings, say, stop, reopen, restart_causes, **machines)):
                 for name in missing:
                     node.group(name)  # raises ConfigError if the name is not valid
                 if port:
@@ -73,15 +73,15 @@ async def serve(settings: RunSettings, machines: dict[str, Any], say: Say, stop:
                     stack.push_async_callback(port.close)
                 notify_started()  # all settings have been used, and what follows may need a majority
                 maintenance = [port.look_after(node)] if port else []
-                await keep_running(node, (stop, again), _get_ready(node, settings, missing, say), *maintenance)
-        if again.is_set():
+                await keep_running(node, (stop, reopen), _get_ready(node, settings, missing, say), *maintenance)
+        if reopen.is_set():
             unfreeze()
 
 
 async def _get_ready(node: paxos.Node, settings: RunSettings, missing: dict[str, str], say: Say) -> None:
     """Creates each group in ``missing`` (name: kind), and deletes its entry. Then prints whether the node is ready."""
     loop = asyncio.get_running_loop()
-    tell_at = loop.time() + _WARN_EVERY_SECONDS
+    warn_at = loop.time() + _WARN_EVERY_SECONDS
     while missing:
         name, kind = next(iter(missing.items()))
         try:
@@ -90,8 +90,8 @@ async def _get_ready(node: paxos.Node, settings: RunSettings, missing: dict[str,
                 await node.create_group(name, kind=kind, timeout=5)  # with distant nodes, this can take seconds
             del missing[name]
         except paxos.PaxosError as error:
-            if loop.time() >= tell_at:
-                tell_at = loop.time() + _WARN_EVERY_SECONDS
+            if loop.time() >= warn_at:
+                warn_at = loop.time() + _WARN_EVERY_SECONDS
                 logger.warning("the group %r is not made yet. This node tries again: %s", name, error)
             missing[name] = missing.pop(name)  # retry it last, so that a name conflict does not block the other groups
             await asyncio.sleep(_RETRY_SECONDS)

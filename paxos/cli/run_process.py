@@ -1,4 +1,9 @@
-"""The process of ``paxos run``: its signals, its logging, and the opening and closing of its node."""
+"""The process of ``paxos run``: its signals, its logging, and the opening and closing of its node.
+
+Two events end an open node. ``stop`` also ends the process; a signal sets it. ``reopen`` makes ``run.serve`` open the node
+again in the same process; an alarm sets it. With the option ``stop_delay``, the first signal only *announces* the stop: the
+node reports that it is not ready, and goes on serving until the delay has passed.
+"""
 
 from __future__ import annotations
 
@@ -35,6 +40,7 @@ _LEADERLESS_SECONDS: Final = 3.0
 #: Seconds between the attempts of a removed node with ``join`` to rejoin.
 _REJOIN_SECONDS: Final = 2.0
 #: Holds the function that the signal handler calls to announce a stop. Empty unless a node with ``stop_delay`` is open.
+#: The function returns the delay in seconds at its first call, and 0 at later calls.
 _announcers: list[Callable[[], float]] = []
 
 
@@ -102,11 +108,16 @@ def _on_signal(stop: asyncio.Event) -> None:
 
 @contextlib.asynccontextmanager
 async def opened(
-    settings: RunSettings, say: Say, stop: asyncio.Event, again: asyncio.Event, tried: set[object], **machines: Any
+    settings: RunSettings,
+    say: Say,
+    stop: asyncio.Event,
+    reopen: asyncio.Event,
+    restart_causes: set[object],
+    **machines: Any,
 ) -> AsyncIterator[paxos.Node | None]:
     """Opens the node, and closes it at the end. Yields None if ``stop`` is set before the node is open.
 
-    An alarm sets ``again`` if the node must be reopened. ``tried`` collects the problems that have already caused a restart.
+    An alarm sets ``reopen`` if the node must be reopened. ``restart_causes`` collects the problems that have caused a restart.
     ``machines`` are ``state_machine`` and ``kinds``.
     """
 
@@ -114,26 +125,26 @@ async def opened(
 
     def on_alarm(alarm: paxos.Alarm) -> None:
         if alarm.kind == "removed" and "join" in options:
-            again.set()  # an operator may have added the id again
+            reopen.set()  # an operator may have added the id again
         elif alarm.kind == "removed" and settings.when_removed == "exit":
             end()
         elif alarm.kind == "restart-needed" and (alarm.cause != "old-copy" or options.get("self_repair", True)):
             # Restart only once for each problem. Otherwise two processes with one id could keep replacing each other.
             decision = alarm.text if alarm.cause == "value-skipped" else ""  # one skip may follow another
-            if (problem := (alarm.cause, alarm.group, alarm.instance, alarm.index, decision)) in tried:
+            if (problem := (alarm.cause, alarm.group, alarm.instance, alarm.index, decision)) in restart_causes:
                 logger.error(
                     "this problem has returned after an automatic restart: find its cause, and restart the node"
                 )
             else:
-                tried.add(problem)
-                again.set()
+                restart_causes.add(problem)
+                reopen.set()
 
     def end() -> None:
         say(f"paxos: node {settings.node_id} has been removed from the cluster, and ends")
         stop.set()
 
     async def opening() -> paxos.Node | None:
-        said = ""
+        last_error = ""
         on_waiting.set(notify_started)
         while True:
             try:
@@ -145,9 +156,9 @@ async def opened(
                 if WAS_REMOVED not in str(error):
                     raise
                 notify_started()  # systemd would restart a process that ends before it has started, even with status 0
-                if said != str(error):
-                    said = str(error)
-                    logger.error("%s", said)
+                if last_error != str(error):
+                    last_error = str(error)
+                    logger.error("%s", last_error)
                 if settings.when_removed == "exit":
                     end()
                     return None
@@ -217,9 +228,8 @@ async def _watch(node: paxos.Node) -> None:
     warn_after = _LEADERLESS_SECONDS
     while True:
         status = await node.status()
-        if (
-            status.leader_id or not status.bootstrapped
-        ):  # before the bootstrap, the node logs its own reasons for waiting
+        # Before the bootstrap, the node logs its own reasons for waiting.
+        if status.leader_id or not status.bootstrapped:
             since = loop.time()
             warn_after = _LEADERLESS_SECONDS
         elif loop.time() - since > warn_after:

@@ -95,17 +95,17 @@ class RedisPort:
     async def look_after(self, node: paxos.Node) -> None:
         """Maintains the group that holds the keys. If the group is dropped and re-created, switches to the new group."""
         while True:
-            async for _ in node.admin.group_changes():
+            async for _ in node.admin.group_changes():  # wait until the Redis group exists
                 with contextlib.suppress(paxos.UnknownGroup):
                     group = self._server.batcher.group
                     break
             else:
                 return  # the node is closed
-            await self._offer(group)
+            await self._publish_settings(group)
             await self._server.close()  # disconnect the clients: their WATCHes are not valid in a re-created group
             await self.start(node)
 
-    async def _offer(self, group: paxos.Group) -> None:
+    async def _publish_settings(self, group: paxos.Group) -> None:
         """Publishes this node's memory limit, address and lease length to the Redis group. Returns when the group is dropped."""
         host, port = parse_address(self._redis.bind)
         if reachable_from(host) == "nowhere":  # a wildcard address: advertise this node's host from cluster= instead

@@ -26,31 +26,31 @@ WATCH_EVERY_SECONDS: Final = 2.0
 SOON_SECONDS: Final = 30 * 86400
 
 
-def _lines(told: dict[str, Any], every: bool) -> Iterator[str]:
-    health = click.style(told["health"], fg=_COLORS[told["health"]], bold=True)
-    yield f"the cluster is {health}, as node {told['node_id']} sees it"
-    if told["cluster_id"]:
-        yield f"its id is {told['cluster_id']}, and it was made {_duration(told['cluster_age'])} ago"
-    if told["members"]:
+def _lines(overview: dict[str, Any], every: bool) -> Iterator[str]:
+    health = click.style(overview["health"], fg=_COLORS[overview["health"]], bold=True)
+    yield f"the cluster is {health}, as node {overview['node_id']} sees it"
+    if overview["cluster_id"]:
+        yield f"its id is {overview['cluster_id']}, and it was made {_duration(overview['cluster_age'])} ago"
+    if overview["members"]:
         yield ""
-        yield from _members(told)
-        yield from _links(told["members"])
-        yield from _limits(told["members"], every)
-        yield from _expiring(told)
-    if told["unused"]:
+        yield from _members(overview)
+        yield from _links(overview["members"])
+        yield from _limits(overview["members"], every)
+        yield from _expiring(overview)
+    if overview["unused"]:
         yield ""
         yield from _item(
-            f"note: values may be stored under names that no member's class has: {listed(told['unused'])}",
+            f"note: values may be stored under names that no member's class has: {listed(overview['unused'])}",
             "what to do: Nothing, while a release may need them again. To count and delete them: paxos admin drop-data",
         )
-    if told["problems"] or told["waiting"]:
+    if overview["problems"] or overview["waiting"]:
         yield ""
-    for problem in told["problems"]:
+    for problem in overview["problems"]:
         yield from _item(f"problem: {problem['text']}", f"what to do: {problem['advice']}")
-    yield from (f"waiting: {sentence}" for sentence in told["waiting"])
-    yield from _slow(told["slow"], None if every else SLOW_CALLS_SHOWN)
-    yield from _groups(told, None if every else GROUPS_SHOWN)
-    yield from _alarms(told["alarms"], None if every else ALARMS_SHOWN)
+    yield from (f"waiting: {sentence}" for sentence in overview["waiting"])
+    yield from _slow(overview["slow"], None if every else SLOW_CALLS_SHOWN)
+    yield from _groups(overview, None if every else GROUPS_SHOWN)
+    yield from _alarms(overview["alarms"], None if every else ALARMS_SHOWN)
 
 
 def _item(head: str, *paragraphs: str) -> Iterator[str]:
@@ -64,10 +64,12 @@ def _duration(seconds: float) -> str:
     return f"{seconds // unit:.0f} {name}"
 
 
-def _expiring(told: dict[str, Any]) -> Iterator[str]:
+def _expiring(overview: dict[str, Any]) -> Iterator[str]:
     """Lists certificates that expire soon but have no alarm yet: the alarm may wait for the last fifth of their lifetime."""
-    warned = {alarm["node_id"] for alarm in told["alarms"] if alarm["kind"] == "certificate" and alarm["active"]}
-    ends = {each["node_id"]: each["certificate_expires"] for each in told["members"] if each["node_id"] not in warned}
+    warned = {alarm["node_id"] for alarm in overview["alarms"] if alarm["kind"] == "certificate" and alarm["active"]}
+    ends = {
+        each["node_id"]: each["certificate_expires"] for each in overview["members"] if each["node_id"] not in warned
+    }
     if soon := {node: left for node, end in ends.items() if end and 0 < (left := end - time.time()) < SOON_SECONDS}:
         yield ""
         yield from _item(
@@ -80,20 +82,20 @@ def _nodes(ids: Collection[int]) -> str:
     return f"node{'s' if len(ids) > 1 else ''} {', '.join(map(str, sorted(ids)))}"
 
 
-def _members(told: dict[str, Any]) -> list[str]:
+def _members(overview: dict[str, Any]) -> list[str]:
     rows = [
         ["node", "role", "address", "data directory", "release", "lag", "free", "log write", "leads", "certificate",
          "archive lag", "comparison lag", "zone"]
     ]  # fmt: skip
-    for member in told["members"]:
+    for member in overview["members"]:
         row = member_cells(member)
-        row[1] += ", leader" if member["node_id"] == told["leader"] else ""
+        row[1] += ", leader" if member["node_id"] == overview["leader"] else ""
         if member["answers"]:
             write, expires = member["log_write"], member["certificate_expires"]
             left = expires and expires - time.time()
             row += [
                 member["release"], str(member["lag"]), f"{member['disk_free'] / 2**30:.1f} GiB",
-                "idle" if write is None else f"{write * 1000:.1f} ms", str(member["leads"]) if told["group_count"] else "",
+                "idle" if write is None else f"{write * 1000:.1f} ms", str(member["leads"]) if overview["group_count"] else "",
                 "" if left is None else f"{_duration(left)} left" if left > 0 else "EXPIRED",
                 "" if member["archive_lag"] is None else f"{member['archive_lag']:.0f} s",
                 _duration(member["comparison_lag"]) if member["comparison_lag"] >= 60 else "",  # a short lag is normal
@@ -147,23 +149,23 @@ def _slow(slow: list[dict[str, str]], most: int | None) -> Iterator[str]:
         yield f"… and {len(slow) - most} more: paxos status --all shows them"
 
 
-def _groups(told: dict[str, Any], most: int | None) -> Iterator[str]:
-    replicas = f"; replicas: {told['replicas']}" if told.get("replicas") else ""
-    if not (told["group_count"] or replicas):
+def _groups(overview: dict[str, Any], most: int | None) -> Iterator[str]:
+    replicas = f"; replicas: {overview['replicas']}" if overview.get("replicas") else ""
+    if not (overview["group_count"] or replicas):
         return
     yield ""
-    yield f"groups besides the first one: {told['group_count']}, of which need attention: {told['attention']}{replicas}"
+    yield f"groups besides the first one: {overview['group_count']}, of which need attention: {overview['attention']}{replicas}"
     rows = [
         (
             group["name"], str(group["leader"] or "none") if group["here"] else "ask a voter",
             ",".join(map(str, group["voters"])), "; ".join(group["problems"] + group["changes"]),
         )
-        for group in told["groups"][:most]
+        for group in overview["groups"][:most]
     ]  # fmt: skip
     if rows:
         yield from columns([("group", "leader", "voters", "attention"), *rows])
-    if most is not None and told["attention"] > len(rows):
-        yield f"… and {told['attention'] - len(rows)} more: paxos status --all shows them"
+    if most is not None and overview["attention"] > len(rows):
+        yield f"… and {overview['attention'] - len(rows)} more: paxos status --all shows them"
 
 
 def _alarms(alarms: list[dict[str, Any]], most: int | None) -> Iterator[str]:
@@ -189,8 +191,8 @@ def _alarms(alarms: list[dict[str, Any]], most: int | None) -> Iterator[str]:
 
 
 def _ask(at: Target, every: bool) -> dict[str, Any]:
-    told: dict[str, Any] = at.run(lambda client: client.ask("OVERVIEW", every_group=every))
-    return told
+    overview: dict[str, Any] = at.run(lambda client: client.ask("OVERVIEW", every_group=every))
+    return overview
 
 
 @click.command(
@@ -229,19 +231,19 @@ def command(at: Target, every: bool, watch: bool, as_json: bool) -> int:
       3  degraded: the cluster takes writes, but something needs attention
       4  down: the main state machine takes no writes, as far as this node can tell
     """
-    told = _ask(at, every)  # outside the `try`, so that a wrong address fails even with --watch
+    overview = _ask(at, every)  # outside the `try`, so that a wrong address fails even with --watch
     while True:
         if as_json:
-            click.echo(json.dumps(told))
+            click.echo(json.dumps(overview))
         elif watch:
             click.clear()
-            click.echo(f"{time.strftime('%H:%M:%S')}  " + (told.get("error") or "\n".join(_lines(told, every))))
+            click.echo(f"{time.strftime('%H:%M:%S')}  " + (overview.get("error") or "\n".join(_lines(overview, every))))
         else:
-            click.echo("\n".join(_lines(told, every)))
+            click.echo("\n".join(_lines(overview, every)))
         if not watch:
-            return EXIT[told["health"]]
+            return EXIT[overview["health"]]
         time.sleep(WATCH_EVERY_SECONDS)
         try:
-            told = _ask(at, every)
+            overview = _ask(at, every)
         except RequestFailed as error:  # the node may be restarting
-            told = {"error": str(error)}
+            overview = {"error": str(error)}

@@ -154,14 +154,15 @@ def at_option(command: Callable[..., Any]) -> Callable[..., Any]:
     """Adds ``-c``, ``--at`` and the authentication options. The command gets a :class:`Target` as ``at``.
 
     ``at`` is None if the user passes ``--path`` or ``--backup`` instead of ``--at``. It is also None if the command has the
-    option ``--prune`` or ``--as``, and the user omits that option.
+    option ``--as``, and the user omits that option.
     """
 
     @functools.wraps(command)
     def run(at: str | None, **given: Any) -> Any:
         credentials = {name: given.pop(name) for name in _OPTIONS}
-        offline = at is None and (given.get("path") or given.get("backup") or given.get("prune") is False)
-        offline = offline or given.get("new_name", "") is None
+        reads_files = at is None and (given.get("path") or given.get("backup"))
+        makes_new_cluster = "new_name" in given and given["new_name"] is None  # `backup restore` without --as
+        offline = reads_files or makes_new_cluster
         return command(at=None if offline else _target(at, **credentials), **given)
 
     for name, text in reversed(_OPTIONS.items()):

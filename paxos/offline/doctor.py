@@ -66,8 +66,8 @@ class DoctorFinding(NamedTuple):
     text: str
 
 
-def passed_on(check: str, text: object, level: Level = "problem") -> DoctorFinding:
-    """Turns an error or a warning that a node would give into a one-sentence finding."""
+def finding_from_message(check: str, text: object, level: Level = "problem") -> DoctorFinding:
+    """Turns an error or a warning that a node would give into a finding. It joins the sentences with semicolons."""
     return DoctorFinding(
         check, level, re.sub(r"\. ([A-Z](?=[a-z ]))?", lambda end: f"; {(end[1] or '').lower()}", str(text))
     )
@@ -107,11 +107,11 @@ class Doctor:
             shared_folders(self._data, self._options.share)
         except PaxosError as error:
             self._may_write = False
-            yield passed_on("file system", error)
+            yield finding_from_message("file system", error)
             return
         found = file_system(self._nearest_path)
         if found.loss:
-            yield passed_on("file system", f"{self._data} {found.loss}")
+            yield finding_from_message("file system", f"{self._data} {found.loss}")
         elif found.remote:
             text = f"{self._data} is on {found.kind}, whose syncs and locks depend on another program: use a local disk"
             yield DoctorFinding("file system", "warning", text)
@@ -165,7 +165,9 @@ class Doctor:
                 mode = log.mode
         except (PaxosError, OSError) as error:
             self._may_write = False
-            yield passed_on("sync", f"a trial log in {self._nearest_path} has failed, so check this disk: {error}")
+            yield finding_from_message(
+                "sync", f"a trial log in {self._nearest_path} has failed, so check this disk: {error}"
+            )
             return
         self.sync = statistics.median(times)
         text = f"a sync with {mode} takes {_ms(self.sync)}, the slowest of {len(times)} took {_ms(max(times))}"
@@ -193,7 +195,7 @@ class Doctor:
                 with tempfile.TemporaryDirectory(prefix="paxos-doctor-", dir=location) as trial:
                     FolderStore(Path(trial)).put("trial", _VALUE)
         except PaxosError as error:
-            yield passed_on("archive", f"a node cannot use the archive: {error}")
+            yield finding_from_message("archive", f"a node cannot use the archive: {error}")
         except OSError as error:
             text = f"this user cannot make files in {store.location} ({error.strerror})"
             yield DoctorFinding("archive", "problem", f"{text}: make that folder, and let the user of the node own it")
@@ -232,7 +234,7 @@ class Doctor:
                     continue
                 expiry = found.validate(id_)
             except ConfigError as error:
-                yield passed_on("certificates", error)
+                yield finding_from_message("certificates", error)
                 continue
             if expiry is None:
                 yield DoctorFinding("certificates", "ok", "the secret is usable")
@@ -243,15 +245,15 @@ class Doctor:
 
     def addresses(self, node: int, cluster: Mapping[int, str], bind: str | None) -> Iterator[DoctorFinding]:
         """Checks this node's address, measures the round trips to the other nodes, and tries a handshake with them."""
-        book = parse_cluster(node, cluster)
+        endpoints = parse_cluster(node, cluster)
         join = self._options.join
-        others = {f"node {other}": book[other] for other in sorted(book) if other != node}
+        others = {f"node {other}": endpoints[other] for other in sorted(endpoints) if other != node}
         if join is not None:
             others = {"the member": parse_address(join)}
-        if unprotected(dict(enumerate([book[node], *others.values()])), bind, self._options) is not None:
+        if unprotected(dict(enumerate([endpoints[node], *others.values()])), bind, self._options) is not None:
             text = "without TLS, anybody could act as a member: set tls or secret, which `paxos certs` makes"
             yield DoctorFinding("addresses", "problem", text)
-        host, port = book[node] if bind is None else parse_address(bind)
+        host, port = endpoints[node] if bind is None else parse_address(bind)
         own = address_text(host, port)
         try:
             listening, taken = _own_address(host, port)
@@ -266,10 +268,10 @@ class Doctor:
                 yield DoctorFinding("addresses", "warning", text)
             else:
                 yield DoctorFinding("addresses", "ok", f"node {node} can listen on {own}")
-            for text in doubts(node, book, listening, join is not None):
-                yield passed_on("addresses", text, "warning")
-        trips = [0.0]
-        with ThreadPoolExecutor(len(book), "paxos-doctor", initializer=name_thread) as pool:
+            for text in doubts(node, endpoints, listening, join is not None):
+                yield finding_from_message("addresses", text, "warning")
+        round_trips = [0.0]  # this node's own
+        with ThreadPoolExecutor(len(endpoints), "paxos-doctor", initializer=name_thread) as pool:
             calls = [pool.submit(_knock, *address) for address in others.values()]
         for (name, address), call in zip(others.items(), calls, strict=True):
             who = f"{name} at {address_text(*address)}"
@@ -282,7 +284,7 @@ class Doctor:
                 text = f"{who} cannot be reached ({error.strerror or error}): check the address and the firewalls"
                 yield DoctorFinding("addresses", "warning", text)
             else:
-                trips.append(seconds)
+                round_trips.append(seconds)
                 text = f"{who} {'takes' if listens else 'refuses'} a connection after {_ms(seconds)}"
                 if seconds > _FAR_SECONDS:
                     yield DoctorFinding(
@@ -299,8 +301,8 @@ class Doctor:
                 if listens:
                     yield from self._handshake(node, name, address)
         needed = (len(others) + 1) // 2  # with this node, this many others make a majority
-        if len(trips) > needed:
-            self._round_trip = sorted(trips)[needed]
+        if len(round_trips) > needed:
+            self._round_trip = sorted(round_trips)[needed]
 
     def _runs_at(self, node: int, address: tuple[str, int]) -> bool:
         """Whether this node answers at ``address``. If this node has no log yet, any answer is from another cluster."""
@@ -316,11 +318,11 @@ class Doctor:
             return  # the check of the certificates reports this
         try:
             with socket.create_connection(address, _CONNECT_SECONDS) as sock:
-                said = ask(
+                answer = ask(
                     sock, credentials, node, "", b"", _CONNECT_SECONDS, lambda _, text: text_of_peer(text), trial=True
                 )
         except ConfigError as error:
-            yield passed_on("handshake", f"{who}: {error}")
+            yield finding_from_message("handshake", f"{who}: {error}")
         except (EOFError, OSError) as error:
             if isinstance(error, EOFError) and error.args:
                 level: Level = "warning" if credentials and self._options.insecure else "problem"
@@ -329,16 +331,18 @@ class Doctor:
                 text = f"{who} makes no handshake ({str(error) or 'closed'}): check that a node runs there"
                 yield DoctorFinding("handshake", "warning", text)
         else:
-            if said.startswith("this is node " if name == "the member" else f"this is {name}:"):
+            # The peer answers a trial with a text that names its id. The id of the member in `join` is not known here.
+            expected = "this is node " if name == "the member" else f"this is {name}:"
+            if answer.startswith(expected):
                 yield DoctorFinding("handshake", "ok", f"{who} answers {'with' if credentials else 'without'} TLS")
             else:
-                yield passed_on("handshake", f"{who} says: {said}")
+                yield finding_from_message("handshake", f"{who} says: {answer}")
 
-    def latency(self, trial: Mapping[int, str], apart: bool) -> Iterator[DoctorFinding]:
-        """Predicts write latency. ``trial`` has free addresses for the nodes on this machine. ``apart``: others run elsewhere."""
+    def latency(self, trial: Mapping[int, str], on_several_machines: bool) -> Iterator[DoctorFinding]:
+        """Predicts write latency. ``trial`` has free addresses for the trial nodes, which run on this machine."""
         if not self._may_write:
             return
-        if apart and self._round_trip is None:
+        if on_several_machines and self._round_trip is None:
             yield DoctorFinding(
                 "latency", "warning", "no majority answers, so a write cannot be predicted: fix the addresses"
             )
@@ -347,10 +351,10 @@ class Doctor:
             with self._scratch() as folder:
                 self.write = asyncio.run(self._try_writes(folder, trial))
         except (PaxosError, OSError) as error:
-            yield passed_on("latency", f"a trial node has failed, so fix this first: {error}")
+            yield finding_from_message("latency", f"a trial node has failed, so fix this first: {error}")
             return
         where = f"with {len(trial)} node{'s' if len(trial) > 1 else ''} on this machine"
-        if apart and self._round_trip is not None:
+        if on_several_machines and self._round_trip is not None:
             self.write += self._round_trip
             where = "if the other machines are like this one"
         yield DoctorFinding("latency", "ok", f"a small write at the leader will take about {_ms(self.write)}, {where}")
