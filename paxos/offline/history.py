@@ -1,4 +1,14 @@
-"""Finds the values for state machines of bytes in the log of a group. It applies nothing."""
+"""Finds the values for state machines of bytes in the log of a group. It applies nothing.
+
+A *state machine of bytes* gets its commands as bytes in the log; write_set_history.py handles ``Replicated`` classes. A user's
+value lies in an instance in one of three ways:
+
+    plain        under the id of its state machine
+    in a batch   in or after a Calls or KeyedCalls record, which lets the nodes recognize a repeated call
+    in parts     as ValuePart records, which a JoinParts record completes
+
+The nodes ignore a repeated call. This module tracks keys and batch numbers too, so that it can add a note to such a value.
+"""
 
 from __future__ import annotations
 
@@ -106,23 +116,26 @@ class _Values:
                 if id_ < FIRST_RESERVED_ID:
                     yield index, data, id_, data, []
                 elif batch is not None and in_batch < batch.count:
-                    yield index, data, batch.machine, data, self._repeated(batch, in_batch, instance, index)
+                    yield index, data, batch.machine, data, self._notes_on_repetition(batch, in_batch, instance, index)
                     in_batch += 1
                 elif id_ == CALLS_ID:
-                    batch, in_batch = record if isinstance(record := decode(data), BATCHES) else None, 0
-                elif id_ == SYSTEM_ID and (found := self._single(decode(data), instance, index)) is not None:
+                    record = decode(data)
+                    batch = record if isinstance(record, BATCHES) else None
+                    in_batch = 0
+                elif id_ == SYSTEM_ID and (found := self._value_in_record(decode(data), instance, index)) is not None:
                     yield index, data, *found
             if run:
                 index += 1
 
-    def _single(self, record: Record | None, instance: int, index: int) -> tuple[int, bytes, list[str]] | None:
+    def _value_in_record(self, record: Record | None, instance: int, index: int) -> tuple[int, bytes, list[str]] | None:
+        """Returns the state machine, the user's value and the notes, if this system record has or completes a value."""
         if isinstance(record, ValuePart):
             self._parts.add(instance, record)
         elif isinstance(record, JoinParts):
             whole = self._parts.join(record)
             value = bytes(record.beginning) if whole is None else whole
             found = (
-                self._single(decode(value), instance, index)
+                self._value_in_record(decode(value), instance, index)
                 if record.machine == SYSTEM_ID
                 else (record.machine, value, [])
             )
@@ -133,10 +146,10 @@ class _Values:
             self._keys.setdefault(record.key, ("its key was abandoned at", instance, index))
         elif isinstance(record, BATCHES):
             value = record.value if isinstance(record, Calls) else record.rest[record.CALL_BYTES :]
-            return record.machine, value, self._repeated(record, 0, instance, index)
+            return record.machine, value, self._notes_on_repetition(record, 0, instance, index)
         return None
 
-    def _repeated(self, batch: Calls | KeyedCalls, in_batch: int, instance: int, index: int) -> list[str]:
+    def _notes_on_repetition(self, batch: Calls | KeyedCalls, in_batch: int, instance: int, index: int) -> list[str]:
         if isinstance(batch, KeyedCalls):
             key = batch.rest[batch.CALL_BYTES * in_batch : batch.CALL_BYTES * in_batch + 16]
             note, *earlier = self._keys.setdefault(key, ("repeats the key of", instance, index))

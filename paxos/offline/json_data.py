@@ -105,13 +105,19 @@ def to_json(value: object, depth: int = MOST_LEVELS, rows: int | None = None, le
     """
     top = [value]
     seen: dict[int, tuple[object, _Path]] = {}  # keeps the objects alive, so that their ids are not reused
+    # Breadth first. Each item is a container, the key of a part to convert in place, its path, and the levels left.
     waiting: deque[tuple[Any, Any, _Path, int]] = deque([(top, 0, None, depth)])
     while waiting:
         parent, step, path, left = waiting.popleft()
         if isinstance(part := parent[step], Table) and part:
             first = dict(islice(part.items(), rows if left > 0 else 0))
             rest = _counted(len(part) - len(first))
-            part = first | {"<further rows>": rest} if 0 < len(first) < len(part) else first or rest
+            if not first:
+                part = rest
+            elif len(first) < len(part):
+                part = first | {"<further rows>": rest}
+            else:
+                part = first
         parent[step] = level = _level(part, length)
         if not isinstance(level, dict | list) or not level:
             continue

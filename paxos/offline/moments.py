@@ -1,4 +1,8 @@
-"""A moment in the history of a group."""
+"""A moment in the history of a group: an instance or a time, as in ``--before``.
+
+The tools use this module to cut a history at a moment, or to list a range of it. ``wall`` is always a timestamp from the log:
+the leader's time in ns since 1970, or 0 if an instance has none.
+"""
 
 from __future__ import annotations
 
@@ -53,22 +57,23 @@ def between(
     instances: Iterable[tuple[int, Runs]], since: Moment, before: Moment, source: GroupSource, gap: Gap
 ) -> Iterator[tuple[int, float | None, Runs]]:
     """Yields the instances from one moment up to another, with their times in seconds."""
-    first, begun = since if isinstance(since, int) else 0, False
+    expected = since if isinstance(since, int) else 0  # a higher next instance means a gap
+    begun = False
     end = before if isinstance(before, int) else source.end
     for instance, runs in instances:
         if instance >= end:
             break
         wall = wall_of(runs)
         begun = begun or has_reached(since, instance, wall)
-        if instance > first and (begun or not wall):
-            gap(first, instance - 1, wall)
+        if instance > expected and (begun or not wall):
+            gap(expected, instance - 1, wall)
         if has_reached(before, instance, wall):
             return
-        first = max(first, instance + 1)
+        expected = max(expected, instance + 1)
         if begun:
             yield instance, wall // 1000 / 1e6 or None, runs  # never rounded up, because users give it to --before
-    if first < min(end, source.end):  # a tombstone may have lowered the end of the source
-        gap(first, min(end, source.end) - 1, 0)
+    if expected < min(end, source.end):  # a tombstone may have lowered the end of the source
+        gap(expected, min(end, source.end) - 1, 0)
 
 
 def require_past(moment: Moment | None, location: object = "") -> None:
@@ -118,7 +123,7 @@ def cut(source: GroupSource, before: Moment) -> None:
 
 def _end_at(source: GroupSource, end: int, last: int, limit: int) -> int:
     """Returns the instance for the time ``limit``, searching from ``end`` on. ``last`` is the last timestamp before ``end``."""
-    reached = None
+    reached = None  # the first instance at or after `limit`, unless a later timestamp has gone back below it
     for instance, runs in source.instances(end):
         if instance != end:
             break

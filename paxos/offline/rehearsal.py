@@ -3,6 +3,11 @@
 The log of a typed group has no calls. So its rehearsal applies the write sets, and validates the class as a starting node does.
 
 ``paxos inspect state`` uses the same replay, because other code would show a state that no node has had.
+
+A *typed* group runs a ``Replicated`` class, and a *write set* has the rows that its calls have changed. Any other group runs a
+*state machine of bytes*. Its log has the commands, and ``Check`` records with checksums of the results and *digests* of the
+state. Its rehearsal replays the commands, and compares with these. The *revision* is the option results_revision: checksums of
+another revision are not compared. The *switch* is the upgrade to the newest version of the code.
 """
 
 from __future__ import annotations
@@ -101,7 +106,7 @@ class _Replay:
     def __init__(self, copy: OfflineReplica, report: Rehearsal, start: Manifest | None) -> None:
         self._copy, self._report = copy, report
         self._checkpoint = None if start is None else start.instance
-        self._open: list[int] = []  # the instances with values that no checksum has covered yet
+        self._unchecked: list[int] = []  # the instances with values that no checksum has covered yet
         self._replayed = self._compared = 0
         self._digests: set[tuple[int, int, int]] = set()
 
@@ -112,13 +117,15 @@ class _Replay:
             for instance, runs in instances:
                 records = [decode(value) for id_, values in runs if id_ == SYSTEM_ID for value in values]
                 for record in records:
-                    if isinstance(record, Check) and record.first == copy.state.results.first != instance:
-                        self._compare(record)
+                    if isinstance(record, Check):
+                        range_start = copy.state.results.first  # of the instances that this replica has not yet checked
+                        if record.first == range_start and range_start != instance:
+                            self._compare(record)
                 copy.apply(instance, runs)
                 wrapped = any(isinstance(record, (*BATCHES, JoinParts)) for record in records)
                 if wrapped or any(id_ < FIRST_RESERVED_ID or id_ in (CALLS_ID, WRITE_SETS_ID) for id_, _ in runs):
                     self._replayed += 1
-                    self._open.append(instance)
+                    self._unchecked.append(instance)
                 self._compare_tail(tail)
         finally:  # take the maximum, not the sum, because the replays of one group overlap
             report.replayed = max(report.replayed, self._replayed)
@@ -126,6 +133,7 @@ class _Replay:
             report.digests = max(report.digests, len(self._digests))
 
     def _compare_tail(self, tail: Check | None) -> None:
+        """Compares with the checksums that the node stored for its last instances, when the replay reaches their end."""
         if tail is not None and tail.checksums[-1].end == self._copy.next:
             self._compare(tail)
 
@@ -138,7 +146,7 @@ class _Replay:
         own = {each.key: each for each in state.own_check(self._copy.next, check.scope).checksums}
         for theirs in check.checksums:
             mine = own.get(theirs.key, theirs.unknown())
-            inside = sum(mine.first <= each < mine.end for each in self._open)
+            inside = sum(mine.first <= each < mine.end for each in self._unchecked)
             for what, pair in (("results", (mine.results, theirs.results)), ("state", (mine.state, theirs.state))):
                 if None in pair:
                     continue
@@ -150,7 +158,7 @@ class _Replay:
                 else:
                     self._compared += inside
             if None not in (mine.results, theirs.results):
-                self._open = [each for each in self._open if each >= mine.end]
+                self._unchecked = [each for each in self._unchecked if each >= mine.end]
 
 
 class _Digest:
@@ -261,7 +269,7 @@ def _rehearse_class(source: GroupSource, factory: StateMachineFactory, revision:
     except SchemaDiffers:
         refused = class_of(machines_of(factory))
         if refused is not None and (names := refused.withdrawn_names(known)):
-            report.values_to_drop = _count(source, names, report)
+            report.values_to_drop = _count_values_to_drop(source, names, report)
         raise
     with replayed(source, source.without_code(), revision, None, report) as copy:
         begun = time.perf_counter()
@@ -270,7 +278,7 @@ def _rehearse_class(source: GroupSource, factory: StateMachineFactory, revision:
         report.seconds = time.perf_counter() - begun
 
 
-def _count(source: GroupSource, names: list[Name], report: Rehearsal) -> int:
+def _count_values_to_drop(source: GroupSource, names: list[Name], report: Rehearsal) -> int:
     found: dict[Name, int] = {}
     others = names_in(source.classes[source.kind].union).difference(names)
     with replayed(source, source.without_code(), None, None, report) as copy:
@@ -284,16 +292,16 @@ def _rehearse_bytes(source: GroupSource, factory: StateMachineFactory, revision:
     if source.first == 0 or not starts:
         starts.append(None)
     # Replay from the oldest usable start, which gives the most results to compare. Then use the newest, as a node does.
-    for start in starts[:0:-1]:
+    for start in reversed(starts[1:]):
         try:
             with _replay(source, factory, revision, start, None, report):
                 break
         except UnknownVersion:  # the code need not know the versions before the newest checkpoint
             continue
-    _go_on(source, factory, revision, starts[0], report)
+    _simulate_rollout(source, factory, revision, starts[0], report)
 
 
-def _go_on(
+def _simulate_rollout(
     source: GroupSource, factory: StateMachineFactory, revision: int, start: Manifest | None, report: Rehearsal
 ) -> None:
     """Simulates a node's steps after the rollout: a replay, checkpoints, the switch, and restarts."""

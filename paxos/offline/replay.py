@@ -1,4 +1,12 @@
-"""Builds the state of a group from a checkpoint and the log, with the code that the caller names. It changes no directory."""
+"""Builds the state of a group from a checkpoint and the log, with the code that the caller names. It changes no directory.
+
+A :class:`GroupSource` supplies the checkpoints and the chosen values: from a stopped node (here), or from a backup, a running
+node or an archive (backups/). An :class:`OfflineReplica` applies them, with the same code as a node.
+
+The *first group* has the name and the kind "". Its system state lists the other groups, each in a ``row``. A *kind* says which
+state machines a group has. A *typed* group runs a ``Replicated`` class. Its log has *write sets*, the changed rows, which apply
+without that class. ``skips`` are the chosen values that an operator has told all nodes to leave out.
+"""
 
 from __future__ import annotations
 
@@ -143,6 +151,7 @@ class OfflineReplica:
             return writing.commit()
 
     def _commit(self, instance: int) -> None:
+        """Tells the state machines that keep their state in files that this instance is complete."""
         for machine in filter(has_marks, self.machines.values()):
             machine.commit_instance(instance, b"replay", instance)  # nothing reads these marks
 
@@ -358,7 +367,7 @@ class StoredGroup(GroupSource):
             value = found[0].record.value
             self._accepted[self.end] = [(machine, [data]) for _, machine, data in value.values()] if value else []
             self.end += 1
-        if not name:
+        if not name:  # the first group: replay its system records, to learn the other groups and their classes
             newest = next(iter(self.checkpoints), None)
             cluster = cluster_state(self.store, newest)
             for instance, runs in self.instances(0 if newest is None else newest.instance):

@@ -264,6 +264,7 @@ class _CheckpointsCheck:
             self.first_instance = system.first_instance if system is not None else 0
             self.members = len(system.members) or None if system is not None else None
             self.good = []
+        #: By the instance of a corrupt checkpoint: the file, the offset and the reason of each problem.
         self.bad: dict[int, list[tuple[str, int | None, str]]] = {}
 
     def check(self) -> None:
@@ -363,13 +364,14 @@ class _CheckpointsCheck:
     def _report_corruption(self) -> None:
         """Reports the corrupt checkpoints. The effect of the corruption depends on the intact checkpoints."""
         report = self.report
-        reach = [instance for instance in self.good if instance >= self.first_instance]
+        # A checkpoint is usable if the log continues it without a gap.
+        usable = [instance for instance in self.good if instance >= self.first_instance]
         for instance, problems in sorted(self.bad.items(), reverse=True):
-            if reach and reach[0] > instance:
-                meaning = f"The node uses the newer checkpoint of instance {reach[0]}."
+            if usable and usable[0] > instance:
+                meaning = f"The node uses the newer checkpoint of instance {usable[0]}."
                 way_out = "Check the disk."
-            elif reach:
-                meaning = f"The node uses the checkpoint of instance {reach[0]}, and the log after it."
+            elif usable:
+                meaning = f"The node uses the checkpoint of instance {usable[0]}, and the log after it."
                 way_out = "Check the disk."
             elif report.node is not None and self.first_instance == 0:
                 meaning, way_out = "The log still has everything, and is replayed from instance 0.", "Check the disk."

@@ -1,6 +1,10 @@
 """Lists the calls of a typed group, with their outcomes and their rows. It needs no class of the user.
 
 Only the state before a write set tells whether it is void, and how its rows are encoded. So the write sets are replayed.
+
+A *typed* group runs a ``Replicated`` class. Its leader runs the calls, and proposes a *write set*: their outcomes, and the rows
+that they have changed. A chosen write set is *void*, and has no effect, if it was computed from another state than the one that
+it follows. The *layout* is the schema in a state, which says how rows are encoded.
 """
 
 from __future__ import annotations
@@ -154,8 +158,8 @@ class CallReader:
                 layout = _Layout(NO_STATE.laid_out(change.value))
             elif not calls:  # a later step of a schema change
                 calls.append(LoggedCall(machine, "(schema)"))
-            is_mark = change.table == "" and change.key.startswith(INIT_MARK.encode())
-            if change.table is not None and not change.in_index and not is_mark:
+            is_init_mark = change.table == "" and change.key.startswith(INIT_MARK.encode())
+            if change.table is not None and not change.in_index and not is_init_mark:
                 assert layout is not None
                 calls[-1].changes.append(layout.decode(change.table, change))
         return calls

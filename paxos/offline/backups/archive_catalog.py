@@ -1,4 +1,10 @@
-"""Lists each group's data in an archive, and the moments that can be restored. It reads only names and heads."""
+"""Lists each group's data in an archive, and the moments that can be restored. It reads only names and heads.
+
+An *archive* is the continuous backup for point-in-time recovery. It has checkpoints, and *packs* with the chosen values of all
+groups. The *head* of such an object is its index, and can be read alone. A *run* is a series of consecutive values of one group
+in a pack. A *volume* is the series of packs from one process, and a *span* describes consecutive runs in a volume. A *period*
+is a range of instances that can be restored: it begins at a checkpoint or at instance 0, and ends at the first gap.
+"""
 
 from __future__ import annotations
 
@@ -165,17 +171,18 @@ class Catalog:
         self.spans: dict[int, list[Located]] = defaultdict(list)
         self.checkpoints: dict[int, list[Saved]] = defaultdict(list)
         self.cluster_token = next(iter(archive.identities(self.corruption).values()), "")
+        # By group: the instance below which its objects have expired, or GONE if all have.
         self._floors = next(reversed(archive.notices(self.corruption).values()), Notice()).floors
         progress("reading the index of the archive", 0, 1)
-        known = len(self.corruption)
+        errors_before = len(self.corruption)
         self._read_heads()
         #: Whether some object heads are unreadable. Those objects may hold the newest values of any group.
-        self.lacks_heads = len(self.corruption) > known
+        self.lacks_heads = len(self.corruption) > errors_before
         if not self.cluster_token and self.corruption:  # probably the key is wrong
             raise CorruptBackup(self.corruption[0])
-        known = len(self.corruption)
+        errors_before = len(self.corruption)
         typed = archive.typed_kinds(self.corruption)  # read last, because a node uploads a kind before its values
-        self.corrupt_kinds = self.corruption[known:]
+        self.corrupt_kinds = self.corruption[errors_before:]
         self.classes = {kind: KindClasses(revision=1, machines=ids) for kind, ids in typed.items()}
         progress("reading the index of the archive", 1, 1)
 
@@ -186,21 +193,22 @@ class Catalog:
             if saved.instance >= self._floors.get(saved.group, 0):
                 self.checkpoints[saved.group].append(saved)
         for volume, index in archive.volumes(self.corruption):
-            self._note(index)
+            self._merge_index(index)
             for group, spans in index.spans.items():
                 self.spans[group] += [Located(volume, each) for each in spans if each.end > self._floors.get(group, 0)]
         for located in self.spans.values():
             located.sort(key=lambda each: each.span.first)
+        # No pack names a group without recent writes. Its name is then only in the heads of its checkpoints.
         idle = [id_ for id_ in self.checkpoints if id_ and id_ not in self.rows]
         unnamed = [f"checkpoints/{saved.name}" for id_ in idle for saved in self.checkpoints[id_]]
         for head in in_parallel(
             archive.store, lambda name: archive.sound_head(name, ArchiveIndex, self.corruption), unnamed
         ):
-            self._note(head or ArchiveIndex())
+            self._merge_index(head or ArchiveIndex())
         for saved in self.checkpoints[0][-1:]:  # the packs that marked the cluster as a copy may have expired
             self.copy |= (archive.sound_head(f"checkpoints/{saved.name}", ArchiveIndex, []) or ArchiveIndex()).copy
 
-    def _note(self, index: ArchiveIndex) -> None:
+    def _merge_index(self, index: ArchiveIndex) -> None:
         self.copy |= index.copy
         self.cluster_token = self.cluster_token or index.cluster_token
         self._nodes.update(index.nodes)
@@ -234,7 +242,8 @@ class Catalog:
         """Returns the checkpoints from which a replay can begin, the oldest first. None stands for instance 0."""
         usable = [each for each in self.checkpoints[id_] if not self.skips[id_].contains_skipped(each.instance)]
         spans = self.spans[id_]
-        return [None, *usable] if spans and not spans[0].span.first and id_ not in self._floors else [*usable]
+        has_instance_0 = bool(spans) and spans[0].span.first == 0 and id_ not in self._floors
+        return [None, *usable] if has_instance_0 else [*usable]
 
     def following(self, id_: int, first: int) -> Iterator[Located]:
         """Yields the spans with the instances from ``first`` on, up to the next gap. They may overlap."""
@@ -314,7 +323,8 @@ class Catalog:
         chains |= {(saved.group, saved.instance): saved.chain for saved in checkpoints}
         for name, run in self.runs({name for all_ in self.spans.values() for each in all_ for name in each.packs()}):
             try:
-                own = [run.first_chain, *(each[3] for each in values_of_run(run.data, run.first, run.first_chain))]
+                values = values_of_run(run.data, run.first, run.first_chain)
+                own = [run.first_chain, *(chain for _, _, _, chain, _, _ in values)]
                 fits = all(chains.get((run.group, at), chain) == chain for at, chain in enumerate(own, run.first))
                 if not fits or (run.first + len(own) - 1, own[-1]) != (run.end, run.chain):
                     raise ValueError(f"its values from instance {run.first} on have another chain checksum")

@@ -1,4 +1,9 @@
-"""Takes all groups from an archive, as they were at one moment, for a new cluster."""
+"""Takes all groups from an archive, as they were at one moment, for a new cluster.
+
+The *first group* (id 0) is fetched before the rest, because its state has the table of groups at that moment. Each group in
+that table is then fetched up to the same time. The result is an ``Origin``, from which ``new_cluster.py`` writes the data
+directories.
+"""
 
 from __future__ import annotations
 
@@ -62,6 +67,7 @@ class ArchivedCluster:
         return self._sources[id_]
 
     def _had_begun(self, id_: int, limit: HistoryLimit) -> bool:
+        """Whether a group that the table lacks existed at the limit. The archive may lack the record of its creation."""
         wrote = any(0 < each.span.earliest < limit.time for each in self._catalog.spans[id_])
         return id_ in self._sources or (wrote and not self._sources[0].complete)
 
@@ -81,7 +87,7 @@ class ArchivedCluster:
         if not accept_loss:
             self._refuse_loss()
         groups = {id_: _recovered(each) for id_, each in self._sources.items()}
-        members = _numbers(self._sources[0])["version"] + 1
+        members = _membership_counters(self._sources[0])["version"] + 1
         return Origin(
             self._catalog.cluster_token, groups.pop(0), groups, self._table, members, self._table_in_log,
             lost_groups=tuple(row.name for row in self.lost), time=max(each.time for each in sources),
@@ -102,7 +108,7 @@ def _cluster_after(first: ArchiveSource) -> tuple[GroupTable, bool]:
     return cluster.table, cluster.table.revision != revision
 
 
-def _numbers(source: ArchiveSource) -> dict[str, int]:
+def _membership_counters(source: ArchiveSource) -> dict[str, int]:
     """Returns upper bounds for the versions of the members and of the leadership, and the length of leases."""
     numbers = {"version": 1, "leadership": 0, "lease_ns": 0}
     for manifest in source.checkpoints:
@@ -118,11 +124,11 @@ def _numbers(source: ArchiveSource) -> dict[str, int]:
 
 
 def _recovered(source: ArchiveSource) -> SalvagedGroup:
-    # A value stays skipped even if the decision came after the restore point.
+    # A value stays skipped even if the decision came after the restore point. So such decisions are appended to the log.
     skipped = [value for value, at in source.skips.entries() if value.instance < source.end <= at < UNDECIDED]
     late = [batch_value(SKIPS_ID, [Skip(*value).encode()]) for value in skipped]
     checkpoint = next((Checkpoint("the archive", source.store.files, each) for each in source.checkpoints), None)
-    numbers = _numbers(source)
+    numbers = _membership_counters(source)
     return SalvagedGroup(
         checkpoint, itertools.chain(source.values(), enumerate(late, source.end)), source.end + len(late),
         beyond_lost_nodes(0), beyond_lost_nodes(numbers["leadership"]), numbers["lease_ns"],

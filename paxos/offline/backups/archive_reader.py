@@ -1,4 +1,14 @@
-"""Fetches groups from an archive as they were at a moment: a checkpoint, and the values after it (rule 74)."""
+"""Fetches groups from an archive as they were at a moment: a checkpoint, and the values after it (rule 74).
+
+archive_catalog.py explains packs, runs and spans. A *moment* is an instance or a time. The steps for each group are:
+
+    begin_with_state or begin_with_values   choose the first instance
+    packs, add                              copy the runs that may be needed into the *spool*, a temporary file
+    find_end                                follow the values up to the limit, a gap, or the *tombstone* of a dropped group
+
+Runs from several nodes overlap. For a state, a run is used only if its *chain checksum*, which covers all earlier values,
+continues the values so far. Timestamps can go back after ``reset_time``; ``Moment`` says which instance a time then stands for.
+"""
 
 from __future__ import annotations
 
@@ -115,32 +125,39 @@ class ArchiveSource(GroupSource):
 
     def packs(self) -> Iterator[str]:
         """Yields the names of the packs that may be needed."""
-        catalog, enough = self._catalog, self._limit.instance + 1
-        early = max([span.end for span in self._early_spans()], default=0)
+        catalog = self._catalog
+        enough = self._limit.instance + 1  # spans that begin here or later are not needed
+        early = max([span.end for span in self._spans_before_time_limit()], default=0)
         for each in catalog.spans[self.id] if self._chain is None else catalog.following(self.id, self.first):
             if self.first < each.span.end and each.span.first < enough:
                 yield from each.packs()
-                if each.span.latest >= self._limit.time and each.span.first >= self.first and each.span.end >= early:
+                # The history ends in a span that reaches the time limit, unless a later span goes back below that time.
+                ends_history = each.span.latest >= self._limit.time and each.span.end >= early
+                if ends_history and each.span.first >= self.first:
                     enough = min(enough, each.span.end)
 
-    def _early_spans(self) -> list[Span]:
+    def _spans_before_time_limit(self) -> list[Span]:
         return [span for _, span in self._catalog.spans[self.id] if 0 < span.earliest < self._limit.time]
 
-    def _last_early(self) -> int:
+    def _last_instance_before_time_limit(self) -> int:
         """Returns the last instance with a time below the limit. If it lies after a gap, returns the beginning of its span."""
         if self._limit.time == math.inf:
             return 0
-        early = (instance for instance, each in self._linked() if 0 < each[4] < self._limit.time)
-        return max(itertools.chain(early, (span.first for span in self._early_spans())), default=0)
+        early = (instance for instance, (_, _, _, _, time, _) in self._linked() if 0 < time < self._limit.time)
+        return max(itertools.chain(early, (span.first for span in self._spans_before_time_limit())), default=0)
 
     def add(self, run: Run) -> None:
+        """Copies a run into the spool, unless it lies before the first instance."""
         if run.end > self.first:
             self._runs.append((run.first, run.end, run.first_chain, self._spool.tell(), len(run.data)))
             self._spool.write(run.data)
             self._chains[run.end].add(run.chain)
 
     def _linked(self) -> Iterator[tuple[int, tuple[int, int, bytes, int, int, int]]]:
-        """Yields the values whose chain checksums form an unbroken chain; see ``values_of_run``."""
+        """Yields the instances whose chain checksums form an unbroken chain. After ``begin_with_values``, gaps are allowed.
+
+        Each comes with a tuple of ``values_of_run``: kind, count, data, the chain checksum after it, time and version.
+        """
         at, chain = self.first, self._chain
         for first, end, before, offset, size in sorted(self._runs):
             if at < end and (first <= at or self._chain is None):
@@ -149,12 +166,15 @@ class ArchiveSource(GroupSource):
                 except ValueError as error:
                     raise self._catalog.archive.corruption_error(f"values (instance {first})", str(error)) from error
                 at = max(at, first)
-                if self._chain is None or chain == (values[at - first - 1][3] if at > first else before):
+                chains = [before, *(after for _, _, _, after, _, _ in values)]  # item i: before instance first + i
+                if self._chain is None or chain == chains[at - first]:
                     yield from enumerate(values[at - first :], at)
-                    at, chain = end, values[-1][3] if values else before
+                    at, chain = end, chains[-1]
 
     def find_end(self) -> None:
-        limit, self.end, early = self._limit, self.first, self._last_early()
+        """Sets ``end``, and the attributes that describe the history up to there. Call this after all runs are added."""
+        limit, early = self._limit, self._last_instance_before_time_limit()
+        self.end = self.first
         for instance, (kind, count, data, chain, time, _) in self._linked():
             is_late = time >= limit.time and (instance >= early or time < limit.time + PRECISION_NS)
             if instance >= limit.instance or is_late:

@@ -1,4 +1,8 @@
-"""Reads a group from a backup, or from the excerpt of a running node. Its checkpoints go to a temporary folder."""
+"""Reads a group from a backup, or from the excerpt of a running node. Its checkpoints go to a temporary folder.
+
+An *excerpt* is the stream in which a node sends its stored data of one group; see :mod:`paxos.node.backups.excerpt`. A backup
+has one checkpoint for each group, and no log.
+"""
 
 from __future__ import annotations
 
@@ -27,18 +31,20 @@ _instance: Final = msgspec.msgpack.Decoder(tuple[int, list[tuple[int, list[bytes
 
 
 class _Copy(GroupSource):
+    """A group whose checkpoints were copied from a backup or an excerpt. Only an excerpt also brings instances."""
+
     def __init__(self, name: str, progress: Progress, stack: ExitStack) -> None:
         self.name, self.progress, self.skips, self.checkpoints = name, progress, SkipList(), []
         self.store = CheckpointStore(stack.enter_context(scratch_files()))
-        self._log: IO[bytes] = io.BytesIO(bytes(4))  # the records with the instances
-        self._stored = True  # whether `_log` can be read again
+        self._log: IO[bytes] = io.BytesIO(bytes(4))  # the records with the instances; at first only the end mark
+        self._can_reread_log = True
         self._head: Head | None = None
 
     def earliest(self) -> tuple[int, int] | None:
         return super().earliest() if self._head is None else self._head.earliest  # the node has more than it has sent
 
     def _chosen(self, first: int) -> Iterator[tuple[int, Runs]]:
-        if self._stored:
+        if self._can_reread_log:
             self._log.seek(0)
         return (each for each in map(_instance, _records(self._log)) if each[0] >= first)
 
@@ -55,8 +61,8 @@ class _Copy(GroupSource):
             self.skips.add(value, decided)
         for manifest in map(Manifest.decode, head.manifests):
             self.take(manifest, self._pieces(manifest, records))
-        self._stored = again or bool(head.manifests)
-        if self._stored:  # buffer the stream: the node could truncate its log during a long restore
+        self._can_reread_log = again or bool(head.manifests)
+        if self._can_reread_log:  # buffer the stream: the node could truncate its log during a long restore
             self._log = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
             shutil.copyfileobj(stream, self._log)
 

@@ -2,6 +2,8 @@
 
 A stream can be read only once. So the checkpoints are first unpacked into the unfinished directory of the new cluster.
 :mod:`paxos.offline.recovery.new_cluster` then copies them to each node.
+
+The *first group* (id 0) comes first in each backup. Its checkpoint has the *table of groups*, which lists all other groups.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ from paxos.group.checkpoints.files import PieceFile, StreamReader
 from paxos.group.checkpoints.manifest import Manifest, ManifestEntry
 from paxos.group.checkpoints.snapshot import TABLE_FILE, table_in
 from paxos.group.system.group_names import checked_name
-from paxos.group.system.group_table import MAX_GROUPS, GroupTable
+from paxos.group.system.group_table import MAX_GROUPS, GroupRow, GroupTable
 from paxos.group.system.records import SYSTEM_ID
 from paxos.native.log._data_dir import DataDir
 from paxos.native.log._python_files import Files
@@ -149,8 +151,8 @@ def _unpack(readers: Sequence[BackupReader], files: Files, accept_loss: bool) ->
         )
     newest: dict[int, SalvagedGroup] = {}
     dropped: set[int] = set()
-    savers: dict[int, list[BackupReader]] = defaultdict(list)  # by group
-    tables: dict[BackupReader, int] = {}  # the instance of each backup's table of groups
+    backups_with_group: dict[int, list[BackupReader]] = defaultdict(list)
+    table_instances: dict[BackupReader, int] = {}  # the instance of each backup's table of groups
     for reader in readers:
         for section in reader.sections():
             id_, manifest = section.head.id, section.manifest
@@ -158,8 +160,8 @@ def _unpack(readers: Sequence[BackupReader], files: Files, accept_loss: bool) ->
                 dropped.add(id_)
             if manifest is None:
                 continue
-            savers[id_].append(reader)
-            tables.setdefault(reader, manifest.instance)  # the first group comes first
+            backups_with_group[id_].append(reader)
+            table_instances.setdefault(reader, manifest.instance)  # the first group comes first
             if id_ in newest and newest[id_].end >= manifest.instance:
                 continue
             numbers = checked_membership(reader, manifest)
@@ -173,13 +175,16 @@ def _unpack(readers: Sequence[BackupReader], files: Files, accept_loss: bool) ->
             if id_ == 0:  # each backup has this group
                 table = _table(reader, manifest, partial(table_in, store, manifest))
                 membership = numbers["version"] + 1
-    known = {*newest, *dropped, *table.restoring}
-    lost = [row for id_, row in table.rows.items() if id_ not in known]
+    accounted_for = {*newest, *dropped, *table.restoring}
+    lost = [row for id_, row in table.rows.items() if id_ not in accounted_for]
     groups = {id_: recovered for id_, recovered in newest.items() if id_ and id_ not in dropped}
-    moved = [
-        row for id_, row in table.rows.items()
-        if id_ in groups and not any(tables[each] == newest[0].end or row.is_on(each.head.node) for each in savers[id_])
-    ]  # fmt: skip
+
+    def has_current_copy(row: GroupRow) -> bool:
+        """Whether a backup with this group has the newest table of groups, or comes from a node that still holds it."""
+        backups = backups_with_group[row.id]
+        return any(table_instances[each] == newest[0].end or row.is_on(each.head.node) for each in backups)
+
+    moved = [row for id_, row in table.rows.items() if id_ in groups and not has_current_copy(row)]
     for rows, what in (lost, "these groups"), (moved, "the later writes of groups that have moved since their backup"):
         if rows and not accept_loss:
             named = listed(
@@ -191,7 +196,7 @@ def _unpack(readers: Sequence[BackupReader], files: Files, accept_loss: bool) ->
             )
     return Origin(
         cluster_token, newest[0], groups, table, membership, lost_groups=tuple(row.name for row in lost),
-        cut_short={row.name: int(max(each.head.time for each in savers[row.id]) * 1e9) for row in moved},
+        cut_short={row.name: int(max(each.head.time for each in backups_with_group[row.id]) * 1e9) for row in moved},
     )  # fmt: skip
 
 

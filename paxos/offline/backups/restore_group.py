@@ -1,6 +1,17 @@
 """Restores one group under a new name, in a running cluster (rule 73).
 
 :mod:`paxos.node.cluster.group_restorer` is the node's side.
+
+This tool replays the old state, writes it as the *initial checkpoint* of a new group, and sends that to one node:
+
+    PLANRESTORE               the node reports the code of the group's kind; the tool checks the state against it
+    BEGINRESTORE              makes the group, which takes no calls yet. A random *ticket* names this restore
+    SEEDMANIFEST, SEEDPIECE   send the checkpoint
+    ENDRESTORE                waits until a majority has it, and opens the group
+    CANCELRESTORE             drops the group after an error
+
+The new group is *paused*: its timers, outbox and queues wait for ``paxos admin resume``. Its *epoch*, a number that rises with
+each new history, is above that of the old state.
 """
 
 from __future__ import annotations
@@ -123,7 +134,8 @@ class GroupRestore:
         if voters is None and source.row is not None and source.row.pinned and not source.row.everywhere:
             voters = source.row.hosts  # the data may have to stay on these nodes
         self._target = {"name": name, "kind": self._kind, "voters": None if voters is None else list(voters)}
-        self._ticket, self._group = secrets.token_hex(8), 0
+        self._ticket = secrets.token_hex(8)
+        self._group = 0  # the id of the new group, after BEGINRESTORE has answered
 
     async def run(
         self, factory: StateMachineFactory | None = None, revision: int = 0, timeout: float = 3600
@@ -140,6 +152,7 @@ class GroupRestore:
             store, end = CheckpointStore(files), copy.next
             if source.row is not None and end < source.row.start:
                 raise ConfigError(f"{group_title(source.name)} had no state yet. Use a later moment, or another node")
+            # The checkpoint gets a round instance above the old ones, far above any that the empty new group chooses.
             start = ((end + 1) // plan.stride + 1) * plan.stride
             self._check_kind(plan, copy)
             warnings = self._check_class(plan.classes, copy, factory) if source.is_typed else []
@@ -156,7 +169,8 @@ class GroupRestore:
                     await self._send(store, writing.commit())
                     await self._finish(timeout)
                 except BaseException as error:
-                    if self._group or not isinstance(error, Refused | ConfigError):
+                    group_may_exist = self._group != 0 or not isinstance(error, Refused | ConfigError)
+                    if group_may_exist:
                         await self._cancel(error)
                     raise
         unconfirmed = report.replayed - report.compared
@@ -178,6 +192,7 @@ class GroupRestore:
         states, seen, running = copy.stored_states(), copy.state.agreed.classes_seen, {*known.members.values()}
 
         def has_served(checksum: str) -> bool:
+            """Whether the class with this checksum has all its indexes in the state, and needs no check of the rows."""
             is_recorded = all(state.index_state(checksum).is_complete for state in states.values())
             return is_recorded and not Candidate(checksum, known, seen).needs_fitting_rows()
 

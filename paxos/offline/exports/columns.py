@@ -1,4 +1,9 @@
-"""Turns the JSON data of a row into the cells of SQLite, and those of SQLite or CSV into JSON data."""
+"""Turns the JSON data of a row into the cells of SQLite, and those of SQLite or CSV into JSON data.
+
+A table has these columns: ``_key``, or ``_key_1`` and so on for a tuple; one for each field, or ``_row`` for the whole row; and
+``_exact``. A cell is made for queries, so it may lose something: a Decimal becomes a REAL, for example. ``_exact`` then has the
+original data as JSON, so that an import loses nothing. A *hint* is the class that a field's annotation names (stored_types.py).
+"""
 
 from __future__ import annotations
 
@@ -65,6 +70,7 @@ class Columns:
             for name, hint in self._hints.items()
             if name in record and _encode(_sqlite_data(cells[name], hint)) != _encode(record[name])
         }
+        # An `_exact` that has all keys but no $names would look like that of an older export; see `read`.
         if [*record] != [*cells] or self._keys.keys() <= exact.keys():
             exact[_NAMES] = [*record]
         if others := {name: data for name, data in record.items() if name not in cells}:
@@ -89,7 +95,8 @@ class Columns:
                 values[name] = _sqlite_data(cell, hint)
         record = {name: values[name] for name in [*names, *values] if name in values}
         key = [record.pop(name, None) for name in self._keys]
-        return key[0] if _KEY in self._keys else key, record[_ROW] if record.keys() == {_ROW} else record
+        row = record[_ROW] if record.keys() == {_ROW} else record
+        return (key[0] if _KEY in self._keys else key), row
 
     def key_data(self, cells: Sequence[object], *, is_csv: bool, is_sqlite: bool) -> Any:
         """Returns the key in some cells of another program. Raises ValueError."""
@@ -109,7 +116,8 @@ class Columns:
         row = {}
         for name, cell in cells.items():
             hint = self.fields.get(name, NO_HINT)
-            if not (is_csv and cell == "") or hint.allows_none or "str" in hint.bases:  # or it takes its default
+            takes_default = is_csv and cell == "" and not hint.allows_none and "str" not in hint.bases
+            if not takes_default:
                 row[name] = read(cell, hint)
         return row
 

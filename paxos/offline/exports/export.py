@@ -1,4 +1,8 @@
-"""Writes the tables and attributes of a typed group at one instance, as JSON Lines or as a SQLite file."""
+"""Writes the tables and attributes of a typed group at one instance, as JSON Lines or as a SQLite file.
+
+A *typed* group runs a ``Replicated`` class. The export needs no code of the user, because the state records its own schema. So
+it uses *stored names*: the names that tables and fields have in the data, which a rename in the code does not change.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Decides which tables and attributes of a class an import fills. A name that does not fit raises ValueError."""
+"""Decides which tables and attributes of a class an import fills. A name that does not fit raises ValueError.
+
+An export has *stored names*, which a rename in the code does not change. ``owner`` is the user's class of a state machine, and
+``names`` is the user's selection; empty means all. Without a selection, the import leaves out the names that the class has
+*retired*, and the state of *recipes*, the base classes from ``paxos.recipes``.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Compares the rows of an import with a running cluster, and then writes them in pages."""
+"""Compares the rows of an import with a running cluster, and then writes them in pages.
+
+A *page* is the batch of rows in one call. The comparison sends the same pages as a dry run. A *counter* is an int attribute,
+from which the program may take new keys. An attribute is *absent* if no command or import has assigned it.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +51,8 @@ class ImportSender:
             counters = self._counters_left_out(table)
             left_out.update(counters.values())
             writes = self.counts[table.title]["equal"] < table.count
-            if only_warn or not (counters and writes and table.has_int_keys):
+            keys_may_collide = counters and writes and table.has_int_keys
+            if only_warn or not keys_may_collide:
                 continue
             absent = absent_attributes(self._group.tables(table.owner, machine=table.machine))
             if names := [text for stored, text in counters.items() if stored in absent]:
@@ -68,7 +73,10 @@ class ImportSender:
         return texts
 
     def warn_of_first_values(self, warn: Callable[[str], None]) -> None:
-        """An absent attribute may still have a value that matters, such as a salt. Call this after :meth:`compare`."""
+        """Warns if the import fills absent attributes of a class with ``__init__``. Call this after :meth:`compare`.
+
+        An absent attribute may still have a value that matters, such as a salt.
+        """
         filled = [each for each in self._tables if each.is_attribute and self.counts[each.title]["new"]]
         if names := [each.title for each in filled if each.owner.__init__ is not object.__init__]:
             warn(f"the import replaces any value that __init__ has given to {listed(names)}")

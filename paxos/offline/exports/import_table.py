@@ -1,4 +1,9 @@
-"""Checks the rows of ``paxos import`` against each other, and keeps them until they are sent."""
+"""Checks the rows of ``paxos import`` against each other, and keeps them until they are sent.
+
+The rows wait in the *spool*, a temporary SQLite file, whose primary key also finds duplicates in keys and unique indexes. A
+row's *place* is its line or row in the file, for messages. An *exported* row comes from ``paxos export``, and a *foreign* one
+from another program.
+"""
 
 from __future__ import annotations
 

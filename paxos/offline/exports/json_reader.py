@@ -1,6 +1,12 @@
 """Turns JSON data into the keys and rows of a class.
 
 It builds stand-ins, and the codec of rows makes the objects from their bytes. So no constructor and no validator runs.
+
+A *stand-in* is an object of a generated class that has only the *stored names* of the user's class: the names in the data,
+which a rename in the code does not change. The *hint* from the annotation says which class plain JSON stands for; a ``$type``
+tag overrides it (stored_types.py). A *leaf* is a single value, such as a date (leaf_texts.py).
+
+    JSON data --_read--> stand-ins --BareCodec--> bytes of a row --the class's codec--> objects --> check of the types
 """
 
 from __future__ import annotations
@@ -125,6 +131,7 @@ class JsonReader:
         return self._from_entries(hint.name, dict(data) if has_fields else {VALUE: data}, hint)
 
     def _from_entries(self, name: str, entries: dict[str, Any], hint: Hint) -> Any:
+        """Builds a value of the class ``name`` from the entries of its tagged form, without the tag."""
         if STORED in entries:
             return stored_leaf(name, entries)
         if name in ("bool", "type") or has_text(name) or issubclass(self._class(name), enum.Enum):
@@ -147,6 +154,7 @@ class JsonReader:
         return self._classes.by_name[name]
 
     def _single(self, name: str, data: Any) -> object:
+        """Builds a leaf, a class or a member of an enum."""
         if isinstance(data, Number):
             data = data.text if name in ("float", "decimal.Decimal") else data.exact()
         if name == type(data).__name__:
@@ -224,8 +232,8 @@ class JsonReader:
 
     def _set_fields(self, value: object, name: str, entries: dict[str, Any]) -> None:
         cls, types = self._class(name), self.types.fields.get(name, {})
-        given, retired = entries.pop(FIELDS_GIVEN, None), retired_of(cls)
-        seen: dict[str, str] = {}
+        fields_set, retired = entries.pop(FIELDS_GIVEN, None), retired_of(cls)
+        field_by_stored_name: dict[str, str] = {}
         unknown: set[str] = set()
         if name in self._exported and name in self._names:
             own, exported = self._names[name].parts.keys(), self._exported[name].keys()
@@ -247,13 +255,13 @@ class JsonReader:
             if EXTRA in types and field not in types and not (self._is_export or field.startswith("_")):
                 # As a plain attribute, it would be missing in each dump of the model.
                 raise ValueError(f"{cls.__name__} has no field {field!r:.80}. Put extra fields into an object {EXTRA}")
-            if stored in seen:
-                raise ValueError(f"{seen[stored]} and {field} are the same field. Remove one of them")
-            seen[stored] = field
+            if stored in field_by_stored_name:
+                raise ValueError(f"{field_by_stored_name[stored]} and {field} are the same field. Remove one of them")
+            field_by_stored_name[stored] = field
             setter = setter_of(describe(type(value)), stored)
             set_attribute(value, stored, setter, self._part(field, data, types.get(field, ANY)))
-        if given is not None:
-            names = toggled_fields(self._bare, value, [_expect(each, str) for each in _expect(given, list)])
+        if fields_set is not None:
+            names = toggled_fields(self._bare, value, [_expect(each, str) for each in _expect(fields_set, list)])
             vars(value)[FIELDS_SET] = json.dumps(names).encode()
 
 

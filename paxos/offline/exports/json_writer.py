@@ -1,4 +1,9 @@
-"""Turns stored keys and rows into JSON data, without any class of the user. ``json_reader.py`` reverses this."""
+"""Turns stored keys and rows into JSON data, without any class of the user. ``json_reader.py`` reverses this.
+
+A row is decoded into *stand-ins*: objects of generated classes that have only the stored names. A value is written as plain
+JSON if its annotation (the *hint*) implies its class. Otherwise it gets the *tagged form* ``{"$type": ..., "$value": ...}``, or
+``$type`` and its fields. JSON has no references, so an object that a row holds twice becomes two copies.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +44,7 @@ class JsonWriter:
         self._codec = BareCodec(recorded.forms)
         self._key_types = {name: with_enums(each.key_type, _with_stand_ins) for name, each in state.tables.items()}
         self._flags = {name for name, each in recorded.names.items() if each.sort == FLAGS}
-        self._values_left = 0
+        self._values_left = 0  # how many more values the present row may produce; negative: no limit
         self.types = StoredTypes(recorded.names, recorded.forms, self._key_types)
         for name, form in recorded.forms.items():  # only a form has the fields in the order of their class
             if types := self.types.fields.get(name):

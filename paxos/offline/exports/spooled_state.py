@@ -1,4 +1,8 @@
-"""A typed state whose rows are in a temporary file, so that a tool needs little memory for any checkpoint and any log."""
+"""A typed state whose rows are in a temporary file, so that a tool needs little memory for any checkpoint and any log.
+
+``paxos export`` replays a group into it. It takes the same checkpoints and changes as the state of a ``Replicated`` class does.
+The attributes and the *layout* (the schema, with its tables and indexes) stay in memory.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Says which class plain JSON stands for in each place of a state. A value of any other class needs a tag."""
+"""Says which class plain JSON stands for in each place of a state. A value of any other class needs a tag.
+
+A state records the annotations of its fields as texts, such as ``list[Order] | None``. This module parses them into *hints*.
+For example, with the hint ``datetime.date``, a JSON string is a date. A *tag* is the entry ``$type`` in a JSON object.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,10 @@ gets a log and a checkpoint.
 All files are written to ``<to>.unfinished`` and then verified. At the end, this directory is renamed to ``<to>``. The
 bootstrap records are written last. No node starts with a log that lacks these records. So an unfinished log can do no
 harm, even if it was copied to another machine.
+
+The *first group* (id 0) has the *table of groups*, which lists all other groups. Each group gets its kept checkpoint and
+values, and then a few new values. One of them raises the *epoch*, the number that tells the new history from the old one. The
+*chain checksum* covers all values of a group below an instance. docs/internals/log-format.md describes the records.
 """
 
 from __future__ import annotations
@@ -354,7 +358,7 @@ def renewed_groups(
     cluster = MembershipTable(rows=tuple(MemberRow(node, VOTER) for node in sorted(incarnations)))
     placement = table.placement()
     # The old zones may be out of date, and only the new nodes know theirs. But nodes on one machine always fail together.
-    machines = replace(placement, zones={node: at.rpartition(":")[0].lower() for node, at in addresses.items()})
+    by_machine = replace(placement, zones={node: at.rpartition(":")[0].lower() for node, at in addresses.items()})
     for row in old:
         add(DropGroup(row.name))
     for row in old:
@@ -363,9 +367,9 @@ def renewed_groups(
             if not row.everywhere:
                 hosts = placement.choose(row.name, row.wanted, hosts, keep=row.hosts)
                 placement.load.subtract(row.hosts)
-                if machines.fatal_zone(hosts, cluster.voters, len(hosts)):
+                if by_machine.fatal_zone(hosts, cluster.voters, len(hosts)):
                     pinned = row.hosts if row.pinned else ()
-                    hosts = machines.choose(row.name, row.wanted, cluster.voters, keep=pinned, prefer=row.hosts)
+                    hosts = by_machine.choose(row.name, row.wanted, cluster.voters, keep=pinned, prefer=row.hosts)
                 placement.load.update(hosts)
             members = [(node, incarnation_text(*incarnations[node])) for node in sorted(hosts)]
             make = partial(RestoreGroup, start=row.start, restoring=False) if row.start else CreateGroup
@@ -434,26 +438,26 @@ class ClusterMaker:
                 log.append(PROMISE, 0, 0, ballot_bytes(self.origin.first.round))
                 log.flush()
             self.incarnations = {node: (log.incarnation_hi, log.incarnation_lo) for node, log in logs.items()}
-            before = self.origin.table.newest
+            last_old_id = self.origin.table.newest
             epoch = epoch_at(time.time_ns())
             records, table, groups = renewed_groups(self.origin, self.incarnations, epoch, self.addresses)
             parent = "" if self.origin.copy else self.origin.cluster_token
-            raised = [NewEpoch(epoch, parent, self.origin.copy, self.cluster_token.hex()).encode()]
+            new_epoch = [NewEpoch(epoch, parent, self.origin.copy, self.cluster_token.hex()).encode()]
             recovered = self.origin.first
             if records and not self.origin.table_in_log:
                 # Replace the checkpoint's table, or a node would hand out the old groups until it applies the records.
-                self._write_group(0, recovered, logs, self._membership(), group_values(raised), table)
+                self._write_group(0, recovered, logs, self._membership(), group_values(new_epoch), table)
             else:
-                self._write_group(0, recovered, logs, self._membership(), group_values(raised + records))
-            if before:
+                self._write_group(0, recovered, logs, self._membership(), group_values(new_epoch + records))
+            if last_old_id:
                 for log in logs.values():
-                    log.append(DROPPED, 0, 0, dropped_bytes(1, before))
+                    log.append(DROPPED, 0, 0, dropped_bytes(1, last_old_id))
             for row, recovered in groups:
-                there = {node: logs[node] for node in row.hosts}
+                logs_of_hosts = {node: logs[node] for node in row.hosts}
                 self._write_group(
                     row.id,
                     recovered,
-                    there,
+                    logs_of_hosts,
                     self._members_of(row, recovered),
                     group_values([NewEpoch(row.epoch, paused=self.origin.copy).encode()]),
                 )
@@ -521,9 +525,9 @@ class ClusterMaker:
             values = ((instance, NOTHING if value.kind == "change" else value) for instance, value in values)
         chain, skips = self._write_values(group, values, chain, (first, end), list(logs.values()))
         for files in targets:
-            known = SkipList(files)
+            stored_skips = SkipList(files)
             for skipped, decided in skips.entries():
-                known.add(skipped, decided)
+                stored_skips.add(skipped, decided)
         self.written[group] = _Written(first, end + len(more), chain, sorted(logs))
 
     def _write_values(

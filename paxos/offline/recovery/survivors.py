@@ -4,6 +4,10 @@ The log is read in the same way as when a node starts, with two differences:
 
 - Reading begins at the first watermark in the log, and not at the newest BASE record.
 - A corrupt log is read up to the corruption, because it may have values that no other log has.
+
+A *survivor* is such a log. Its ``runs`` are ranges of chosen instances, and its ``slots`` are the accepted values above them.
+Each watermark has a *chain checksum* of all values below it, which the values must match. ``quarantine/`` has the logs that a
+node has set aside.
 """
 
 from __future__ import annotations
