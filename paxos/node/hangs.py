@@ -48,11 +48,13 @@ class Hangs:
         self._end_watch = self._background.watch(self._limit + USUAL_PAUSE_SECONDS, check)
 
     def _check(self, round_: int, thread: int, named: list[GroupRuntime | None]) -> None:
+        """Runs while the applying thread is late. ``named`` has the culprits so far; None is code outside all groups."""
         frame = sys._current_frames().get(thread)
         if round_ != self._round or frame is None or self._groups.first.closed:
             return
         self.slots.note_free_gil()
-        if self._engine.stuck()[1]:  # otherwise the whole process may have been paused, or the thread is only very busy
+        _, applying_is_stuck = self._engine.stuck()
+        if applying_is_stuck:  # otherwise the whole process may have been paused, or the thread is only very busy
             group = self._group_in(frame)
             if not named or group not in (None, *named):
                 named.append(group)
@@ -66,7 +68,7 @@ class Hangs:
             culprit = f"the timer of {timer}"
             advice = "If it never does, kill this process. A leader that has died twice in a timer pauses it"
         else:
-            culprit = "the state machine" if group.name else "the first state machine"
+            culprit = "the state machine" if group.name else "the main state machine"
             advice = "Correct the state machine. One of bytes may set own_thread = True, and then holds up only its own group"
         (self._groups.first if group is None else group).alarms.sound(
             "stuck",

@@ -201,7 +201,7 @@ def test_a_node_whose_applying_thread_hangs_says_so(capsys: pytest.CaptureFixtur
         (thread := threading.Thread(target=propose)).start()
         try:
             wait_until(
-                lambda: main(AT) and "the first state machine has blocked" in capsys.readouterr().out, "it is named"
+                lambda: main(AT) and "the main state machine has blocked" in capsys.readouterr().out, "it is named"
             )
         finally:
             Blocking.release.set()
