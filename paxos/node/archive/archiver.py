@@ -96,9 +96,9 @@ class Archiver:
         now = self._stepped_at = self._tasks.now()
         if not self._engine.bootstrapped() or self._groups.first.state.outside is not None:
             return  # a removed node receives no ArchiveUpdate, so it must leave the queue of uploaders
-        self.backlog.look(changed)
+        self.backlog.find_new_values(changed)
         self._decline_troubled_groups()
-        self._uploaders.tell()
+        self._uploaders.send_update()
         if self._uploading is None or self._uploading.done():
             self._uploading = self._tasks.start(self._upload())
         if self._uploaders.archive is not None and self._flush is None:
@@ -119,7 +119,7 @@ class Archiver:
         """Returns whether a closing node may stop: its values are archived, or the wait has timed out."""
         now = self._tasks.now()
         if self._flush is None:
-            self.backlog.look(self.backlog.groups)
+            self.backlog.find_new_values(self.backlog.groups)
             self._flush = _Flush(now + FLUSH_NS, {id_: each.chosen() for id_, each in self.backlog.pending.items()})
         is_archived = all(self.backlog.of(id_).end >= end for id_, end in self._flush.watermarks.items())
         if is_archived or now >= self._flush.deadline or self._requests.failing:
@@ -138,7 +138,7 @@ class Archiver:
             tail_has_values = self._tail is not None and self._tail.follows(id_) and not self._requests.stuck
             lacks_values = not tail_has_values and group.engine.first_instance() > self.backlog.of(id_).end
             # If a group moves away, its new nodes may have only a checkpoint. So this node uploads the rest if it can.
-            if self.backlog.hands_over(id_) and not lacks_values and not self._read_failed:
+            if self.backlog.must_upload_before_leaving(id_) and not lacks_values and not self._read_failed:
                 self._uploaders.accept(id_)
             elif lacks_values or group.error is not None or group.state.outside is not None:
                 self._uploaders.decline(id_)
@@ -285,7 +285,7 @@ class Archiver:
         for run in runs:
             coverage = self.backlog.of(run.group).with_values(run, len(run.data), 1, date.steady)
             self._uploaders.uploaded(run.group, coverage)
-        self._uploaders.tell()
+        self._uploaders.send_update()
 
     def _is_finished(self, volume: Volume, now: Date) -> bool:
         """Whether the next pack needs a new volume. A volume expires as a whole, so it must not cover a long time."""
@@ -356,7 +356,7 @@ class Archiver:
             self._report_gap(self.backlog.groups, "its location was emptied, or is another volume now")
         suspects = self._record_coverage(coverage)
         self._uploaders.enter(numbers[0], steady)
-        self._uploaders.tell()
+        self._uploaders.send_update()
         self._checkpoints.consider(self.backlog.groups)
         await self._find_gaps(suspects)
         with suppress(StorageError):  # the audit retries the renewal, and reports a failure
@@ -365,7 +365,7 @@ class Archiver:
     def _record_coverage(self, coverage: dict[int, Coverage]) -> set[int]:
         """Records coverage. Returns the groups that need a checkpoint: their uploader may have died before reporting a gap."""
         for id_, has in coverage.items():
-            self.backlog.note(id_, has)
+            self.backlog.add_coverage(id_, has)
         return {id_ for id_, has in coverage.items() if has.first > has.checkpoint}
 
     def _report_unrenewed(self, ids: list[int]) -> None:

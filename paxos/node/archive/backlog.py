@@ -1,4 +1,14 @@
-"""Tracks which instances of each group are archived, and which are not yet."""
+"""Tracks which instances of each group are archived, and which are not yet.
+
+The *archive* is the continuous backup in an object store; see archiver.py. A restore begins with a checkpoint, and replays the
+later values. A group's *coverage* says what the archive has. The node keeps the log from the end of the coverage on.
+
+    find_new_values   the chosen watermark has risen  --> it joins ``Tracked.waiting``, and the group is *pending*
+    add_coverage      some node has uploaded          --> the watermarks that are now restorable leave ``waiting``
+
+A *pack* is an object with values, and a *chain checksum* covers all values up to an instance. The *steady time* is the clock of
+the archive; see uploaders.py. A group's *row* is its entry in the cluster's table of groups.
+"""
 
 from __future__ import annotations
 
@@ -21,13 +31,14 @@ class Coverage(NamedTuple):
     first: int = 0
     end: int = 0
     chain: int = 0
+    """The chain checksum at ``end``."""
+    # The instance, the bytes and the version of the newest checkpoint.
     checkpoint: int = 0
     size: int = 0
     version: int = 0
-    """The instance, the bytes and the version of the newest checkpoint."""
+    # The replay cost in bytes of the instances after ``checkpoint``, and the steady time in ms of their first upload.
     cost: int = 0
     since: int = 0
-    """The replay cost in bytes of the instances after ``checkpoint``, and the steady time in ms of their first upload."""
 
     @property
     def restorable(self) -> int:
@@ -42,9 +53,11 @@ class Coverage(NamedTuple):
         """Returns the combined coverage. The order makes no difference."""
         low, high = (self, other) if self.end < other.end else (other, self)
         first = min(low.first, high.first) if high.first <= low.end else high.first
-        return max(self, other, key=lambda each: each[3:])._replace(first=first, end=high.end, chain=high.chain)
+        newer = max(self, other, key=lambda each: each[3:])  # compares the fields from `checkpoint` on
+        return newer._replace(first=first, end=high.end, chain=high.chain)
 
     def with_values(self, values: Run | Span, size: int, packs: int, steady: int) -> Coverage:
+        """Returns the coverage after an upload of ``size`` bytes. Only the instances beyond ``end`` add to the cost."""
         count = values.end - values.first
         new = max(values.end - max(values.first, self.end), 0)
         cost = self.cost + (size + count * INSTANCE_COST_BYTES + packs * PACK_COST_BYTES) * new // max(count, 1)
@@ -52,6 +65,7 @@ class Coverage(NamedTuple):
         return grown._replace(cost=cost, since=self.since if self.cost else steady)
 
     def with_checkpoint(self, saved: Saved) -> Coverage:
+        """Returns the coverage after the upload of a checkpoint. The instances after it keep their share of the cost."""
         at = saved.instance
         cost = self.cost * max(self.end - at, 0) // max(self.end - self.checkpoint, 1)
         return self.merged(Coverage(at, at, saved.chain, at, saved.size, saved.version, cost, saved.steady))
@@ -98,6 +112,13 @@ def read_ages(archive: ClusterArchive, ids: set[int], now: Date) -> dict[int, fl
     return {id_: max(now.steady - at.steady, now.wall - at.wall) / 1000 for id_, at in dates.items() if id_ in ids}
 
 
+class WaitingWatermark(NamedTuple):
+    """A chosen watermark that is not restorable yet, and the earliest time in ns at which its wait may have begun."""
+
+    watermark: int
+    since: int
+
+
 class Tracked:
     """A group of this node. A dropped group is tracked until its last values are archived."""
 
@@ -107,8 +128,8 @@ class Tracked:
         self.group, self.row = group, row
         #: The first instance in the group's log when the group started. Earlier instances may predate the archive.
         self.first = group.engine.recovered().first_instance
-        #: Chosen watermarks that are not restorable yet, each with the earliest time in ns at which its wait may have begun.
-        self.waiting: deque[tuple[int, int]] = deque()
+        #: The oldest comes first.
+        self.waiting: deque[WaitingWatermark] = deque()
 
     @property
     def leaves(self) -> bool:
@@ -137,11 +158,11 @@ class Backlog:
 
     def __init__(self, table: GroupTable, now: Callable[[], int]) -> None:
         self._table, self._now = table, now
-        self._revision = -1
-        self._looked = now()
+        self._revision = -1  # of the table, at the last search for new values
+        self._searched_at = now()
         self._coverage: dict[int, Coverage] = {}
-        self._reached: dict[int, int] = {}
-        self._new: list[int] = []
+        self._reached: dict[int, int] = {}  # by group that is not here: the highest watermark that a peer has reported
+        self._new_groups: list[int] = []
         self.groups: dict[int, Tracked] = {}
         #: The groups with chosen values that cannot be restored from the archive yet.
         self.pending: dict[int, Tracked] = {}
@@ -150,7 +171,7 @@ class Backlog:
         """Call this before a group starts."""
         self.groups[group.id] = Tracked(group, self._table.rows.get(group.id))
         self.pending.pop(group.id, None)
-        self._new.append(group.id)
+        self._new_groups.append(group.id)
         group.checkpoints.retention.keep_log_for_archive(self.of(group.id).end)
 
     def of(self, id_: int) -> Coverage:
@@ -160,13 +181,13 @@ class Backlog:
         row = tracked.row if (tracked := self.groups.get(id_)) else None
         return Coverage(row.start, row.start, FIRST_CHAIN_CHECKSUM) if row and row.start else Coverage()
 
-    def note(self, id_: int, coverage: Coverage) -> None:
+    def add_coverage(self, id_: int, coverage: Coverage) -> None:
         """Merges new coverage of a group into the known coverage."""
         coverage = self._coverage[id_] = coverage.merged(self.of(id_))
         if (tracked := self.groups.get(id_)) is not None:
             if not tracked.group.closed:
                 tracked.group.checkpoints.retention.keep_log_for_archive(coverage.end)
-            self._settle(id_, tracked)
+            self._remove_archived(id_, tracked)
 
     def note_chosen(self, id_: int, chosen: int) -> None:
         """Records the chosen watermark of another node, which may be unable to upload its values to this archive."""
@@ -183,7 +204,7 @@ class Backlog:
         rows = self._table.rows.copy().items()
         return {id_: row for id_, row in rows if row.placement and id_ in self._coverage and not row.is_on(*nodes)}
 
-    def hands_over(self, id_: int) -> bool:
+    def must_upload_before_leaving(self, id_: int) -> bool:
         """Returns whether a leaving group has unarchived values here. Its new nodes may have only a checkpoint of them."""
         return (tracked := self.groups.get(id_)) is not None and tracked.leaves and tracked.chosen() > self.of(id_).end
 
@@ -195,29 +216,32 @@ class Backlog:
     def reset(self) -> None:
         """Call this if the archive was replaced."""
         self._coverage.clear()
-        self._new += self.groups
+        self._new_groups += self.groups
 
-    def look(self, changed: Iterable[int]) -> None:
+    def find_new_values(self, changed: Iterable[int]) -> None:
         """Looks for new values in the groups that may have ``changed`` since the last call."""
-        since, self._looked = self._looked, self._now()
+        since, self._searched_at = self._searched_at, self._now()
         if self._revision != self._table.revision:
             self._revision, changed = self._table.revision, self.groups
-        ids, self._new = dict.fromkeys([*changed, *self._new, *self.pending]), []
+        ids, self._new_groups = dict.fromkeys([*changed, *self._new_groups, *self.pending]), []
         for id_ in ids:
             if (tracked := self.groups.get(id_)) is None:
                 continue
             tracked.row = self._table.rows.get(id_, tracked.row)
             waiting, chosen = tracked.waiting, tracked.chosen()
-            if not waiting or chosen > waiting[-1][0]:
+            if not waiting or chosen > waiting[-1].watermark:
                 # Merge nearby entries, so that the queue stays short during a long outage.
-                near = waiting and since - waiting[-1][1] < (since - waiting[0][1]) // 16
-                waiting.append((chosen, waiting.pop()[1] if near else since))
+                if waiting and since - waiting[-1].since < (since - waiting[0].since) // 16:
+                    waiting[-1] = WaitingWatermark(chosen, waiting[-1].since)
+                else:
+                    waiting.append(WaitingWatermark(chosen, since))
             self.pending[id_] = tracked
-            self._settle(id_, tracked)
+            self._remove_archived(id_, tracked)
 
-    def _settle(self, id_: int, tracked: Tracked) -> None:
+    def _remove_archived(self, id_: int, tracked: Tracked) -> None:
+        """Ends the wait of the watermarks that are restorable now. Forgets a closed group that needs no more uploads."""
         coverage, waiting = self.of(id_), tracked.waiting
-        while waiting and waiting[0][0] <= coverage.restorable and not self.is_foreign(tracked):
+        while waiting and waiting[0].watermark <= coverage.restorable and not self.is_foreign(tracked):
             waiting.popleft()
         if not waiting:
             self.pending.pop(id_, None)
@@ -233,5 +257,5 @@ class Backlog:
     def age(self) -> float:
         """Returns the seconds for which the oldest write has waited for the archive."""
         now = self._now()
-        firsts = [waiting[0][1] for each in self.pending.copy().values() if (waiting := each.waiting.copy())]
+        firsts = [waiting[0].since for each in self.pending.copy().values() if (waiting := each.waiting.copy())]
         return (now - min(firsts, default=now)) / 1e9

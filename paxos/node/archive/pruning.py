@@ -1,7 +1,10 @@
 """Deletes the objects of an archive that are older than its retention window (rule 76).
 
+The *floor* of a group is the instance of its oldest checkpoint that must stay. Earlier checkpoints and values are expired. The
+floor ``GONE`` expires a whole dropped group. A *notice* is an object in the archive that lists the floors.
+
 A notice first names the expired objects, and new restores ignore them. The deletion follows a day later. So a restore that is
-in progress keeps its files, and needs no write permission.
+in progress keeps its files, and needs no write permission. archive_format.py describes the objects, such as volumes and parts.
 """
 
 from __future__ import annotations
@@ -20,11 +23,15 @@ GRACE_SECONDS: Final = 86400
 def prune(
     archive: ClusterArchive, clock: Callable[[], Date], unique: int, was_dropped: Callable[[int], bool]
 ) -> dict[int, str]:
-    """Returns the groups with a corrupt checkpoint, and the corruption. Blocks, and raises StorageError."""
+    """Deletes what an old notice has expired, and then writes a new notice. ``unique`` goes into its name.
+
+    Returns the groups with a corrupt checkpoint, and the corruption. Blocks, and raises StorageError.
+    """
     now = clock()  # the requests may take long, so this date may end an age, but must not begin one
     notices, checkpoints = archive.notices([]), archive.checkpoints()
+    # Delete below the floors of the newest notice whose grace period is over.
     ripe = [name for name, notice in notices.items() if now.since(notice.date) > min(GRACE_SECONDS, archive.window)]
-    floors = _founded(notices[ripe[-1]], checkpoints) if ripe else {}
+    floors = _floors_with_checkpoints(notices[ripe[-1]], checkpoints) if ripe else {}
     begun = archive.checkpoints("parts")
     skips = {saved.group: SkipList() for saved in checkpoints + begun}  # has all groups of the archive
     for volume, index in archive.volumes([]):
@@ -47,11 +54,12 @@ def prune(
     # The bucket's object lock may last for a whole window.
     archive.delete(name for name in ripe[:-1] if now.since(notices[name].date) > archive.window)
 
+    # Raise the floors for the next notice.
     last = next(reversed(notices.values()), Notice())
     dropped = {
         group: last.dropped.get(group, clock()) for group in skips if group in last.dropped or was_dropped(group)
     }
-    floors = {group: floor for group, floor in _founded(last, checkpoints).items() if group in skips}
+    floors = {group: floor for group, floor in _floors_with_checkpoints(last, checkpoints).items() if group in skips}
     floors |= {group: GONE for group, date in dropped.items() if now.since(date) > archive.window}
     old = [saved for saved in checkpoints if now.since(saved.date) > archive.window]
     corruption = _raise_floors(
@@ -62,7 +70,7 @@ def prune(
     return corruption
 
 
-def _founded(notice: Notice, checkpoints: list[Saved]) -> dict[int, int]:
+def _floors_with_checkpoints(notice: Notice, checkpoints: list[Saved]) -> dict[int, int]:
     """Returns the floors of a notice, without those whose checkpoint the archive has lost since then."""
     present = {(saved.group, saved.instance) for saved in checkpoints}
     return {group: floor for group, floor in notice.floors.items() if floor == GONE or (group, floor) in present}

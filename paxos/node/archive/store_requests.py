@@ -1,4 +1,8 @@
-"""Makes the requests of a node to its archive, retries them, and raises the alarm if they fail."""
+"""Makes the requests of a node to its archive, retries them, and raises the alarm if they fail.
+
+The *archive* is the continuous backup in an object store. While requests fail or are slow, the node steps back in the queue of
+uploaders, so that another node takes over. The *typed kinds* say which state machines log write sets in place of plain values.
+"""
 
 from __future__ import annotations
 
