@@ -1,4 +1,22 @@
-"""Builds a node from its parts. Real nodes and simulated nodes come from this one function."""
+"""Builds a node from its parts. Real nodes and simulated nodes come from this one function.
+
+This module only wires objects together. :class:`Platform` has all that differs between a real node and a simulated one. Keep the
+order of the steps: many constructors register handlers or read files, and seeded simulations must repeat.
+
+    assemble                once for each node: the parts that all groups share, and the first group
+    _GroupBuilder._build    once for each group that starts on this node; ``Groups`` calls it for the named groups
+
+The *first group* has the id 0, and is on all nodes. It holds the cluster's metadata, including the *table* with a *row* for each
+*named group*. A *kind* names the user's factory for the state machines of a group. The *engine* is the native code that runs
+Paxos, the log and the network. In a group, the main parts work together like this:
+
+    Proposals --> engine --> Applier --> Machines --> the user's state machines <-- Reads
+                                ^
+                                +-- checkpoints: the manager makes them, Fetcher gets them from peers, GroupRecovery restores them
+
+*Typed* state machines (``paxos.Replicated``) run commands on the leader, and replicate write sets. The core reaches that code
+only through an :class:`Extension`. A state machine with *marks* keeps its state on disk, and stores its log position with it.
+"""
 
 from __future__ import annotations
 
@@ -76,6 +94,8 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     """Returns a node that is not started yet; see :meth:`NodeRuntime.start`. Makes the state machines of the first group."""
     engine, background = platform.engine, platform.background
     running: dict[int, GroupRuntime] = {}  # only Groups changes this dictionary
+
+    # The first group, and the shared parts that each group needs.
     maintenance = Maintenance(engine, running, background)
     scheduler = CheckpointScheduler(engine, running, maintenance)
     shutdown_checksums = ShutdownChecksums(engine.group(0).files(), engine.incarnation, background)
@@ -90,6 +110,8 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     builder = _GroupBuilder(platform, options, kinds, alarms, scheduler, running, shutdown_checksums, slow, backlog)
     kinds.learn_all()
     first = running[0] = builder.first(table)
+
+    # The named groups, and the management of the cluster.
     tasks = Tasks(background, engine.now, first.guard.report)
     versions = Versions(
         first,
@@ -101,12 +123,15 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         on_loopback=platform.on_loopback,
     )
     files = DroppedFiles(engine, table, first.tasks, platform.directory)
-    moves = MovedGroups(
-        engine, table, files, lambda group: backlog is None or backlog.of(group.id).restorable >= group.engine.chosen()
-    )
+
+    def is_archived(group: GroupRuntime) -> bool:
+        return backlog is None or backlog.of(group.id).restorable >= group.engine.chosen()
+
+    moves = MovedGroups(engine, table, files, is_archived)
     groups = Groups(engine, running, table, changes, builder, versions, files, moves, Learners(table, running))
     address = platform.addresses.get(engine.node_id)  # a simulated node has none
-    site = Site(options.zone or (parse_address(address)[0].lower() if address else ""), options.priority == 0)
+    zone = options.zone or (parse_address(address)[0].lower() if address else "")  # by default, each host is a zone
+    site = Site(zone, options.priority == 0)
     cluster = ClusterRuntime(
         groups,
         versions,
@@ -117,6 +142,8 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         platform.wall_clock,
         platform.restore_stride,
     )
+
+    # Monitoring and background work. The survey collects this node's facts for `paxos status`.
     free_space = (lambda: 1 << 40) if platform.simulated else platform.free_space  # a simulated disk has no size
     archiver: Archiver | None = None  # it needs the survey, so it is made later
     comparisons = Comparisons(running, maintenance)
@@ -140,6 +167,10 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     )  # fmt: skip
     hangs = Hangs(engine, groups, background, options.stuck_limit, builder.deaths.slots)
     log_budget = LogBudget(engine, running, table, platform.policy.budget)
+    balancer = Balancer(first, table, running, tasks, LeaderScores(first, options.priority))
+    closing = Closing(platform)
+    if backlog is not None:
+        archiver = _archiver(platform, groups, tasks, backlog, survey)
     return NodeRuntime(
         platform,
         tasks,
@@ -149,13 +180,13 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         maintenance,
         comparisons,
         scheduler,
-        Balancer(first, table, running, tasks, LeaderScores(first, options.priority)),
+        balancer,
         scrub,
         log_budget,
         hangs,
         shutdown_checksums,
-        Closing(platform),
-        archiver := None if backlog is None else _archiver(platform, groups, tasks, backlog, survey),
+        closing,
+        archiver,
     )
 
 
@@ -166,8 +197,9 @@ def _archiver(platform: Platform, groups: Groups, tasks: Tasks, backlog: Backlog
     from paxos.node.archive.uploaders import Uploaders
 
     assert platform.archive is not None
-    uploaders = Uploaders(groups.first, backlog, platform.wall_clock, platform.archive[0].window)
-    requests = StoreRequests(*platform.archive, groups.first, tasks, uploaders, platform.salt)
+    archive, run_request = platform.archive
+    uploaders = Uploaders(groups.first, backlog, platform.wall_clock, archive.window)
+    requests = StoreRequests(archive, run_request, groups.first, tasks, uploaders, platform.salt)
     checkpoints = CheckpointUploads(backlog, uploaders, requests, tasks, survey.disk_free)
     return Archiver(groups, tasks, backlog, uploaders, requests, checkpoints)
 
@@ -198,13 +230,14 @@ class _GroupBuilder:
         self._sizes = StoredSizes()
         self._busy_leaders = BusyLeaders()
         files = platform.engine.group(0).files()
+        #: Finds poison calls. The call slots outlive a process, and show which calls ran when it died.
         self.deaths = Deaths(files, options.stuck_limit)
         self.deaths.count(platform.call_slots)
         self._folders = Folders(platform.directory, lambda: files.hurried)
         self._budget = LargeValueBudget(options.tuning.max_pending_bytes, running, platform.parts)
         engine = platform.engine
-        self._own = engine.node_id, engine.incarnation
-        self._start = f"{engine.incarnation} {engine.restart_count}"
+        self._node_id, self._incarnation = engine.node_id, engine.incarnation
+        self._process_id = f"{engine.incarnation} {engine.restart_count}"
         # A group that returns to this node is built again. Its requests and values must not reuse earlier numbers.
         self._builds, self._read_tokens = itertools.count(), itertools.count(1)
 
@@ -217,7 +250,7 @@ class _GroupBuilder:
         return self._build(row.id, row.name, row.kind, self._kinds.factory(row.kind), first_epoch=row.first_epoch)
 
     def stand_in(self, row: GroupRow) -> GroupRuntime:
-        """Returns a group of the table whose state machines do nothing."""
+        """Returns a group of the table whose state machines do nothing. It lets the node vote after the factory has failed."""
         return self._build(row.id, row.name, row.kind, self._kinds.stand_in(row.kind))
 
     def _build(
@@ -229,37 +262,47 @@ class _GroupBuilder:
         table: GroupTable | None = None,
         first_epoch: int = 0,
     ) -> GroupRuntime:
+        """Returns a group that is not started yet. Only the first group has a ``table``, and its name is empty."""
         platform, options = self._platform, self._options
         engine = platform.engine.group(id_)
         alarms = self._alarms.of_group(name, id_) if name else self._alarms
         guard = Guard(alarms, platform.strict)
+
+        # The user's state machines. `Machines` adds the library's own replicated state to them.
         with decimal_for_init(self._kinds.decimal_context):
-            own = self._kinds.make(id_, kind, factory)
-        last = {number: machine.last_applied() for number, machine in own.items()}
-        results = Results(own, options.results_revision if options.check_results else None, platform.engine.now)
+            by_id = self._kinds.make(id_, kind, factory)
+        last_applied = {number: machine.last_applied() for number, machine in by_id.items()}
+        results = Results(by_id, options.results_revision if options.check_results else None, platform.engine.now)
         results.expect(self._shutdown_checksums.of(id_), engine.recovered().chosen)
-        common = own, last, SkipList(engine.files()), results, table, first_epoch
-        if not any([has_marks(machine) for machine in own.values()]):
-            machines = Machines(*common)
+        machine_args = by_id, last_applied, SkipList(engine.files()), results, table, first_epoch
+        if not any([has_marks(machine) for machine in by_id.values()]):
+            machines = Machines(*machine_args)
         else:
             shared = platform.shared.get(name)
-            machines = MarkedMachines(*common, engine, self._folders, alarms, platform.mark_snapshot_after, shared)
+            machines = MarkedMachines(
+                *machine_args, engine, self._folders, alarms, platform.mark_snapshot_after, shared
+            )
         self.deaths.watch(id_, name, machines)
 
         # Timeouts must fire even during a slow `apply`. So proposals and reads use the background of the node.
-        state = GroupState(engine, self._own[0], name, own)
-        start = f"{self._start} {next(self._builds)}"
-        extension: Extension | None = extension_of(own)
+        state = GroupState(engine, self._node_id, name, by_id)
+        build_id = f"{self._process_id} {next(self._builds)}"
+        extension: Extension | None = extension_of(by_id)
         proposals_class = Proposals if extension is None else RequestProposals
-        proposals = proposals_class(engine, state, own, options, start, self._budget, platform.background, self._slow)
-        parts = engine, state, machines, last, proposals, alarms
-        if any([machine.own_thread for machine in own.values()]):
-            applier: Applier = ThreadApplier(*parts, platform.workers, guard, options.stuck_limit)
-        elif machines.large():
-            applier = StoringApplier(*parts, platform.workers, guard, options.stuck_limit)
+        proposals = proposals_class(
+            engine, state, by_id, options, build_id, self._budget, platform.background, self._slow
+        )
+        applier_args = engine, state, machines, last_applied, proposals, alarms
+        if any([machine.own_thread for machine in by_id.values()]):
+            applier: Applier = ThreadApplier(*applier_args, platform.workers, guard, options.stuck_limit)
+        elif machines.large():  # it applies on the node's thread, but restores on a worker
+            applier = StoringApplier(*applier_args, platform.workers, guard, options.stuck_limit)
         else:
-            applier = Applier(*parts)
-        readers = own if applier.marked is None else {id_: ReadGuard(machine, applier) for id_, machine in own.items()}
+            applier = Applier(*applier_args)
+        # A read may find that a state on disk is corrupt. `ReadGuard` reports that to the applier.
+        readers = (
+            by_id if applier.marked is None else {number: ReadGuard(each, applier) for number, each in by_id.items()}
+        )
         reads = Reads(
             engine, state, readers, applier.readable, platform.background, self._read_tokens, proposals,
             proposals.call_failed, applier.stale_reads_must_wait,
@@ -267,12 +310,16 @@ class _GroupBuilder:
         reads.running = machines.running
 
         # Most other parts use the state machines. So their callbacks wait while a method of a state machine runs.
-        tasks, peers = Tasks(Shared(platform.background, applier.when_idle), engine.now, guard.report), Peers(engine)
+        tasks = Tasks(Shared(platform.background, applier.when_idle), engine.now, guard.report)
+        peers = Peers(engine)
         # Checkpoints free log space, and LastResort gives the group a leader. Both must work while a state machine hangs.
-        maintenance = (
-            Tasks(Shared(platform.background, call), engine.now, guard.report) if applier.restores_apart else tasks
-        )
-        members = KnownMembers(engine, peers, alarms, self._own)
+        # So if a method may run on another thread, they get tasks whose callbacks run at once.
+        maintenance = tasks
+        if applier.restores_apart:
+            maintenance = Tasks(Shared(platform.background, call), engine.now, guard.report)
+        members = KnownMembers(engine, peers, alarms, (self._node_id, self._incarnation))
+
+        # Checkpoints, and the ways to get a state back.
         store = CheckpointStore(engine.files())
         directory = platform.directory / f"group-{id_}" if id_ else platform.directory
         maker = platform.new_maker(engine, store, maintenance.background, applier, directory, factory)
@@ -286,10 +333,12 @@ class _GroupBuilder:
         )
         rate = platform.policy.fetch_rate
         fetcher = Fetcher(engine, peers, maintenance, tasks, applier, checkpoints, recovery, rate, alarms)
-        diverged = applier.failures.diverge
+
+        # The checks that the replicas agree, the leadership, and the events.
+        on_divergence = applier.failures.diverge
         # Each node has the first group, so only that group compares checksums on a timer. An idle named group has no timer.
-        divergence = Divergence(engine, peers, tasks, alarms, diverged, heal=options.self_repair, timed=not id_)
-        skip_vote = SkipVote(engine, peers, tasks, alarms, applier, proposals, checkpoints, diverged)
+        divergence = Divergence(engine, peers, tasks, alarms, on_divergence, heal=options.self_repair, timed=not id_)
+        skip_vote = SkipVote(engine, peers, tasks, alarms, applier, proposals, checkpoints, on_divergence)
         leadership = Leadership(alarms)
         last_resort = LastResort(engine, peers, state, leadership, maintenance, options.election_timeout)
         publisher = Publisher(engine, applier, reads, leadership, proposals.choice, tasks.background)

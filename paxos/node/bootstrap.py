@@ -1,4 +1,8 @@
-"""``paxos init``: asks each node whether it is empty, and then lets the coordinator bootstrap the cluster (rule 66)."""
+"""``paxos init``: asks each node whether it is empty, and then lets the coordinator bootstrap the cluster (rule 66).
+
+The *coordinator* is the node with the lowest id. The *consent* is the request that lets it begin. It has the new cluster token
+and the XOR of the nodes' *incarnations*, which are the random ids of their data directories. The tool polls until all are done.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +26,7 @@ from paxos.native.network.credentials import Sources
 from paxos.native.protocol.cluster_tokens import new_cluster_token
 from paxos.node.joining import ANSWER_SECONDS, CONNECT_SECONDS, why_closed
 
+#: The state in the answer of a node. LOST: it has no data, but must not be part of a new cluster.
 EMPTY, BOOTSTRAPPING, BOOTSTRAPPED, LOST = range(4)
 #: Seconds between two polls of the nodes.
 POLL_SECONDS: Final = 0.2

@@ -80,7 +80,7 @@ class CertificateAlarms:
         self._alarms = alarms
         #: Any thread may add or remove a port.
         self.ports: list[Renewal] = []
-        self._told: dict[str, float] = {}  # the wall time of the last alarm about each trouble
+        self._alarmed_at: dict[str, float] = {}  # the wall time of the last alarm about each trouble
 
     @property
     def expires(self) -> int:
@@ -90,12 +90,14 @@ class CertificateAlarms:
     def check(self) -> None:
         """Raises the alarms that are due: for each new trouble, and then once a day. Call this after each step of a port."""
         troubles, now = [text for port in self.ports.copy() for text in port.troubles], time.time()
-        if not self._told.keys() <= set(troubles):  # `paxos status` shows the newest alarm, whose cause may be gone
-            self._told.clear()
+        if not self._alarmed_at.keys() <= set(
+            troubles
+        ):  # `paxos status` shows the newest alarm, whose cause may be gone
+            self._alarmed_at.clear()
             self._alarms.end("certificate")
         for text in troubles:
-            if now - self._told.get(text, 0) > _DAY_SECONDS:
-                self._told[text] = now
+            if now - self._alarmed_at.get(text, 0) > _DAY_SECONDS:
+                self._alarmed_at[text] = now
                 self._alarms.sound("certificate", "%s", text, level=logging.ERROR)
 
 

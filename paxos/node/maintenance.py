@@ -45,11 +45,12 @@ class Maintenance:
 
     def __init__(self, engine: NodeEngine, running: Mapping[int, GroupRuntime], background: Background) -> None:
         self._engine, self._running, self._background = engine, running, background
+        # By work and urgency: the ids of the waiting groups.
         self._queues: defaultdict[tuple[Work, bool], OrderedDict[int, None]] = defaultdict(OrderedDict)
-        self._again: defaultdict[Work, list[int]] = defaultdict(list)
+        self._again: defaultdict[Work, list[int]] = defaultdict(list)  # the groups that the next `tick` queues again
         self._debts: defaultdict[Work, int] = defaultdict(int)  # ns spent beyond the budget granted so far
         self._charged = 0  # ns in the present step
-        self._pauses = False
+        self._run_scheduled = False
 
     def add(self, work: Work, groups: Iterable[int], *, urgent: bool = False) -> None:
         """Queues a step for some groups. A waiting group keeps its place. An ``urgent`` step is exempt from the budget."""
@@ -61,6 +62,7 @@ class Maintenance:
 
     def tick(self) -> None:
         """Call this once a second, after ``add``."""
+        # Pay off the debts, the smallest first. What a kind of work does not need of its share goes to the remaining ones.
         left = BUDGET_NS
         for rank, work in enumerate(sorted(self._debts, key=self._debts.__getitem__)):
             paid = min(self._debts[work], left // (len(self._debts) - rank))
@@ -68,12 +70,12 @@ class Maintenance:
             left -= paid
         while self._again:
             self.add(*self._again.popitem())
-        if not self._pauses:
+        if not self._run_scheduled:
             self.run()
 
     def run(self) -> None:
         """Does steps for one slice. Their messages share packets, and their records share log writes."""
-        until, self._pauses = self._engine.now() + SLICE_NS, False
+        until, self._run_scheduled = self._engine.now() + SLICE_NS, False
         self._engine.gather(True)
         try:
             for key in list(self._queues):
@@ -82,7 +84,7 @@ class Maintenance:
         finally:
             self._engine.gather(False)
         if any(map(self._may_run, self._queues)):
-            self._pauses = True
+            self._run_scheduled = True
             self._background.later(SLICE_NS / 1e9, self.run)
 
     def _may_run(self, key: tuple[Work, bool]) -> bool:

@@ -412,7 +412,9 @@ class NodeRuntime:
     def note_shutdown_checksums(self) -> None:
         """Call this on the applying thread, after the last ``drain``. ``stop`` then stores the newest checksums."""
         if not self._ended:
-            self._shutdown_checksums.note(self.groups.snapshot(), self.groups.table.was_dropped, self.engine.now)
+            self._shutdown_checksums.take_final_checksums(
+                self.groups.snapshot(), self.groups.table.was_dropped, self.engine.now
+            )
 
     def leave_behind(self, seconds: float) -> None:
         """Call this before ``stop`` if the applying thread has not ended within ``seconds``."""

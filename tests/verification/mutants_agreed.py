@@ -85,7 +85,7 @@ AGREED: Final[tuple[Mutant, ...]] = (
     Mutant(
         "new-leader-keeps-its-measurement",
         "45: a timer never fires while the nodes restart one after the other",
-        "node/cluster/timestamps.py:_left",
+        "node/cluster/timestamps.py:_seconds_until_needed",
         "group.leads() and group.leadership.now != seen.leader",
         "False",
         hunt="test group/system/test_time.py::test_a_new_leader_writes_down_how_long_a_timer_of_bytes_has_waited",

@@ -10,8 +10,8 @@ DEPLOYMENTS = (
     Mutant(
         "other-schema-opens",
         "84: open takes a class that does not fit the log",
-        "node/cluster/known_classes.py:follow",
-        "self._write()",
+        "node/cluster/known_classes.py:update",
+        "self._write_copy()",
         "pass",
         hunt=_TEST + "the_schema_survives_a_loss_of_power_after_the_first_write",
     ),
@@ -50,7 +50,7 @@ DEPLOYMENTS = (
     Mutant(
         "refused-build-is-recorded",
         "84: a build that does not open records its other classes",
-        "node/cluster/known_classes.py:_unrecorded",
+        "node/cluster/known_classes.py:_kinds_to_record",
         "self.may_fail_to_open or ",
         "",
         hunt=_TEST + "a_build_that_does_not_open_records_none_of_its_classes",

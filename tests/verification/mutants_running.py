@@ -66,7 +66,7 @@ RUNNING: Final[tuple[Mutant, ...]] = (
     Mutant(
         "failure-stores-no-checksums",
         "19: a failed group forgets the checksums of its last results",
-        "node/checks/shutdown_checksums.py:_follow",
+        "node/checks/shutdown_checksums.py:_on_state_change",
         "change is StateChange.FAIL",
         "False",
         hunt="test group/checks/test_checks.py::test_a_hidden_change_undoes_no_acknowledged_write",

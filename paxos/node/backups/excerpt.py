@@ -112,6 +112,7 @@ def _records(
         )
         oldest = log.oldest(status.first_instance)
         earliest = earliest_state(store, checkpoints, oldest)
+        # Choose the checkpoints to send. `checkpoints` has the newest first.
         if end is None:
             starts = checkpoints[:1] + [each for each in checkpoints[1:] if each.instance >= engine.first_instance()]
         elif first is not None and group.applier.machines.replication.log_needs_state:
@@ -141,12 +142,14 @@ def _records(
         first = starts[-1].instance if starts else 0
         if first < oldest:
             return  # the tool says what is missing
-    for instance in _instances(group, log, first, checkpoints) if first < end else ():
+    if first >= end:
+        return
+    for instance, runs in _instances(group, log, first, checkpoints):
         pace()
-        if instance[0] < end:
-            yield _encode(instance)
+        if instance < end:
+            yield _encode((instance, runs))
         # A timestamp later than the current agreed time predates a time reset, so earlier times may follow.
-        if instance[0] + 1 >= end or (wall is not None and wall <= wall_of(instance[1]) <= group.agreed.times.wall):
+        if instance + 1 >= end or (wall is not None and wall <= wall_of(runs) <= group.agreed.times.wall):
             return
 
 

@@ -1,4 +1,8 @@
-"""The calls of a node in this process; see :mod:`paxos.api.backend`. They may begin on any thread."""
+"""The calls of a node in this process; see :mod:`paxos.api.backend`. They may begin on any thread.
+
+Each call ends by completing ``done``. ``execute``, ``propose`` and ``read`` first try a fast path, and fall back to the general
+one. ``into`` is the id of the target state machine, and a *form* is the function that decodes the result of a typed call.
+"""
 
 from __future__ import annotations
 
@@ -290,10 +294,10 @@ class LocalGroup:
         self._end_after(done, timeout, lambda: readiness.late(self._last, timeout))
 
     def status(self, done: Completion, timeout: float) -> None:
-        _tell(done, self._runtime.status(self.group), timeout)
+        _answer_at_once(done, self._runtime.status(self.group), timeout)
 
     def leader(self, done: Completion, timeout: float) -> None:
-        _tell(done, self.group.leadership.now, timeout)
+        _answer_at_once(done, self.group.leadership.now, timeout)
 
     def on_leader_change(self, call: Callable[[Leader | None], object]) -> Callable[[], None]:
         return self.group.leadership.watch(call)
@@ -310,14 +314,14 @@ class LocalGroup:
         done: Completion,
         known: object,
     ) -> Callable[[], None]:
-        def look(*_: object) -> None:
+        def complete_if_changed(*_: object) -> None:
             if (self._found() or self._last).closed or group.closed:  # in a forked child, the first test raises
                 complete(done, ENDED)
             elif (newest := now()) != known:
                 complete(done, newest)
 
-        stop = watch(look, look)
-        look()
+        stop = watch(complete_if_changed, complete_if_changed)
+        complete_if_changed()
         return stop
 
     # -- the calls of `admin`
@@ -385,7 +389,7 @@ def _submit(record: Record, group: GroupRuntime, done: Completion, timeout: floa
     group.proposals.submit_record(done, record.encode(), timeout)
 
 
-def _tell(done: Completion, fact: object, timeout: float) -> None:
+def _answer_at_once(done: Completion, fact: object, timeout: float) -> None:
     nanoseconds(timeout)  # refuse a wrong timeout as a client does, although the answer takes no time
     done.set_result(fact)
 
@@ -447,13 +451,13 @@ class LocalNode(LocalGroup):
         self._runtime.cluster.create_group(made, name, kind, voters, timeout)
 
     def groups(self, done: Completion, timeout: float) -> None:
-        _tell(done, [info for info in self._runtime.groups.infos() if not info.restoring], timeout)
+        _answer_at_once(done, [info for info in self._runtime.groups.infos() if not info.restoring], timeout)
 
     def drop_group(self, done: Completion, timeout: float, *, name: str, force: bool) -> None:
         self._runtime.cluster.drop_group(done, name, timeout, force)
 
     def members(self, done: Completion, timeout: float) -> None:
-        _tell(done, self.group.members.present(), timeout)
+        _answer_at_once(done, self.group.members.present(), timeout)
 
     # -- the calls of `admin`
 

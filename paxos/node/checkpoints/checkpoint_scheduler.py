@@ -1,11 +1,18 @@
-"""Decides when the groups of a node make their checkpoints: a few at a time, so that the node can do other work."""
+"""Decides when the groups of a node make their checkpoints: a few at a time, so that the node can do other work.
+
+A group asks ``may_begin``. If the answer is no, it joins ``waiting``, and ``start_waiting`` later gives it its turn. A *mirror*
+is a child process that makes a checkpoint from a second copy of the state. It takes much memory, so it has its own limit.
+
+All groups share one log, and a segment can be deleted only when no group needs it. So while the log is long, a *pass* visits all
+groups, and begins the checkpoints that are due. Other checkpoints are begun by a timer, or to shorten the replay at a restart.
+"""
 
 from __future__ import annotations
 
 import itertools
 from collections import deque
 from collections.abc import Collection, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from paxos.group.checkpoints.checkpoint_manager import CheckpointManager
 from paxos.group.group_runtime import GroupRuntime
@@ -28,7 +35,14 @@ GROUPS_PER_CHECK: Final = 64
 SHRINK_CHECK_SECONDS: Final = 10
 
 
-def _follow_shrinking(group: GroupRuntime) -> None:
+class _MirrorReservation(NamedTuple):
+    """The group with this id gets the next mirror, if it asks before the time ``until`` (ns)."""
+
+    group: int
+    until: int
+
+
+def _replace_if_state_shrank(group: GroupRuntime) -> None:
     group.checkpoints.replace_if_state_shrank()
 
 
@@ -50,7 +64,7 @@ class CheckpointScheduler:
         self._maintenance = maintenance
         self._busy: list[GroupRuntime] = []  # groups that make a checkpoint
         self._mirrored: dict[int, GroupRuntime] = {}  # by id: the groups that make a checkpoint with a mirror
-        self._promised: tuple[int, int] | None = None  # the id of the group that gets the next mirror, and until when
+        self._reservation: _MirrorReservation | None = None
         self._unchecked: deque[int] = deque()  # the groups that the present pass has not checked yet
         self._seconds = 0
         self._pass_at = 0  # the earliest time of the next pass
@@ -83,7 +97,7 @@ class CheckpointScheduler:
         self._forget_finished()  # or the state of a dropped group would stay in memory
         if not self._seconds % SHRINK_CHECK_SECONDS:
             self._maintenance.add(
-                _follow_shrinking, [id_ for id_, group in self._running.items() if group.applier.marked]
+                _replace_if_state_shrank, [id_ for id_, group in self._running.items() if group.applier.marked]
             )
         if self._running[0].checkpoints.has_timed_policy:  # all groups have the same policy
             unsaved = [id_ for id_, group in self._running.items() if group.checkpoints.newest <= group.applied]
@@ -120,7 +134,11 @@ class CheckpointScheduler:
 
         A mirror takes much memory, so only one works at a time. A mirror that makes no progress holds up no other group.
         """
-        if self._promised is not None and self._promised[0] != id_ and self._engine.now() < self._promised[1]:
+        if (
+            self._reservation is not None
+            and self._reservation.group != id_
+            and self._engine.now() < self._reservation.until
+        ):
             return True
         self._forget_finished()
         stalled = [group.checkpoints.stalls for group in self._mirrored.values()]
@@ -130,8 +148,8 @@ class CheckpointScheduler:
         """Returns whether a group may make a checkpoint now. If not, ``start_waiting`` begins the checkpoint later."""
         group = self._running[id_]
         taken = self._mirror_is_taken(id_)
-        if self._promised is not None and self._promised[0] == id_:
-            self._promised = None
+        if self._reservation is not None and self._reservation.group == id_:
+            self._reservation = None
         if (mirror and taken) or (self._crowded() and group.checkpoints is not self.oldest_log_user()):
             self.waiting[id_] = mirror
             return False
@@ -169,7 +187,7 @@ class CheckpointScheduler:
         if (group := self._running.get(id_)) is None:
             return
         if mirror and group.applier.applying:  # the group begins its checkpoint when the method has returned
-            self._promised = id_, self._engine.now() + SLOT_HELD_NS
+            self._reservation = _MirrorReservation(id_, self._engine.now() + SLOT_HELD_NS)
         group.checkpoints.start_postponed()
 
     def _ready(self, most: int) -> list[int]:

@@ -2,6 +2,8 @@
 
 A group that cannot make checkpoints keeps its values in files; see :mod:`paxos.group.checkpoints.unapplied`. All such groups of a
 node split an allowance equally. The allowance is as large as the log budget.
+
+A group *differs* if its replica on this node has diverged. A node that *abstains* neither votes nor learns in that group.
 """
 
 from __future__ import annotations
@@ -55,7 +57,7 @@ class LogBudget:
         self._budget = budget
         self._long_since: int | None = None  # the time since which the log has been too long
         self._reported = 0  # the size of the log at the last alarm; 0: the log has been within its budget since then
-        self._told: dict[int, GroupRuntime] = {}  # by id: the groups whose copied values have raised an alarm
+        self._alarmed: dict[int, GroupRuntime] = {}  # by id: the groups whose copied values have raised an alarm
         self._abstaining: set[int] = set()
 
     def check(self) -> None:
@@ -65,16 +67,17 @@ class LogBudget:
 
     def _check_shares(self) -> None:
         copying = [group for group in self._running.values() if group.checkpoints.unapplied.size]
-        told, self._told = self._told, {}
+        previous, self._alarmed = self._alarmed, {}  # the groups that stay in `previous` have recovered
         share = self._running[0].checkpoints.budget() // len(copying) if copying else 0
         for group in copying:
             group.guard(group.checkpoints.start_if_due)  # only a checkpoint frees the files
-            size, why = group.checkpoints.unapplied.size, HUNG if group.state.hangs else group.checkpoints.failures.last
+            size = group.checkpoints.unapplied.size
+            why = HUNG if group.state.hangs else group.checkpoints.failures.last  # None: checkpoints work
             if group.state.differs and size > share and group.id not in self._abstaining:
                 # The other nodes go on writing. For them, this node is now down in this group, which is always safe.
                 self._abstaining.add(group.id)
                 group.engine.abstain(True)
-                told.pop(group.id, None)
+                previous.pop(group.id, None)
                 text = ABSTAINS.format(size=size, share=share)
             elif group.error is not None:
                 text = DIFFERS if group.state.differs else STOPPED
@@ -83,10 +86,10 @@ class LogBudget:
                 group.proposals.refuse_values(text)
             else:
                 continue
-            self._told[group.id] = group
-            if told.pop(group.id, None) is None:
+            self._alarmed[group.id] = group
+            if previous.pop(group.id, None) is None:
                 group.alarms.sound("checkpoint-failed", "%s", text, level=logging.ERROR)
-        for group in told.values():
+        for group in previous.values():
             group.proposals.refuse_values(None)
 
     def _check_length(self) -> None:

@@ -3,6 +3,9 @@
 The maintenance budget limits these checks, so they may be delayed for minutes with many groups. So each node also sends the
 checksums of all its changed groups to each peer, in one message a second. A mismatch in that message is not conclusive. It only
 makes the checks of that group urgent.
+
+The nodes compare three checksums: the *chain* of all chosen values, the totals of the results of ``apply``, and the *digest* of
+the state. group/checks/ has the checks themselves. The group 0 carries the messages, and its own checks are always urgent.
 """
 
 from __future__ import annotations
@@ -27,10 +30,10 @@ class Comparisons:
 
     def __init__(self, running: Mapping[int, GroupRuntime], maintenance: Maintenance) -> None:
         self._running, self._maintenance, self._first = running, maintenance, running[0]
-        self._untold: dict[int, None] = {}
+        self._unsent: dict[int, None] = {}  # the changed groups whose checksums were not sent yet
         self._differing: dict[int, int] = {}  # by group: until when its checks are urgent
-        self._awaited: dict[int, int] = {}  # the same for groups whose digest the archive needs (rule 75)
-        self._found: set[int] = set()  # the groups with a mismatch that was not yet reported to the other nodes
+        self._digest_awaited: dict[int, int] = {}  # the same for groups whose digest the archive needs (rule 75)
+        self._mismatches: set[int] = set()  # the groups with a mismatch that was not yet reported to the other nodes
         self._uncompared: dict[int, tuple[int, int]] = {}  # by group, oldest first: a state's time and end instance
         #: The seconds for which the oldest state has waited for its comparison. Any thread may read it.
         self.lag = 0.0
@@ -39,11 +42,11 @@ class Comparisons:
     def continue_with(self, active: Mapping[int, None]) -> None:
         """Call this once a second. The groups ``active`` may have new values."""
         now, named = self._first.engine.now(), [*filter(None, active)]
-        self._untold |= active
-        self._tell(now)
+        self._unsent |= active
+        self._send_checksums(now)
         self._differing = {id_: until for id_, until in self._differing.items() if until > now}
-        self._awaited = {id_: until for id_, until in self._awaited.items() if until > now}
-        self._maintenance.add(self._check, [0, *self._differing, *self._awaited], urgent=True)
+        self._digest_awaited = {id_: until for id_, until in self._digest_awaited.items() if until > now}
+        self._maintenance.add(self._check, [0, *self._differing, *self._digest_awaited], urgent=True)
         self._maintenance.add(self._check_unless_urgent, named)
         waiting = (at for id_, (at, _) in self._uncompared.items() if id_ in self._running)
         self.lag = (now - next(waiting, now)) / 1e9
@@ -57,16 +60,16 @@ class Comparisons:
         return results or values
 
     def _check_unless_urgent(self, group: GroupRuntime) -> bool:
-        return group.id in self._differing or group.id in self._awaited or self._check(group)
+        return group.id in self._differing or group.id in self._digest_awaited or self._check(group)
 
     def _check_fast_group(self, group: GroupRuntime) -> None:
         """Checks a group whose checksums are out of date when they arrive. Each method gets its own maintenance queue."""
         self._check_unless_urgent(group)
 
-    def _tell(self, now: int) -> None:
-        told: list[GroupChecksums] = []
-        for id_ in list(itertools.islice(self._untold, MOST_CHECKSUMS)):
-            del self._untold[id_]
+    def _send_checksums(self, now: int) -> None:
+        checksums: list[GroupChecksums] = []
+        for id_ in list(itertools.islice(self._unsent, MOST_CHECKSUMS)):
+            del self._unsent[id_]
             if (group := self._running.get(id_)) is None or group.applier.stopped or not group.checks.enabled:
                 self._uncompared.pop(id_, None)
                 continue
@@ -74,16 +77,17 @@ class Comparisons:
             if id_ in self._uncompared and results.has_compared(self._uncompared[id_][1]):
                 del self._uncompared[id_]
             if results.digest_wanted:
-                self._awaited[id_] = now + URGENT_NS
+                self._digest_awaited[id_] = now + URGENT_NS
             if results.unrecorded:
                 self._uncompared.setdefault(id_, (now, end))
                 chain = None if group.applier.applying else group.applier.chain
-                told += [(id_, end, chain, results.first, *results.totals(end))] if id_ else []
-        if told or self._found:
+                if id_:
+                    checksums.append((id_, end, chain, results.first, *results.totals(end)))
+        if checksums or self._mismatches:
             revision = self._first.applier.machines.results.revision or 0
-            message = LatestChecksums(revision, told, sorted(self._found)[:MOST_CHECKSUMS])
+            message = LatestChecksums(revision, checksums, sorted(self._mismatches)[:MOST_CHECKSUMS])
             self._first.peers.tell(self._first.engine.node.peers(), message)
-            self._found.clear()
+            self._mismatches.clear()
 
     def _on_checksums(self, node: int, message: LatestChecksums) -> None:
         found, fast = [], []
@@ -99,11 +103,11 @@ class Comparisons:
                 same_range and any(map(_differ, results.totals(end), totals))
             ):
                 found.append(id_)
-        self._found.update(found)  # report these to the peers, because only the leader can begin a check
+        self._mismatches.update(found)  # report these to the peers, because only the leader can begin a check
         self._maintenance.add(self._check_fast_group, fast)
-        self._hurry([*found, *message.differing])
+        self._make_urgent([*found, *message.differing])
 
-    def _hurry(self, groups: Iterable[int]) -> None:
+    def _make_urgent(self, groups: Iterable[int]) -> None:
         until = self._first.engine.now() + URGENT_NS
         self._differing |= {id_: until for id_ in groups if id_ and id_ in self._running}
 

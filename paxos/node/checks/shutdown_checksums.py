@@ -7,6 +7,8 @@ them.
 - A closing node writes them durably, with a digest of each state.
 - A running node writes the checksums of its failed groups to a second file. It does so in the
   background, and without a sync. This file outlasts ``kill -9``. A loss of power may corrupt it, but not the first file.
+
+A *tail* is the :class:`Check` with the checksums of the last instances of one group. A *digest* is a checksum of a whole state.
 """
 
 from __future__ import annotations
@@ -68,8 +70,10 @@ class ShutdownChecksums:
         self._incarnation = incarnation
         self._writes = Serial(background)
         self._stored = stored_checksums(files, incarnation)  # the checksums from earlier processes
-        self._next = dict(self._stored)
-        self._unwritten = self._written = self._warned = False
+        self._next = dict(self._stored)  # the checksums for the next process
+        self._unwritten = False  # whether RECENT lacks a change of `_next`
+        self._written = False  # whether this process has written RECENT
+        self._warned = False
 
     def of(self, group: int) -> Check | None:
         """Returns the checksums that an earlier process has computed for a group."""
@@ -91,9 +95,9 @@ class ShutdownChecksums:
         """Call this for each new group."""
         machines = group.applier.machines
         if machines.results.revision is not None and not machines.stored():
-            group.state.watch(partial(self._follow, group))
+            group.state.watch(partial(self._on_state_change, group))
 
-    def _follow(self, group: GroupRuntime, change: StateChange) -> None:
+    def _on_state_change(self, group: GroupRuntime, change: StateChange) -> None:
         if change is StateChange.DIVERGE or isinstance(group.state.error, Diverged):
             tail = self.of(group.id)  # discard this run's checksums: they would keep the correct code from starting
         elif change is StateChange.FAIL and not (group.state.differs or group.applier.unverified()):
@@ -127,7 +131,9 @@ class ShutdownChecksums:
 
     # -- a closing node
 
-    def note(self, running: Mapping[int, GroupRuntime], dropped: Callable[[int], bool], now: Callable[[], int]) -> None:
+    def take_final_checksums(
+        self, running: Mapping[int, GroupRuntime], dropped: Callable[[int], bool], now: Callable[[], int]
+    ) -> None:
         """Takes the checksums of the groups. Call this after the last instance."""
         self._next = {id_: tail for id_, tail in self._next.items() if not dropped(id_)}
         until = now() + DIGESTS_NS
@@ -143,7 +149,7 @@ class ShutdownChecksums:
                 self._next[id_] = applier.machines.own_check(end, scope)
 
     def write(self) -> None:
-        """Makes the noted checksums durable. May be called on any thread, after the background has closed."""
+        """Makes the final checksums durable. May be called on any thread, after the background has closed."""
         if self._next == self._stored and not self._written:
             return
         try:

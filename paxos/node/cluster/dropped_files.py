@@ -1,4 +1,8 @@
-"""Deletes the files of dropped groups, and the states of groups that have moved away."""
+"""Deletes the files of dropped groups, and the states of groups that have moved away.
+
+The ids of groups only rise. So an id up to the table's ``newest`` that has no row belongs to a dropped group. A *placement*
+counts the moves of a group. Before the state of a moved group is deleted, the file ``freed-<placement>`` records that.
+"""
 
 from __future__ import annotations
 

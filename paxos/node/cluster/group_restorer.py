@@ -6,6 +6,9 @@ The old state comes as the *initial checkpoint*. Its instance ``start`` is far a
 2. The process that has made the group receives the checkpoint, and installs it. The other nodes fetch it.
 3. A node without the checkpoint cannot vote at ``start``. So a majority has the checkpoint when this instance is chosen.
 4. ``EndRestore`` opens the group.
+
+The tool calls ``plan``, ``begin``, ``offer``, ``put`` for each piece, and ``finish`` or ``cancel``, all as RPCs. The *first
+group* has the table of groups, and a *kind* names the state machines of a group. Committing ``EMPTY`` is a no-op barrier.
 """
 
 from __future__ import annotations
@@ -116,6 +119,7 @@ class GroupRestorer:
                 f"group {name!r} would be on the nodes {list(wanted)}, but this is node {first.node_id}, and the cluster has "
                 f"the voters {list(members.voters)}. Use one of these nodes, or name others with --voters or voters="
             )
+        # `then` is a scratch copy, which shows the version that the kind will have once the group exists.
         now, then = first.agreed.versions, VersionTable(lambda: first.agreed.versions.version_of(kind))
         then.restore(now.entries, now.kinds, now.classes)
         if not self._table.has_groups(kind):  # its first group may raise the version

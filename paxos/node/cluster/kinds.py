@@ -1,4 +1,8 @@
-"""The user's code on a node: the state machines of the first group, and those of each kind of named groups."""
+"""The user's code on a node: the state machines of the first group, and those of each kind of named groups.
+
+A *kind* is a name for a factory of state machines. The *first group*, with the id 0, has the kind ``FIRST``. The *class* of a
+kind is the schema of its typed state machines, which the cluster must record; see known_classes.py.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +59,9 @@ class Kinds:
         self.versions = {kind: known_versions(make) for kind, make in named.items()}
         #: The class of each kind, or None for bytes. A kind is missing if its factory has raised an exception.
         self.classes: dict[str, OwnClass | None] = {}
-        self._spare: dict[str, dict[int, StateMachine]] = {}
+        self._spare: dict[
+            str, dict[int, StateMachine]
+        ] = {}  # by kind: the objects that `learn` has made, until a group takes them
         self._made_classes: dict[str, list[type[StateMachine]]] = {}  # a factory shows them only in its objects
         self._of_first: dict[int, StateMachine] = {}
 
@@ -123,7 +129,9 @@ class Kinds:
         """Returns the state machines for the group with this id. The simulator replaces this method."""
         spare = self._spare.pop(kind, None) if factory is self._factories.get(kind) else None
         if all(each is not None and each.commands_of for each in _classes(factory)):
-            spare = None  # its __init__ may have read the clock weeks ago. But a function is called once for each group
+            # Make new objects of a typed class, because the spare's __init__ may have read the clock weeks ago. The spare of
+            # a factory function is used, because the node calls such a function only once for each group.
+            spare = None
         machines = spare or make_machines(factory)
         if not group:
             self._of_first = machines

@@ -1,8 +1,25 @@
-"""The classes of the typed kinds as one node knows them, and the first appearance of its own (rule 84).
+"""This node's side of the cluster's schema registry: it checks its own code against the registry, and registers it (rule 84).
 
-The node validates a new class when it has caught up. It then proposes the class, with the revision that it has seen. If its own
-copy of the table would refuse the class, ``open`` waits for that verdict. The copy itself refuses nothing, because it may be old.
-A node with a refused class runs no calls, but still votes and applies write sets.
+A *kind* is the type of a group. A *class* stands for the typed state machines of a kind in one release, and a checksum identifies
+it. The registry is replicated state of the *first group*, which has the id 0; see group/system/kind_classes.py. The node also
+keeps a copy in a file, so that ``open`` can check a class before the log is replayed. versions.py calls this module.
+
+    open --> does the copy accept the class? -- yes --> ``open`` returns
+                  | no                                       |
+                  v                                          v
+             ``open`` waits for the verdict ------> the node has caught up, and validates the class: the *verdict*
+             (it stops waiting after a timeout)              |-- recorded already: nothing to do
+                                                             |-- new, and fits: propose ``AddClass``
+                                                             +-- refused: a waiting ``open`` fails; otherwise an alarm
+
+**Why this is enough.** ``AddClass`` has the revision of the registry against which the class was validated, and has no effect at
+any other revision. So of two classes that were validated at once, the second is validated again. The copy may be old, so a
+conflict with its classes only makes ``open`` wait. But ``open`` fails at once if the ids of the typed state machines differ,
+because no release may change them. A node with a refused class runs no calls of that kind, but still votes and applies
+write sets.
+
+A *drop* is an operator's order to delete the stored values of a table or a field (rule 90). It can make a refused class fit. For
+a stopped lone node, the command writes the drops to a file. The node proposes these before its class.
 """
 
 from __future__ import annotations
@@ -39,7 +56,7 @@ from paxos.node.cluster.kinds import Kinds
 ATTEMPT_SECONDS: Final = 0.5
 #: Seconds between two attempts.
 PAUSE_SECONDS: Final = 0.02
-#: If the node's copy refuses a class, ``open`` waits this many ns for the table that the other members have.
+#: If the node's copy refuses a class, ``open`` waits this many ns for the registry that the other members have.
 CATCH_UP_NS: Final = 5 * 10**9
 #: The same for a lone node, which needs only its own log.
 LONE_CATCH_UP_NS: Final = 60 * 10**9
@@ -48,7 +65,10 @@ COUNT_SECONDS: Final = 5.0
 
 
 class KnownClasses:
-    """Use it on the applying thread. Any thread may read the attributes, and call the methods that change nothing."""
+    """The registry as one node knows it, and the verdict on the node's own classes.
+
+    Use it on the applying thread. Any thread may read the attributes, and call the methods that change nothing.
+    """
 
     def __init__(
         self, first: GroupRuntime, running: Mapping[int, GroupRuntime], tasks: Tasks, kinds: Kinds, *, on_loopback: bool
@@ -57,34 +77,37 @@ class KnownClasses:
         self._on_loopback = on_loopback
         self._class_of_first = class_of(first.agreed.machines)
         log = first.engine.recovered()
-        #: By kind. The file may be ahead of the first group, while that replays its log.
+        #: The registry. It begins as the copy in the file, which may be ahead of the first group while that replays its log.
+        #: Each change makes a new dict, so ``is`` detects a change.
         self.by_kind = read_classes(first.engine.files(), log.cluster_token) if log.bootstrapped else {}
-        self._written = self.by_kind
+        self._written = self.by_kind  # what the file has
         self._write_fails = False
         #: Why the cluster does not take the state machines of this node, by kind.
         self.refusals: dict[str, SchemaDiffers] = {}
-        self._validated: object = None  # the facts behind the refusals
-        self._open_by: int | None = None  # if the copy would refuse a class: until when `open` waits to catch up
+        self._validated_inputs: object = None  # the validation is repeated only when these change
+        self._open_waits_until: int | None = None  # in ns; None: `open` does not wait for the verdict
         self._open_error: SchemaDiffers | None = None
-        self._counting: Task | None = None
-        self._recording: Task | None = None
-        self._ordered = read_classes(first.engine.files(), log.cluster_token, DROPS_FILE) if log.bootstrapped else {}
-        first.peers.on(AskUnused, self._count_for)
+        self._counting: Task | None = None  # runs `_publish_with_counts`
+        self._recording: Task | None = None  # runs `_propose_records`
+        self._offline_drops = (
+            read_classes(first.engine.files(), log.cluster_token, DROPS_FILE) if log.bootstrapped else {}
+        )
+        first.peers.on(AskUnused, self._answer_unused_count)
 
     @property
     def own(self) -> dict[str, OwnClass | None]:
-        """The class of each kind, or None for bytes. A kind is missing if its factory has raised an exception."""
+        """This node's class of each kind, or None for bytes. A kind is missing if its factory has raised an exception."""
         return {FIRST: self._class_of_first, **self._kinds.classes}
 
     def checksums(self) -> dict[str, str]:
-        """Returns the classes for the version entry of this node."""
+        """Returns the checksum of each own class, as this node reports it to the cluster. Empty: the factory has failed."""
         unknown = {kind: "" for kind in self._kinds.versions if kind not in self._kinds.classes}
         return unknown | {kind: own.checksum for kind, own in self.own.items() if own is not None}
 
     def of(self, kind: str) -> KindClasses:
-        """Returns the classes of a kind, with only the present members."""
-        known, ordered = self.by_kind.get(kind, NO_CLASSES), self._ordered_drops(kind)
-        return known if ordered is None else known.with_drops(ordered)
+        """Returns the classes of a kind, with only the present members, and as if the offline drops were recorded."""
+        known, drops = self.by_kind.get(kind, NO_CLASSES), self._unrecorded_drops(kind)
+        return known if drops is None else known.with_drops(drops)
 
     def is_new(self, kind: str) -> bool:
         """Whether this node has a class for the kind that is not recorded."""
@@ -92,7 +115,7 @@ class KnownClasses:
         return own is not None and not self.of(kind).number(own.checksum)
 
     def numbers_of(self, node: int) -> dict[str, int]:
-        """Returns the number of a member's class, by kind."""
+        """Returns the number of a member's class, by kind. The classes of a kind are numbered in the order of their records."""
         return {
             kind: known.number(known.members[node]) for kind, known in self.by_kind.items() if node in known.members
         }
@@ -114,21 +137,23 @@ class KnownClasses:
 
     @functools.cached_property
     def drops(self) -> TypedDrops:
+        """The object that counts and drops stored values. Any typed class can make it, and it serves all kinds."""
         for own in filter(None, self.own.values()):
             return own.new_drops(ClusterHost(self._first, self._running, self._tasks, lambda: self.by_kind))
         raise ConfigError("this node has no typed class, and only those have data to drop. Ask a node that has one")
 
-    def _count_for(self, node: int, question: AskUnused) -> None:
+    def _answer_unused_count(self, node: int, question: AskUnused) -> None:
         if self.has_typed():
             self.drops.answer(node, question)
 
-    def _ordered_drops(self, kind: str) -> DropNames | None:
+    def _unrecorded_drops(self, kind: str) -> DropNames | None:
         """Returns the unrecorded drops from the time when this node was stopped. They count from its start on (rule 90)."""
         known = self.by_kind.get(kind, NO_CLASSES)
-        drops = [each for each in self._ordered.get(kind, NO_CLASSES).drops if not known.has_drop(each)]
+        drops = [each for each in self._offline_drops.get(kind, NO_CLASSES).drops if not known.has_drop(each)]
         return self.drops.record_for(kind, known, drops) if drops and known.revision and self.own.get(kind) else None
 
     def _with_drop_command(self, refusal: SchemaDiffers) -> SchemaDiffers:
+        """Adds the command for an offline drop to a refusal, if a drop would make the classes fit."""
         names = []
         for kind, own in self.own.items():
             if own is not None and own.machines == self.of(kind).machines:
@@ -161,10 +186,12 @@ class KnownClasses:
             own.description, own.union_with(known),
         )  # fmt: skip
 
-    def _other_machines(self, kind: str, own: OwnClass | None, *, used: bool = False) -> SchemaDiffers | None:
+    def _machine_mismatch(self, kind: str, own: OwnClass | None, *, used: bool = False) -> SchemaDiffers | None:
+        """Returns an error if the ids of the typed state machines differ from the cluster's. ``used``: the kind has groups."""
         return other_machines(kind, self.of(kind), () if own is None else own.machines, used=used)
 
     def _refusal(self, kind: str) -> SchemaDiffers | None:
+        """Returns why this node's class cannot be recorded, or None. A recorded class is never refused, so a rollback works."""
         if not self.is_new(kind):
             return None
         try:
@@ -182,13 +209,13 @@ class KnownClasses:
         """Raises SchemaDiffers if the code does not fit. Call this before and after the first group restores its state."""
         self._refresh()
         for kind, own in self.own.items():
-            if (refusal := self._other_machines(kind, own)) is not None:
+            if (refusal := self._machine_mismatch(kind, own)) is not None:
                 raise refusal
             if (refusal := self._refusal(kind)) is not None:
                 if not self.of(kind).revision:
-                    raise refusal  # its size, which no later table makes smaller
-                # The rest of the log may have a rollback, a drop or a restore.
-                self._open_by = self._tasks.now() + (LONE_CATCH_UP_NS if self._is_alone() else CATCH_UP_NS)
+                    raise refusal  # the kind has no class yet, so the cause is the size. Waiting would not help
+                # The rest of the log may have a rollback, a drop or a restore, after which the class fits.
+                self._open_waits_until = self._tasks.now() + (LONE_CATCH_UP_NS if self._is_alone() else CATCH_UP_NS)
 
     def is_opening(self) -> bool:
         """Whether ``open`` must wait for the verdict. Raises SchemaDiffers if it must fail."""
@@ -198,37 +225,41 @@ class KnownClasses:
 
     @property
     def may_fail_to_open(self) -> bool:
-        """Such a node tells the cluster nothing about its code, not even about the kinds that fit."""
-        return self._open_by is not None
+        """Whether ``open`` waits for the verdict, or has failed. The node then reports no code, not even the kinds that fit."""
+        return self._open_waits_until is not None
 
     def _validate_classes(self) -> None:
+        """Reaches the verdict, unless nothing has changed since the last one. Call this only after the node has caught up."""
         if self._counting is not None or self._open_error is not None:
             return
         table = self._first.applier.machines.system.table
         used = {kind for kind in self._kinds.classes if table is not None and table.has_groups(kind)}
-        if (facts := (self.by_kind, self.own, used)) == self._validated:
+        inputs = self.by_kind, self.own, used
+        if inputs == self._validated_inputs:
             return
         refusals = {}
         for kind, own in self.own.items():
-            refusal = self._other_machines(kind, own, used=kind in used) or self._refusal(kind)
+            refusal = self._machine_mismatch(kind, own, used=kind in used) or self._refusal(kind)
             if refusal is not None:
                 refusals[kind] = refusal
-        self._validated = facts
-        if any(map(self._withdrawn_names, refusals.keys() - self.refusals.keys())):
-            self._counting = self._tasks.start(self._announce_with_counts(refusals))
+        self._validated_inputs = inputs
+        newly_refused = refusals.keys() - self.refusals.keys()
+        if any(map(self._withdrawn_names, newly_refused)):  # the refusal advises a drop, so count its values first
+            self._counting = self._tasks.start(self._publish_with_counts(refusals))
         else:
-            self._announce(refusals)
+            self._publish_verdict(refusals)
 
     def _withdrawn_names(self, kind: str) -> list[tuple[int, str]]:
+        """Returns the fields to which a release that was rolled back has given another default, with their state machines."""
         own = self.own[kind]
         return [] if own is None else own.withdrawn_names(self.of(kind))
 
-    async def _announce_with_counts(self, refusals: dict[str, SchemaDiffers]) -> None:
+    async def _publish_with_counts(self, refusals: dict[str, SchemaDiffers]) -> None:
         """Adds to the refusals how many values their advice would delete, if the leaders count them in time."""
 
         async def count() -> None:
             for kind in filter(self._withdrawn_names, [*refusals]):
-                with contextlib.suppress(PaxosError):  # the command itself counts, too
+                with contextlib.suppress(PaxosError):  # the count is optional: `drop-data` shows it, too
                     values = await self.drops.count_names(kind, self._withdrawn_names(kind), COUNT_SECONDS)
                     refusals[kind] = SchemaDiffers(f"{refusals[kind]}. {drop_count_text(values)}")
 
@@ -238,16 +269,17 @@ class KnownClasses:
                 break
         counting.cancel()
         self._counting = None
-        self._announce(refusals)
-        self._tell_all()
+        self._publish_verdict(refusals)
+        self._update_groups()
 
-    def _announce(self, refusals: dict[str, SchemaDiffers]) -> None:
+    def _publish_verdict(self, refusals: dict[str, SchemaDiffers]) -> None:
+        """Makes a waiting ``open`` fail or return. If the node is open already, raises or ends the alarm."""
         before, self.refusals = self.refusals, refusals
         if refusals and self.may_fail_to_open:
             refusal = refusals[min(refusals)]
             self._open_error = self._with_drop_command(refusal) if self._is_alone() else refusal
             return
-        self._open_by = None
+        self._open_waits_until = None
         for kind in [each for each in refusals if each not in before]:
             self._first.alarms.sound(
                 "schema-differs", "%s. This node runs no calls of %s, but still votes", refusals[kind], kind_title(kind)
@@ -258,6 +290,7 @@ class KnownClasses:
     # -- updates
 
     def _refresh(self) -> None:
+        """Takes the classes that the first group has applied, unless the copy is newer. Leaves out former members."""
         by_kind = dict(self.by_kind)
         for kind, known in self._first.agreed.versions.classes.items():
             if known.revision >= self.of(kind).revision:
@@ -267,26 +300,26 @@ class KnownClasses:
         if by_kind != self.by_kind:
             self.by_kind = by_kind
 
-    def follow(self, *, bootstrapped: bool, has_caught_up: bool) -> None:
+    def update(self, *, bootstrapped: bool, has_caught_up: bool) -> None:
         """Call this after the agreed state or the members of the first group have changed, and every second."""
-        by_kind, refusals = self.by_kind, self.refusals
+        old_classes, old_refusals = self.by_kind, self.refusals
         self._refresh()
         if bootstrapped and self._written is not self.by_kind:
-            self._write()
+            self._write_copy()
         if has_caught_up:
             self._validate_classes()
-            if (self._recording is None or self._recording.done()) and self._unrecorded():
-                self._recording = self._tasks.start(self._record())
-        elif self._open_by is not None and self._tasks.now() >= self._open_by:
-            self._open_by = None  # `wait_ready` and an alarm will give the verdict
-        if by_kind is not self.by_kind or refusals != self.refusals:
-            self._tell_all()
+            if (self._recording is None or self._recording.done()) and self._kinds_to_record():
+                self._recording = self._tasks.start(self._propose_records())
+        elif self._open_waits_until is not None and self._tasks.now() >= self._open_waits_until:
+            self._open_waits_until = None  # `wait_ready` and an alarm will give the verdict
+        if old_classes is not self.by_kind or old_refusals != self.refusals:
+            self._update_groups()
 
-    def _tell_all(self) -> None:
+    def _update_groups(self) -> None:
         for group in self._running.values():
-            self.tell(group)
+            self.update_group(group)
 
-    def _write(self) -> None:
+    def _write_copy(self) -> None:
         engine = self._first.engine
         log = engine.recovered()
         try:
@@ -300,7 +333,7 @@ class KnownClasses:
         else:
             self._written, self._write_fails = self.by_kind, False
 
-    def tell(self, group: GroupRuntime) -> None:
+    def update_group(self, group: GroupRuntime) -> None:
         """Gives a group the classes of its kind."""
         group.leader_work.set_classes(self.of(group.kind), self.refusals.get(group.kind))
 
@@ -311,34 +344,40 @@ class KnownClasses:
             self._kinds.note_class(group.kind, made)
         if made is not self.own[group.kind]:
             raise ConfigError(f"the function for {kind_title(group.kind)} must make the same classes in each call")
-        if (refusal := self._other_machines(group.kind, made, used=True)) is not None:
+        if (refusal := self._machine_mismatch(group.kind, made, used=True)) is not None:
             raise refusal  # the alarm waits until the node has caught up, because the group may have been dropped
-        self.tell(group)
+        self.update_group(group)
 
-    # -- the first appearance
+    # -- recording a new class
 
-    def _unrecorded(self) -> list[str]:
+    def _kinds_to_record(self) -> list[str]:
+        """Returns the kinds for which this node should now propose offline drops, or a new class that is not refused."""
         first = self._first
         if self.may_fail_to_open or self._counting is not None:
             return []
+        # A failed first group may still apply the records about the cluster (`follows_cluster`). But it proposes no class if
+        # its own state machines have no recorded class yet (`unbound`).
         if first.error is not None and (first.agreed.unbound or not first.state.follows_cluster):
             return []
         return [
-            kind for kind in self.own if self._ordered_drops(kind) or (self.is_new(kind) and kind not in self.refusals)
+            kind
+            for kind in self.own
+            if self._unrecorded_drops(kind) or (self.is_new(kind) and kind not in self.refusals)
         ]
 
-    async def _record(self) -> None:
+    async def _propose_records(self) -> None:
+        """Logs the warnings about the new classes. Then proposes one record at a time, until no kind needs one."""
         first = self._first
-        for kind in filter(self.is_new, self._unrecorded()):
-            with contextlib.suppress(SchemaDiffers):  # the table has changed, and the next verdict reports it
+        for kind in filter(self.is_new, self._kinds_to_record()):
+            with contextlib.suppress(SchemaDiffers):  # the registry has changed, and the next verdict reports it
                 for text in self._check_class(kind):
                     first.alarms.log(logging.WARNING, "%s", text)
         if not (self.by_kind or first.leads()):  # all nodes of a new cluster begin at once, and one record suffices
             await self._tasks.sleep(first.peers.stretch(ATTEMPT_SECONDS))
-        while kinds := self._unrecorded():
+        while kinds := self._kinds_to_record():
             with contextlib.suppress(PaxosError):  # the next round tries again
-                record = (self._ordered_drops(kinds[0]) or self._record_for(kinds[0])).encode()
+                record = (self._unrecorded_drops(kinds[0]) or self._record_for(kinds[0])).encode()
                 await first.proposals.commit(record, first.peers.deadline(ATTEMPT_SECONDS, 2))
-            self.follow(bootstrapped=True, has_caught_up=True)
-            if kinds[0] in self._unrecorded():
+            self.update(bootstrapped=True, has_caught_up=True)
+            if kinds[0] in self._kinds_to_record():
                 await self._tasks.sleep(PAUSE_SECONDS)

@@ -2,6 +2,9 @@
 
 The score of a node is its round trip to the nearest majority of a set of voters, plus the time of its log write. Each node scores
 only itself, and tells the others for which voter sets it declines to lead. So no node gets a group that it would hand back.
+
+Lower scores are better. Every few seconds, the node compares itself with the other voters. After ``LOST_ROUNDS`` lost comparisons
+in a row, ``better`` names the nodes to hand over to. A *rest* follows: for that time, the node declines to lead these groups.
 """
 
 from __future__ import annotations
@@ -59,7 +62,7 @@ class LeaderScores:
 
     def measure(self) -> bool:
         """Call this every second. Returns whether it is time for ``compare``."""
-        buckets, seconds = self._engine.histograms()[0]
+        buckets, seconds = self._engine.histograms()[0]  # of log writes; the last bucket has their total count
         count = buckets[-1][1] - self._written[0]
         self._writes.append(max(seconds - self._written[1], 0.0) / count if count else math.inf)
         self._written = buckets[-1][1], seconds

@@ -46,7 +46,7 @@ class Learners:
 
     def _follow_members(self, group: GroupRuntime) -> None:
         if group.id in self._ready:
-            self._tell_engine(group)
+            self._allow_next_promotion(group)
         if group.node_id not in group.members.now.learners:
             if (task := self._asking.pop(group.id, None)) is not None:
                 task.cancel()
@@ -63,7 +63,8 @@ class Learners:
             if not caught_up and group.applied + 1 >= target:
                 this_round = engine.now() - begun
                 # Under a load that a learner can only just follow, further rounds would never get shorter.
-                caught_up = not SHORT_ROUND_NS < this_round < last_round or group.applied + 1 >= engine.chosen()
+                worth_another_round = SHORT_ROUND_NS < this_round < last_round
+                caught_up = not worth_another_round or group.applied + 1 >= engine.chosen()
                 begun, target, last_round = engine.now(), engine.chosen(), this_round
             message = AskPromotion(group.id, caught_up and not _is_broken(group), _is_broken(group))
             self._first.peers.tell(group.members.now.voters, message)
@@ -85,10 +86,10 @@ class Learners:
             ready.add(node)
         else:
             ready.discard(node)
-        self._tell_engine(group)
+        self._allow_next_promotion(group)
 
-    def _tell_engine(self, group: GroupRuntime) -> None:
-        """The engine admits one learner at a time. The learners take turns, so that a dead one holds up no other."""
+    def _allow_next_promotion(self, group: GroupRuntime) -> None:
+        """Names the one learner that the engine may promote. Ready learners take turns, so that a dead one holds up no other."""
         ready = sorted(self._ready.pop(group.id).intersection(group.members.now.learners))
         if ready:
             self._ready[group.id] = set(ready)

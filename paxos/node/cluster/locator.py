@@ -12,6 +12,7 @@ from paxos.group.tasks.runner import Tasks
 from paxos.node.cluster.groups import Groups
 
 _WAIT_SECONDS: Final = 0.25  # for a silent node, or for the first node that has started a new group
+#: The rank in a node's answer: how well it can serve a group. The client gets the nodes with the highest rank first.
 ABSENT, FAILED, LEAVES, SERVES, LEADS = range(5)
 
 
@@ -85,7 +86,7 @@ class Locator:
         deadline, answers = self._first.peers.deadline(_WAIT_SECONDS), dict[int, Hosting]()
         async for _ in self._tasks.attempts(deadline, first=0.02):
             answers |= await self.ask(nodes, row.id, deadline)
-            if any(answer.rank for answer in answers.values()):
+            if any(answer.rank != ABSENT for answer in answers.values()):
                 break
         nodes.sort(key=lambda node: -answers[node].rank if node in answers else 1)
         return nodes, {node: answer.address for node, answer in answers.items()}, row.everywhere

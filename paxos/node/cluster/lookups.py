@@ -3,6 +3,8 @@
 A call that finds a running group uses it. This is safe: if the group was already dropped, its tombstone makes the call fail.
 Only a call that finds its group unknown or dropped asks the first group, with a linearizable read. Afterwards the table has
 every create and drop that returned before the call.
+
+The *first group* holds the table of groups. A *tombstone* is the last record in the log of a dropped group; see drops.py.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 1. The node *abstains*: it neither votes nor learns in the group. It asks the new voters for their checkpoints.
 2. When a majority has one, the node closes the group. It writes the file ``freed-<placement>``, and deletes the state.
 3. If the group returns, the node fetches a checkpoint, removes that file, and stops abstaining.
+
+A *placement* counts the changes of a group's hosts, so it tells a return from an old row that a replay of the table brings back.
+The file makes the node abstain after a restart, too: it has deleted values that it had accepted, so it must not vote.
 """
 
 from __future__ import annotations

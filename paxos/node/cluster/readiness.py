@@ -4,6 +4,9 @@ A deployment stops the next node when this one is ready. So a node that has just
 only at the first group, because one broken group must not keep callers away from all others.
 
 ``wait_ready`` also waits until the node has caught up, with a typed class or without. ``/readyz`` has its own limit for the lag.
+
+A *class* is the schema of this node's typed state machines for one *kind* of group. It is ready when the *first group*, which has
+the cluster's metadata, has recorded it (known_classes.py), and the groups can run it (typed/releases/eligibility.py).
 """
 
 from __future__ import annotations
@@ -32,7 +35,7 @@ PAUSE_SECONDS: Final = 0.001, 0.05
 
 class UnreadyReason(NamedTuple):
     text: str
-    """It has no stored data, so anybody may read it."""
+    """The reason. It quotes no stored data, so anybody may read it."""
     refusal: str = ""
     """The whole reason, if the class is refused."""
 
@@ -89,7 +92,7 @@ class Readiness:
             if classes.is_new(kind) or listed != checksum:
                 text = f"the first group has not recorded the class of {kind_title(kind)}"
                 return UnreadyReason(text, str(classes.refusals.get(kind, "")))
-        if not any(checksums):  # only the first group is typed
+        if not any(checksums):  # only the first group is typed: its kind is the empty string
             return None
         if self._versions.starting or self._groups.starting:
             return UnreadyReason("this node is catching up with the list of groups")
@@ -99,6 +102,7 @@ class Readiness:
         return self._found
 
     def _search(self, now: int) -> UnreadyReason | None:
+        """Returns the reason of a group that is not ready. Groups without a leader count only while elections make progress."""
         led: list[UnreadyReason] = []
         leaderless: list[UnreadyReason] = []
         for group in self._groups.snapshot().values():

@@ -1,6 +1,10 @@
 """Tells the engine the wall clock and the version for its timestamps, and proposes a batch if an idle group needs a timestamp.
 
 Every node does this for all its groups, so a new leader stamps its first batch without waiting for Python (rule 37).
+
+State machines read no clock. The leader puts a *timestamp* into its batches, so all replicas see the same times: the *agreed
+time*, which follows the wall clocks, and the *steady time*, which never advances faster than real time. A timestamp also brings
+a new *version* of a state machine's rules into force. An idle group needs one for such a version, and when a timer is due.
 """
 
 from __future__ import annotations
@@ -76,7 +80,7 @@ class Timestamps:
         self._wall = wall
         self._wall_offset: int | None = None  # the last offset passed to the engine
         # These have the ids of groups as keys.
-        self._told: dict[int, tuple[int, bool]] = {}  # the last arguments passed to `set_timestamps`
+        self._engine_settings: dict[int, tuple[int, bool]] = {}  # the last arguments passed to `set_timestamps`
         self._timers: dict[int, int] = {}  # the time in ns at which the timestamp is checked again
         self._seen: dict[int, _Seen] = {}
         #: The steady time is at most this number plus the clock of the node. group/calls/_batches.pyx uses and sets it, too.
@@ -87,7 +91,7 @@ class Timestamps:
 
     def forget(self, group: GroupRuntime) -> None:
         """Call this when a group is closed."""
-        for table in (self._told, self._timers, self._seen, self.bounds, self.with_timers, self._ahead):
+        for table in (self._engine_settings, self._timers, self._seen, self.bounds, self.with_timers, self._ahead):
             table.pop(group.id, None)
 
     # -- the wall clock
@@ -146,9 +150,10 @@ class Timestamps:
         """Call this after the agreed state of a group has changed. A timer waits at least for ``least`` seconds."""
         agreed, bootstrapped = group.agreed, self._versions.bootstrapped
         version = agreed.version_to_announce(self._versions.wanted(group.kind))
-        timestamps = version, agreed.known != UNVERSIONED and not bootstrapped
-        if timestamps != self._told.get(group.id, NO_VERSION):
-            self._told[group.id] = timestamps
+        awaits_bootstrap = agreed.known != UNVERSIONED and not bootstrapped
+        timestamps = version, awaits_bootstrap
+        if timestamps != self._engine_settings.get(group.id, NO_VERSION):
+            self._engine_settings[group.id] = timestamps
             group.engine.set_timestamps(*timestamps)
         if agreed.has_timers:
             self.with_timers[group.id] = group
@@ -156,7 +161,7 @@ class Timestamps:
             self._seen.pop(group.id, None)
         elif (seen := self._seen.get(group.id)) is None or seen.steady != agreed.times.steady:
             self._seen[group.id] = _Seen(agreed.times.steady, self._tasks.now(), group.leadership.now)
-        if (left := self._left(group)) is not None:
+        if (left := self._seconds_until_needed(group)) is not None:
             self._set_timer(group, max(min(left, MAX_WAIT_SECONDS), least))
 
     def save_time(self, group: GroupRuntime) -> None:
@@ -165,7 +170,7 @@ class Timestamps:
         if due is not None and seen is not None and due - seen.steady - (self._tasks.now() - seen.at) > DUE_SOON_NS:
             propose_timestamp(group)
 
-    def _left(self, group: GroupRuntime) -> float | None:
+    def _seconds_until_needed(self, group: GroupRuntime) -> float | None:
         """Returns the seconds until a group needs a timestamp, or None if it needs none."""
         agreed, seen = group.agreed, self._seen.get(group.id)
         if group.closed or group.error is not None:
@@ -193,7 +198,7 @@ class Timestamps:
         if group.closed or self._timers.get(group.id) != timer:
             return  # an earlier timer has replaced this one
         del self._timers[group.id]
-        left = self._left(group)
+        left = self._seconds_until_needed(group)
         if left is None:
             return
         if left <= 0:

@@ -162,7 +162,7 @@ class Versions:
     def begin(self, first: GroupRuntime) -> None:
         """Call this after the first group has restored its state, before the engine starts."""
         self.classes.check_open()
-        self.classes.tell(first)
+        self.classes.update_group(first)
         self.timestamps.check_clocks(())
         self._update(first)
         if self._automatic:
@@ -276,7 +276,7 @@ class Versions:
             alarms.sound("upgrade-overdue", "for an hour, %s", ". And ".join(reasons), level=logging.WARNING)
 
     def _react_to_version_table(self) -> None:
-        self.classes.follow(bootstrapped=self.bootstrapped, has_caught_up=not self.starting)
+        self.classes.update(bootstrapped=self.bootstrapped, has_caught_up=not self.starting)
         self._choose_promotable_learner()
         if (self._reporting is None or self._reporting.done()) and self._must_report():
             self._reporting = self._tasks.start(self._report())

@@ -77,6 +77,7 @@ class DiskCapacity:
             return 0, 0
         own, size, up, voters = self._own(), self._stored()[0], self._engine.peers(), group.members.now.voters
         reports = [self._reports.get(node, (own, size)) for node in voters if up.get(node, True)] or [(own, size)]
+        # In a list with the largest value first, this is the index of the last node that a majority needs.
         last = min(len(voters) // 2, len(reports) - 1)
         # Since its report, the other node has probably added as many bytes as this one.
         grow = sorted([left.grow - max(size - then, 0) for left, then in reports], reverse=True)[last]

@@ -59,7 +59,7 @@ FRESH_NS: Final = 3 * 10**9
 CLOCKS_AGREE_NS: Final = 5 * 10**9
 #: A disk is slow if its mean log write exceeds this many seconds, or a fifth of that if another member is ten times as fast.
 SLOW_DISK_SECONDS: Final = 0.05
-#: A disk is low on space below this many free bytes: four segments of the log, at their default size.
+#: A disk is low on space below this many free bytes: 16 segments of the log, at their default size.
 LOW_SPACE_BYTES: Final = 256 << 20
 _CHECK_NETWORK: Final = "Check the network and the firewall between them"
 

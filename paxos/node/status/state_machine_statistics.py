@@ -13,6 +13,8 @@ from paxos.node.maintenance import Maintenance
 
 #: Seconds between two calls of ``local_status`` in an idle group, whose files may change even without new values.
 _IDLE_SECONDS: Final = 10
+#: In ``_Report.warned``, this stands for an exception from ``local_status``. The other entries are ids of state machines.
+_RAISED_ID: Final = -1
 
 
 class _Report:
@@ -28,8 +30,8 @@ class _Report:
                 self._ask(group)
             except Exception as error:
                 group.alarms.renew("callback-failed")
-                if -1 not in self.warned:
-                    self.warned.add(-1)
+                if _RAISED_ID not in self.warned:
+                    self.warned.add(_RAISED_ID)
                     group.alarms.sound(
                         "callback-failed", "local_status raised %r. The node continues", error,
                         level=logging.ERROR, error=error,
@@ -43,7 +45,7 @@ class _Report:
                 statistics[str(name)] = statistics.get(str(name), 0.0) + float(value)
             if text is None:
                 self.warned.discard(id_)
-                if self.warned <= {-1}:
+                if self.warned <= {_RAISED_ID}:
                     group.alarms.end("state-warning")
             elif id_ not in self.warned:
                 self.warned.add(id_)
