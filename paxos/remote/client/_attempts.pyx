@@ -1,5 +1,10 @@
 # cython: language_level=3, binding=False
-"""The steps of each attempt of a write at a client. :mod:`paxos.remote.client.write_attempts` explains them, and retries."""
+"""The steps of each attempt of a write at a client. :mod:`paxos.remote.client.write_attempts` explains them, and retries.
+
+``reported`` has the group's time and limits from the last reply. A write gets its *expiry* from them: the group's steady time
+after which it must not run. A *ticket* numbers a write without a key, so that the group detects a repeat. ``moves`` counts the
+client's moves to a restored cluster. A *mixed* batch has calls with different deadlines.
+"""
 from libc.stdint cimport int64_t
 from paxos.group.calls._caller cimport Numbers
 

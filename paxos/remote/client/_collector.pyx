@@ -1,5 +1,10 @@
 # cython: language_level=3, binding=False
-"""The work that a client does for each call of ``execute``, and for each typed read. See the stub _collector.pyi."""
+"""The work that a client does for each call of ``execute``, and for each typed read. See the stub _collector.pyi.
+
+The calls from one turn of the event loop are batched: those with the same group and options share a ``CallList``, which becomes
+one request in the next turn. A *lone* call shares its request with no other. After several lone calls in a row, the next one
+is sent at once. A *form* decodes a result, ``owner`` is the typed class of a call, and ``until`` is a deadline.
+"""
 cimport cython
 from paxos.group.calls._caller cimport deliver
 

@@ -1,5 +1,9 @@
 # cython: language_level=3, binding=False
-"""The calls of a client that share their request with no other call. See the stub _lone_calls.pyi."""
+"""The calls of a client that share their request with no other call. See the stub _lone_calls.pyi.
+
+This is a fast path without a coroutine. If the first attempt of a write does not end with a result, ``resume`` hands the write to
+the general code, which retries. A *form* decodes a result, and ``owner`` is the typed class of a call.
+"""
 cimport cython
 from paxos.group.calls._caller cimport deliver
 from paxos.remote.client._attempts cimport AttemptState

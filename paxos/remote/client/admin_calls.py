@@ -80,6 +80,7 @@ class Watch:
     async def _next(self, link: ClientLink, known: list[object], *, may_refuse: bool = False) -> object:
         """Asks nodes until the value is not in ``known``. Returns the new value, or ENDED.
 
+        ``known`` has the last value, or is empty at first. It is a list because None is a value, too: there is no leader.
         With ``may_refuse``, raises the refusal of the last node, for example of one that does not hold the group.
         """
         rpc, last_seen, failed = RPCS[self._name], known, False
@@ -101,15 +102,15 @@ class Watch:
                 if not failed and self._name != "NEXTLEADER":  # only that watch shows an outage, as None
                     logger.warning("a client misses changes of the groups or members until a node answers: %s", error)
                 value, failed = None, True
-            if (taken := self._taken(value, link.cluster_identity.moves)) and taken != known:
-                return taken[0]
+            if (fresh := self._unless_stale(value, link.cluster_identity.moves)) and fresh != known:
+                return fresh[0]
             last_seen = known if failed else [value]
             if failed:
                 pause: Future[None] = Future()
                 link.later(_PAUSE_SECONDS, partial(complete, pause, None))
                 await pause
 
-    def _taken(self, value: Leader | Members | int | None, moves: int) -> list[object]:
+    def _unless_stale(self, value: Leader | Members | int | None, moves: int) -> list[object]:
         """Filters out stale values. Returns a list of at most one value to report. ``value`` is None if no node reported one.
 
         The client may switch to a node that lags behind, but within one cluster the reported versions must never decrease.

@@ -55,6 +55,7 @@ class LinkThread:
     def _post(
         self, begin: Callable[..., None], arguments: tuple[Any, ...], completion: Completion, doubt: bool = False
     ) -> None:
+        """Queues a call for the loop. ``doubt``: a write was sent already, so a close must report an unknown outcome."""
         self._posted.append((begin, arguments, completion, doubt))
         try:
             if not self._woken:

@@ -1,4 +1,8 @@
-"""The cluster of a client, and the clusters to which the client may move (rule 47)."""
+"""The cluster of a client, and the clusters to which the client may move (rule 47).
+
+A client pins the first cluster that it sees. It moves only to a cluster that was restored or recovered from that one, and has a
+higher *epoch*. A *copy* is also made from a backup, but is meant to run beside the original, so no client moves to it.
+"""
 
 from __future__ import annotations
 

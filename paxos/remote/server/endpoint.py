@@ -1,4 +1,8 @@
-"""The port ``serve=`` of a node: its socket, and the gate that the options describe. Clients do not load this module."""
+"""The port ``serve=`` of a node: its socket, and the gate that the options describe. Clients do not load this module.
+
+A *gate* has the users and the certificates of a port; see access.py. The rights use the ACL categories of Redis, such as
+``admin`` and ``slow``. The option ``share`` opens further sockets, each for one group.
+"""
 
 from __future__ import annotations
 
@@ -60,7 +64,11 @@ class ShareGate(ServeGate):
         super().__init__()
         rights = frozenset({READ, WRITE, b"PING"})
         name = f"of share.{group}".encode()  # names in ACL files have no space, so this user has its own budgets
-        self.users = {DEFAULT: User(name, True, True, commands=rights, unchecked=rights, patterns=frozenset({group}))}
+        self.users = {
+            DEFAULT: User(
+                name, enabled=True, nopass=True, commands=rights, unchecked=rights, patterns=frozenset({group})
+            )
+        }
         self.source = f"at this socket, which is only for the data of {group!r}"
 
 

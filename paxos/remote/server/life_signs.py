@@ -77,9 +77,9 @@ class LifeSigns:
                 self._send(self._attempts.pop(reply).number)
         if self._attempts:
             self._loop.call_later(SIGN_EVERY_SECONDS, self._tick)
-            self._node.tasks.background.soon(partial(self._look, list(self._attempts.values()), now))
+            self._node.tasks.background.soon(partial(self._send_sign_if_advanced, list(self._attempts.values()), now))
 
-    def _look(self, attempts: list[_Attempt], now: float) -> None:
+    def _send_sign_if_advanced(self, attempts: list[_Attempt], now: float) -> None:
         """Runs on the applying thread, and needs a reply from the native thread. So no sign is sent if either thread hangs."""
         if self._node.first.closed:
             return

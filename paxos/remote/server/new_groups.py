@@ -1,4 +1,8 @@
-"""Creates groups for users who are not operators: within their share, and at a pace that leaves time for other work."""
+"""Creates groups for users who are not operators: within their share, and at a pace that leaves time for other work.
+
+A user's *share* is its part of the node's budgets, and its *rivals* are the other users; see budgets.py. The table of groups also
+limits the number of groups that one user owns.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,11 @@
-"""The base of the port ``serve=`` and of the port for Redis clients. It handles TLS, unauthenticated clients, and budgets."""
+"""The base of the port ``serve=`` and of the port for Redis clients. It handles TLS, unauthenticated clients, and budgets.
+
+    socket --> Tunnel (TLS, if the gate has certificates) --> _receive --> RequestReader --> _take_commands
+
+A :class:`Gate` has the users and the certificates of a port. The *budgets* limit the memory and the time that the clients of a
+node may use, and an :class:`Account` is the part of one connection; see budgets.py. The steps of a TLS handshake run on a worker
+thread. Meanwhile the connection reads nothing. Afterwards ``data_received`` gets the same bytes again.
+"""
 
 from __future__ import annotations
 
@@ -113,13 +120,13 @@ class PortConnection(asyncio.BaseProtocol, ABC):
         self.account.close()
         self._clients.connections.discard(self)
         self._clients.handshakes.discard(self)
-        self._limit_unauthenticated(NOBODY, 0)
+        self._limit_unauthenticated(NOBODY, 0)  # the account is closed, so this ends the limits and their timer
 
-    def data_received(self, data: bytes, shaken: bool = False) -> None:
-        """Passes bytes on to ``_receive``. ``shaken``: the TLS handshake worker has already processed them."""
-        if self._closing or (shaken and self.transport.is_closing()):
+    def data_received(self, data: bytes, from_worker: bool = False) -> None:
+        """Passes bytes on to ``_receive``. ``from_worker``: the TLS handshake worker has already processed them."""
+        if self._closing or (from_worker and self.transport.is_closing()):
             return
-        if (tunnel := self._tunnel) is not None and not (tunnel.open or shaken):
+        if (tunnel := self._tunnel) is not None and not (tunnel.open or from_worker):
             self._pause(True)
             self._clients.handshakes.add(self, lambda: tunnel.shake(data), lambda: self.data_received(data, True))
             self.account.report_bytes(len(data), 0, 0)
@@ -127,8 +134,8 @@ class PortConnection(asyncio.BaseProtocol, ABC):
         if (unauthenticated := self.account.unauthenticated) is not None:
             # The rest is taken only if the first part authenticates.
             if len(data) > (left := unauthenticated.bytes_left):
-                self.data_received(data[:left], shaken)
-                self.data_received(data[left:], shaken)
+                self.data_received(data[:left], from_worker)
+                self.data_received(data[left:], from_worker)
                 return
             unauthenticated.count_bytes(len(data))
         try:
@@ -145,7 +152,7 @@ class PortConnection(asyncio.BaseProtocol, ABC):
         )
 
     def _pause(self, pause: bool) -> None:
-        if pause is self._reading and not self.transport.is_closing():
+        if pause is self._reading and not self.transport.is_closing():  # act only if the state changes
             self._reading = not pause
             (self.transport.pause_reading if pause else self.transport.resume_reading)()
 

@@ -146,23 +146,23 @@ class Tunnel:
         self._transport = transport
         self._in, self._out = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._ssl = context.wrap_bio(self._in, self._out, server_side=True)
-        self._shaken = 0  # bytes of the handshake so far
+        self._handshake_bytes = 0  # bytes of the handshake so far
         self._step: tuple[int, bool] | str = 0, False  # bytes that `shake` used and whether it finished, or its error
         self.open = False  # the handshake has succeeded, and the server may write
         self.ended = False  # the client has said that it sends no more
 
     def shake(self, data: bytes) -> None:
         """Does a step of the handshake, which may take seconds. Uses neither the transport nor the loop."""
-        if not self._shaken and data[0] != _HANDSHAKE_CODE:
+        if not self._handshake_bytes and data[0] != _HANDSHAKE_CODE:
             self._out.write(f"-{NEEDS_TLS}\r\n".encode())
             self._step = "the client does not use TLS"
             return
-        used = self._in.write(data[: _HANDSHAKE_BYTES - self._shaken])
-        self._shaken += used
+        used = self._in.write(data[: _HANDSHAKE_BYTES - self._handshake_bytes])
+        self._handshake_bytes += used
         try:
             self._ssl.do_handshake()
         except ssl.SSLWantReadError:
-            if self._shaken < _HANDSHAKE_BYTES:
+            if self._handshake_bytes < _HANDSHAKE_BYTES:
                 self._step = used, False
             else:
                 self._step = (
