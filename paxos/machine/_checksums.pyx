@@ -3,6 +3,9 @@
 
 No code of the user runs here. So a result cannot raise an exception, or change while it is read.
 All sums and products wrap around on purpose.
+
+The nodes compare these checksums of the results of ``apply``, to detect a state machine that is not deterministic. A ``Tally``
+sums them for one group, and remembers the totals after its last instances in a ring buffer.
 """
 import re
 from decimal import Decimal

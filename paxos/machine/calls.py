@@ -2,6 +2,9 @@
 
 The kernel sees a command or a query as bytes with a ``method``, which names its class and decodes its result. It learns all other
 facts about the class from :class:`TypedCalls`.
+
+A *typed class* is a ``paxos.Replicated``: its methods are *commands*, which write, and *queries*, which read. ``owner`` is always
+such a class. A *key* is the caller's idempotency key, and a *fingerprint* detects the reuse of a key for another value.
 """
 
 from __future__ import annotations

@@ -81,6 +81,7 @@ class Choice:
         return self.of_client(names, True, machine) if names else machine
 
     def _find(self, names: Collection[str], any_values: bool) -> int:
+        """Returns the state machine that accepts all these classes. ``any_values``: the call is not an empty batch."""
         if not names:
             if any_values:
                 raise ConfigError(
