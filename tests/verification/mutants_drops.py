@@ -28,15 +28,15 @@ DROPS: Final = (
     Mutant(
         "class-runs-before-the-drop",
         "90: a late group deletes the new values of a name",
-        "typed/releases/eligibility.py:_is_eligible",
-        "self._view.checksum not in each.kept",
+        "typed/releases/eligibility.py:_may_reuse_dropped_name",
+        "self._view.checksum not in drop.kept",
         "False",
         hunt=_TEST + "a_late_group_drops_before_the_name_is_used_again",
     ),
     Mutant(
         "class-recorded-during-the-sweep",
         "90: a new class ends the sweep, and dropped values stay stored",
-        "typed/releases/eligibility.py:_step",
+        "typed/releases/eligibility.py:_send_next_request",
         " and not self._is_dropping()",
         "",
         hunt=_TEST + "a_late_group_drops_before_the_name_is_used_again",

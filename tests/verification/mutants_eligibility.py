@@ -110,15 +110,15 @@ ELIGIBILITY: Final = (
     Mutant(
         "old-news-forget-a-class",
         "89: a leader that has not heard of a class forgets it, with its indexes",
-        "typed/releases/eligibility.py:_knows_members",
-        " and not self._has_old_classes()",
+        "typed/releases/eligibility.py:_may_change_classes",
+        " and not self._is_registry_stale()",
         "",
         hunt=f"{_TEST}a_leader_with_old_news_forgets_no_class",
     ),
     Mutant(
         "revision-of-another-epoch",
         "89: a restored group waits for a revision of its old cluster",
-        f"{_ELIGIBILITY}:_seen_revision",
+        f"{_ELIGIBILITY}:_group_revision",
         "agreed.classes_seen.epoch == agreed.epoch",
         "True",
         hunt=f"{_TEST}the_revision_of_another_epoch_does_not_keep_a_class_out",

@@ -229,7 +229,7 @@ class Node:
         )  # fmt: skip
         sender = WriteSetSender(self, self, id_)
         self.leader_work = WriteSetMaker(host, self, self, sender, self.unique().encode())
-        self.leader_work.eligibility._rows.fit = True  # no release allows less
+        self.leader_work.eligibility._row_scan.fit = True  # no release allows less
         self.leader_work._has_run_calls = True  # the checker expects each pause of a timer to last
         self.leader_work.set_classes(_CLASSES, None)
         self.leader_work.eligibility.update()

@@ -1,4 +1,9 @@
-"""Lets the class of this process show the applied state of a group, as soon as the layout has that class (rule 89)."""
+"""Lets the class of this process show the applied state of a group, as soon as the layout has that class (rule 89).
+
+The *class* stands for the state machines of this process's release. The *layout* is the stored schema of a state machine, with
+the list of the classes that it has recorded. The applied state is only bytes. To *show* it is to give the user's object access to
+these bytes, so that it can answer queries. eligibility.py has the stages through which a class goes.
+"""
 
 from __future__ import annotations
 

@@ -1,12 +1,37 @@
-"""Brings the class of this node into one group, and decides whether it may lead there (rule 89).
+"""Decides whether this node's release of the code may lead a group, and drives the schema change that lets it (rule 89).
 
-    in the kind's table -> in the group's layout -> its indexes are complete -> the rows fit it
-                                                    it answers queries          it is eligible: it may run commands
+In a typed group, only the leader runs commands, and the others copy its changes. During a rolling upgrade, the nodes run
+different releases. The *class* of a node stands for the state machines of its release, and a checksum identifies it. Each node
+has one :class:`Eligibility` for each typed group, which takes its class through these stages:
 
-The running class and older ones are eligible at once. Their rows are checked in the background, and only raise an alarm.
+    registered   The *registry* has the class, and has given it a number. A newer class has a higher number. The registry is
+        |        in the *first group*, which holds the cluster's metadata. There is one for each *kind*, the type of a group.
+        v
+    recorded     The group's *layout*, its replicated schema, has the class with its tables and indexes. This node computes the
+        |        new layout, and sends it to the leader as a *schema step*.
+        v
+    indexed      The leader has backfilled the new indexes. From now on, the class answers queries.
+        |
+        v
+    eligible     A scan at this node has found that the annotations of the class allow all stored rows: the rows *fit*.
+                 From now on, the class may run commands.
 
-The engine gets the number of an eligible class as the *rank* of this node, which counts before its priority. At the leader, this
-module also asks for the work that has no caller.
+The class that last led the group, and each older one, need not wait for the scan. So no row blocks a restart, a failover or a
+rollback; see verdict.py. The number of an eligible class is the node's *rank* in elections. The rank counts before the priority,
+so the newest eligible class leads.
+
+A new group has no layout. Its first write set makes the *first state*: the layout of the first leader's class, and what the
+``__init__`` of that class has stored. Until then ``agreed.has_begun`` is False, and a registered class needs no further stage.
+
+**The loop.** Each event that may matter schedules a *review*. As in a Kubernetes controller, a review compares the applied state
+with the wanted one, and sends at most one request; see ``_send_next_request``. So a failed request needs only another review.
+
+**Why this is safe.** Several nodes may compute schema steps at once. Each step carries a checksum of the state from which it was
+computed, and the leader ignores it if that state has changed: a compare-and-swap. The first group may also lag at this node. So
+``agreed.classes_seen`` keeps the highest revision of the registry that a step has used. A node with an older registry neither
+records nor removes a class.
+
+write_set_maker.py owns this object. It reads ``may_run`` before each write set.
 """
 
 from __future__ import annotations
@@ -25,38 +50,41 @@ from paxos.typed.releases.verdict import Candidate, Verdict
 from paxos.typed.tables.dropping import due_drops, layout_after, tables_to_sweep
 from paxos.typed.write_sets._write_set_applier import WriteSetApplier
 
-#: The seconds until the next look at a group that catches up, or whose request has failed. They double, up to the longest.
+#: The seconds until the next review of a group that catches up, or whose request has failed. They double, up to the longest.
 RETRY_SECONDS, LONGEST_RETRY_SECONDS = 0.01, 0.5
 #: The time limit of one request, in seconds.
 REQUEST_SECONDS: Final = 2.0
-#: A node looks this often whether commands have corrected the rows that refuse its class.
+#: A node checks this often whether commands have corrected the rows that refuse its class.
 RECHECK_SECONDS: Final = 1.0
 #: An eligible node is ready when its class leads, or after so many seconds. Its priority may be 0, for example.
 HAND_OVER_SECONDS: Final = 4.0
 #: A new group waits at most so many seconds for a leader with the class that is being deployed.
 FIRST_STATE_SECONDS: Final = 1.5
 
+#: A request that has no calls. It only causes the leader to make a write set.
+_EMPTY_REQUEST: Final = ASK_TIME
+
 
 class Eligibility:
-    """The class of this node in one group. Use it on the applying thread only. Any thread may read the attributes."""
+    """The class of this node in one group. Use it on the applying thread only. Any thread may read the public attributes."""
 
     __slots__ = (
-        "_begin_by",
-        "_caught_up_at",
-        "_classes",
+        "_catch_up_target",
         "_eligible_at",
-        "_has_warned",
+        "_first_state_deadline",
+        "_has_logged_history",
         "_host",
-        "_kind_refusal",
-        "_last_leader",
-        "_look_at",
+        "_leading_class",
         "_needs_review",
-        "_pause",
-        "_planned_by",
         "_rank",
+        "_registry",
+        "_registry_refusal",
+        "_retry_seconds",
+        "_review_at",
+        "_row_scan",
         "_row_warning",
-        "_rows",
         "_task",
+        "_timers_refreshed_in",
         "_view",
         "_write_sets",
         "may_run",
@@ -65,240 +93,325 @@ class Eligibility:
     )  # fmt: skip
 
     def __init__(self, host: GroupHost, write_sets: WriteSetApplier) -> None:
-        self._host, self._write_sets = host, write_sets
-        self._view = self._write_sets.view
-        self._classes, self._kind_refusal = NO_CLASSES, ""
+        self._host = host
+        self._write_sets = write_sets
+        self._view = write_sets.view  # the class of this node, and the applied state of each state machine
         #: Whether this node may run commands now, if it leads.
         self.may_run = False
         #: Why this node is not ready in the group, or "". The text has no stored data.
         self.unready = "this node is catching up"
-        #: Why the group or its kind refuses the class, or "".
+        #: Why the group or the registry refuses the class, or "".
         self.refusal = ""
+
+        # The inputs of the decision.
+        self._registry = NO_CLASSES
+        self._registry_refusal = ""
+        self._row_scan = RowScan(host, write_sets, lambda: self.may_run, self._schedule_review)
+        self._leading_class = ""  # the checksum of the class that has last taken over
+        self._first_state_deadline: int | None = None  # when a new group stops waiting for the deployed class, in ns
+
+        # The loop.
         self._task: Task | None = None
         self._needs_review = False
-        self._look_at: int | None = None  # the time of the timer that calls `review`, in ns
-        self._caught_up_at: int | None = None  # the number of instances that were chosen when the group started here
-        self._rows = RowScan(host, write_sets, lambda: self.may_run, self.review)
-        self._last_leader = ""  # the checksum of the class that has last taken over
-        self._row_warning, self._has_warned = "", False
-        self._begin_by: int | None = None  # when a new group stops waiting for the deployed class, in ns
-        self._eligible_at = 0
-        self._rank, self._pause = 1, RETRY_SECONDS
-        self._planned_by: Leader | None = None  # the last leadership of this node that has asked its timers
-        host.watch(self.review)
+        self._review_at: int | None = None  # when the earliest timer for a review fires, in ns
+        self._retry_seconds = RETRY_SECONDS
+        self._catch_up_target: int | None = None  # the number of instances that were chosen when the group started here
+        self._timers_refreshed_in: Leader | None = (
+            None  # the last term of this node in which it has refreshed the timers
+        )
+
+        # What was last reported.
+        self._rank = 1  # the rank with which each group starts
+        self._eligible_at = 0  # when the class was first reported as eligible, in ns. 0: never
+        self._row_warning = ""
+        self._has_logged_history = False
+        host.watch(self._schedule_review)
 
     def set_classes(self, classes: KindClasses, refusal: SchemaDiffers | None) -> None:
-        """Takes what the first group says about the kind."""
-        self._classes, self._kind_refusal = classes, str(refusal or "")
-        self.review()
+        """Takes the present registry of the group's kind, and the reason why it refuses the class of this node, if any."""
+        self._registry = classes
+        self._registry_refusal = "" if refusal is None else str(refusal)
+        self._schedule_review()
 
     def refuse_first_state(self, error: TypeError) -> None:
-        self._rows.refuse(str(error))
+        """Gives up leading a new group, because the class of this node could not make its first state."""
+        self._row_scan.refuse(str(error))
         self.update()
 
-    def review(self, _change: object = None) -> None:
-        """Looks at the group in a later step."""
-        self._needs_review = True
-        if not self._host.state.closed and (self._task is None or self._task.done()):
-            self._task = self._host.tasks.start(self._work())
-
     def update(self) -> None:
-        """Call this right after a schema step or a restore, because no command must run on a layout that lacks its class."""
-        self._follow_takeover()
-        self.may_run = self._is_eligible()
-        self.review()
+        """Recomputes ``may_run`` at once, and schedules a review.
 
-    def seen(self, *, as_leader: bool = False) -> ClassesSeen:
-        """Returns what the group will have seen after a schema step of this node."""
+        Call this right after a schema step or a restore, because no command must run on a layout that lacks its class.
+        """
+        self._rescan_after_takeover()
+        self.may_run = self._is_eligible()
+        self._schedule_review()
+
+    def next_classes_seen(self, *, as_leader: bool = False) -> ClassesSeen:
+        """Returns the value to which a schema step of this node sets ``agreed.classes_seen``.
+
+        It has the highest known revision of the registry. With ``as_leader``, it also says that this node's class leads.
+        """
         agreed = self._host.agreed
         leaders = self._leaders_after_takeover() if as_leader else agreed.classes_seen.leaders
-        return ClassesSeen(leaders, agreed.epoch, max(self._classes.revision, self._seen_revision()))
+        return ClassesSeen(leaders, agreed.epoch, max(self._registry.revision, self._group_revision()))
 
-    def _seen_revision(self) -> int:
-        """A restored or recovered group has a new epoch. Its earlier revision may be one of another cluster."""
+    # -- the registry
+
+    def _class_number(self) -> int:
+        """Returns the number of this node's class, or 0 if the registry lacks or refuses it."""
+        return 0 if self._registry_refusal else self._registry.number(self._view.checksum)
+
+    def _is_registered(self) -> bool:
+        return self._class_number() > 0
+
+    def _group_revision(self) -> int:
+        """Returns the highest revision of the registry that a schema step of this group has used in the present epoch.
+
+        A restored or recovered group has a new epoch. Its earlier revision may be one of another cluster, so it counts as 0.
+        """
         agreed = self._host.agreed
         return agreed.classes_seen.revision if agreed.classes_seen.epoch == agreed.epoch else 0
 
+    def _is_registry_stale(self) -> bool:
+        """Whether the first group lags behind this one here. This node may then mistake a rollback for a deployment."""
+        return self._registry.revision < self._group_revision()
+
+    def _may_change_classes(self) -> bool:
+        """Whether this node's registry is recent enough to add classes to the layout, or to remove them.
+
+        A node with an old view of the members would undo what a node with a newer view has done.
+        """
+        lists_own_class = self._registry.members.get(self._host.node_id) == self._view.checksum
+        return lists_own_class and self._is_registered() and not self._is_registry_stale()
+
     # -- whether the class is eligible
 
-    def _number(self) -> int:
-        return 0 if self._kind_refusal else self._classes.number(self._view.checksum)
+    def _is_eligible(self) -> bool:
+        if not self._is_registered():
+            return False
+        if not self._host.agreed.has_begun:
+            return not self._row_scan.error and not self._awaits_deployed_class()
+        if self._may_reuse_dropped_name():
+            return False
+        if not self._answers_queries():
+            return False
+        return self._row_scan.fit or not self._candidate().needs_fitting_rows()
+
+    def _answers_queries(self) -> bool:
+        """Whether the layout has the class, its indexes are complete, and no restore is running."""
+        return not self._write_sets.reads_wait
 
     def _candidate(self) -> Candidate:
-        return Candidate(self._view.checksum, self._classes, self._host.agreed.classes_seen)
+        return Candidate(self._view.checksum, self._registry, self._host.agreed.classes_seen)
 
     def _leaders_after_takeover(self) -> tuple[str, ...]:
         return self._candidate().leaders_after_takeover(self._host.voters)
 
-    def _follow_takeover(self) -> None:
-        """Forgets that the rows fit when a class takes over, because its predecessor may have written others since.
+    def _rescan_after_takeover(self) -> None:
+        """Discards a passed scan when another class has taken over, because the previous leader may have written rows since.
 
-        A newer class does not count. Otherwise each deployment of a wider type would raise alarms at the old nodes.
+        The takeover of a newer class is ignored. Otherwise each deployment of a wider type would raise alarms at the old nodes.
         """
         leaders = self._host.agreed.classes_seen.leaders
-        if leaders and leaders[-1] != self._last_leader:
-            self._last_leader = leaders[-1]
-            if 0 < self._classes.shared_number(self._last_leader) <= self._number():
-                self._rows.repeat()
+        if leaders and leaders[-1] != self._leading_class:
+            self._leading_class = leaders[-1]
+            if 0 < self._registry.shared_number(self._leading_class) <= self._class_number():
+                self._row_scan.repeat()
 
     def _awaits_deployed_class(self) -> bool:
-        """Whether another voter should make the first state. The class that is being deployed may not hold this one's."""
-        host, classes = self._host, self._classes
-        deployed = classes.number(classes.last_deployed())
-        nodes = [node for node, checksum in classes.members.items() if classes.number(checksum) == deployed]
-        can_lead = any(each in host.voters and host.is_connected(each) for each in nodes)
-        if deployed == self._number() or not can_lead:
-            return False
-        if self._begin_by is None:
-            self._begin_by = host.tasks.now() + int(host.stretch(FIRST_STATE_SECONDS, 4) * 1e9)
-        return host.tasks.now() < self._begin_by
+        """Whether this node leaves the first state to a connected voter with the class that is being deployed.
 
-    def _is_eligible(self) -> bool:
-        if not self._number():
+        That class might not accept the rows that this one would store. The first call that returns True starts the deadline.
+        """
+        host, registry = self._host, self._registry
+        deployed = registry.number(registry.last_deployed())
+        deployed_at = [node for node, checksum in registry.members.items() if registry.number(checksum) == deployed]
+        has_connected_voter = any(node in host.voters and host.is_connected(node) for node in deployed_at)
+        if deployed == self._class_number() or not has_connected_voter:
             return False
-        if not self._host.agreed.has_begun:
-            return not self._rows.error and not self._awaits_deployed_class()
-        if any(self._view.checksum not in each.kept for drops in self._due_drops().values() for each in drops):
-            return False  # a late group still has the old values, and its drop would delete the new ones (rule 90)
-        return not self._write_sets.reads_wait and (self._rows.fit or not self._candidate().needs_fitting_rows())
+        if self._first_state_deadline is None:
+            wait_seconds = host.stretch(FIRST_STATE_SECONDS, exchanges=4)
+            self._first_state_deadline = host.tasks.now() + int(wait_seconds * 1e9)
+        return host.tasks.now() < self._first_state_deadline
+
+    # -- drops: an operator's orders to delete the values of an attribute, a table or a field (rule 90)
 
     def _due_drops(self) -> dict[int, list[Drop]]:
-        drops, states = self._classes.drops, self._view.states.items() if self._classes.drops else ()
-        return {id_: due for id_, state in states if (due := due_drops(state.present(), drops, id_, self._host.id))}
+        """Returns the drops that the registry has and this group has not begun, by the id of the state machine."""
+        found: dict[int, list[Drop]] = {}
+        if self._registry.drops:
+            for id_, state in self._view.states.items():
+                if drops := due_drops(state.present(), self._registry.drops, id_, self._host.id):
+                    found[id_] = drops
+        return found
+
+    def _may_reuse_dropped_name(self) -> bool:
+        """Whether a due drop does not list this class among those that lack its name.
+
+        Such a class would read the old values under that name, and the drop would then delete the new ones.
+        """
+        return any(self._view.checksum not in drop.kept for drops in self._due_drops().values() for drop in drops)
 
     def _is_dropping(self) -> bool:
-        """Whether a new class must wait, because it may have a dropped name."""
+        """Whether a drop is due, or still sweeps a table. No class is recorded meanwhile, because it may reuse the name."""
         return bool(self._due_drops()) or any(tables_to_sweep(each.present()) for each in self._view.states.values())
 
-    # -- the steps
+    # -- the loop
 
-    async def _work(self) -> None:
+    def _schedule_review(self, _change: object = None) -> None:
+        self._needs_review = True
+        if not self._host.state.closed and (self._task is None or self._task.done()):
+            self._task = self._host.tasks.start(self._review())
+
+    def _review_after(self, seconds: float) -> None:
+        """Sets a timer for a review, unless one fires by then anyway. A timer that an earlier one has replaced does nothing."""
+        at = self._host.tasks.now() + int(seconds * 1e9)
+
+        def on_timer() -> None:
+            if self._review_at == at:
+                self._review_at = None
+                self._schedule_review()
+
+        if self._review_at is None or at < self._review_at:
+            self._review_at = at
+            self._host.tasks.background.later(seconds, on_timer)
+
+    def _retry_with_backoff(self) -> None:
+        self._review_after(self._retry_seconds)
+        self._retry_seconds = min(2 * self._retry_seconds, LONGEST_RETRY_SECONDS)
+
+    async def _review(self) -> None:
         host = self._host
         while self._needs_review and not host.state.stopped:
             self._needs_review = False
             if host.state.needs_checkpoint:
-                return  # the end of that state starts a review
+                return  # the end of that state schedules a review
             if host.is_suspended:
-                self._retry()
+                self._retry_with_backoff()
                 return
-            self._follow_takeover()
+            self._rescan_after_takeover()
             self.may_run = self._is_eligible()
             if self._has_caught_up():
-                self._tell_others()
-                if self._number() and not self._due_drops():
-                    self._rows.start_if_due()
-                await self._step()
-
-    def _retry(self) -> None:
-        self._look_again(self._pause)
-        self._pause = min(2 * self._pause, LONGEST_RETRY_SECONDS)
-
-    def _look_again(self, seconds: float) -> None:
-        at = self._host.tasks.now() + int(seconds * 1e9)
-
-        def look() -> None:
-            if self._look_at == at:
-                self._look_at = None
-                self.review()
-
-        if self._look_at is None or at < self._look_at:
-            self._look_at = at
-            self._host.tasks.background.later(seconds, look)
+                self._report_status()
+                if self._is_registered() and not self._due_drops():
+                    self._row_scan.start_if_due()
+                await self._send_next_request()
 
     def _has_caught_up(self) -> bool:
-        """The states that a replay passes say nothing about the present rows and classes."""
+        """Whether this node has applied what was chosen when it started. If not, another review will follow.
+
+        The states that a replay passes say nothing about the present rows and classes.
+        """
         if self._host.leader is None:
-            return False  # the next leader starts a review
+            return False  # the next leader schedules a review
         chosen = self._host.known_chosen()
-        self._caught_up_at = chosen if self._caught_up_at is None else min(self._caught_up_at, chosen)
-        if not self._host.has_applied(self._caught_up_at):
-            self._retry()
+        self._catch_up_target = chosen if self._catch_up_target is None else min(self._catch_up_target, chosen)
+        if not self._host.has_applied(self._catch_up_target):
+            self._retry_with_backoff()
             return False
         return True
 
-    async def _step(self) -> None:
+    # -- requests to the leader, which may be this node
+
+    async def _send_next_request(self) -> None:
+        """Sends the first of these requests that is needed, and waits for it.
+
+        1. Make the first state (leader).
+        2. Record that the class of this node leads (leader).
+        3. Begin the due drops.
+        4. Add the class of this node to the layouts.
+        5. Remove the classes that no member has (leader).
+        6. Refresh the timers, or else do a page of a backfill (leader).
+        """
         host = self._host
         if not host.agreed.has_begun:
-            if host.leads() and self.may_run:
-                await self._request(ASK_TIME)  # reads wait for the first state
-            elif self._begin_by is not None and not (self.may_run or self.refusal):
-                if host.leads():
-                    host.transfer_leadership()
-                self._retry()
-        elif self._must_note_takeover():
-            await self._request_schema_step({}, self.seen(as_leader=True))
+            await self._begin_group()
+        elif self._must_record_takeover():
+            await self._request_schema_step({}, self.next_classes_seen(as_leader=True))
         elif due := self._due_drops():
             layouts = {id_: layout_after(self._view.states[id_].present(), drops) for id_, drops in due.items()}
             await self._request_schema_step(layouts, host.agreed.classes_seen)
-        elif self._view.extended and self._knows_members() and not self._is_dropping():
-            self._warn_of_history()
-            await self._request_schema_step(self._view.extended, self.seen())
-        elif host.leads() and (layouts := self._without_unused_classes()):
-            await self._request_schema_step(layouts, self.seen())
+        elif self._layout_lacks_class() and self._may_change_classes() and not self._is_dropping():
+            self._log_history_warnings()
+            await self._request_schema_step(self._view.extended, self.next_classes_seen())
         elif host.leads():
-            await self._step_as_leader()
+            if layouts := self._layouts_without_unused_classes():
+                await self._request_schema_step(layouts, self.next_classes_seen())
+            else:
+                await self._refresh_timers_or_backfill()
 
-    async def _step_as_leader(self) -> None:
+    async def _begin_group(self) -> None:
+        """Gets a new group its first state. Reads wait for it, so it must not depend on the first command."""
+        host = self._host
+        yields_to_deployed_class = self._first_state_deadline is not None and not self.may_run and not self.refusal
+        if host.leads() and self.may_run:
+            await self._request(_EMPTY_REQUEST)  # the first write set always has the first state
+        elif yields_to_deployed_class:
+            if host.leads():
+                host.transfer_leadership()
+            self._retry_with_backoff()
+
+    async def _refresh_timers_or_backfill(self) -> None:
         leader = self._host.leader
-        if self.may_run and self._host.agreed.has_timers and self._planned_by != leader:
-            # The last leader may have had another wake_at(), even with the same class.
-            if await self._request(ASK_TIME):
-                self._planned_by = leader
+        if self.may_run and self._host.agreed.has_timers and self._timers_refreshed_in != leader:
+            # Each write set says when the next timer is due. The previous leader may have computed that with another
+            # wake_at(), because the checksum of a class does not cover the bodies of its methods.
+            if await self._request(_EMPTY_REQUEST):
+                self._timers_refreshed_in = leader
         elif any([state.has_backfills for state in self._view.states.values()]):
-            await self._request(SchemaStep().encode())
+            await self._request(SchemaStep().encode())  # an empty step asks for one page
 
-    def _must_note_takeover(self) -> bool:
+    def _must_record_takeover(self) -> bool:
+        """Whether this node leads and is eligible, but ``agreed.classes_seen`` still names other leading classes."""
         if not (self.may_run and self._host.leads()):
             return False
         return self._leaders_after_takeover() != self._host.agreed.classes_seen.leaders
 
-    def _warn_of_history(self) -> None:
-        if not self._has_warned:
-            self._has_warned = True
-            states = {id_: state.present() for id_, state in self._view.states.items()}
-            description = self._classes.classes[self._view.checksum].description
-            for text in self._candidate().history_warnings(states, description):
-                self._host.alarms.log(logging.WARNING, "%s", text)
+    def _layout_lacks_class(self) -> bool:
+        """Whether the class fits the recorded types, but is not recorded yet. ``view.extended`` then has the new layouts."""
+        return bool(self._view.extended)
 
-    def _knows_members(self) -> bool:
-        """A node with an old view of the members would undo what a node with a newer view has done."""
-        classes = self._classes
-        is_listed = classes.members.get(self._host.node_id) == self._view.checksum
-        return is_listed and self._number() > 0 and not self._has_old_classes()
-
-    def _without_unused_classes(self) -> dict[int, bytes]:
-        """Returns the layouts without the classes, and so the indexes, that no member has."""
-        used, layouts = set(self._classes.members.values()), {}
+    def _layouts_without_unused_classes(self) -> dict[int, bytes]:
+        """Returns a new layout for each state machine that has a class which no member runs. Its indexes go with it."""
+        used = set(self._registry.members.values())
+        layouts = {}
         for id_, state in self._view.states.items():
-            if state.classes.keys() - used and self._knows_members():
+            unused = state.classes.keys() - used
+            if unused and self._may_change_classes():
                 layouts[id_] = state.present().with_classes(used).layout()
         return layouts
 
-    async def _request_schema_step(self, layouts: dict[int, bytes], seen: ClassesSeen) -> None:
-        await self._request(SchemaStep(self._view.basis(self._host.agreed.classes_seen), layouts, seen).encode())
+    async def _request_schema_step(self, layouts: dict[int, bytes], classes_seen: ClassesSeen) -> None:
+        """Asks the leader to replace these layouts and ``agreed.classes_seen``, unless its state differs from this node's."""
+        expected_checksum = self._view.basis(self._host.agreed.classes_seen)
+        await self._request(SchemaStep(expected_checksum, layouts, classes_seen).encode())
 
     async def _request(self, record: bytes) -> bool:
-        """Returns whether a write set has answered. In any case, the next step begins with a new look at the state."""
+        """Returns whether a write set has answered the request. Another review follows in either case."""
         try:
-            await self._host.request_write_set(record, self._host.stretch(REQUEST_SECONDS, 2))
+            await self._host.request_write_set(record, self._host.stretch(REQUEST_SECONDS, exchanges=2))
         except PaxosError:
-            self._retry()
+            self._retry_with_backoff()
             return False
-        self._needs_review, self._pause = True, RETRY_SECONDS
+        self._needs_review = True
+        self._retry_seconds = RETRY_SECONDS
         return True
 
-    # -- what the engine, callers and operators learn
+    # -- reports to the engine, callers and operators
 
-    def _tell_others(self) -> None:
-        host, is_eligible = self._host, self._is_eligible()
+    def _report_status(self) -> None:
+        host = self._host
+        is_eligible = self._is_eligible()
         if is_eligible and not self._eligible_at:
             self._eligible_at = host.tasks.now()
-        self._set_rank(self._number() if is_eligible else 0)
+        self._set_rank(self._class_number() if is_eligible else 0)  # a node with rank 0 does not want to lead
         verdict = self._verdict()
         self._set_refusal(verdict.refusal)
         self._set_row_warning(verdict.warning)
         self.unready = self._why_unready()
-        host.set_waiting(None if is_eligible else self.refusal or self.unready)
+        why_calls_wait = self.refusal if self.refusal else self.unready
+        host.set_waiting(None if is_eligible else why_calls_wait)
 
     def _set_rank(self, rank: int) -> None:
         if rank != self._rank:
@@ -306,21 +419,18 @@ class Eligibility:
             self._host.set_rank(rank)
 
     def _verdict(self) -> Verdict:
-        if not self._number():
-            return Verdict(self._kind_refusal)
-        if self._due_drops() or self._has_old_classes():
-            return Verdict()
-        if self._host.agreed.has_begun and self._write_sets.reads_wait:
-            return self._candidate().verdict(self._view.refusal(), "")
-        return self._candidate().verdict("", self._rows.error)
-
-    def _has_old_classes(self) -> bool:
-        """Whether the first group lags behind this one here. This node may then mistake a rollback for a deployment."""
-        return self._classes.revision < self._seen_revision()
+        """Returns why the class is refused, or why it may lead only with a warning. Both are empty if nothing is known."""
+        if not self._is_registered():
+            return Verdict(refusal=self._registry_refusal)
+        if self._due_drops() or self._is_registry_stale():
+            return Verdict()  # an alarm might be false, because the layout or the registry is about to change
+        if self._host.agreed.has_begun and not self._answers_queries():
+            return self._candidate().verdict(layout_error=self._view.refusal(), row_error="")
+        return self._candidate().verdict(layout_error="", row_error=self._row_scan.error)
 
     def _set_row_warning(self, text: str) -> None:
         if text:
-            self._look_again(RECHECK_SECONDS)
+            self._review_after(RECHECK_SECONDS)
         if text and not self._row_warning:
             self._host.alarms.sound("rows-do-not-fit", "%s", text, level=logging.ERROR)
         elif self._row_warning and not text:
@@ -328,49 +438,67 @@ class Eligibility:
         self._row_warning = text
 
     def _set_refusal(self, why: str) -> None:
+        """Sets ``refusal``. The alarm is only for a refusal by the data of this group, and not for one by the registry."""
         alarms = self._host.alarms
-        if why and not self._kind_refusal:
+        if why and not self._registry_refusal:
             release = "newer" if self._candidate().is_rollback() else "previous"
             why = (
                 f"{why}. Only nodes with the {release} release run commands in this group. If none is left, start "
                 f"the {release} release again"
             )
-            self._look_again(RECHECK_SECONDS)
+            self._review_after(RECHECK_SECONDS)
             if not self.refusal:
                 alarms.sound("class-refused", "%s", why, level=logging.ERROR)
         elif self.refusal:
             alarms.end("class-refused")
         self.refusal = why
 
+    def _log_history_warnings(self) -> None:
+        """Logs, once, the signs that the group has had other releases than the class expects, such as a skipped one."""
+        if not self._has_logged_history:
+            self._has_logged_history = True
+            states = {id_: state.present() for id_, state in self._view.states.items()}
+            description = self._registry.classes[self._view.checksum].description
+            for text in self._candidate().history_warnings(states, description):
+                self._host.alarms.log(logging.WARNING, "%s", text)
+
     def _why_unready(self) -> str:
+        """Returns the next value of ``unready``: the first stage that the class has not reached, or ""."""
         if self.refusal:
             return "the class of this node is refused: see the alarm in its log"
         own = self._view.checksum
-        if not self._number() or self._classes.members.get(self._host.node_id, own) != own:
+        lists_other_class = self._registry.members.get(self._host.node_id, own) != own
+        if not self._is_registered() or lists_other_class:
             return "the first group has not recorded the class of this node yet"
         if not self._host.agreed.has_begun:
             return "the group has no first state yet"
         if not self._is_eligible() and self._is_dropping():
             return "the group deletes dropped values"
-        if self._view.extended:
+        if self._layout_lacks_class():
             return "the group has not recorded the class of this node yet"
-        if self._write_sets.reads_wait:
+        if not self._answers_queries():
             return self._view.unfinished_index()
-        if not self._is_eligible() and self._has_old_classes():
+        if not self._is_eligible() and self._is_registry_stale():
             return "this node is catching up"
         if not self._is_eligible():
             return "this node checks whether the rows fit its class"
-        if self.unready and self._must_note_takeover():  # the next deployment needs that note
+        if not self.unready:
+            return ""  # the two reasons below delay readiness, but do not take it back
+        if self._must_record_takeover():  # the next deployment needs that record
             return "the group has not recorded the class of its leader yet"
         return "a node with an older class still leads" if self._awaits_hand_over() else ""
 
     def _awaits_hand_over(self) -> bool:
-        """A caller of a ready node expects that the new commands work."""
-        host, classes = self._host, self._classes
-        leading = classes.number(classes.members.get(host.heartbeats_from, ""))
-        if not self.unready or host.leads() or not 0 < leading < self._number():
+        """Whether an older class still leads, and the wait for it has not run out. If so, a review follows at its end.
+
+        A caller of a ready node expects that the new commands work, and only the leader runs them.
+        """
+        host, registry = self._host, self._registry
+        leader_number = registry.number(registry.members.get(host.heartbeats_from, ""))
+        leader_is_older = 0 < leader_number < self._class_number()
+        if host.leads() or not leader_is_older:
             return False
-        left = host.stretch(HAND_OVER_SECONDS) - (host.tasks.now() - self._eligible_at) / 1e9
-        if left > 0:
-            self._look_again(max(left, RETRY_SECONDS))
-        return left > 0
+        seconds_left = host.stretch(HAND_OVER_SECONDS) - (host.tasks.now() - self._eligible_at) / 1e9
+        if seconds_left > 0:
+            self._review_after(max(seconds_left, RETRY_SECONDS))
+        return seconds_left > 0

@@ -1,4 +1,9 @@
-"""Tries a class on the copy of a state that a tool holds. It takes the steps of the nodes, but without their pauses."""
+"""Tries a class on the copy of a state that a tool holds. It takes the steps of the nodes, but without their pauses.
+
+The *class* stands for the state machines of one release. As in eligibility.py, the steps are: record the class in the *layout*,
+which is the stored schema, backfill its indexes, and check that its annotations allow all rows. A *drop* is an operator's order
+to delete the values of a name.
+"""
 
 from __future__ import annotations
 

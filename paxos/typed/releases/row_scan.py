@@ -1,4 +1,8 @@
-"""Checks at a node whether the rows of a group fit its class, in pages and beside the calls (rule 89)."""
+"""Checks at a node whether the rows of a group fit its class, in pages and beside the calls (rule 89).
+
+A row *fits* if the annotations of this node's release allow its values. eligibility.py starts the scans, and a new release may
+lead only after one has passed.
+"""
 
 from __future__ import annotations
 

@@ -191,7 +191,7 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
             self.eligibility.refuse_first_state(error)
             return None
         if not self._agreed.has_begun:
-            branch.end_with(self.eligibility.seen(as_leader=True), {})
+            branch.end_with(self.eligibility.next_classes_seen(as_leader=True), {})
         if runs_calls and not self._has_run_calls:
             self._has_run_calls = True
             branch.retry_timers()  # this process may have a corrected body, which no checksum shows

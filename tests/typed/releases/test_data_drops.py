@@ -161,7 +161,7 @@ def test_a_late_group_drops_before_the_name_is_used_again() -> None:
 
     async def late_in_near(self: Eligibility, *arguments: Any) -> None:
         if self._host.state.name == "near":
-            self._look_again(0.5)
+            self._review_after(0.5)
         else:
             await request(self, *arguments)
 

@@ -466,8 +466,9 @@ def test_a_leader_with_old_news_forgets_no_class() -> None:
 def test_the_revision_of_another_epoch_does_not_keep_a_class_out() -> None:
     async def story(sim: Shops) -> None:
         group = sim.runtime(1, "near")
-        group.leader_work.set_classes(replace(group.leader_work.eligibility._classes, revision=1000), None)
-        group.tasks.start(group.leader_work.eligibility._request_schema_step({}, group.leader_work.eligibility.seen()))
+        group.leader_work.set_classes(replace(group.leader_work.eligibility._registry, revision=1000), None)
+        own = group.leader_work.eligibility
+        group.tasks.start(own._request_schema_step({}, own.next_classes_seen()))
         await sim.sleep(1)
         assert group.agreed.classes_seen.revision == 1000
         group.tasks.start(group.proposals.commit(NewEpoch(0).encode(), group.peers.deadline(1)))
