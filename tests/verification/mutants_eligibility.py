@@ -23,8 +23,8 @@ ELIGIBILITY: Final = (
         "branch-outlives-its-layout",
         "89: commands run on the old layout, and miss the new index",
         "typed/write_sets/_branch.pyx:end_with",
-        "seen, layouts, True",
-        "seen, layouts, not layouts",
+        "self.is_over = True",
+        "self.is_over = not layouts",
         hunt="explore write-sets",
     ),
     Mutant(

@@ -144,8 +144,8 @@ EXPLORED_WRITE_SETS: Final = (
         "leader-splits-a-batch",
         "88: a write set has only the first call of a batch",
         "typed/write_sets/_branch.pyx:run",
-        "values[1:] or",
-        "values[1:2] or",
+        "values[1:] if",
+        "values[1:2] if",
     ),
     _explored(
         "pending-keys-ignored",
@@ -236,7 +236,7 @@ EXPLORED_WRITE_SETS: Final = (
         "write-set-without-its-timer",
         "88: a write set does not say when the next timer is due",
         "typed/write_sets/_branch.pyx:end",
-        "due_ns(first)",
+        "due_ns(next_timer_seconds)",
         "None",
     ),
     _explored(

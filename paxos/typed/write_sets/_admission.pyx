@@ -1,8 +1,12 @@
 # cython: language_level=3
-"""The leader decides which calls run: from the applied callers and keys, and from its pending write sets (rule 88).
+"""Deduplication at the leader: decides which calls may run, so that a retry never runs twice (rule 88).
 
-It only decides. The tables change when the write set is applied, and only then does a repeated call get its earlier outcome.
-See the stub _admission.pyi.
+A batch is identified by its caller and its number, and a keyed call by its idempotency key. The replicated tables of callers and
+keys change only when a write set is applied, but the leader runs ahead of that. So it also keeps *claims*: the entries that its
+pending write sets will add. ``_all`` has the claims of all of them, and ``_open`` those of the write set that is being made.
+The *watermark* of a caller is the number below which it retries no batch.
+
+This module only decides. A repeated call gets its earlier outcome when the write set is applied. See the stub _admission.pyi.
 """
 cimport cython
 from paxos.native.engine._call_head cimport CallHead, call_head_read

@@ -2,6 +2,10 @@
 """The steps of a leader for each write set (rule 86).
 
 :mod:`paxos.typed.write_sets.write_set_maker` has the chart, and all rare steps.
+
+The loop takes requests from ``inbox``, runs them on the *branch*, the leader's speculative copy of the state, and proposes the
+changes as write sets. The *receipt* of a request goes into the log with the write set, and leads the answer to its caller.
+To *give back* a request is to end it without a write set.
 """
 cimport cython
 from libc.stdint cimport int64_t

@@ -1,6 +1,10 @@
 """Runs the timers of a typed state machine at the leader.
 
 A timer that has raised an exception pauses for a while. One that has ended the process twice pauses until ``Resume`` (rule 64).
+
+A *timer* is a pair of methods: ``wake_at`` says when ``wake`` must run. A *pause* is its back-off after a failure: a pair of the
+end and the length, in seconds of *steady time*, the group's replicated monotonic clock. A *recipe* is a base class of the
+library, such as that for locks. If the timer of the whole class pauses, those of its recipes still run, so that leases expire.
 """
 
 from __future__ import annotations
@@ -56,7 +60,7 @@ class Timers:
             if pause != UNTIL_RESUMED:
                 self.pauses[name] = 0.0, pause[1]
 
-    def _parts(self) -> list[Any]:
+    def _fallback_bases(self) -> list[Any]:
         """Returns the bases whose timers run in place of the whole one."""
         machine = self._state.machine
         if self._context.paused:
@@ -68,14 +72,14 @@ class Timers:
         self._phase = NEXT_WAKE
         if not self._context.paused and self._run(WHOLE, type(self._state.machine)):
             self.pauses.clear()
-        for base in self._parts():
+        for base in self._fallback_bases():
             if self._run(base.__name__, base):
                 self.pauses.pop(base.__name__, None)
 
     def due(self) -> float:
         """Returns the steady time of the next timer. Call this at the end of each write set."""
         first = NEVER_SECONDS if self._context.paused else self._due(WHOLE, type(self._state.machine))
-        for base in self._parts():
+        for base in self._fallback_bases():
             first = min(first, self._due(base.__name__, base))
         return first
 

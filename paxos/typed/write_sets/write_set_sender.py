@@ -1,4 +1,8 @@
-"""Hands the write sets of a leader to the engine: a small one at once, and a large one in parts (rule 36)."""
+"""Hands the write sets of a leader to the engine: a small one at once, and a large one in parts (rule 36).
+
+Each request in a write set has a *receipt*, by which the node that sent it finds the caller. The receipts go into the log with
+the write set, or with its last part.
+"""
 
 from __future__ import annotations
 
