@@ -1,5 +1,10 @@
 # cython: language_level=3
-"""Encodes calls canonically. See the stub _canonical.pyi, and "Fingerprints" in docs/internals/value-format.md."""
+"""Encodes calls canonically. See the stub _canonical.pyi, and "Fingerprints" in docs/internals/value-format.md.
+
+Two calls with equal arguments get the same *form*, whatever the order of their keywords, dict keys or set items. A retry with an
+idempotency key is compared by the hash of this form. fingerprints.py supplies the *labels*, the encoded names of the parameters
+and fields.
+"""
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from libc.stdint cimport uint8_t, uint64_t

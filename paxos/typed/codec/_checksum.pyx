@@ -1,5 +1,9 @@
 # cython: language_level=3
-"""A checksum of a value that is the same in all processes. See the stub _checksum.pyi."""
+"""A checksum of a value that is the same in all processes. See the stub _checksum.pyi.
+
+The work is limited by a budget of *steps*, about one for each visited value. Parts beyond the budget do not count. The small
+numbers that are mixed in are tags for the types. Schemas contain these checksums, so the tags must not change.
+"""
 cimport cython
 from cpython.dict cimport PyDict_Next
 from cpython.long cimport PyLong_AsLongLongAndOverflow

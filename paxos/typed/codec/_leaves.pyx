@@ -1,5 +1,8 @@
 # cython: language_level=3, boundscheck=True
-"""Encodes and decodes leaves. Those that many rows have are compiled here, and the others are in leaves.py."""
+"""Encodes and decodes leaves. Those that many rows have are compiled here, and the others are in leaves.py.
+
+A *leaf* is an immutable value with a fixed encoding, such as a date. Its *code* is its index in ``LEAVES``.
+"""
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.long cimport PyLong_AsUnsignedLongLongMask
 from cpython.object cimport PyObject_GenericSetAttr, PyTypeObject

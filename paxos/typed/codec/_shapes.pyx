@@ -1,5 +1,18 @@
 # cython: language_level=3
-"""Checks values against annotations. See the stub _shapes.pyi."""
+"""Checks values against annotations. See the stub _shapes.pyi.
+
+A *shape* is a compiled annotation: a tree, or a graph for a recursive type. The meaning of its fields depends on its sort:
+
+    sort         parts                       more
+    INSTANCE                                 for each class, a KEYS shape of its attributes
+    UNION        the shapes of the choices
+    LITERAL      the allowed values
+    ITEMS        the shape of each item
+    POSITIONS    a shape for each position
+    MAPPING      the shape of the keys       the shape of the values
+    KEYS         a shape for each name       the required names
+    LIMITED      the inner shape             a predicate, for limits such as ge=0
+"""
 cimport cython
 from cpython.dict cimport PyDict_GetItemWithError, PyDict_Next
 from cpython.object cimport Py_TYPE, PyObject

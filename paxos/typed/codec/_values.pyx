@@ -3,6 +3,16 @@
 
 Neither direction recurses more than MOST_LEVELS. The content of a deeper container is queued, and written after the top-level
 value. So the reader creates each container first, and fills it later. That also restores reference cycles.
+
+Each value begins with a byte for its type. ``Writer`` and ``Reader`` work in one of four modes; see ``Mode``. The terms:
+
+    layout      the plan for the objects of one class with one set of attributes. A subclass of ``Codec`` makes it
+    leaf        an immutable value with a fixed encoding, such as a date; see leaves.py
+    container   a built-in class whose content is a list of items, such as set; see containers.py
+    shared      a mutable object that occurs twice. SHARED marks its first occurrence, and AGAIN refers to it by its number
+    guide       the annotated types of the parts of a container, so that a new call is refused before a wrong part is built
+    form        in a row, the recorded order of the fields of a class. A *hidden* field is one that this release lacks
+    filler      in a row, the value for a field that the writer's class has lacked
 """
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize

@@ -1,4 +1,9 @@
-"""Reads annotations: which classes they declare, which values they allow, and how a schema writes them."""
+"""Reads annotations: which classes they declare, which values they allow, and how a schema writes them.
+
+Each annotation becomes a *shape*, which checks values against it and has a text for the schema; see _shapes.pyx. To *declare* a
+class is to put it on the allowlist of the codecs. A *leaf* is an immutable value with a fixed encoding, such as a date.
+A *foreign* class belongs to Python or to a library that the codec knows, and not to the user.
+"""
 
 from __future__ import annotations
 
@@ -244,7 +249,7 @@ class Annotations:
             hints = annotations_of(cls, cls)
             items = {key: self.shape(hint, site.within(f"{cls.__name__}.{key}")) for key, hint in hints.items()}
             # With `from __future__ import annotations`, the class itself cannot see Required and NotRequired.
-            qualifiers = {key: _need(hint) for key, hint in hints.items()}
+            qualifiers = {key: _required_qualifier(hint) for key, hint in hints.items()}
             required = [key for key in hints if qualifiers[key] is typing.Required or key in cls.__required_keys__]
             required = [key for key in required if qualifiers[key] is not typing.NotRequired]
             shape.keys(dict.fromkeys(retired_of(cls), Shape("Any")) | items, tuple(required), self.further)
@@ -293,12 +298,12 @@ class Annotations:
         return shape
 
 
-def _need(hint: Any) -> object:
+def _required_qualifier(hint: Any) -> object:
     """Returns Required or NotRequired if the annotation of a key has this qualifier, even inside other qualifiers."""
     origin = typing.get_origin(hint)
     if origin in (typing.Required, typing.NotRequired):
         return origin
-    return _need(typing.get_args(hint)[0]) if origin in (Annotated, *_WRAPPERS) else None
+    return _required_qualifier(typing.get_args(hint)[0]) if origin in (Annotated, *_WRAPPERS) else None
 
 
 def _is_leaf(cls: type) -> bool:

@@ -3,6 +3,9 @@
 The caller's encoder applies them, and so does the node that runs the call. They do not apply to a state.
 So they may change with a release, and may depend on the process, as hashes do.
 ``_values.pyx`` has the limits of numbers.
+
+*Rivals* are keys of a dict or a set with the same hash. Many of them would make building it take quadratic time.
+A *layout* names the class and the attributes of an encoded object.
 """
 
 from __future__ import annotations

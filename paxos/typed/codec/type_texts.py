@@ -1,4 +1,8 @@
-"""Compares types by the texts that a schema has for them. The code of the older type may be gone."""
+"""Compares types by the texts that a schema has for them. The code of the older type may be gone.
+
+A text looks like an annotation: ``dict[str, int] | None``. A *choice* is one member of a union. A release *widens* a type if it
+still allows all old values.
+"""
 
 from __future__ import annotations
 
