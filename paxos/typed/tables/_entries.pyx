@@ -3,6 +3,10 @@
 
 An *entry* is a key of `Rows`. It begins with its *head*, the encoded fields of a row, and ends with the encoded key of that row.
 Its value is the length of that key. A unique index has the same entries, because a command may have duplicates until it ends.
+
+`TrackedRows` remembers the changes of one transaction, so that they can be undone or written to the journal. `rows.zones` has two
+counts for each field: its datetimes without a time zone, and those with one. Python cannot order a mix of both. `moments` has the
+positions of the fields that may be datetimes, and `suspects` the heads that may be duplicates when the transaction ends.
 """
 from paxos.typed.codec._objects cimport int_bytes
 from paxos.typed.tables._journal cimport Journal

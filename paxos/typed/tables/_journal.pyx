@@ -2,6 +2,11 @@
 """Writes the changes of commands as bytes, and applies such bytes (rule 86). See the stub _journal.pyi.
 
 A change is a byte for its kind, a key and a value. The key and the value each follow their length. Sums wrap around on purpose.
+
+The leader's `Journal` collects the changes of one write set, and `Sections.apply_changes` replays them on each node. A *section*
+is a sorted map of bytes, such as a table, an index or the attributes. SELECT names the section for the changes that follow.
+ZONES sets the counts of datetimes with and without a time zone in an index, and LAYOUT replaces the stored schema.
+An attribute that only `__init__` has assigned has a second entry, whose key begins with INIT_MARK.
 """
 cimport cython
 from cpython.bytearray cimport PyByteArray_AS_STRING

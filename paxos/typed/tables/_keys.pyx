@@ -1,5 +1,10 @@
 # cython: language_level=3, overflowcheck=False
-"""Encodes keys as bytes that sort like the keys. See the stub _keys.pyi."""
+"""Encodes keys as bytes that sort like the keys. See the stub _keys.pyi.
+
+A *key type* is one of the codes below, a `KeyEnum` for an enum, or a list: the key types of the parts of a tuple, `[X, MORE]` for
+`tuple[X, ...]`, or `[X, OPTIONAL]` for `X | None`. The `Role` says what is encoded: a PART of a tuple, a WHOLE key, or the BOUND
+or PREFIX of a range, which may have only the first parts of a tuple.
+"""
 cimport cython
 from cpython.long cimport PyLong_AsLongLongAndOverflow
 from cpython.object cimport PyObject_GenericSetAttr

@@ -8,10 +8,21 @@ a list of their values is enough to restore them. Sums wrap around on purpose.
 From time to time, a long transaction *releases* the rows that its code can no longer reach: it stores them, and forgets their
 objects. Reference counts decide this, so the code cannot tell.
 
-Rows change in place, so the indexes lag behind them. Each read of an index, each release and the commit first bring the entries of
-the held rows up to date (rule 79).
+Rows change in place, so the indexes lag behind them. Each read of an index, each release and the commit first bring the entries
+of the held rows up to date (rule 79).
 
 At a leader, each transaction ends by writing its changes to a journal (rule 86).
+
+    TableTransaction   one for each state machine object: begin, commit and undo, and the attributes
+    RowStore           one for each table: its encoded rows, its indexes, and the rows that the open transaction holds
+    HeldRow            one such row
+    CallWatch          notices whether a command or a query that another command calls has changed anything
+
+Other releases may have written the rows (rule 85). A *hidden* value is that of a field which this class lacks, and a write must
+preserve it. A row with a *mark* may have a type that this class does not allow, so it is checked when it is read; see
+narrowing.py. If that fails, `misread` keeps the reason, and the call is refused even if its code catches the error. A *keeper*
+maintains an index that only another release declares. `lacked` has the fields in which the caller's class differs; see
+lacked_fields.py.
 """
 cimport cython
 from cpython.dict cimport PyDict_Next

@@ -1,4 +1,9 @@
-"""The state that the write sets of a group have made. It needs no class of the user (rule 86)."""
+"""The state that the write sets of a group have made. It needs no class of the user (rule 86).
+
+It consists of a *layout*, the stored schema, and of *sections*, sorted maps of bytes for the attributes, tables and indexes; see
+stored.py. To *show* the state in an object of the user's class is to let that object read these bytes, so that it answers
+queries.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""The attributes of a typed state machine, as one class sees them (rule 85)."""
+"""The attributes of a typed state machine, as one class sees them (rule 85).
+
+Releases with different classes share one state. It keeps each attribute under its *stored name*, which survives a rename. An
+attribute that nobody has assigned has its *recorded default*: the first one that any release has had. If this class cannot read
+or hold a value, the attribute is *withheld*: each call that reads it is refused.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Records the tables and indexes of a class in a state, and gives them to an object of that class (rule 79)."""
+"""Records the tables and indexes of a class in a state, and gives them to an object of that class (rule 79).
+
+A state lists the indexes of each release that it has recorded, and a leader maintains them all. Those of its own class are
+maintained from the objects of the rows. Each other one gets an ``IndexKeeper``, which works on their bytes. An index is
+identified by the bytes of its definition, so releases share equal indexes. key_values.py explains *key values*.
+"""
 
 from __future__ import annotations
 

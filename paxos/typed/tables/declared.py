@@ -1,4 +1,8 @@
-"""Refuses a class if a transaction could not undo every change of its state (rule 77)."""
+"""Refuses a class if a transaction could not undo every change of its state (rule 77).
+
+The state may have only tables and immutable attributes. This module checks the annotations for that, words the advice for each
+mistake, and derives the key types of the tables and indexes. A *key type* says how keys are encoded; see _keys.pyx.
+"""
 
 from __future__ import annotations
 

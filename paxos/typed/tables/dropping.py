@@ -2,6 +2,10 @@
 
 A name is ``coupons`` for an attribute or a table, and ``Order.note`` for a field. A dropped field becomes a placeholder in its
 form, which keeps its place and its tag. So no later field can read its values, and a sweep can remove them in pages.
+
+A *drop* is an operator's order to delete these values. The *form* of a class is the recorded order of its fields, with their
+first defaults; see row_codec.py. A *sweep* rewrites the rows of a table without the dropped values. The *layout* is the stored
+schema, and a *union* has the names of all releases.
 """
 
 from __future__ import annotations

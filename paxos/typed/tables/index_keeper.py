@@ -1,4 +1,10 @@
-"""Keeps an index right from the bytes of its rows, without any class (rule 79)."""
+"""Keeps an index right from the bytes of its rows, without any class (rule 79).
+
+A leader needs this to backfill a new index, and to maintain the indexes that only other releases declare. An *entry* of an index
+is its *head*, the encoded fields of a row, followed by the key of that row. The *cursor* is the key that the backfill has
+reached. A *fault* is a row that the index cannot take: a duplicate in a unique index, or a value that cannot be sorted. Each
+fault has a *note*, and the index is *complete* only when the backfill has ended and no fault is left.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 A row has only the name of a member, and no order of the items of a named tuple. But a StrEnum in a ``str`` field sorts by its
 value. So a state records a *key value* for each such name. It is the code of a key type, followed by a key.
+
+A *member* is one of an enum. Without its class, an object or a member is decoded as a *stand-in*, which has only the stored
+names.
 """
 
 from __future__ import annotations

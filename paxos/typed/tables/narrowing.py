@@ -1,4 +1,11 @@
-"""Finds the stored values that another class may have written, and that this class cannot hold (rule 85)."""
+"""Finds the stored values that another class may have written, and that this class cannot hold (rule 85).
+
+Releases with different classes share one state, which records the *union* of all their types. A class is *narrowed* if it allows
+less than that union, for example ``int`` where another release has ``int | None``. Its reads must then be checked.
+
+To keep that cheap, only rows with a *mark* are checked. A mark is the id by which the bytes of a row name a narrowed or an
+unknown class. The empty mark is in all rows. A *shape* is a compiled annotation; see codec/_shapes.pyx.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Checks in pages that a class can hold all values of a group, before it leads there for the first time (rule 85)."""
+"""Checks in pages that a class can hold all values of a group, before it leads there for the first time (rule 85).
+
+Writes go on meanwhile. So each pass checks a *pinned* state, a copy-on-write snapshot, and the next pass checks only the rows
+that have changed since. narrowing.py decides which rows need a check at all, by the *marks* in their bytes.
+"""
 
 from __future__ import annotations
 
