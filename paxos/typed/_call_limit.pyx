@@ -5,6 +5,10 @@ A call reads no clock. A timer thread adds up its time, and gives its thread a t
 asynchronous exception, that function can choose its place, and cannot outlast the call. It interrupts only where a loop or a
 recursion repeats that has itself run for a tick. So it spares short code that must not break off: `finally`, the exit of a
 `with`, logging, and the host's finalizers and signal handlers.
+
+    CallClock   one for a node. Each *tick* of its timer adds to the time of the running calls
+    CallLimit   the limit and the spent time of the running call of one state machine
+    Overtime    exists once a call is late. It counts the further time in *turns*, and a place is *old* after LEAST_TICKS of them
 """
 cimport cython
 from cpython.object cimport PyObject

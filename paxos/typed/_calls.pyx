@@ -1,5 +1,13 @@
 # cython: language_level=3
-"""The work that is done for each call of a command or a query. See the stub _calls.pyi."""
+"""The work that is done for each call of a command or a query. See the stub _calls.pyi.
+
+A call is a *head*, such as ``pay(account,amount)``, followed by the encoded arguments. A *maker* builds these bytes at the
+caller. ``Decoder`` caches a *plan* for each head, which says how to read the arguments and which method to run. ``CommandRunner``
+runs each command in a transaction, and returns its *outcome*: the encoded result or exception. ``Answerer`` runs queries.
+
+Releases may differ. ``lacked`` collects the fields that only the caller's class has, or only this one, so that a command cannot
+reset them by accident. A call that meets stored data which this release cannot read is *refused*, and changes nothing.
+"""
 cimport cython
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.object cimport PyObject

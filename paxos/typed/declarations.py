@@ -1,4 +1,12 @@
-"""The declarations of a typed state machine: its commands, its queries and its state."""
+"""The declarations of a typed state machine: its commands, its queries and its state.
+
+:class:`ClassRules` reads the annotations of the user's class once, and builds its codecs. A codec makes only objects of the
+classes on its allowlist. There are three such lists, each of which includes the one before:
+
+    logged    the classes that the state, the commands and the events name    for the arguments of commands
+    stored    and the subclasses that the state may contain                   for rows
+    known     and the classes of queries, results and exceptions              for results and queries
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,10 @@
 """The fingerprint of a request. It is compared between calls with the same key, so it must match for equal requests (rule 39).
 
 The fingerprint is computed from the bytes of a call, not from its objects. So it is the same on nodes that run different code.
+
+The *key* is the idempotency key of a call. codec/_canonical.pyx builds the canonical form that is hashed, and asks this module
+for the *labels*: the encoded names of parameters and fields. They come from the *head* of a call, such as
+``pay(account,amount)``, and from the *layout* of an object, which names its class and its fields.
 """
 
 from __future__ import annotations
@@ -52,10 +56,10 @@ class Labels:
         # Ignore pydantic's set of given fields: a retry may pass a field that the first call left at its default.
         labels = tuple(None if each == FIELDS_SET else _label(each) for each in (fields if names is None else names))
         equal = type_name(set) if name == type_name(frozenset) else name
-        return _label(equal), _together(name, base), labels
+        return _label(equal), _items_sorted_together(name, base), labels
 
 
-def _together(name: str, base: str) -> int | None:
+def _items_sorted_together(name: str, base: str) -> int | None:
     """Returns how many items of a container are sorted as one: 0 if their order counts. None: the class is no container."""
     for cls, container in CONTAINERS.items():
         if base == cls.__name__ or (not base and name == type_name(cls)):

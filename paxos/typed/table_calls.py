@@ -2,6 +2,9 @@
 
 They take the paths of ordinary queries and commands, but belong to no schema. Their names begin with ``@``, as no method's can.
 A call has the stored name of its table, because the node may run another release. An attribute counts as a table with one row.
+
+The *stored name* is the name in the data, which stays when the code renames a table. ``change`` is a compare-and-swap: a read
+returns a checksum with each row, and a change names the checksum that it expects.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The state on which a leader runs commands, ahead of the applied one (rules 86 and 64)."""
+"""The state on which a leader runs commands, ahead of the applied one (rules 86 and 64).
+
+write_sets/_branch.pyx has one for each state machine. The *layout* is the stored schema, and the *journal* collects the changes
+that go into the next write set.
+"""
 
 from __future__ import annotations
 
