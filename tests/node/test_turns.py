@@ -69,7 +69,7 @@ def test_a_busy_host_does_not_starve_the_node() -> None:
 def test_the_files_of_unapplied_values_are_applied_in_turns() -> None:
     node = Slow(TURN_NS // 2)
     files: Any = node.first.checkpoints.unapplied
-    files.values = lambda first: [(instance, 7, [(0, [b"v"])]) for instance in range(first, 5)]
+    files.read_values = lambda first: [(instance, 7, [(0, [b"v"])]) for instance in range(first, 5)]
     node.first.applier.suspend()
     assert [node.turn() for _ in range(3)] == [2, 2, 1]
 

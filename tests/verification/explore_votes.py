@@ -136,7 +136,7 @@ class Votes(Failing):
         require(not self.computed.get("after agreeing"), "a node has applied a value that it has agreed to skip")
         return states
 
-    async def check(self) -> None:
+    async def check_outcome(self) -> None:
         self.ended = True
         await self.do("hear", "start 1234", "wait 6")
         await asyncio.gather(*self.tasks)
@@ -174,7 +174,7 @@ class Votes(Failing):
         await self.sleep(0.5)
         await self[(await self[1].status()).leader_id].admin.transfer(1)
         await self.do(*steps)
-        await self.check()
+        await self.check_outcome()
 
     async def do(self, *steps: str) -> None:
         for name, *arguments in map(str.split, filter(None, steps)):

@@ -165,7 +165,7 @@ class World:
     def look_at(self, node: Node) -> None:
         """A node must show the state after its last instance, whatever it has run as a leader."""
         machines = node.machines
-        if not machines.system.replication.waits:
+        if not machines.system.replication.reads_wait:
             truth = self.log[node.applied].truth
             require(machines.machines[0].read(Desk.show()) == truth.show(), "a read differs from the log")
             require(machines.system.events.end == len(truth.draws), "the events differ from the log")

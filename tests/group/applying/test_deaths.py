@@ -187,7 +187,9 @@ def test_suspects_take_turns_and_only_the_one_that_began_last_is_blamed(tmp_path
 
     def live() -> None:
         (deaths := Deaths(folder.files())).count(memory)
-        groups = [MagicMock(running=RunningCall(), results=Mock(tail_end=0)) for _ in range(2)]
+        groups = [
+            MagicMock(running=RunningCall(), results=Mock(tail_end=0), replication=Mock(time_limit=0)) for _ in range(2)
+        ]
         for id_, each in enumerate(groups):
             deaths.watch(id_, "", each)
 

@@ -70,5 +70,5 @@ def test_these_checkpoints_do_not_wait_for_the_budget(sim: SimCluster, monkeypat
 
 
 def test_a_large_state_waits_for_more_work(sim: SimCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxos.group.checkpoints.checkpoint_manager.OBJECT_BYTE_NS", 40_000)
+    monkeypatch.setattr("paxos.group.system.replication.Replication.checkpoint_byte_ns", 40_000)
     assert [sim.run(work(sim, "a", seconds, "large")) for seconds in (5, 6, 1)] == ["a", "", "a"]

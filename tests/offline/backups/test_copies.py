@@ -131,7 +131,9 @@ async def test_no_client_moves_to_a_copy(tmp_path: Path) -> None:
         reading = asyncio.ensure_future(client.read(Office.has_rung(), timeout=DEADLINE))
         await node.execute(Office.send(""), timeout=DEADLINE)
         await until(
-            lambda: reading.done() or f"(epoch {node._runtime.first.agreed.epoch})" in client._link.all_reasons(),
+            lambda: (
+                reading.done() or f", epoch {node._runtime.first.agreed.epoch}), which" in client._link.all_reasons()
+            ),
             "the refusal",
         )
         assert reading.cancel()
