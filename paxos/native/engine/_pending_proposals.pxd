@@ -13,7 +13,7 @@ cdef object proposals_submit(Queues *d, uint32_t group, uint32_t machine, object
 cdef object proposals_submit_one(Queues *d, uint32_t group, uint32_t machine, bytes value, int64_t now, int64_t deadline)
 cdef object proposals_submit_write_set(Queues *d, uint32_t group, bytes record, bytes receipts, int64_t deadline)
 cdef list proposals_drain(Queues *d, Py_ssize_t max_values)
-# Converts an event into an object of events.py. Returns None if Python already knows the outcome that the event reports.
+# Converts an event into an object of engine_events.py. Returns None if Python already knows the outcome that the event reports.
 cdef object to_python(Queues *d, const Event *e)
 
 # Adds a chunk to the pending chunks of a group, and returns its number.
