@@ -52,6 +52,7 @@ class Row:
         value, row_type = self.value, type(self.value)
         if row_type is dict:
             return self.to_put(value | fields)
+        # The fields that may be set: those of a storable class, or else those of a named tuple.
         names = describe(row_type).fields if value is not None and ClassCodec.has_layout(row_type) else ()
         names = getattr(row_type, "_fields", ()) if isinstance(value, tuple) else names
         if unknown := [name for name in fields if name not in names]:

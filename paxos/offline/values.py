@@ -58,7 +58,8 @@ def chosen_values(
                 f"the instances {max(first, start)} to {last} of {title} are gone. Begin at {last + 1}, or read an archive"
             )
 
-    for first in start, 0:  # the parts of a large value may come before `start`
+    # The first parts of a large value may come before `start`. If a value is torn, read again from instance 0.
+    for first in start, 0:
         with _opened(source, group, first, end) as log:
             if log.is_typed:
                 raise ConfigError(

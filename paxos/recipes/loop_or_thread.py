@@ -74,6 +74,7 @@ class _InLoop:
         await asyncio.sleep(seconds)
 
     def new_id(self) -> bytes:
+        # The simulator's loop has `random_bytes`, so that its runs repeat.
         return cast("bytes", getattr(asyncio.get_running_loop(), "random_bytes", os.urandom)(16))
 
     def flag(self) -> Flag:

@@ -3,13 +3,19 @@
 A client runs SQLite on a state of the *store*, the node's file of pages, and proposes the pages that it has changed. The *base*
 identifies a state: it is the group's epoch, which rises at each restore or recovery, and a hash of all writes. A write is
 applied only if it names the current base. This compare-and-swap makes transactions serializable (rule 54).
+A large transaction arrives in *parts*, which form an *upload* that readers do not see until the last part.
 
-The write lock is a queue of leases, which only saves retries. An *owner* is a client process, and its *site* is the folder in
-which its node sees that it is alive; see :mod:`paxos.sql.presence`. Leases use *steady time*, the monotonic clock that the log
-records. A large transaction arrives in *parts*, which form an *upload* that readers do not see until the last part.
+The write lock is a queue of leases, which only saves retries. An *owner* is a client process. The first in the queue holds
+the lock. A lone holder may keep it between transactions, and its lease counts down only once the lock is wanted::
 
-The *position* counts commits, and the *serial* counts commands and timer runs. A *mark* is opaque data of the node that ties
-the store to an instance of the log. The *seat* limits the open files; see :mod:`paxos.sql.open_stores`.
+    take --> waits --first in the queue--> holds, no deadline --another waits, or an upload begins--> holds, with a deadline
+
+An owner drops out by ``leave``, at its deadline, by a commit while others wait (unless it asks to keep the lock), or when its
+transaction has kept others waiting for its ``limit``. Deadlines use *steady time*, the monotonic clock that the log records.
+The owner's node watches the process, and sends ``renew`` or ``leave`` for it; see :mod:`paxos.sql.presence`.
+
+Each command changes the queue inside ``_changing``, which afterwards starts the holder's clocks and notifies the owners.
+``_renew`` sets an owner's deadline and the ``busy`` flag. ``_note_contact`` records that the owner itself has sent a command.
 """
 
 from __future__ import annotations
@@ -71,6 +77,7 @@ class _Lease(msgspec.Struct, array_like=True):
     limit: float
     name: str
     site: str = ""
+    """The folder in which the owner's node sees that the process is alive."""
     serial: int = 0
     """The serial at which the owner last sent a command or got the lock. A ``leave`` with an older serial is ignored."""
     lingers: bool = False
@@ -98,12 +105,15 @@ class _State(msgspec.Struct, array_like=True):
     """The whole state except for the pages."""
 
     position: int = 0
+    """The number of commits."""
     size: int = 0
     base: bytes = bytes(24)
     serial: int = 0
+    """The number of commands and timer runs."""
     line: list[_Lease] = []
     """The holder of the write lock, and then the waiters."""
     busy: bool = False
+    """Whether the holder is known to be in a long transaction. Writers who cannot wait then give up."""
     upload: _Upload | None = None
     root: int = 0
     """The hash of the tree of all pages."""
@@ -151,7 +161,7 @@ class Database(StateMachine):
 
     # Both exist only between `open_files` and `close_files`.
     _store: PageStore
-    _seat: Seat
+    _seat: Seat  # limits the open files of all stores; see paxos.sql.open_stores
 
     def __init__(self) -> None:
         self._opener: Opener = StoreFile  # the simulator replaces this
@@ -205,11 +215,12 @@ class Database(StateMachine):
             printable = (name + site).isascii() and (name + site).isprintable()  # beyond ASCII, Pythons disagree
             # The name and the site have separate limits, because a later call replaces only the site. See _LONGEST_STATE_BYTES.
             if sound and printable and len(name) <= 90 and len(site) <= 50:
+                # The first `_renew` also tests whether the owner is in the queue. A new owner joins at the end.
                 if not self._renew(owner, False) and len(state.line) <= MOST_WAITERS:
                     state.line.append(_Lease(owner, seconds, math.inf, limit, name))
                 state.busy = False  # nobody should be refused for a transaction that has just ended
                 self._note_contact(owner, False, site)
-                self._renew(owner, False)
+                self._renew(owner, False)  # again: a new lease needs its deadline, and `wanted_at` was reset
         return self._write_lock()
 
     def renew(self, owner: int, busy: bool) -> WriteLock:
@@ -234,14 +245,16 @@ class Database(StateMachine):
                 lease.lingers, lease.site = lingers, site or lease.site
 
     def _renew(self, owner: int, busy: bool) -> bool:
-        """Returns whether ``owner`` holds the write lock or waits for it."""
+        """Sets the deadline of ``owner``. Returns whether it holds the write lock or waits for it."""
         state = self._state
         for at, lease in enumerate(state.line):
             if lease.owner == owner:
+                # A lease needs a deadline if someone waits or has waited for this transaction, or if an upload is open.
                 wanted = len(state.line) > 1 or state.upload is not None or lease.wanted_at < math.inf
                 # A lone writer delays nobody, so it gets a longer lease: on a slow network, renewals queue behind its upload.
                 seconds = lease.seconds if len(state.line) > 1 else max(lease.seconds, PART_SECONDS)
                 lease.until = self.paxos.steady + seconds if wanted else math.inf
+                # Only the holder (at 0) sets `busy`, and only while its lease has a deadline.
                 state.busy = state.busy if at else busy and wanted
                 return True
         return False
@@ -300,7 +313,11 @@ class Database(StateMachine):
         self._watch()
 
     def _paxos_stop(self, proposing: bool, late: bool) -> bool:
-        """Lets short transactions end. Then removes this node's processes from the queue: nobody will renew their leases."""
+        """Lets short transactions end. Then removes this node's processes from the queue: nobody will renew their leases.
+
+        Returns whether the closing node should keep taking proposals and ask again. ``proposing``: proposals are in flight.
+        ``late``: the node waits no longer.
+        """
         if self._stops_at is None:
             self._stops_at = self._state.position
         owners = local_owners(self._folders, {lease.owner: lease.site for lease in self._state.line})
@@ -388,7 +405,8 @@ class Database(StateMachine):
             return WriteOutcome.OUTDATED
         # If the lock is held, only its holder may write. If it is free, a commit in one part needs no lock.
         # Only a holder of the write lock may upload parts, because the end of its lease is what discards them.
-        if state.line[0].owner != owner if state.line else size is None:
+        lacks_lock = state.line[0].owner != owner if state.line else size is None
+        if lacks_lock:
             return WriteOutcome.NO_WRITE_LOCK
         # Only the last part has a size. For any other part, use the size of the upload so far.
         wanted = size if size is not None else upload.end if upload is not None else 0
@@ -403,8 +421,10 @@ class Database(StateMachine):
             return WriteOutcome.INVALID
         name = following(onto, packed, size)
         if size is None:
-            last = int.from_bytes(changes[0][-8:-4], "little") if changes[0] else last
-            state.upload = _Upload(name, -1 if last is None else last, store.upload[2], store.upload[0])
+            entries, _ = changes  # an entry has 4 bytes for the number of a page, and then 4 for its checksum
+            last = int.from_bytes(entries[-8:-4], "little") if entries else last
+            upload_root, _, upload_end = store.upload
+            state.upload = _Upload(name, -1 if last is None else last, upload_end, upload_root)
         else:
             state.position, state.base, state.upload = state.position + 1, name, None
             state.root, _, state.size = store.pages
@@ -479,6 +499,7 @@ class Database(StateMachine):
         self._seat.use()
         self._store = store = PageStore(paths[0], self._opener)
         # Check for lost commits here: after a restore, the node reopens the files without reading the marks.
+        # `durable[0]` is the generation of the newest head of the store that is synced to disk.
         if store.path == self._closed_at[0] and store.durable[0] < self._closed_at[1]:
             raise store.corruption_error("it has lost commits while it was closed")
         if store.state:
@@ -499,6 +520,7 @@ class Database(StateMachine):
         self._reset_state()
 
     def marks(self) -> Iterable[tuple[int, bytes]]:
+        """Returns the stored marks. A mark is opaque data of the node that ties the store to an instance of the log."""
         marks = self._opened().marks()
         self._seat.rest()
         return marks
@@ -525,9 +547,11 @@ class Database(StateMachine):
         def write() -> None:
             with contextlib.closing(reader):
                 writer.write(_LENGTH.pack(len(encoded)) + encoded)
-                for first in range(0, reader.pages[2], PAGES_AT_ONCE):
+                _, _, page_count = reader.pages
+                for first in range(0, page_count, PAGES_AT_ONCE):
                     writer.write(reader.read(reader.pages, first, PAGES_AT_ONCE))
-                for first in range(0, reader.upload[2], PAGES_AT_ONCE):
+                _, _, upload_end = reader.upload
+                for first in range(0, upload_end, PAGES_AT_ONCE):
                     old, new = (
                         reader.read(reader.pages, first, PAGES_AT_ONCE),
                         reader.read(reader.upload, first, PAGES_AT_ONCE),
@@ -555,6 +579,7 @@ class Database(StateMachine):
         for first in range(0, upload.end, PAGES_AT_ONCE):
             numbers = [*compress(range(first, upload.end), _read(reader, min(PAGES_AT_ONCE, upload.end - first)))]
             store.put(numbers, _read(reader, len(numbers) * PAGE_BYTES), upload=True)
+        # A tree is (hash, location in the file, number of pages).
         if (store.pages[0], store.upload[0]) != (state.root, upload.root):
             raise ValueError("the pages in the checkpoint do not fit the hash of its state")
         self._state, self._restored = state, True
@@ -564,5 +589,6 @@ def pages_of(database: Database) -> Iterator[bytes]:
     """Yields the committed pages, which together are a plain SQLite file. The store verifies each against its tree of hashes."""
     with contextlib.closing(database._opened().reader()) as reader:
         database._seat.rest()
-        for first in range(0, reader.pages[2], PAGES_AT_ONCE):
+        _, _, page_count = reader.pages
+        for first in range(0, page_count, PAGES_AT_ONCE):
             yield reader.read(reader.pages, first, PAGES_AT_ONCE)

@@ -1,7 +1,16 @@
 """The library's data about each object of a typed class. It is kept outside the object, whose attributes are the state.
 
-An object without a node, as in a unit test, holds its own rows. On a node, it shows the rows of an ``AppliedState``, and the
-leader runs commands on a second object: see :func:`object_beside`.
+A *typed* class has tables and ``@paxos.command`` methods. Its ``commands_of`` is set; for a state machine of bytes, it is None.
+An object of such a class has one of three roles:
+
+- Without a node, as in a unit test, it holds its own rows, and its commands change them directly.
+- On a node, the ``root`` object shows the rows of an ``AppliedState``. Only chosen *write sets* (the changes that commands have
+  made) and restores change these rows.
+- The leader runs commands before their write sets are chosen, and readers must not see that. So it uses a second object, which
+  :func:`object_beside` makes. :mod:`paxos.typed.tentative` loads the state into it.
+
+Two registries use the ``id()`` of the object as their key. ``bind`` fills ``TRANSACTIONS`` with the object's tables and their
+transaction. :func:`prepare` then fills ``BOOKKEEPING``. Both entries are removed when the object is collected.
 """
 
 from __future__ import annotations
@@ -37,7 +46,9 @@ class Bookkeeping:
 
     def __init__(self, state: StateSpec, transaction: TableTransaction) -> None:
         self.state, self.transaction = state, transaction
+        #: Decodes and runs the queries, and encodes their results.
         self.answerer = Answerer(state.rules.queries, state.rules.results, _check_query, _unknown_query, transaction)
+        #: The class-level attributes at the start. Checkpoints do not store them, so a later assignment is an error.
         self.class_values = state.class_values()
         #: None: this object has no node.
         self.applied: AppliedState | None = None
@@ -49,7 +60,8 @@ BOOKKEEPING: Final[dict[int, Bookkeeping]] = {}  # by the id of the object
 def prepare(machine: StateMachine, *, for_node: bool) -> Bookkeeping:
     """Checks and prepares a state machine. Raises TypeError."""
     cls = type(machine)
-    bind(machine)
+    bind(machine)  # first, because it makes the entry in TRANSACTIONS
+    # Check the attributes, and save them as the values that an undone command goes back to.
     TRANSACTIONS[id(machine)].accept_attributes(machine)
     state = state_of(cls, for_node=for_node)
     if not state.rules.commands.methods:
@@ -61,6 +73,7 @@ def prepare(machine: StateMachine, *, for_node: bool) -> Bookkeeping:
 
 
 def bookkeeping_of(machine: StateMachine) -> Bookkeeping:
+    """Returns the data about an object. Prepares the object if nothing has done so yet."""
     return BOOKKEEPING.get(id(machine)) or prepare(machine, for_node=False)
 
 
@@ -74,7 +87,7 @@ def limit_calls(root: StateMachine, clock: CallClock) -> None:
 
 
 def use_contexts(root: StateMachine, contexts: CallContexts) -> None:
-    """Lets the calls of a state machine run in the contexts of its node."""
+    """Lets the calls of a typed state machine run in the contexts of its node. Does nothing for a state machine of bytes."""
     if root.commands_of is not None:
         bookkeeping_of(root).transaction.contexts = contexts
 
@@ -90,11 +103,15 @@ def applied_state(machine: StateMachine) -> AppliedState:
     if isinstance(machine, AppliedState):
         return machine
     assert machine.commands_of is not None
+    # `held_by` shares its rows with the object, whose later commands would change them.
     return bookkeeping_of(machine).applied or AppliedState(held_by(machine).copy())
 
 
 def object_beside(root: StateMachine, cls: type, context: Context) -> Any:
-    """Returns an object without a state for the group of ``root``, with the same time limit and contexts."""
+    """Returns the object on which the leader runs commands. It shares the time limit and the contexts of ``root``.
+
+    Its tables are empty and its attributes are unset, so the caller must load a state into it.
+    """
     machine: StateMachine = object.__new__(cls)  # its __init__ does not run
     bind(machine)
     attach(machine, context)

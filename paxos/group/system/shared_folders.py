@@ -42,7 +42,10 @@ class SharedFolder:
         folder.chmod(mode)
 
     def show(self, state: Path, files: Callable[[Path], list[Path]]) -> None:
-        """Replaces all links with links to the files of the state machine whose folder is ``state``."""
+        """Replaces all links with links to the files of the state machine whose folder is ``state``.
+
+        ``files`` tells the state machine the folder of the links, and returns the files to link.
+        """
         with self._lock:
             try:
                 _remove_links(self.path)

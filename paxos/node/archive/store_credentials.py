@@ -1,4 +1,4 @@
-"""The variables that lead to a bucket. They come from the file in ``credentials=``, and from the environment."""
+"""The variables with a bucket's credentials and options. They come from the file in ``credentials=``, and the environment."""
 
 from __future__ import annotations
 
@@ -26,6 +26,7 @@ def read_store_credentials(location: str, file: str | None) -> dict[str, str]:
         return {}
     prefix, found = _prefix(location), {}
     for number, line in enumerate(map(str.strip, _read(file, "the credentials of the archive").splitlines()), 1):
+        # A value is quoted, or consists of printable ASCII without spaces and quotes.
         if pair := re.fullmatch(rf"""(?:export )?({prefix}[A-Z0-9_]+)=(?:"(.+)"|'(.+)'|([!#-&(-~]+))""", line):
             found[pair[1]] = pair[2] or pair[3] or pair[4]
         elif line and not line.startswith("#"):

@@ -110,6 +110,7 @@ class CheckpointScheduler:
             self._savings = {}
 
     def _note_saving(self, group: GroupRuntime) -> bool:
+        """Records the replay time that a checkpoint would save. Returns whether the group must be checked again later."""
         self._savings.pop(group.id, None)
         if (saving := group.checkpoints.replay_ns_saved()) and group.checkpoints.may_make():
             self._savings[group.id] = saving
@@ -141,6 +142,7 @@ class CheckpointScheduler:
         ):
             return True
         self._forget_finished()
+        # A checkpoint that `stalls` is only slow and may still succeed. One that `hangs` is no longer in `_mirrored`.
         stalled = [group.checkpoints.stalls for group in self._mirrored.values()]
         return len(stalled) >= MOST_MIRRORS or not all(stalled)
 

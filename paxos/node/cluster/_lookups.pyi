@@ -1,4 +1,7 @@
-"""The usual path of a new handle. :class:`paxos.node.cluster.lookups.Lookups` adds the questions to the first group."""
+"""Resolves the name of a group for a new handle from this node's table of groups. _lookups.pyx has a chart of the flow.
+
+The subclass :class:`paxos.node.cluster.lookups.Lookups` adds the slow path, which first brings that table up to date.
+"""
 
 from collections.abc import Callable
 from typing import final
@@ -18,11 +21,14 @@ class Reference:
 
     name: str
     id: int
-    """The id of the group. 0: no group has answered yet."""
+    """The id of the group to which the handle is bound for good. 0: no group has answered yet."""
     seen: int
-    """The id of the group that had the name when the handle was made. 0: this node may have been out of date then."""
+    """The id of the group that had the name when the handle was made. 0: this node may have been out of date then.
+
+    If that group ends before the first call, the handle is bound to it, and not to a later group with the same name.
+    """
     group: GroupRuntime | None
-    """The group that was found last."""
+    """The local group that was found last. It is only a guess while ``id`` is 0."""
 
     def __init__(self, name: str, id_: int = 0) -> None: ...
     def bind(self, id_: int) -> None:
@@ -38,7 +44,7 @@ class NamedCall:
     get_loop: Callable[[], object]
 
     def confirm(self) -> None:
-        """Notes that the table has all changes from before this call."""
+        """Notes that the table has all changes from before this call. So UnknownGroup causes no further retry."""
     def attempt(self, group: GroupRuntime, timeout: float) -> None:
         """Begins the call in this group. Raises the errors with which the group refuses the call at once."""
     def done(self) -> bool: ...
@@ -48,7 +54,7 @@ class NamedCall:
 
 @disjoint_base
 class FastLookups:
-    """The base of ``Lookups``. It needs that class only if a name has no working group at this node."""
+    """The base of ``Lookups``. It cannot be used alone: it calls ``find``, ``_group_for`` and ``_ask_first_group`` there."""
 
     _groups: Groups
     _waits: dict[Future[None], NamedCall]

@@ -1,5 +1,18 @@
 # cython: language_level=3, auto_pickle=False
-"""The work that is done for each new handle, and for its first call. See lookups.py, and the stub _lookups.pyi."""
+"""Resolves the name of a group for a new handle, and retries the handle's first call if that group was dropped.
+
+A name can be dropped and created again, and the new group has a new id. The *first group* replicates the table of names and
+ids, and this node's copy may be out of date. So a call first tries the group that the local table names:
+
+    a local group has the name --yes--> attempt --answer--> the handle is bound to the id of that group for good
+          | no                             | UnknownGroup, and the handle is not bound yet
+          v                                v
+    catch up with the first group (a linearizable read) --> one last attempt, or an error
+
+This file has the fast path. The subclass `Lookups` in lookups.py has the slow path, and defines three methods that are called
+here: `_group_for` and `find` search the local table, and `_ask_first_group` catches up and then attempts the call.
+The stub _lookups.pyi documents the public attributes and methods.
+"""
 cimport cython
 from paxos.native.engine._wakeups cimport complete
 
@@ -13,6 +26,10 @@ from paxos.group.tasks.completion import complete_raised, complete_with, nanosec
 cdef class Reference:
     """See the stub _lookups.pyi."""
 
+    # id:    the group to which the handle is bound. 0: none yet.
+    # group: the local group that was found last. It is only a guess while `id` is 0.
+    # seen:  the id that the name had when the handle was made, or 0 if unsure. If that group ends before the first call,
+    #        node/calls/local_group.py binds the handle to it, so the handle does not move on to a successor.
     cdef readonly object name, id, seen, group
 
     def __init__(self, name, id_=0):
@@ -29,9 +46,9 @@ cdef class NamedCall:
 
     cdef readonly Reference reference
     cdef readonly object passes_to      # native/engine/_wakeups.pyx reads this
-    cdef object lookups, begun, timeout, group_id
+    cdef object lookups, begun, timeout, group_id   # group_id: the group of the current attempt
     cdef tuple begin                    # a function and its first arguments; `partial` would make four objects
-    cdef bint confirmed
+    cdef bint confirmed                 # the table has caught up for this call, so UnknownGroup is final
 
     @property
     def deadline(self):
@@ -39,7 +56,9 @@ cdef class NamedCall:
 
     @property
     def get_loop(self):
-        return self.passes_to.get_loop  # only the calls of an event loop wait for a batch
+        # group/calls/_batches.pyx tests for this attribute to recognize the calls of an event loop, which it batches.
+        # So the AttributeError of any other completion must pass through.
+        return self.passes_to.get_loop
 
     def confirm(self):
         self.confirmed = True
@@ -75,6 +94,7 @@ cdef class FastLookups:
 
     cdef readonly object _groups
     cdef readonly dict _waits
+    # first_*: the status, the applier and the count of chosen instances of the first group.
     cdef object now, table, first_state, first_applier, first_chosen
     cdef dict running, failed
 
@@ -90,7 +110,9 @@ cdef class FastLookups:
         group, row = self.running.get(id_), self.table.rows.get(id_)
         if group is None or row is None or id_ in self.failed or id_ in self.table.dropping or not group.state.serves:
             return None
-        if row.start and (row.restoring or group.applied < row.start):      # it lacks its first state (rule 73)
+        # A restored group begins with a checkpoint at the instance `row.start`. It takes no calls until a majority and
+        # this node have that checkpoint (rule 73).
+        if row.start and (row.restoring or group.applied < row.start):
             return None
         return group if row.everywhere or self.first_state.node_id in row.hosts else None
 
@@ -101,6 +123,7 @@ cdef class FastLookups:
             group = self._group_for(name, id_)
         reference.name, reference.id, reference.seen, reference.group = name, id_, 0, group
         # A chosen but unapplied instance may drop the group. The handle must then refer to the next group with this name.
+        # `first_chosen()` is a count and `applied` is an index from 0, so the test means that all chosen ones are applied.
         if group is not None and not self.first_state.closed and self.first_chosen() <= self.first_applier.applied + 1:
             reference.seen = group.id
         return reference

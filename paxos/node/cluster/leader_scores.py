@@ -52,7 +52,7 @@ class LeaderScores:
         self._trips: dict[int, float] = {}  # by connected node, in seconds
         self._written = 0, 0.0  # the number and the seconds of all log writes
         self._writes: deque[float] = deque(maxlen=ROUND_SECONDS)  # the mean of each second; infinite without writes
-        self._received: dict[int, tuple[int, Delays]] = {}  # by node: its newest message, and the time of arrival
+        self._received: dict[int, tuple[int, Delays]] = {}  # by node: the time of arrival, and its newest message
         self._losses: dict[Voters, list[Delays]] = {}  # this node's delays in the last lost comparisons
         self._rests: dict[Voters, tuple[int, int]] = {}  # the end and the length of the last rest
         #: By voter set whose groups this node should hand over: the scores and ids of the better nodes, best first.
@@ -76,7 +76,7 @@ class LeaderScores:
                 self._trips[node] = min(trip, before.get(node, trip)) if link.queued > FULL_QUEUE_BYTES else trip
 
     def compare(self, pools: Collection[Voters], willing: Collection[int]) -> None:
-        """Compares this node with the ``willing`` nodes among each set of voters, and asks for their next delays."""
+        """Compares this node with the ``willing`` nodes among each set of voters in ``pools``, and asks for their next delays."""
         now, own = self._engine.now(), self._own()
         self._compare_at = now + ROUND_SECONDS * 10**9
         self._received = {
@@ -112,7 +112,7 @@ class LeaderScores:
         return sorted(found)
 
     def present(self, voters: Voters) -> float:
-        """Returns the score of this node in seconds. Includes the time of a log write even if the disk is idle."""
+        """Returns the current score of this node in seconds. Includes the time of a log write even if the disk is idle."""
         self._measure_links()  # this node may just have started
         return _distance(self._own(), voters) + self._engine.log_write() / 1e9
 

@@ -6,6 +6,9 @@
 
 A *placement* counts the changes of a group's hosts, so it tells a return from an old row that a replay of the table brings back.
 The file makes the node abstain after a restart, too: it has deleted values that it had accepted, so it must not vote.
+
+The invariant: a node deletes its state only if a majority of the new voters has durable checkpoints of all that the node has.
+A *row* is the group's entry in the table of groups, which the *first group* replicates. To *free* a group is to delete its state.
 """
 
 from __future__ import annotations
@@ -64,7 +67,8 @@ class MovedGroups:
         """Returns whether the state of a group that has moved away may be deleted now. If not, works towards that."""
         confirmed = self._confirmed.pop(group.id, None)
         busy = group.leads() or group.applier.applying or group.checkpoints.running or group.id in self._unmarking
-        # The files of a node that differs show which node is right (rule 19).
+        # A replica that has diverged (`differs`) keeps its files: they are the evidence of which node is right (rule 19).
+        # A group whose state machines cannot make checkpoints is kept, too, unless it has failed on this node.
         if busy or group.state.differs or not (group.checkpoints.supported or group.error) or not self._archived(group):
             return False
         if confirmed == _position(group):
@@ -74,22 +78,27 @@ class MovedGroups:
         return False
 
     async def _ask_voters(self, group: GroupRuntime) -> None:
+        """Asks until a majority of the voters has checkpoints that cover this node's state, and records that position."""
         for number in itertools.count(1):
             if (row := self._table.rows.get(group.id)) is None:
                 return
             members, _ = group.members.read()
             has_left = members.find(group.node_id) is None  # a voter keeps its row until the change is complete
-            # The engine gets this order before the question. So after an answer, it cannot join the group unnoticed.
+            # Abstain before asking. Otherwise the group could move back meanwhile, and this node could accept values that
+            # the answers do not cover, and then delete them. The engine handles the order before it sends the question.
             self._abstain(group, has_left)
             if has_left:
-                question = AskOffer(number, needed := _position(group)[1])  # an idle voter makes a checkpoint for it
+                _, needed = _position(group)
+                question = AskOffer(number, needed)  # an idle voter makes a checkpoint for it
                 deadline = group.peers.deadline(min(number, LONGEST_PAUSE_SECONDS))  # a busy voter answers late
                 offers = await group.peers.ask(sorted(members.voters), question, Offer, deadline)
+                # `proven`: the voter has verified its checkpoint, and keeps it after a restart.
                 have = [offer for offer in offers.values() if offer.proven and offer.instance >= needed]
                 if 2 * len(have) > len(members.voters):
                     self._confirmed[group.id] = members.version, needed
                     return
-            group.members.ask(row.voters[number % len(row.voters)])  # nobody tells a node that has left
+            # The group sends no changes of its members to a node that has left. So ask the voters for them, in turn.
+            group.members.ask(row.voters[number % len(row.voters)])
             await group.maintenance.sleep(min(number * PAUSE_SECONDS, LONGEST_PAUSE_SECONDS))
 
     def _abstain(self, group: GroupRuntime, abstains: bool) -> None:
@@ -119,7 +128,10 @@ class MovedGroups:
             group.maintenance.start(self._vote_after_checkpoint(group))
 
     async def _vote_after_checkpoint(self, group: GroupRuntime) -> None:
+        """Fetches the state of a group that has returned, and then lets this node vote again."""
         checkpoints = group.checkpoints
+        # `unapplied` has files with the values after a checkpoint. Wait until the newest checkpoint and these files cover
+        # all instances that this node knows to be chosen, without a gap.
         while checkpoints.unapplied.first_missing(checkpoints.newest) < (needed := max(group.engine.chosen(), 1)):
             group.fetcher.fetch_at_least(needed, urgent=True)
             await group.maintenance.sleep(PAUSE_SECONDS)
@@ -137,6 +149,7 @@ class MovedGroups:
 def _position(group: GroupRuntime) -> tuple[int, int]:
     """Returns the version of the members, and the instance of a checkpoint that would cover all that this node has."""
     members, chosen = group.members.read()
+    # `last()` has the last applied instance of each state machine. A checkpoint at N covers the instances below N.
     return members.version, max(1, chosen, group.checkpoints.newest, max(group.applier.last().values()) + 1)
 
 

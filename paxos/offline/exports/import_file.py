@@ -18,7 +18,7 @@ from paxos.offline.exports.exact_json import Invalid, duplicate_in, parse_json
 from paxos.offline.exports.export import quoted
 from paxos.offline.exports.header import FORMAT, Header
 
-#: No command may change more.
+#: The limit for one record. No command may change more bytes than this.
 MOST_RECORD_BYTES: Final = 64 << 20
 #: Reading raises these for a bad file.
 FILE_ERRORS: Final = ValueError, RecursionError, msgspec.DecodeError, csv.Error, sqlite3.Error
@@ -144,6 +144,7 @@ class ImportFile:
         with self._database() as (db, tables):
             if table not in tables:
                 raise ValueError(f"the file has no table {table!r}. Its tables: {listed(tables) or 'none'}")
+            # `hidden = 2` marks a virtual generated column. The first one raises.
             for (name,) in db.execute("select name from pragma_table_xinfo(?) where hidden = 2", [table]):
                 # Such columns could make gigabytes from a few bytes.
                 raise ValueError(f"{table} computes its column {name!r:.80}. Import a copy without that column")

@@ -152,7 +152,7 @@ def _add_groups(samples: _Samples, snapshot: NodeSnapshot, most: int) -> None:
     states: dict[str, list[int]] = {state: [] for state in _STATES}
     for id_, group in groups.items():
         states[_state(group)].append(id_)
-    oldest = set(sorted(groups)[: 1 + most])
+    oldest = set(sorted(groups)[: 1 + most])  # the first group, and `most` others
     troubled = [id_ for state in _STATES if state != "ok" for id_ in states[state] if id_ not in oldest]
     near = {id_ for id_, group in groups.items() for limit in group.limits if limit.near}
     troubled += [id_ for id_ in states["ok"] if (id_ in missing or id_ in near) and id_ not in oldest]

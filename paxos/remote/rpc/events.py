@@ -1,5 +1,7 @@
 """The messages of the call EVENTS. All subscriptions of a client to one group share a *channel*.
 
+A *feed* is one subscription within its channel.
+
 A channel has one long poll in flight, which the node holds until it has an update. Every ``HOLD_SECONDS``, it answers at
 least one poll per connection. So idle subscriptions cost almost nothing, however many there are. If the client has more to
 ask, it sends a second call, and the node answers the first one at once. All calls of a channel use one connection. After any

@@ -16,7 +16,7 @@ _RETIRED: Final = "__paxos_retired__"
 
 
 def stored_as(name: str | None = None, /, **fields: str) -> Callable[[C], C]:
-    """A class decorator for a rename: the code uses the new names, and the data keep the first ones.
+    """A class decorator for a rename: the code uses the new names, and the data keep the original ones.
 
     >>> from dataclasses import dataclass
     >>> @stored_as("Purchase", buyer="customer")
