@@ -171,7 +171,12 @@ class BuildPy(build_py):
         if not self.editable_mode:
             folder = Path(self.build_lib, "paxos", "pages")
             folder.mkdir(parents=True, exist_ok=True)
-            for pattern in ("how-to/*.md", "reference/redis-commands.md", "explanation/reads-and-time.md"):
+            for pattern in (
+                "how-to/*.md",
+                "reference/options.md",
+                "reference/redis-commands.md",
+                "explanation/reads-and-time.md",
+            ):
                 for page in Path("docs").glob(pattern):
                     shutil.copyfile(page, folder / page.name)
 

@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
+import ast
+import inspect
+import itertools
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from paxos import alarm, config
+
 #: The pages in a checkout. setup.py copies the same ones into the folder ``pages`` of a wheel.
-_IN_DOCS: Final = "how-to/*.md", "reference/redis-commands.md", "explanation/reads-and-time.md"
+_IN_DOCS: Final = "how-to/*.md", "reference/options.md", "reference/redis-commands.md", "explanation/reads-and-time.md"
 _PACKAGE: Final = Path(__file__).resolve().parent.parent
 _COMMENT: Final = re.compile(r"^<!--.*?-->\n", re.MULTILINE | re.DOTALL)
+#: A block that Sphinx fills on the website.
+_DIRECTIVE: Final = re.compile(r"^```\{(alarms|eval-rst)\}\n.*?^```", re.MULTILINE | re.DOTALL)
 _CODE_OR_LINK: Final = re.compile(
     r"(?s:^```.*?^```)|`[^`\n]*`|!?\[(?P<text>[^]]+)\]\((?P<target>[^) ]+)\)", re.MULTILINE
 )
@@ -49,7 +56,27 @@ def markdown(name: str) -> str:
             f"{found['text']} (`paxos help {other}`)" if is_page and other in pages and other != name else found["text"]
         )
 
-    return _CODE_OR_LINK.sub(unlinked, _COMMENT.sub("", pages[name].read_text("utf-8")))
+    text = _CODE_OR_LINK.sub(unlinked, _COMMENT.sub("", pages[name].read_text("utf-8")))
+    return _DIRECTIVE.sub(lambda found: "\n".join(_alarms() if found[1] == "alarms" else _options()), text)
+
+
+def _alarms() -> Iterator[str]:
+    for kind, (meaning, advice) in alarm.HELP.items():
+        yield f"- `{kind}`: {meaning}. {advice}."
+
+
+def _options() -> Iterator[str]:
+    """Yields the text below each option. Python does not keep these texts, so they come from the source."""
+    classes = {each.name: each for each in ast.parse(inspect.getsource(config)).body if isinstance(each, ast.ClassDef)}
+    for name, prefix in ("Options", ""), ("Access", "access."), ("Tuning", "tuning."):
+        yield f"\n## {name}\n"
+        for field, below in itertools.pairwise(classes[name].body):
+            if isinstance(field, ast.AnnAssign) and isinstance(below, ast.Expr):
+                option = ast.unparse(field.target)
+                default = getattr(config, name).__dataclass_fields__[option].default
+                shown = f" (default: {default!r})" if isinstance(default, int | float | str) else ""
+                text = re.sub(r":\w+:`", "`", " ".join(ast.literal_eval(below.value).split()))
+                yield f"- `{prefix}{option}`{shown}: {text}"
 
 
 def _print(text: str) -> None:

@@ -138,7 +138,7 @@ def command(settings: RunSettings, until_stdin_ends: bool) -> None:
     """Run one node until SIGTERM or Ctrl-C. It can have your classes, SQLite databases, or a port for Redis clients.
 
     FILE has the settings in TOML, under the names that Node.open has. A variable such as PAXOS_NODE_ID replaces a setting of
-    the file, and a flag replaces both. See `paxos help run`. help(paxos.Options) in Python explains each option.
+    the file, and a flag replaces both. See `paxos help run` and `paxos help options`.
     """
     if not (settings.state_machine or settings.kinds or settings.redis or settings.databases is not None):
         raise click.UsageError("there is nothing to run: give state_machine (--app), kinds, databases or redis.bind")

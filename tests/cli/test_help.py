@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import re
 import subprocess
@@ -55,9 +56,18 @@ def test_an_unknown_page_names_the_others(capsys: pytest.CaptureFixture[str]) ->
 @pytest.mark.parametrize("name", pages.paths())
 def test_a_page_keeps_its_code_and_has_no_link_to_a_file(name: str) -> None:
     blocks = re.compile(r"^```.*?^```", re.MULTILINE | re.DOTALL)
-    page = pages.markdown(name)
-    assert blocks.findall(page) == blocks.findall(pages.paths()[name].read_text("utf-8"))
+    page, source = pages.markdown(name), pages.paths()[name].read_text("utf-8")
+    assert blocks.findall(page) == [each for each in blocks.findall(source) if not each.startswith("```{")]
     assert not re.findall(r"\]\((?!http)[^) ]+\)|<!--", re.sub(r"`[^`\n]*`", "", blocks.sub("", page)))
+
+
+def test_the_pages_list_each_alarm_and_each_option() -> None:
+    monitor, options = without_extras("help", "monitor").stdout, without_extras("help", "options").stdout
+    assert all(f"- `{kind}`: {each.meaning}" in monitor for kind, each in paxos.alarm.HELP.items())
+    for cls, prefix in (paxos.Options, ""), (paxos.Access, "access."), (paxos.Tuning, "tuning."):
+        names = [field.name for field in dataclasses.fields(cls) if not field.name.startswith("_")]
+        assert [name for name in names if f"- `{prefix}{name}`" not in options] == []
+    assert "- `election_timeout` (default: 0.3): If a node receives no message from a leader" in options
 
 
 def test_a_terminal_gets_each_word_of_a_table(

@@ -186,6 +186,7 @@ PAGE = "docs/internals/architecture.md"
 #: The command line may import these besides the public names.
 FOR_CLI = {
     *(f"paxos.{name}" for name in (*ON_TOP, "__version__", "errors", "config", "metrics", "offline", "testing")),
+    "paxos.alarm",  # for the list in `paxos help`
     "paxos.syscalls",  # no other module may make these system calls
     "paxos.group.tasks.children",
     "paxos.group.tasks.garbage",  # only the command line owns its process
