@@ -137,6 +137,10 @@ class GroupHost:
         """Extends a timeout meant for a LAN by the time of ``exchanges`` with the farthest node."""
         return self._group.peers.stretch(seconds, exchanges)
 
+    def chosen(self) -> int:
+        """Returns the number of chosen instances that this node has."""
+        return self._group.engine.chosen()
+
     def known_chosen(self) -> int:
         """Returns the number of chosen instances that this node has, or knows of."""
         reported_chosen, _, _ = self._group.engine.backlog()

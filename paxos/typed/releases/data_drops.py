@@ -216,7 +216,7 @@ class DataDrops:
         self._peers.send(node, self._answers.get(key, Unused(question)))
 
     async def _count_in(self, group: GroupHost, question: AskUnused) -> Unused | None:
-        chosen = group.known_chosen()
+        chosen = group.chosen()
         while not group.has_applied(chosen) or group.is_suspended:
             await self._tasks.sleep(PAGE_PAUSE_SECONDS)
             if self._led_group(question) is None:
