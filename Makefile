@@ -1,4 +1,4 @@
-## make demo          three nodes, a killed leader, and the proof that nothing is lost
+## make demo          three nodes, a killed leader, and a check that nothing is lost
 ## make test          the quick tests: 2 to 5 minutes                      TESTS=tests/kv or ARGS="-k name" runs all of those
 ## make test-all      the quick and the slow tests: 6 to 15 minutes
 ## make lint          style, types, and stubs against the compiled modules

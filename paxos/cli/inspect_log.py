@@ -1,7 +1,7 @@
 """``paxos inspect log``: prints the content of a stopped node's log.
 
-docs/internals/log-format.md describes the segments and records. ``System`` is the Paxos state that the node would have after
-its next start. The *chain checksum* covers all chosen values below an instance.
+``System`` is the Paxos state that the node would have after its next start.
+The *chain checksum* covers all chosen values below an instance.
 """
 
 from __future__ import annotations
@@ -149,7 +149,7 @@ def _lines(system: System, outcome: str, newest: int | None) -> Iterator[str]:
     yield f"promise       {promise}"
     yield f"watermark     {system.chosen} instances known to be chosen, chain checksum {system.chain:08x}"
     yield f"accepted      {system.accepted} instances above it"
-    yield f"first instance    {system.first_instance}"
+    yield f"log begins    at instance {system.first_instance}"
     yield "checkpoint    " + ("none" if newest is None else f"of instance {newest}")
 
 

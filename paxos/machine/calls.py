@@ -164,11 +164,12 @@ def label_of(owner: type | None, query: object) -> str | None:
 class Outcome:
     """The final outcome of a key, as ``abandon`` returns it. Attempts that are still in flight cannot change it.
 
-    To get the result of a value that was applied, repeat ``execute`` with the key.
+    To get the result or the exception of a value that was applied, repeat ``execute`` with the key.
     """
 
     applied: bool
-    """True: the value was applied exactly once. False: it was not applied, and it never will be."""
+    """True: the value was applied exactly once. A command may have raised an exception then, and so have been undone.
+    False: the value was not applied, and it never will be."""
 
 
 def required_key(key: object) -> bytes:

@@ -285,7 +285,7 @@ def test_log_prints_selected_records_and_instances() -> None:
         promise       round 3 of node 2
         watermark     3 instances known to be chosen, chain checksum ~
         accepted      1 instances above it
-        first instance    1
+        log begins    at instance 1
         checkpoint    of instance 1
 
         segment 1  0000000000000001.seg  16384 of 65536 bytes in use, 3 writes, 10 records; header: durable 1:4096, oldest 1

@@ -114,7 +114,7 @@ def test_the_room_of_a_majority_counts() -> None:
         engine=Fake(node=Fake(now=lambda: 0, log_used=lambda: 0, peers=lambda: up)),
         peers=Fake(on=lambda *_: None),
         applier=Fake(marked=True),
-        checkpoints=Fake(stored_bytes=lambda: size, retention=Fake(server=Fake(stored=20 * MIB))),
+        checkpoints=Fake(stored_bytes=lambda: size, retention=Fake(checkpoint_sender=Fake(stored=20 * MIB))),
         members=Fake(now=Fake(voters=(1, 2, 3))),
     )
     room = DiskCapacity({0: group}, CheckpointPolicy(1 << 30), lambda: RESERVE_BYTES + 570 * MIB)

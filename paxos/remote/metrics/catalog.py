@@ -13,7 +13,7 @@ OF_NODE: Final = {
     "alarm_active": "1 while an alarm of this `kind` is active at this node, in any group.",
     "alarms_total": "Alarms since the start, by `kind`.",
     "proposals_total": "Proposals at this node that have ended, by `outcome`: applied, overloaded, unavailable, disk_full, "
-    "unknown, failed or refused.",
+    "unknown, failed or refused. A command that raises an exception counts as applied, although its changes are undone.",
     "applied_values_total": "Values that this node has applied, wherever they were proposed.",
     "pending_proposals": "Proposals at this node that are in flight.",
     "pending_bytes": "Size of the proposals at this node that are in flight.",

@@ -491,7 +491,7 @@ def test_a_new_group_at_an_old_node_takes_the_release_but_not_after_a_rollback(e
 def test_a_new_group_does_not_wait_for_ever_for_the_newer_class() -> None:
     async def story(cluster: SimCluster) -> None:
         await roll(cluster, kinds={"k": release("x: int = 0")}, nodes=[3])
-        with mock.patch.object(cluster.node(3)._runtime.cluster.versions.classes, "tell"):
+        with mock.patch.object(cluster.node(3)._runtime.cluster.versions.classes, "update_group"):
             await (await cluster.node(1).create_group("a", kind="k")).execute(PLAIN.do(""))
 
     simulate(None, story, kinds={"k": PLAIN})
