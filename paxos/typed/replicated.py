@@ -35,6 +35,9 @@ from paxos.typed.tables.state_check import check_rows
 if TYPE_CHECKING:
     from paxos.node.cluster.extension import Extension
 
+# Each query calls this. A method of an imported object would be bound anew each time.
+_find_bookkeeping = BOOKKEEPING.get
+
 
 class Replicated(StateMachine):
     """The base class of state machines with typed methods.
@@ -163,7 +166,7 @@ class Replicated(StateMachine):
         return self.read_batch((query,))[0]
 
     def read_batch(self, queries: Sequence[Any]) -> Sequence[object]:
-        books = BOOKKEEPING.get(id(self)) or bookkeeping_of(self)
+        books = _find_bookkeeping(id(self)) or bookkeeping_of(self)
         applied = books.applied
         if applied is not None and not applied.is_shown and applied.has_layout:
             return applied.read_batch(queries)
