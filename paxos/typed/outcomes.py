@@ -205,6 +205,12 @@ def _sent_name(cls: type) -> str:
     return SENT_ERROR_NAMES.get(name, name) if cls.__module__ == "paxos.errors" else name
 
 
+def _present_name(module: str, sent_name: str) -> str:
+    """The reverse of :func:`_sent_name`, for messages."""
+    renamed = SENT_ERROR_NAMES.items() if module == "paxos.errors" else ()
+    return next((name for name, sent in renamed if sent == sent_name), sent_name)
+
+
 def _safe_repr(value: object) -> str:
     try:
         return repr(value)
@@ -259,7 +265,7 @@ def for_people(data: bytes, codec: ClassCodec) -> tuple[object, str | None]:
     if not _are_exception_parts(value, _GROUP_LEVELS, set()):
         return None, "raised an exception that this process cannot read"
     classes, text, *_ = value
-    _, name = classes[0]
+    name = _present_name(*classes[0])
     return None, f"raised {name}: {text}" if text else f"raised {name}"
 
 
@@ -390,13 +396,14 @@ def _rebuild_exception(
                 return _new_exception(cls, arguments if is_raised_class else [text], values)
             except (TypeError, ValueError, AttributeError, OverflowError):
                 continue  # a compiled class may need more than its arguments
-    raise _NoResult(f"it has raised {classes[0][1]}: {text}. This process does not know that class")
+    raise _NoResult(f"it has raised {_present_name(*classes[0])}: {text}. This process does not know that class")
 
 
 def _command_failed(parts: Any, what: str, codecs: Sequence[ClassCodec]) -> CommandFailed:
     """Returns the error for an undeclared exception."""
     classes, text, *_ = parts
-    module, name = classes[0]
+    module, sent_name = classes[0]
+    name = _present_name(module, sent_name)
     cause = f"{name}: {text}" if text else name
     error = CommandFailed(f"{what} has raised {cause}. Nothing was changed")
     known = _BUILT_IN.get(name, Exception) if module == "builtins" else Exception  # a search of all classes is slow

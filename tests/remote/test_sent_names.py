@@ -13,6 +13,8 @@ from paxos.node.status.overview import take_overview
 from paxos.remote.rpc.replies import Raised, decode_error, encode
 from paxos.remote.rpc.rpcs import RPCS
 from paxos.testing import SimCluster
+from paxos.typed import outcomes
+from paxos.typed.codec.class_codec import ClassCodec
 
 
 @pytest.mark.parametrize("what", ["Backup", "Checkpoint", "Log", "State"])
@@ -23,6 +25,15 @@ def test_errors_keep_their_first_names(what: str) -> None:
     raised = Raised.of(cls("text"))
     assert sent.encode() in bytes.fromhex(str(raised))
     assert type(raised.unpacked()) is cls
+
+
+def test_messages_show_the_present_name_of_an_error() -> None:
+    codec = ClassCodec((), {})
+    outcome = outcomes.failed(paxos.CorruptState("text"), codec)
+    assert b"DamagedState" in outcome
+    assert outcomes.for_people(outcome, codec) == (None, "raised CorruptState: text")
+    with pytest.raises(paxos.CommandFailed, match="has raised CorruptState: text"):
+        outcomes.decoded(outcome, "the command", [codec], ())
 
 
 class Idle(paxos.StateMachine):
