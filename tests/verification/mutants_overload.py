@@ -80,7 +80,7 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
         "group/calls/admission_queue.py:_measure",
         "sorted(self._samples)[:-1]",
         "sorted(self._samples)",
-        hunt=_QUEUE + "test_an_election_is_no_overload",
+        hunt=_QUEUE + "test_an_election_does_not_count_as_the_cost_of_calls",
     ),
     Mutant(
         "old-cost-refuses",

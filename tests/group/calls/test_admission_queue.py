@@ -208,6 +208,21 @@ def test_an_election_is_no_overload(how: str, timeout: int) -> None:
     play(story, how)
 
 
+def test_an_election_does_not_count_as_the_cost_of_calls() -> None:
+    """The timeout is just long enough for the queue. An estimate that includes the election would refuse two thirds of it."""
+
+    async def story(scene: Scene) -> None:
+        flood = asyncio.ensure_future(scene.flood(2, 0.04, 9, 6))
+        await asyncio.sleep(2)
+        scene.sim.partition([1], [2], [3])
+        await asyncio.sleep(3)
+        scene.sim.heal()
+        calls = await flood
+        assert kinds(calls)["result"] > 0.75 * len(calls)
+
+    play(story, "node")
+
+
 @pytest.mark.parametrize("how", ["node", "client"])
 def test_load_refuses_no_lease_no_record_and_no_rest(how: str) -> None:
     async def story(scene: Scene) -> None:
