@@ -108,7 +108,7 @@ def group_at(locations: dict[str, Any], request: ExcerptRequest, progress: Progr
 
 
 class _GroupAtNode(NamedTuple):
-    """What a node knows of a group for which it lacks the requested moment. The archive is checked against this."""
+    """A node's facts about a group for which it lacks the requested moment. The archive must agree with them."""
 
     id: int
     """0 for the first group."""

@@ -62,7 +62,7 @@ class Maintenance:
 
     def tick(self) -> None:
         """Call this once a second, after ``add``."""
-        # Pay off the debts, the smallest first. What a kind of work does not need of its share goes to the remaining ones.
+        # Pay off the debts, the smallest first. The unused part of a share goes to the remaining kinds of work.
         left = BUDGET_NS
         for rank, work in enumerate(sorted(self._debts, key=self._debts.__getitem__)):
             paid = min(self._debts[work], left // (len(self._debts) - rank))

@@ -40,7 +40,7 @@ from paxos.typed.tables.stored import held_by
 
 
 class Bookkeeping:
-    """What the library knows of one object."""
+    """The library's data about one object."""
 
     __slots__ = ("answerer", "applied", "class_values", "state", "transaction")
 

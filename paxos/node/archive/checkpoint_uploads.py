@@ -68,7 +68,7 @@ class _FailedUpload(NamedTuple):
 
 
 class _Confirmation(enum.Enum):
-    """What the checks say about the state at an instance."""
+    """The verdict of the checks on the state at an instance."""
 
     CONFIRMED = enum.auto()
     PENDING = enum.auto()

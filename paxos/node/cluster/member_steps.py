@@ -75,7 +75,7 @@ NO_SUCCESSOR_ID: Final = 0
 
 
 class _ClusterFacts(NamedTuple):
-    """What one call of ``reconcile`` knows about the cluster."""
+    """The facts about the cluster for one call of ``reconcile``."""
 
     members: MembershipTable
     """The members of the first group."""

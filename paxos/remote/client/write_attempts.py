@@ -38,7 +38,7 @@ from paxos.remote.rpc.replies import BEGUN, Limits
 
 
 class _AfterFailure(enum.Enum):
-    """What a write does after a failed attempt."""
+    """The next step of a write after a failed attempt."""
 
     #: Send the same attempt again after a pause. ``Retry.after`` still ends the write at a permanent error, or at its deadline.
     RETRY = enum.auto()

@@ -87,7 +87,7 @@ _RECENT_SECONDS: Final = 0.005
 
 
 class Share:
-    """What one user of one port uses, and which of its connections wait. It outlasts the user's connections."""
+    """The resources and the waiting connections of one user at one port. This object outlasts the user's connections."""
 
     def __init__(self, name: str = "unauthenticated", operator: bool = False) -> None:
         self.name = name

@@ -120,7 +120,7 @@ class Eligibility:
             None  # the last term of this node in which it has refreshed the timers
         )
 
-        # What was last reported.
+        # The values that this object has last reported.
         self._rank = 1  # the rank with which each group starts
         self._eligible_at = 0  # when the class was first reported as eligible, in ns. 0: never
         self._row_warning = ""
