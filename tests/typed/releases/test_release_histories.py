@@ -109,6 +109,13 @@ class GroupModel:
 
 
 FIRST = Release((("a", None),))
+#: Releases that are deployed before the random steps. Those alone retire a name and then forget it once in 100 histories.
+OPENINGS = (
+    (),
+    (),
+    (),
+    (Release((("a", None), ("b", 0), ("c", 0))), Release((("a", None), ("c", 0)), retired=frozenset("b"))),
+)
 
 
 class History(SimCluster):
@@ -156,7 +163,6 @@ class History(SimCluster):
                 del fields[name]
                 release = replace(release, retired=release.retired | {name})
             case 5:
-                name = min(release.retired, default=name)  # or too few releases would forget a retired name
                 fields.pop(name, None)
                 release = replace(release, retired=release.retired - {name})
             case _:
@@ -203,6 +209,10 @@ class History(SimCluster):
 
     async def try_release(self) -> None:
         new = self.dice.choice([self.edited(self.running), self.edited(self.tried[-1]), self.dice.choice(self.tried)])
+        await self.release(new, chance_to_finish=0.5)
+
+    async def release(self, new: Release, chance_to_finish: float) -> None:
+        """Tries a release at node 3. Then it goes on to all nodes, or node 3 rolls back."""
         self.tried.append(new)
         if not (expected := self.schema_refusal(new)):
             self.recorded.append(new)
@@ -224,7 +234,7 @@ class History(SimCluster):
             may_finish = self.number(new) <= self.number(self.running) or all(
                 each.fits(new) for each in self.groups.values()
             )
-            if may_finish and self.dice.random() < 0.5:
+            if may_finish and self.dice.random() < chance_to_finish:
                 await self.roll(new, 2, 1)
                 self.running = new
                 return
@@ -300,8 +310,12 @@ class History(SimCluster):
                     found = None
                 assert found == model.shown(key, release), (name, key, release)
 
-    async def play(self) -> None:
+    async def play(self, opening: tuple[Release, ...]) -> None:
         logger.setLevel("WARNING")  # the simulator silences the log while it runs
+        for release in opening:
+            await self.write()
+            await self.release(release, chance_to_finish=1)
+            await self.sleep(2)
         for _ in range(STEPS):
             await self.write()
             await self.call_as_old_caller()
@@ -317,7 +331,7 @@ def play(seeds: range, log: pytest.LogCaptureFixture) -> Counter[str]:
     for seed in seeds:
         print("seed", seed)
         with ExitStack() as stack, History(seed, log, stack) as history:
-            history.run(history.play())
+            history.run(history.play(OPENINGS[seed % len(OPENINGS)]))
         hits += history.hits
     print(hits)
     return hits
