@@ -273,16 +273,6 @@ class Agreed:
             return min(times, default=NEVER_SECONDS)
         return checked_wake_at(machine, machine.wake_at())
 
-    def take_write_set(self, write_set: WriteSet) -> None:
-        """Applies the times and the timers of a valid write set."""
-        self.times.set(write_set.steady, write_set.time)
-        self.keys.forget(write_set.steady)
-        self.pauses = write_set.pauses
-        if write_set.due != self.due:
-            self.due, self.changed = write_set.due, True
-        if write_set.seen is not None:
-            self.classes_seen = write_set.seen
-
     def _put_in_force(self) -> None:
         """Raises the version of state machines of bytes to ``goal``."""
         self.changed = True
@@ -514,6 +504,16 @@ class AgreedByWriteSets(Agreed):
     @property
     def has_begun(self) -> bool:
         return bool(self.classes_seen.leaders)
+
+    def take_write_set(self, write_set: WriteSet) -> None:
+        """Applies the times and the timers of a valid write set."""
+        self.times.set(write_set.steady, write_set.time)
+        self.keys.forget(write_set.steady)
+        self.pauses = write_set.pauses
+        if write_set.due != self.due:
+            self.due, self.changed = write_set.due, True
+        if write_set.seen is not None:
+            self.classes_seen = write_set.seen
 
     def _apply_stamp(self, version: int) -> None:
         pass

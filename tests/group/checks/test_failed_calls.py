@@ -18,7 +18,7 @@ from typing_extensions import override
 
 import paxos
 from failing import Bug, Failing
-from paxos.group.system.agreed import Agreed
+from paxos.group.system.agreed import AgreedByWriteSets
 from paxos.group.system.records import WriteSet
 from paxos.recipes import Dict
 from paxos.testing import SimCluster, Violation
@@ -269,9 +269,9 @@ def test_a_failed_call_publishes_no_event() -> None:
 @KINDS
 @pytest.mark.parametrize("size", [1, 200_000], ids=["small", "in parts"])
 def test_a_skipped_write_set_is_void(options: dict[str, Any], size: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    sim, take = Banks(**options), Agreed.take_write_set
+    sim, take = Banks(**options), AgreedByWriteSets.take_write_set
 
-    def take_and_fail(agreed: Agreed, write_set: WriteSet) -> None:
+    def take_and_fail(agreed: AgreedByWriteSets, write_set: WriteSet) -> None:
         take(agreed, write_set)  # the rows have changed by now
         if b"poison" in b"".join(write_set.changes.values()):
             raise Bug
@@ -294,7 +294,7 @@ def test_a_skipped_write_set_is_void(options: dict[str, Any], size: int, monkeyp
         await sim.restart(1, 2, 3)
         assert (await sim.stopped(), await sim.views()) == ([], {(100, 2)})
 
-    monkeypatch.setattr(Agreed, "take_write_set", take_and_fail)
+    monkeypatch.setattr(AgreedByWriteSets, "take_write_set", take_and_fail)
     sim.play(story)
 
 
