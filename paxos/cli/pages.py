@@ -7,6 +7,7 @@ import inspect
 import itertools
 import re
 import sys
+import textwrap
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -69,14 +70,19 @@ def _options() -> Iterator[str]:
     """Yields the text below each option. Python does not keep these texts, so they come from the source."""
     classes = {each.name: each for each in ast.parse(inspect.getsource(config)).body if isinstance(each, ast.ClassDef)}
     for name, prefix in ("Options", ""), ("Access", "access."), ("Tuning", "tuning."):
-        yield f"\n## {name}\n"
+        yield f"\n## {name}\n\n{_as_markdown(getattr(config, name).__doc__ or '')}\n"
         for field, below in itertools.pairwise(classes[name].body):
             if isinstance(field, ast.AnnAssign) and isinstance(below, ast.Expr):
                 option = ast.unparse(field.target)
                 default = getattr(config, name).__dataclass_fields__[option].default
                 shown = f" (default: {default!r})" if isinstance(default, int | float | str) else ""
-                text = re.sub(r":\w+:`", "`", " ".join(ast.literal_eval(below.value).split()))
+                text = textwrap.indent(_as_markdown(ast.literal_eval(below.value)), "  ").lstrip()
                 yield f"- `{prefix}{option}`{shown}: {text}"
+
+
+def _as_markdown(docstring: str) -> str:
+    """Removes the indentation and the roles of Sphinx."""
+    return re.sub(r":\w+:`", "`", inspect.cleandoc(docstring))
 
 
 def _print(text: str) -> None:

@@ -68,6 +68,8 @@ def test_the_pages_list_each_alarm_and_each_option() -> None:
         names = [field.name for field in dataclasses.fields(cls) if not field.name.startswith("_")]
         assert [name for name in names if f"- `{prefix}{name}`" not in options] == []
     assert "- `election_timeout` (default: 0.3): If a node receives no message from a leader" in options
+    assert "Times are in seconds and sizes in bytes" in options
+    assert "\n  - ``SyncNode`` calls it" in options
 
 
 def test_a_terminal_gets_each_word_of_a_table(
