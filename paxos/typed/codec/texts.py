@@ -14,6 +14,7 @@ from paxos.typed.codec._shapes import ABSENT
 from paxos.typed.codec.classes import STORED_FIELDS, name_in_checksums, name_of_member, type_name
 from paxos.typed.codec.errors import Unstorable
 from paxos.typed.codec.leaves import leaf_of
+from paxos.typed.codec.set_order import in_order
 
 _CHECKSUM_STEPS: Final = 1 << 14  # for the checksum of a value
 _SHORT_CHARS: Final = 40  # characters of a value in a message
@@ -54,9 +55,15 @@ def with_class(value: object) -> str:
     return shown if shown == "None" else f"a {class_name}" if shown.startswith("<") else f"the {class_name} {shown}"
 
 
+def _step_text(step: Any) -> str:
+    if not isinstance(step, list):
+        return f".{step}"
+    return "[...]" if step[0] is ... else f"[{brief(step[0])}]"
+
+
 def path_text(steps: Iterable[Any]) -> str:
     """Returns a text such as ``.orders[3]``. A step is the name of an attribute, or a list with one index or key."""
-    texts = [f"[{brief(step[0])}]" if isinstance(step, list) else f".{step}" for step in steps]
+    texts = [_step_text(step) for step in steps]
     return "".join(texts if len(texts) <= 20 else [*texts[:12], " ... ", *texts[-6:]])
 
 
@@ -76,6 +83,13 @@ def parts_of(value: Any) -> Iterator[tuple[Any, object]]:
         return  # the search goes on in other parts
 
 
+def _parts_for_path(value: Any) -> Iterator[tuple[Any, object]]:
+    """Like ``parts_of``, but the same in each process. An item of a set has no index, so its step is ``[...]``."""
+    if isinstance(value, set | frozenset):
+        yield from (([...], item) for item in in_order([*value]))
+    yield from parts_of(value)  # the search has seen the items of a set by now
+
+
 def path_to(part: object, root: object) -> str:
     """Returns the shortest path from ``root`` to one of its parts. Returns an empty text if there is none."""
     waiting: deque[tuple[object, Any]] = deque([(root, None)])
@@ -88,7 +102,7 @@ def path_to(part: object, root: object) -> str:
                 step, way = way
                 steps.append(step)
             return path_text(steps[::-1])
-        for step, each in parts_of(value):
+        for step, each in _parts_for_path(value):
             if type(each) not in _SCALARS and id(each) not in seen:
                 seen.add(id(each))
                 waiting.append((each, (step, way)))

@@ -8,6 +8,7 @@ import pydantic
 import pytest
 
 import paxos
+from paxos.typed.codec.texts import path_to
 
 
 class Post(pydantic.BaseModel):
@@ -48,6 +49,17 @@ def test_equal_sets_have_the_same_bytes() -> None:
     assert [*set(items)] != [*set(items[::-1])]
     one.people[0], other.people[0] = Person(set(items)), Person(set(items[::-1]))
     assert one.digest() == other.digest()
+
+
+def test_the_path_in_a_message_does_not_depend_on_the_order_of_a_set() -> None:
+    class Colliding(tuple[object, ...]):
+        def __hash__(self) -> int:
+            return 0
+
+    part = object()
+    one, other = Colliding([part, 0]), Colliding([0, part])
+    assert [*{one, other}] != [*{other, one}]
+    assert path_to(part, [{one, other}]) == path_to(part, [{other, one}]) == "[0][...][1]"
 
 
 def test_a_cycle_may_lead_through_a_set_but_not_through_a_frozenset() -> None:
