@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -65,6 +66,15 @@ def test_the_hopeless_part_of_a_burst_is_refused_at_half_time(how: str) -> None:
         assert sum(bool(call.error) and call.took < 5 for call in calls) > 200
         assert 2 < calls[-1].error.expected_wait < 16
         assert "left of its timeout" in str(calls[-1].error)
+
+    play(story, how)
+
+
+@pytest.mark.parametrize(("how", "share"), [("node", 0.2), ("node, bytes", 0.1)])
+def test_a_share_of_a_short_timeout_takes_the_place_of_max_wait(how: str, share: float) -> None:
+    async def story(scene: Scene) -> None:
+        window_ns, enough_ns = scene.proposals.window_ns, scene.proposals.max_wait / share
+        assert window_ns(0.99 * enough_ns) < window_ns(1.01 * enough_ns) == window_ns(math.inf)
 
     play(story, how)
 

@@ -94,6 +94,17 @@ async def test_each_command_is_timed_and_a_slow_one_is_logged(tmp_path: Path, ca
 
 
 @story
+async def test_a_typed_group_counts_its_calls_as_values(tmp_path: Path) -> None:
+    async with paxos.Node.open(tmp_path, node_id=1, cluster=book(1), state_machine=Sleeper) as node:
+        collector = Collector(node)
+        await node.execute(Sleeper.blink(), timeout=DEADLINE)
+        before = figure(collector, "applied_values_total")
+        await node.execute_many([Sleeper.blink()] * 7, timeout=DEADLINE)
+        await node.execute(Sleeper.blink(), timeout=DEADLINE)
+        assert figure(collector, "applied_values_total") - before == 8
+
+
+@story
 async def test_proposals_without_results_are_counted_by_outcome(tmp_path: Path) -> None:
     async with alone(tmp_path / "a", tuning=paxos.Tuning(max_pending=1)) as node:
         await node.create_group("g", kind="slow")

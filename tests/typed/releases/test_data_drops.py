@@ -111,6 +111,36 @@ def test_a_count_may_take_longer_than_the_timeout_and_a_drop_does_not_repeat_it(
     Shops().play(story)
 
 
+def test_a_node_that_lags_counts_a_group_that_it_does_not_know_yet() -> None:
+    async def story(sim: Shops) -> None:
+        await sim.roll(Retired)
+        sim.partition([1], [2, 3])
+        await sim.sleep(3)
+        await sim.node(2).create_group("new", kind="shop", voters=[2, 3], timeout=30)
+        with mock.patch.object(data_drops, "AskUnused") as ask, pytest.raises(paxos.NotAvailable):
+            await sim.node(1).admin.unused_data(timeout=1)
+        assert not ask.called, "the node has asked with an old table of groups"
+        sim.heal()
+        with mock.patch.object(data_drops, "count_group", wraps=data_drops.count_group) as count:
+            await sim.node(1).admin.unused_data(timeout=30)
+        assert count.call_count == len(sim.groups()) + 1
+
+    Shops().play(story)
+
+
+def test_a_count_skips_a_group_that_is_dropped_meanwhile() -> None:
+    async def story(sim: Shops) -> None:
+        await sim.roll(Retired)
+        with mock.patch.object(data_drops, "PAGE_PAUSE_SECONDS", 4 / ROWS):
+            counting = asyncio.ensure_future(sim.node(1).admin.unused_data())
+            await sim.sleep(6)  # the first group is counted, and "near" is being counted
+            await sim.node(2).drop_group("far")
+            found = await counting
+        assert [each.groups for each in found] == [1] * 6
+
+    Shops().play(story)
+
+
 def test_writes_go_on_and_other_leaders_finish_the_sweep() -> None:
     async def story(sim: Shops) -> None:
         await sim.roll(Retired)
