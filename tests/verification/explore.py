@@ -318,7 +318,10 @@ CI = (
     _moves("read-swap", "an observer replaces a voter", (1, 0, 0), voters="12", changes=("13", "", "")),
     _moves("read-shrink", "the leader becomes the only voter", (1, 0, 0), voters="12", changes=("1", "", "")),
     _split("read-grow", "a new voter leads", (2, 1, 0), voters="1", changes=("123", "", ""), alpha=1, instances=3),
-    _moves("read-replace", "a lost disk", (1, 1, 0), changes=("123'", "", ""), losses=(0, 0, 1), apart="12"),
+    # Node 1 steps down when it fetches what node 2 has chosen. So it needs a second election to read after the change.
+    _moves(
+        "read-replace", "a lost disk", (2, 1, 0), changes=("123'", "", ""), losses=(0, 0, 1), apart="12", quiet=True
+    ),
     _reads("read-rivals", "two leaders that hear each other", (1, 1, 0)),
 )
 LARGE = (

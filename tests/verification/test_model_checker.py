@@ -65,7 +65,7 @@ SEEN = {
     "read-swap": (39_590, 4, 1),
     "read-shrink": (14_470, 4, 1),
     "read-grow": (82_377, 7, 3),
-    "read-replace": (1_410_369, 7, 2),
+    "read-replace": (4_891_248, 21, 3),
     "read-rivals": (7_713_457, 6, 4),
 }
 LONG = 100_000
