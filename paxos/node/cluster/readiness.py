@@ -72,6 +72,9 @@ class Readiness:
         self._found: UnreadyReason | None = None
         self._search_at = self._elected_at = self._opened_at
         self._fewest_leaderless = sys.maxsize
+        # When the wait for the groups of bytes has begun, or has last seen an election. 0: not yet. It outlives a call of
+        # `wait_ready`, or calls with a timeout below ELECTION_NS would never pass a group without a majority.
+        self._bytes_elected_at = 0
 
     def why_unready(self, group: GroupRuntime) -> UnreadyReason | None:
         """Like :func:`why_group_unready`, but the first group stands for the node."""
@@ -144,13 +147,13 @@ class Readiness:
                 return
             if not (self._versions.starting or self._groups.starting):
                 break
-        elected_at = self._tasks.now()
+        self._bytes_elected_at = self._bytes_elected_at or self._tasks.now()
         for group in self._groups.snapshot().values():
             if group is not self._first and group.leader_work is NO_LEADER_WORK:
                 had_leader = group.leadership.settled
-                await self._catch_up(group, elected_at + ELECTION_NS)
+                await self._catch_up(group, self._bytes_elected_at + ELECTION_NS)
                 if group.leadership.settled and not had_leader:
-                    elected_at = self._tasks.now()
+                    self._bytes_elected_at = self._tasks.now()
         self._groups_caught_up = True
 
     async def _catch_up(self, group: GroupRuntime, leader_by: int) -> None:

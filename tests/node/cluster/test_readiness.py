@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -86,12 +87,17 @@ def test_a_group_that_hangs_does_not_keep_its_node_from_being_ready() -> None:
         sim.run(main())
 
 
-def test_a_group_without_a_majority_does_not_keep_its_node_from_being_ready() -> None:
+@pytest.mark.parametrize("timeout", [30, 1], ids=["one call", "short calls"])
+def test_a_group_without_a_majority_does_not_keep_its_node_from_being_ready(timeout: float) -> None:
     async def main() -> None:
         await sim.node(1).create_group("tenant", kind="tally", voters=[2, 3])
         await asyncio.sleep(2)
         await sim.crash(2)
-        await (await sim.deploy(3)).wait_ready(30)
+        node, deadline = await sim.deploy(3), sim.now + 30
+        while sim.now < deadline - timeout:
+            with suppress(paxos.NotAvailable):
+                return await node.wait_ready(timeout)
+        await node.wait_ready(timeout)
 
     with SimCluster(Tally, kinds={"tally": Tally}, seed=1) as sim:
         sim.run(main())
