@@ -34,6 +34,8 @@ __all__ = ["Events", "EventsCluster", "scenes_of"]
 
 #: So many simulated seconds after the last fault, the last delayed frames have arrived, and the nodes are connected again.
 CALM_SECONDS: Final = 4.5
+#: So many simulated seconds after the last fault, the last removals have ended. Each may take a grace period of 5.
+REMOVED_WITHIN_SECONDS: Final = 45
 #: The share of the runs in which a node is cut off for a long time, after the other faults.
 CUT_OFF_SHARE: Final = 0.12
 #: The share of the runs in which a node misses the values of a checkpoint.
@@ -213,7 +215,9 @@ class Events:
         await asyncio.sleep(
             max(sim.seconds + (REQUEST_SECONDS + CALM_SECONDS if callers.changing else CALM_SECONDS) - sim.now, 0)
         )
-        if not callers.changing:
+        if callers.changing:
+            await self._await_removals()
+        else:
             await sim.settle()
 
         async def subscribe(caller: Caller, group: str) -> None:
@@ -227,6 +231,17 @@ class Events:
         # The subscriptions of a client may still use a connection that loses its bytes. Only a call shows this.
         for caller, scene in itertools.product(filter(callers.can_be_served, callers.clients), self._scenes):
             await callers.repeat("a subscription", partial(subscribe, caller, scene.group))
+
+    async def _await_removals(self) -> None:
+        """Accepted removals go on after the faults, one after the other. Each of them ends the subscriptions at its node.
+
+        A removal may also wait for good, for example for a replacement. Then it disturbs nobody.
+        """
+        sim = self._sim
+        while sim.now < sim.seconds + REMOVED_WITHIN_SECONDS and (newest := sim.cluster.newest()) is not None:
+            if all(member.role != "leaving" for member in newest.groups.first.members.now.members):
+                return
+            await asyncio.sleep(CALM_SECONDS)
 
     async def _cut_off(self) -> None:
         """Cuts a node off until all who wait there have noticed it. Afterwards they must be served again."""
