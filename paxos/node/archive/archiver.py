@@ -272,6 +272,8 @@ class Archiver:
         # Another node may start archiving these groups concurrently, from a different instance. Each node reads the archive after
         # its upload, so the later node sees both. To save requests, a running uploader skips this for newly created groups.
         begun = {run.group for run in runs if not self.backlog.of(run.group).end and (run.first or volume is None)}
+        # This node may have heard of the other node's start only after it had read older values. They may not reach that start.
+        begun |= {run.group for run in runs if run.end < self.backlog.of(run.group).first}
         if volume is None or self._is_finished(volume, date):
             volume = self._volumes[expires] = Volume(self._requests.unique(), date)
         head = index_of([groups[run.group] for run in runs], date.steady, self._uploaders.windows)

@@ -18,7 +18,8 @@ from paxos.group.checks.checksum_vote import ChecksumVote
 from paxos.group.system.records import NO_STATE
 from paxos.group.system.results import Results
 from paxos.node.archive import archiver, checkpoint_uploads
-from paxos.node.archive.archive_format import Archive, Span
+from paxos.node.archive.archive_format import Archive, Run, Span
+from paxos.node.archive.archiver import Archiver
 from paxos.node.archive.uploaders import Uploaders
 from paxos.offline import restore
 from paxos.offline.backups.archive_catalog import list_archive
@@ -415,6 +416,36 @@ async def test_a_gap_between_two_first_uploads_raises_the_alarm(sim: Archiving, 
     await sim.caught_up()
     assert len(sim.listed().periods) == 1 + raced
     assert ("archive-gap" in sim.causes()) == raced
+
+
+@scene(nodes=1, **SMALL_LOG)
+async def test_late_values_that_end_before_the_archive_begins_raise_the_alarm(
+    sim: Archiving, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A node has read the oldest values from its log. Before it uploads them, it hears that another node has begun later."""
+    early: list[Run] = []
+    put_pack = Archiver._put_pack
+
+    async def note_runs(self: Archiver, runs: list[Run], *, expires: bool) -> None:
+        early.extend(runs)
+        await put_pack(self, runs, expires=expires)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Archiver, "_put_pack", note_runs)
+        await sim.uploader()
+    sim.cut_off(1)
+    await sim.add(*range(1, 80), ballast=30_000, pause=0.2)
+    await sim.crash(1)
+    for name in sim.names("values"):
+        del sim.objects[name]
+    sim.cut_off()
+    await sim.start(1)
+    await sim.uploader(80)
+    assert (len(sim.listed().periods), "archive-gap" in sim.causes()) == (1, False)
+
+    uploader = sim.cluster.replicas[0].runtime.archiver
+    await sim.until(uploader._tasks.start(uploader._put_pack(early, expires=True)).done)
+    assert (len(sim.listed().periods), "archive-gap" in sim.causes()) == (2, True)
 
 
 @pytest.mark.parametrize("takes_over", [True, False])
