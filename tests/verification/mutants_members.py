@@ -43,6 +43,14 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         hunt="test native/engine/test_old_copies.py::test_members_that_copies_have_chosen_are_not_believed",
     ),
     Mutant(
+        "keeps-members-of-copies",
+        "30: a node keeps the members that copies have chosen, although its checkpoint has others",
+        "native/protocol/_membership.pyx:membership_restore",
+        "        _take(r, m)\n",
+        "        pass\n",
+        hunt="test native/engine/test_old_copies.py::test_a_checkpoint_replaces_members_that_copies_have_chosen",
+    ),
+    Mutant(
         "removed-nodes-keep-a-node-out",
         "30: a node whose known members were all removed waits for them for ever",
         "native/engine/_member_gossip.pyx:members_met",

@@ -123,6 +123,16 @@ cdef inline bint _same(const Member *a, const Member *b) noexcept nogil:
     return a.node == b.node and a.inc_hi == b.inc_hi and a.inc_lo == b.inc_lo
 
 
+cdef bint _same_table(const Membership *a, const Membership *b) noexcept nogil:
+    cdef uint32_t i
+    if a.count != b.count or a.in_force != b.in_force or a.as_of != b.as_of:
+        return False
+    for i in range(a.count):
+        if not _same(&a.members[i], &b.members[i]) or a.members[i].role != b.members[i].role:
+            return False
+    return True
+
+
 cdef bint membership_follows(const Membership *m, const Membership *old) noexcept nogil:
     """`m` may replace `old` if all of these conditions hold:
 
@@ -308,6 +318,13 @@ cdef void membership_install(Replica *r, const Membership *m) noexcept nogil:
         e.instance = m.leadership
         e.end = m.lease
     if m.version > r.members.version or membership_left(&r.members, m, r.options.node):
+        _take(r, m)
+
+
+cdef void membership_restore(Replica *r, uint64_t instance, const Membership *m) noexcept nogil:
+    membership_install(r, m)
+    # Two tables of one version that are both valid at `instance` differ only if this node has believed a copy (rule 30).
+    if m.version == r.members.version and r.members.as_of <= instance and not _same_table(m, &r.members):
         _take(r, m)
 
 

@@ -20,7 +20,7 @@ from campaign.workload import Registers
 from engines import Engines
 from paxos.alarm import Alarm
 from paxos.config import parse_address
-from paxos.group.members.member_table import ChangeKind, MembershipChange
+from paxos.group.members.member_table import ChangeKind, Members, MembershipChange
 from paxos.native.log._segments import LogStore
 from paxos.testing.cluster import MS, Cluster, SimReplica
 from sources import TOP
@@ -377,6 +377,62 @@ def test_members_that_copies_have_chosen_are_not_believed(cut_off: bool) -> None
         assert cluster.run_until(lambda: cluster.level() and cluster.world.votes(one.index), 20)
     finally:
         cluster.close()
+
+
+def test_a_checkpoint_replaces_members_that_copies_have_chosen() -> None:
+    """Node 1 finds no leader for so long that it believes a copy. The cluster has other members with the same version."""
+    cluster = Cluster(lambda node, before: Registers(), nodes=6, first=3, seed=7, segment_size=1 << 16)
+    late, real = cluster.replicas[0], cluster.replicas[1:4]
+
+    def add(replicas: Iterable[SimReplica], node: int) -> None:
+        done = Callback(failed=raise_it)
+        assert cluster.run_until(lambda: any(each.status().role == "leader" for each in replicas), 20)
+        leader = next(each for each in replicas if each.status().role == "leader")
+        request = MembershipChange.checked(ChangeKind.ADD, node, 0, f"node{node}:7101")
+        leader.runtime.cluster.changes.request(done, request, 20)
+        assert cluster.run_until(done.done, 20)
+
+    def members(replica: SimReplica) -> Members:
+        assert replica.group is not None
+        return replica.group.members.now
+
+    def checkpoint(replica: SimReplica) -> None:
+        assert replica.group is not None
+        replica.group.checkpoint(done := Callback(failed=raise_it))
+        assert cluster.run_until(done.done, 20)
+
+    with closing(cluster):
+        for replica in cluster.replicas[4:]:
+            cluster.crash(replica)
+        write(cluster, b"first")
+        cluster.cut([late], cluster.replicas)
+        add(real, 4)
+        assert cluster.run_until(lambda: cluster.world.votes(3) and cluster.level(real), 20)
+        assert cluster.clone([2, 3, 4], together=True)
+        copies = list(cluster.copies.values())
+        cluster.cut(copies, cluster.replicas)
+        add(copies, 5)
+        add(real, 6)
+        cluster.world.heal()
+        cluster.cut([late, *copies], real)
+        assert cluster.run_until(lambda: 5 in members(late).ids, 30)
+        cluster.end_copies()
+
+        for _ in range(100):
+            write(cluster, bytes(4000))
+        for replica in real:
+            checkpoint(replica)
+        assert cluster.run_until(lambda: all(each.status().first_instance > late.status().chosen for each in real), 20)
+        assert members(late).version == members(real[0]).version
+        cluster.world.heal()
+        assert cluster.run_until(lambda: cluster.level([late, *real]), 30)
+        assert members(late) == members(real[0])
+        write(cluster, b"second")
+        assert cluster.run_until(lambda: cluster.level([late, *real]), 20)
+        cluster.crash(late)
+        cluster.cut([late], real)
+        assert late.start()
+        assert cluster.run_until(lambda: members(late) == members(real[0]), 5)
 
 
 @pytest.mark.parametrize("priority", [0, 1])
