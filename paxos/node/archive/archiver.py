@@ -86,6 +86,7 @@ class Archiver:
         self._stepped_at = 0
         self._audit_at = tasks.now() + int(requests.window * AUDIT_SHARE * 1e8)
         self._archived_revision = 0  # the archive knows the moves of groups up to this revision of the table of groups
+        self._may_have_gaps: set[int] = set()  # the groups to check when the present upload ends
         self._is_behind = False  # whether the alarm archive-behind is active
         self._read_failed = False  # whether the last attempt to read the log has failed
         self._unrenewed: list[int] = []  # the groups that keep the alarm archive-unrenewed active
@@ -176,13 +177,19 @@ class Archiver:
         return list(filter(self._uploaders.uploads, lacking))
 
     async def _upload(self) -> None:
-        """Uploads packs until the end of the log is reached, or this node has nothing to upload."""
+        """Brings the archive up to date, as far as that is this node's job."""
         if self._claim_at is None or (self._tasks.now() >= self._claim_at and self._groups_to_upload()):
             await self._claim()
         if self._uploaders.uploads(0):  # a node may upload the first class of a kind before it has applied it
             with suppress(OSError):  # the upload of the next pack reports the error
                 await self._requests.put_typed_kinds()
             self._publish_moves()
+        await self._upload_packs()
+        await self._find_gaps(self._may_have_gaps)
+        self._may_have_gaps = set()
+
+    async def _upload_packs(self) -> None:
+        """Uploads packs until the end of the log is reached, or this node has nothing to upload."""
         at_end = False
         while not at_end:
             own = self._groups_to_upload()
@@ -272,8 +279,8 @@ class Archiver:
         # Another node may start archiving these groups concurrently, from a different instance. Each node reads the archive after
         # its upload, so the later node sees both. To save requests, a running uploader skips this for newly created groups.
         begun = {run.group for run in runs if not self.backlog.of(run.group).end and (run.first or volume is None)}
-        # This node may have heard of the other node's start only after it had read older values. They may not reach that start.
-        begun |= {run.group for run in runs if run.end < self.backlog.of(run.group).first}
+        # This node may have read older values before it heard of the other node's start. Further packs may still reach that start.
+        self._may_have_gaps |= {run.group for run in runs if run.end < self.backlog.of(run.group).first}
         if volume is None or self._is_finished(volume, date):
             volume = self._volumes[expires] = Volume(self._requests.unique(), date)
         head = index_of([groups[run.group] for run in runs], date.steady, self._uploaders.windows)

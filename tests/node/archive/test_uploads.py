@@ -418,34 +418,42 @@ async def test_a_gap_between_two_first_uploads_raises_the_alarm(sim: Archiving, 
     assert ("archive-gap" in sim.causes()) == raced
 
 
-@scene(nodes=1, **SMALL_LOG)
-async def test_late_values_that_end_before_the_archive_begins_raise_the_alarm(
-    sim: Archiving, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("leaves_gap", [True, False])
+@scene(nodes=1)
+async def test_late_values_raise_the_alarm_if_they_end_before_the_archive_begins(
+    sim: Archiving, leaves_gap: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A node has read the oldest values from its log. Before it uploads them, it hears that another node has begun later."""
-    early: list[Run] = []
-    put_pack = Archiver._put_pack
+    runs: list[Run] = []
+    put_pack, upload_packs = Archiver._put_pack, Archiver._upload_packs
 
-    async def note_runs(self: Archiver, runs: list[Run], *, expires: bool) -> None:
-        early.extend(runs)
-        await put_pack(self, runs, expires=expires)
+    async def note_runs(self: Archiver, new: list[Run], *, expires: bool) -> None:
+        runs.extend(new)
+        await put_pack(self, new, expires=expires)
 
     with monkeypatch.context() as patch:
         patch.setattr(Archiver, "_put_pack", note_runs)
-        await sim.uploader()
-    sim.cut_off(1)
-    await sim.add(*range(1, 80), ballast=30_000, pause=0.2)
-    await sim.crash(1)
-    for name in sim.names("values"):
-        del sim.objects[name]
-    sim.cut_off()
-    await sim.start(1)
-    await sim.uploader(80)
-    assert (len(sim.listed().periods), "archive-gap" in sim.causes()) == (1, False)
+        await sim.add(1, 2, 3, 4, pause=3)
+    *older, newest = runs
+    late = older[:-1] if leaves_gap else older
+    assert len(late) > 1
 
-    uploader = sim.cluster.replicas[0].runtime.archiver
-    await sim.until(uploader._tasks.start(uploader._put_pack(early, expires=True)).done)
-    assert (len(sim.listed().periods), "archive-gap" in sim.causes()) == (2, True)
+    async def upload_late_values(self: Archiver) -> None:
+        monkeypatch.setattr(Archiver, "_upload_packs", upload_packs)
+        for name in sim.names("values"):
+            del sim.objects[name]
+        self._volumes.clear()
+        self.backlog.reset()
+        await put_pack(self, [newest], expires=True)  # as if another node had done that
+        while late:
+            await put_pack(self, [late.pop(0)], expires=True)
+
+    monkeypatch.setattr(Archiver, "_groups_with_gaps", lambda self, runs: [])  # the other node's log begins late
+    monkeypatch.setattr(Archiver, "_upload_packs", upload_late_values)
+    await sim.until(lambda: not late)
+    await sim.caught_up()
+    assert len(sim.listed().periods) == 1 + leaves_gap
+    assert ("archive-gap" in sim.causes()) == leaves_gap
 
 
 @pytest.mark.parametrize("takes_over", [True, False])
