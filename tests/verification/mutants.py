@@ -675,7 +675,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "base-without-members",
         "15: a segment is deleted before its membership is written again",
         "native/protocol/_learner.pyx:learner_restore_base",
-        "    membership_restore(r, first, &members)\n",
+        "    membership_install(r, &members)\n",
         "",
     ),
     Mutant(

@@ -28,8 +28,8 @@ from paxos.native.protocol._codec cimport chain_next, out_effect, value_copy, va
 from paxos.native.protocol._leadership cimport leadership_chosen, leadership_logged
 from paxos.native.protocol._links cimport LANE_BULK, LANE_DATA
 from paxos.native.protocol._membership cimport (
-    membership_advance, membership_chosen, membership_index, membership_read, membership_restore, membership_size,
-    membership_write, votes,
+    membership_advance, membership_chosen, membership_index, membership_install, membership_read, membership_restore,
+    membership_size, membership_write, votes,
 )
 from paxos.native.protocol._replica cimport (
     CHUNK_FREE, Pending, ROLE_LEADER, Replica, Slot, answer_time, arriving, draw, frame_begin, frame_end, invariant, others,
@@ -486,7 +486,7 @@ cdef int learner_restore_base(Replica *r, uint64_t first, const uint8_t *body, u
         return -1
     if members.alpha:               # the replica of a group is made before this record is read
         r.alpha = r.members.alpha = members.alpha
-    membership_restore(r, first, &members)
+    membership_install(r, &members)
     r.was_member = r.was_member or base.was_member
     r.promised = base.promised
     r.chosen = first

@@ -125,10 +125,12 @@ cdef inline bint _same(const Member *a, const Member *b) noexcept nogil:
 
 cdef bint _same_table(const Membership *a, const Membership *b) noexcept nogil:
     cdef uint32_t i
-    if a.count != b.count or a.in_force != b.in_force or a.as_of != b.as_of:
+    if a.count != b.count or a.before != b.before or a.in_force != b.in_force or a.as_of != b.as_of:
         return False
     for i in range(a.count):
         if not _same(&a.members[i], &b.members[i]) or a.members[i].role != b.members[i].role:
+            return False
+        if a.since[i] != b.since[i] or a.instead[i] != b.instead[i] or strcmp(a.address[i], b.address[i]) != 0:
             return False
     return True
 
@@ -322,9 +324,11 @@ cdef void membership_install(Replica *r, const Membership *m) noexcept nogil:
 
 
 cdef void membership_restore(Replica *r, uint64_t instance, const Membership *m) noexcept nogil:
+    # This node may have been told that the change is complete, although it is still pending at `instance`.
+    cdef bint knows_completion = instance <= m.in_force and r.members.as_of == m.in_force + 1
     membership_install(r, m)
-    # Two tables of one version that are both valid at `instance` differ only if this node has believed a copy (rule 30).
-    if m.version == r.members.version and r.members.as_of <= instance and not _same_table(m, &r.members):
+    # An equal version does not prove an equal table, because this node may have believed a copy (rule 30).
+    if m.version == r.members.version and not knows_completion and not _same_table(m, &r.members):
         _take(r, m)
 
 

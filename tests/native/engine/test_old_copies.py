@@ -379,17 +379,22 @@ def test_members_that_copies_have_chosen_are_not_believed(cut_off: bool) -> None
         cluster.close()
 
 
-def test_a_checkpoint_replaces_members_that_copies_have_chosen() -> None:
-    """Node 1 finds no leader for so long that it believes a copy. The cluster has other members with the same version."""
+@pytest.mark.parametrize("writes_of_copies", [0, 300])
+def test_a_checkpoint_replaces_members_that_copies_have_chosen(writes_of_copies: int) -> None:
+    """Node 1 finds no leader for so long that it believes a copy. The cluster has other members with the same version.
+
+    After many writes, the copies choose their members at an instance above that of the cluster's checkpoint.
+    """
     cluster = Cluster(lambda node, before: Registers(), nodes=6, first=3, seed=7, segment_size=1 << 16)
     late, real = cluster.replicas[0], cluster.replicas[1:4]
 
-    def add(replicas: Iterable[SimReplica], node: int) -> None:
-        done = Callback(failed=raise_it)
+    def leader(replicas: Iterable[SimReplica]) -> SimReplica:
         assert cluster.run_until(lambda: any(each.status().role == "leader" for each in replicas), 20)
-        leader = next(each for each in replicas if each.status().role == "leader")
+        return next(each for each in replicas if each.status().role == "leader")
+
+    def add(replicas: Iterable[SimReplica], node: int) -> None:
         request = MembershipChange.checked(ChangeKind.ADD, node, 0, f"node{node}:7101")
-        leader.runtime.cluster.changes.request(done, request, 20)
+        leader(replicas).runtime.cluster.changes.request(done := Callback(failed=raise_it), request, 20)
         assert cluster.run_until(done.done, 20)
 
     def members(replica: SimReplica) -> Members:
@@ -411,6 +416,9 @@ def test_a_checkpoint_replaces_members_that_copies_have_chosen() -> None:
         assert cluster.clone([2, 3, 4], together=True)
         copies = list(cluster.copies.values())
         cluster.cut(copies, cluster.replicas)
+        for _ in range(writes_of_copies):
+            leader(copies).submit(done := Callback(failed=raise_it), b"set:k:copied:")
+            assert cluster.run_until(done.done, 10)
         add(copies, 5)
         add(real, 6)
         cluster.world.heal()
