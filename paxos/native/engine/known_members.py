@@ -52,8 +52,9 @@ class Others(enum.Enum):
         "another directory. Keep this directory in all cases"
     )
     GROUP = (
-        "the other nodes cannot take this node in again in all of its groups: in at least one group, the other voters are "
-        "no majority without it. Keep this directory, because it may have the only copy of values of that group"
+        "as far as this node knows, in at least one group the other voters are not a majority without it. If all groups still "
+        "work, let a node with a new id take the place of this one: `paxos member replace`. Keep this directory, because it may "
+        "have the only copy of values of that group"
     )
     UNKNOWN = (
         "the members of its cluster cannot be read any more. If other nodes run, let a node with a new id take the place "
