@@ -80,6 +80,13 @@ def archiving(seed: int) -> Iterator[Archives]:
         yield archives
 
 
+def _lag_of(replica: SimReplica) -> float:
+    """Returns the seconds for which a write has waited for the archive at a member. A removal may end long after the faults."""
+    if not replica.up or replica.runtime.cluster.own_membership.removed:
+        return 0
+    return replica.runtime.survey.archive_lag() or 0
+
+
 class _Copy(NamedTuple):
     """The archive at a simulated time in ns."""
 
@@ -191,7 +198,7 @@ class Archives:
         living = {id_: length_of(cluster, id_) for id_ in [0, *cluster.rows()]}
         run(waited := 2.0)  # a node looks for new values once in a second
         # Timers may write for ever, so the lag need not reach 0.
-        while late := [each.id for each in voters if each.up and (each.runtime.survey.archive_lag() or 0) > waited - 1]:
+        while late := [each.id for each in voters if _lag_of(each) > waited - 1]:
             if (waited := waited + 0.5) > CURRENT_WITHIN_SECONDS:
                 raise Violation(
                     f"writes at the nodes {late} still wait for the archive after {CURRENT_WITHIN_SECONDS} s of calm"

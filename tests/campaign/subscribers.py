@@ -185,10 +185,6 @@ class Subscribers(Scene):
         self._requests += 1
         return [Item(topic, self._requests, self.dice.random() < refused) for topic in topics]
 
-    def _is_narrow(self) -> bool:
-        """Whether a write set of large events would travel for a minute: in instances of 1 KiB, over links with a long delay."""
-        return bool(self.sim.cluster.links) and self.sim.cluster.node_options.tuning.batch_bytes <= 1 << 10
-
     async def operate(self, caller: Caller) -> None:
         dice, handle = self.dice, self.handle(caller)
         chance = dice.random()
@@ -199,7 +195,8 @@ class Subscribers(Scene):
         elif chance < 0.2 and not caller.is_client:
             await self._subscribe_and_write(handle)
         else:
-            large = self._large and chance > 0.75 and not self._is_narrow()
+            # Over links with a delay, large events would travel for a minute: the parts of this cluster have only 300 bytes.
+            large = self._large and chance > 0.75 and not self.sim.cluster.links
             items = self._items(dice.choices(TOPICS, k=dice.choice([4, 8] if large else [1, 1, 2, 5])), refused=0.01)
             try:
                 await handle.execute(

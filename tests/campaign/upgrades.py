@@ -10,7 +10,6 @@ import math
 import random
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
 from typing import TYPE_CHECKING
 
 from campaign.ledgers import Entry, Release
@@ -90,9 +89,21 @@ class Upgrades:
         check_releases(group, versions, answers.entries, answers.asked, answers.answered)
 
     async def _upgrade(self, release: int) -> None:
-        version = await self._service.repeat("", "upgrade()", partial(self._try_upgrade, 2))
+        async def upgrade() -> int:
+            await self._remove_corrupt_nodes()
+            return await self._try_upgrade(2)
+
+        version = await self._service.repeat("", "upgrade()", upgrade)
         if version != release:
             raise Violation(f"all nodes have release {release}, but upgrade() has returned version {version}")
+
+    async def _remove_corrupt_nodes(self) -> None:
+        """A node that refuses its corrupt log holds an upgrade back. The refusal of the upgrade advises to remove it."""
+        for replica in self._sim.cluster.replicas:
+            if replica.log_corruption is not None:
+                node = self._sim.node(self._shuffled()[0].id)
+                if replica.id in (await node.members()).ids:
+                    await node.admin.remove(replica.id, timeout=5)
 
     async def _try_upgrade(self, timeout: float) -> int:
         return await self._sim.node(self._shuffled()[0].id).admin.upgrade(timeout=timeout)
