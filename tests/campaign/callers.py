@@ -152,8 +152,15 @@ class Callers:
             pause = min(2 * pause, 0.5)
 
     def any_node(self) -> Node:
-        """Returns a random running node. Raises NotAvailable."""
-        if not (nodes := self.sim.nodes):
+        """Returns a random running node. Raises NotAvailable.
+
+        After the faults it is a member. Otherwise a caller could draw only spare nodes until its time is over.
+        """
+        nodes = self.sim.nodes
+        if self.changing and self.sim.faults.over and (newest := self.sim.cluster.newest()) is not None:
+            members = newest.groups.first.members.now.ids
+            nodes = [self.sim.node(each.id) for each in self.sim._up() if each.id in members]
+        if not nodes:
             raise NotAvailable("all nodes are down")
         return self._dice.choice(nodes)
 

@@ -82,6 +82,12 @@ class Majorities:
         # A change of the members may bring any node into any group, even a node that has not noticed its corruption yet.
         if self.changing and any(2 * len(lost) >= len(voters) for voters in sets):
             return False
+        # The table of groups lags. If most voters of a group are down, no running node may know that the group has shrunk.
+        up = {each.id for each in self.cluster.replicas if each.up}
+        if self.changing and any(
+            2 * len(up.intersection(row.voters)) <= len(row.voters) for row in self.cluster.rows().values()
+        ):
+            return False
         return (
             self.cluster.now >= self.no_rot_until
             and all(2 * len(lost.intersection(voters)) < len(voters) for voters in sets)
