@@ -1266,6 +1266,28 @@ def test_the_checkpoints_of_a_state_that_has_shrunk_give_their_room_back(monkeyp
     simulate(story, Shrinks, nodes=1, check_results=False)
 
 
+def test_a_first_group_that_fails_during_its_repair_does_not_deny_a_new_group() -> None:
+    """The repair replays into a scratch table of groups. So the real table stays behind, and the node must know that."""
+    errors = [paxos.CorruptState("a page is wrong"), RuntimeError("the rebuilt state fails, too")]
+
+    class Unlucky(Table):
+        def apply(self, instance: int, value: bytes) -> Any:
+            if value == b"unlucky" and errors and self.directory.is_relative_to(root(sim, 1)):
+                raise errors.pop(0)
+            return super().apply(instance, value)
+
+    async def story() -> None:
+        await sim.node(2).execute(b"unlucky", timeout=WAIT)
+        await until(sim, lambda: "apply-failed" in alarms(sim, 1))
+        await sim.node(2).create_group("new", kind="table", voters=[2, 3], timeout=WAIT)
+        with pytest.raises(paxos.NotAvailable, match="must ask the first group"):
+            await sim.node(1).group("new").read(None, timeout=1)
+
+    with SimCluster(Unlucky, kinds={"table": Table}, faults="none", limit=600) as sim:
+        sim.cluster.may_raise = (RuntimeError,)
+        sim.run(story())
+
+
 def test_a_repair_goes_on_when_a_full_disk_has_room() -> None:
     class Full(Table):
         full = False
