@@ -700,9 +700,8 @@ class MarkedMachines(Machines):
 
     def finish_table_records(self, instance: int, runs: Runs) -> None:
         super().finish_table_records(instance, runs)
-        if (
-            self.system.table is not self._table
-        ):  # the records went into the scratch table of a repair, which nobody sees
+        # During a repair, the records go into a scratch table. The real table stays behind.
+        if self.system.table is not self._table:
             self.table_applied_through = None
 
     def table_reached(self, applied: int) -> int | None:
