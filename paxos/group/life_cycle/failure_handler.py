@@ -60,8 +60,11 @@ class FailureHandler:
         if isinstance(error, OtherResults):
             self.diverge(error.instance, self.explain(error), own=error.own)
             return
+        table_at = self._machines.table_applied_through
+        if table_at is not None and self._marked is not None:
+            table_at = self._marked.table_reached(table_at)  # during a repair, only a scratch table has got that far
+        self._state.set_table_at(table_at)
         # Ctrl-C counts as a failure, too, because only a part of the instance may have been applied.
-        self._state.set_table_at(self._machines.table_applied_through)
         self.fail(instance, error, None if self._is_too_old(error) else instance + 1, self._machines.failed)
         if ends_process(error):
             raise error

@@ -698,12 +698,6 @@ class MarkedMachines(Machines):
         self.open_all(None)
         self.corruption = None
 
-    def finish_table_records(self, instance: int, runs: Runs) -> None:
-        super().finish_table_records(instance, runs)
-        # During a repair, the records go into a scratch table. The real table stays behind.
-        if self.system.table is not self._table:
-            self.table_applied_through = None
-
     def table_reached(self, applied: int) -> int | None:
         """Returns the last instance applied to the table of groups. None: the table cannot advance without the state."""
         if self._table is None or self.system.table is not self._table or self.system.torn:
