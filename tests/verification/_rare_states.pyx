@@ -30,7 +30,7 @@ cdef enum State:
     OTHER_INCARNATION, VOTE_TOO_EARLY, START_WITH_VOTES, BASE_WITH_VOTES, INSTALL_IN_CHANGE, OUTCOME_UNKNOWN, REFUSAL
     DEPOSED_ASKS, READ_IN_CHANGE, READ_BEFORE_TAKE_OVER, CHANGE_AMONG_REPORTS
     PREPARE_IN_LEASE, START_IN_LEASE, TRANSFER_OF_LEASE, LEASE_IN_CHANGE
-    ACCEPT_ABOVE_CHANGE, CHANGE_WAITS, TAKE_OVER_COUNTED, LEADER_OVERRULED, DEPOSED_WITH_REQUESTS
+    ACCEPT_ABOVE_CHANGE, CHANGE_WAITS, TAKE_OVER_COUNTED, LEADER_OVERRULED, INSTALL_BELOW_TABLE, DEPOSED_WITH_REQUESTS
     STATES
 
 _NAMES = {
@@ -76,6 +76,7 @@ _NAMES = {
     CHANGE_WAITS: "rule 24: a change is due while another one is pending",
     TAKE_OVER_COUNTED: "rule 27: a log begins below a take-over that its first record has counted",
     LEADER_OVERRULED: "rule 27: a leader fetches a value of its rival",
+    INSTALL_BELOW_TABLE: "rule 30: a node keeps a table from another node, because its checkpoint is older",
     DEPOSED_WITH_REQUESTS: "rule 87: a leader is deposed while it runs requests",
 }
 NAMES = tuple(_NAMES[state] for state in range(STATES))
@@ -263,6 +264,7 @@ cdef void rare_effect(const Replica *r, const Effect *e) noexcept nogil:
         _count(OUTCOME_UNKNOWN if e.code == SETTLE_UNKNOWN else REFUSAL, True)
     elif e.type == EFFECT_INSTALLED:
         _count(INSTALL_IN_CHANGE, _changing(r))
+        _count(INSTALL_BELOW_TABLE, r.members.as_of > e.instance)
     elif e.type == EFFECT_LOG and e.code == RECORD_BASE:
         _count(BASE_WITH_VOTES, _has_open_votes(r))
         _count(TAKE_OVER_COUNTED, e.instance < r.members.leader_as_of)

@@ -577,4 +577,7 @@ class Adversary:
         if not source.checkpoint or self._chance(0.7):
             self._move("checkpoint", source.id, hold=self._dice.choice([0, 0, 1, 3]))
         if self._chance(0.6):
-            self._move("install", self._node().id, source.id)
+            node = self._node()
+            if self._chance(0.5):  # the table of the source may be newer than its checkpoint
+                self._move("tell", node.id, source.id)
+            self._move("install", node.id, source.id)

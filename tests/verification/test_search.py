@@ -211,8 +211,7 @@ def test_each_rule_of_the_replica_has_a_rare_state() -> None:
     )
     rules = {number for number, text in zip(parts[1::2], parts[2::2], strict=True) if of_replica.search(text)}
     counted = {name.split()[1].rstrip(":") for name in _rare_states.NAMES}
-    # Rule 30 needs running copies of nodes, which the search lacks. No cluster reaches the counters of rule 32.
-    assert rules - counted == {"30", "32"}
+    assert rules - counted == {"32"}, "no cluster reaches the counters of rule 32"
 
 
 # ---- schedules ----
