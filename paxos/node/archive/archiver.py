@@ -279,7 +279,7 @@ class Archiver:
         # Another node may start archiving these groups concurrently, from a different instance. Each node reads the archive after
         # its upload, so the later node sees both. To save requests, a running uploader skips this for newly created groups.
         begun = {run.group for run in runs if not self.backlog.of(run.group).end and (run.first or volume is None)}
-        # This node may have read older values before it heard of the other node's start. Further packs may still reach it.
+        # A run may end below the first archived value. Later packs may close that gap, so `_upload` searches after the last one.
         self._may_have_gaps |= {run.group for run in runs if run.end < self.backlog.of(run.group).first}
         if volume is None or self._is_finished(volume, date):
             volume = self._volumes[expires] = Volume(self._requests.unique(), date)
