@@ -72,9 +72,10 @@ class Readiness:
         self._found: UnreadyReason | None = None
         self._search_at = self._elected_at = self._opened_at
         self._fewest_leaderless = sys.maxsize
-        # When the wait for the groups of bytes has begun, or has last seen an election. 0: not yet. It outlives a call of
-        # `wait_ready`, or calls with a timeout below ELECTION_NS would never pass a group without a majority.
-        self._bytes_elected_at = 0
+        # The time for which calls of `wait_ready` have waited for a leader of a group of bytes, since the last election. All
+        # calls share it. Otherwise calls with a timeout below ELECTION_NS would never pass a group without a majority.
+        self._leaderless_ns = 0
+        self._counted_until = 0  # so that concurrent calls count the same time only once
 
     def why_unready(self, group: GroupRuntime) -> UnreadyReason | None:
         """Like :func:`why_group_unready`, but the first group stands for the node."""
@@ -147,23 +148,27 @@ class Readiness:
                 return
             if not (self._versions.starting or self._groups.starting):
                 break
-        self._bytes_elected_at = self._bytes_elected_at or self._tasks.now()
         for group in self._groups.snapshot().values():
             if group is not self._first and group.leader_work is NO_LEADER_WORK:
                 had_leader = group.leadership.settled
-                await self._catch_up(group, self._bytes_elected_at + ELECTION_NS)
+                await self._catch_up(group)
                 if group.leadership.settled and not had_leader:
-                    self._bytes_elected_at = self._tasks.now()
+                    self._leaderless_ns = 0
         self._groups_caught_up = True
 
-    async def _catch_up(self, group: GroupRuntime, leader_by: int) -> None:
-        """Gives up if the group hangs, or lacks a leader after the time ``leader_by``."""
-        chosen = sys.maxsize
+    async def _catch_up(self, group: GroupRuntime) -> None:
+        """Gives up if the group hangs, or if the calls have waited ELECTION_NS for a leader."""
+        chosen, checked_at = sys.maxsize, self._tasks.now()
         async for _ in self._tasks.attempts(FOREVER_NS, *PAUSE_SECONDS):
+            now = self._tasks.now()
             if group.leadership.settled:
                 chosen = min(chosen, _known_chosen(group))
-            elif self._tasks.now() >= leader_by:
-                return
+            else:
+                self._leaderless_ns += now - max(checked_at, self._counted_until)
+                self._counted_until = now
+                if self._leaderless_ns >= ELECTION_NS:
+                    return
+            checked_at = now
             if group.state.hangs or not _is_behind(group, chosen):
                 return
 

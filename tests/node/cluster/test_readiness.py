@@ -87,6 +87,28 @@ def test_a_group_that_hangs_does_not_keep_its_node_from_being_ready() -> None:
         sim.run(main())
 
 
+def test_the_time_between_two_calls_is_no_wait_for_an_election() -> None:
+    async def main() -> None:
+        await sim.node(1).create_group("tenant", kind="tally", voters=[3, 4, 5])
+        await asyncio.sleep(2)
+        await sim.crash(5)
+        for _ in range(40):
+            await sim.node(3).group("tenant").execute(bytes(50))
+        await sim.crash(3)
+        await sim.crash(4)
+        node = await sim.start(5)
+        with pytest.raises(paxos.NotAvailable):
+            await node.wait_ready(1)
+        await asyncio.sleep(10)
+        await sim.start(3)
+        await sim.start(4)
+        await node.wait_ready(30)
+        assert await node.group("tenant").read(b"", consistency="stale") == 40
+
+    with SimCluster(Tally, kinds={"tally": Tally}, nodes=5, seed=1) as sim:
+        sim.run(main())
+
+
 @pytest.mark.parametrize("timeout", [30, 1], ids=["one call", "short calls"])
 def test_a_group_without_a_majority_does_not_keep_its_node_from_being_ready(timeout: float) -> None:
     async def main() -> None:
