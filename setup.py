@@ -98,12 +98,12 @@ HOT = {
 
 DIRECTIVES: dict[str, object] = {
     "language_level": 3,
-    "boundscheck": DEBUG,
+    "boundscheck": True,
     "wraparound": False,  # negative indices are a mistake in this code base, checked or not
     "cdivision": True,
     "auto_pickle": False,  # nothing here is ever pickled
     "initializedcheck": DEBUG,
-    "nonecheck": DEBUG,
+    "nonecheck": True,
     "overflowcheck": DEBUG,
     "embedsignature": False,
     "emit_code_comments": COVERAGE,  # only the report of coverage reads them
