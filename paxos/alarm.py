@@ -57,6 +57,7 @@ Kind = Literal[
     "log-lost",
     "majority-lost",
     "mirror-differs",
+    "no-live-member",
     "other-cluster",
     "removed",
     "restart-needed",
@@ -195,6 +196,10 @@ HELP: Final[dict[str, Help]] = {
     "mirror-differs": Help(
         "The child process that makes checkpoints has computed other results or another state",
         "Find the setting that the child process lacks; see `paxos help repair`",
+    ),
+    "no-live-member": Help(
+        "This node finds no leader, and no member that it knows leads it to one. The members may have been replaced",
+        "If the members have changed, correct `cluster`, and restart the node with its data; see `paxos help members`",
     ),
     "other-cluster": Help(
         "This node has met a node of another cluster, and has refused its data",

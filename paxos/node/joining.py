@@ -1,4 +1,7 @@
-"""The option ``join``: before its engine opens, a node asks any member to add it and to send the others' addresses.
+"""How a new node gets the addresses of the members. It takes them only from a member that it has dialled (rule 29).
+
+An added node, whose ``cluster=`` names only some members, asks them while it runs: see :class:`AddressBook`. A node with the
+option ``join`` asks before its engine opens, and also asks to be added.
 
 ``open_node`` calls :func:`has_joined` until it returns True. The calls block, and use plain sockets. The member adds the node as
 ``add`` would, see :func:`paxos.group.members.membership_changes.admit_nodes`. The node then starts like any added node.
@@ -14,10 +17,11 @@ cluster never joins another one. Old data moves only after the cluster has admit
 
 from __future__ import annotations
 
+import logging
 import os
 import socket
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import CancelledError
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -29,17 +33,22 @@ import msgspec
 from paxos.alarm import text_of_peer
 from paxos.config import Options, address_text, parse_address, reachable_from
 from paxos.errors import ChangeRefused, ConfigError, StorageError, WrongDirectory
-from paxos.group.members.member_table import MembershipTable, member_address
-from paxos.group.tasks.messages import JoinAnswer, decode
+from paxos.group.group_runtime import GroupRuntime
+from paxos.group.members.member_table import Members, MembershipTable, member_address
+from paxos.group.tasks.messages import Addresses, AskAddresses, JoinAnswer, decode
+from paxos.group.tasks.runner import Signal
 from paxos.logger import logger
 from paxos.native.engine.known_members import cluster_token_of, copy_in, newest, owner_of
 from paxos.native.log._data_dir import DataDir, sync_directory
+from paxos.native.network._engine import Engine
 from paxos.native.network.credentials import Credentials, Sources
 from paxos.syscalls import sync_all
 
 #: The connect timeout and the response timeout, in seconds. A member closes the connection after 5 s.
 CONNECT_SECONDS: Final = 2.0
 ANSWER_SECONDS: Final = 4.0
+#: The pause between two requests for missing addresses doubles from the first value to the second, in seconds.
+ASK_AGAIN_SECONDS: Final = 0.02, 2.0
 #: Reasons in a REFUSE frame.
 NOT_BOOTSTRAPPED_CODE, OTHER_CLUSTER_CODE = 1, 2
 #: The entries of a data directory, in the order of moving. The log is last, because opening the directory recreates it.
@@ -85,6 +94,76 @@ class Sockets:
                 raise CancelledError
 
 
+class AddressBook:
+    """Completes the ``addresses`` of a running node, in that dict, in its ``engine``, and in the file ``joined`` below ``top``.
+
+    The table of members lacks the addresses of the first nodes. Use this object on the applying thread only.
+    """
+
+    def __init__(self, engine: Engine, first: GroupRuntime, top: Path, addresses: dict[int, str]) -> None:
+        self._engine, self._first, self._top, self._addresses = engine, first, top, addresses
+        self._stored = _read_joined(top).addresses
+        self._received = dict(self._stored)
+        first.peers.on(AskAddresses, self._answer)
+
+    def _answer(self, node: int, question: AskAddresses) -> None:
+        known = {id_: self._addresses[id_] for id_ in self._first.members.now.ids if id_ in self._addresses}
+        self._first.peers.send(node, Addresses(question, known))
+
+    async def keep_complete(self) -> None:
+        """Follows the members, until the node closes."""
+        first, changed = self._first, Signal()
+        first.members.watch(lambda members: changed.notify())
+        while True:
+            members, (pause, longest) = first.members.now, ASK_AGAIN_SECONDS
+            while first.members.now is members and (missing := await self._complete(members)):
+                await first.tasks.sleep(pause)
+                if pause < longest <= 2 * pause:
+                    first.alarms.log(
+                        logging.WARNING,
+                        "no member has sent the addresses of the nodes %s: add them to cluster=",
+                        missing,
+                    )
+                pause = min(2 * pause, longest)
+            await changed.until(lambda: first.members.now is not members)  # noqa: B023
+
+    async def _complete(self, members: Members) -> list[int]:
+        """Asks the connected members once, if an address is missing. Returns the nodes that still have none."""
+        peers = self._first.peers
+        missing = [m.node_id for m in members.members if not m.address and m.node_id not in self._addresses]
+        if missing:
+            connected = [node for node in members.ids if peers.link(node)]
+            answers = await peers.ask(connected, AskAddresses(), Addresses, peers.deadline(ASK_AGAIN_SECONDS[1]))
+            for answer in answers.values():
+                self._take(answer.addresses, missing)
+        await self._store(members)
+        return [node for node in missing if node not in self._addresses]
+
+    def _take(self, addresses: Mapping[int, str], missing: Iterable[int]) -> None:
+        for node in [node for node in missing if node in addresses and node not in self._addresses]:
+            # A member that has bootstrapped its cluster alone may know itself only as 0.0.0.0. Another member may know more.
+            with suppress(ConfigError):
+                self._addresses[node] = self._received[node] = member_address(addresses[node])
+                self._engine.add_address(node, self._addresses[node])
+
+    async def _store(self, members: Members) -> None:
+        """Writes the received addresses, without those of nodes that have left the cluster or have moved."""
+        unchanged = {m.node_id for m in members.members if m.address in ("", self._received.get(m.node_id))}
+        wanted = {node: address for node, address in self._received.items() if node in unchanged}
+        if not members.members or wanted == self._stored:
+            return
+        joined = _Joined(self._engine.cluster_token(), wanted)
+        if (error := await self._first.tasks.submit(partial(_write_joined, self._top, joined)).error()) is None:
+            self._stored = wanted
+        else:
+            self._first.alarms.log(
+                logging.WARNING,
+                "%s was not written: %s. Before the next start, list all members in cluster=",
+                self._top / "joined",
+                error,
+            )
+
+
 def refuse_half_moved(path: str | os.PathLike[str]) -> None:
     """Raises StorageError if a move into ``removed/`` is not finished. Finishing it later would move this run's data, too."""
     if os.path.exists(Path(path, "removed/moving")):
@@ -95,7 +174,7 @@ def refuse_half_moved(path: str | os.PathLike[str]) -> None:
 
 
 def joined_addresses(path: str | os.PathLike[str]) -> dict[int, tuple[str, int]]:
-    """Returns the addresses that a node received when it joined."""
+    """Returns the addresses that a node has received from members."""
     return {node: parse_address(address) for node, address in _read_joined(Path(path)).addresses.items()}
 
 
@@ -120,11 +199,10 @@ def has_joined(
         if (top / "removed/moving").exists():
             _set_aside(top)
             return False  # the next call opens the new directory
-        joined = _read_joined(top)
         table, is_member = _stored_membership(folder, node)
         if is_member:
-            _forget_stale_addresses(top, joined, table)
             return True
+        joined = _read_joined(top)
         if (owner := owner_of(folder)) not in (None, node):  # the directory may hold the promises of a member
             raise WrongDirectory(
                 f"{top} belongs to node {owner}, not to node {node}: name this node's own data directory"
@@ -161,14 +239,6 @@ def _stored_membership(folder: DataDir, node: int) -> tuple[MembershipTable, boo
     # Only a node that has been a member has the copy. If its row has no incarnation now, the id was removed and added again.
     was_added_again = copy is not None and not row.incarnation
     return table, not was_added_again
-
-
-def _forget_stale_addresses(top: Path, joined: _Joined, table: MembershipTable) -> None:
-    """Removes the nodes from the file ``joined`` that have left the cluster, or have moved to another address."""
-    unchanged = {row.node for row in table.rows if row.address in ("", joined.addresses.get(row.node))}
-    addresses = {node: address for node, address in joined.addresses.items() if node in unchanged}
-    if addresses != joined.addresses:
-        _write_joined(top, _Joined(joined.cluster_token, addresses))
 
 
 def _check_port(address: tuple[str, int]) -> None:

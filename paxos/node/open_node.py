@@ -42,7 +42,7 @@ from paxos.native.network.credentials import Sources
 from paxos.node.assemble import assemble
 from paxos.node.certificate_expiry_and_renewal import NodeCertificates
 from paxos.node.cluster.kinds import Kinds
-from paxos.node.joining import Sockets, has_joined, joined_addresses, refuse_half_moved
+from paxos.node.joining import AddressBook, Sockets, has_joined, joined_addresses, refuse_half_moved
 from paxos.node.mounts import check_mount, has_log, misplaced, warn_of_volume
 from paxos.node.node_runtime import NodeRuntime
 from paxos.node.platform import Platform
@@ -121,6 +121,7 @@ def open_node(
     threads = Threads(engine.group(0).poke)
     workers = WorkerThreads(threads)
     directory = Path(path).absolute()
+    addresses = {node: address_text(*address) for node, address in book.items()}
 
     def new_maker(
         view: GroupEngine,
@@ -140,7 +141,7 @@ def open_node(
         engine=engine, background=threads, workers=workers, wall_clock=wall_clock,
         call_clock=shared_call_clock,
         new_maker=new_maker, policy=CheckpointPolicy.of(options), directory=directory,
-        addresses={node: address_text(*address) for node, address in book.items()},
+        addresses=addresses,
         free_space=lambda: shutil.disk_usage(directory).free, connect_failures=engine.connect_failures, shared=shared,
         salt=os.urandom(16), archive=None if archive is None else (archive, _request_threads(threads)),
         call_slots=mapped_slots(directory), on_loopback=local,
@@ -150,6 +151,7 @@ def open_node(
         prepare_shared(path, shared)
         runtime = assemble(platform, options, kinds, alarms)
         engine.watch_calls(runtime.hangs.slots)
+        runtime.first.tasks.start(AddressBook(engine, runtime.first, directory, addresses).keep_complete())
         runtime.start()
         if credentials is not None:
             runtime.survey.certificates.ports.append(own := NodeCertificates(engine, node_id, credentials))

@@ -56,7 +56,7 @@ class Platform:
     directory: Path
     """The data directory. The state machines of groups keep their files below it."""
     addresses: Mapping[int, str]
-    """The addresses in ``cluster=``, by node."""
+    """The addresses in ``cluster=``, and those that members have sent, by node. More may be added while the node runs."""
     on_loopback: bool = False
     """Whether only this machine can reach the addresses of the cluster, as while somebody develops."""
     call_slots: mmap | bytearray = field(default_factory=lambda: bytearray(SIZE))

@@ -423,6 +423,7 @@ cdef class SimEngine(NodeEngine):
         cdef SimNode *n = world.node(index)
         folder = world.folder(index)
         self.world = world
+        n.configured = sum([bit(node - 1) for node in {*world.configured} - {n.id}])
         world_host(n, self.host)
         self._configure(n.id, {*world.configured, n.id}, batch_bytes=batch_bytes, max_value=max_value,
                         segment_size=segment_size, log_budget=log_budget, **options)
@@ -461,7 +462,7 @@ cdef class SimEngine(NodeEngine):
         for i in range(w.node_count):
             non_member = membership_index(&f.members, i + 1) == NO_ROW
             if non_member and (f.state != STATE_BOOTSTRAPPED or not membership_alone(self.host.groups[0].replica)
-                             or i + 1 not in self.world.configured):
+                             or not n.configured & bit(i)):
                 continue
             for which in range(2):
                 other = &w.nodes[n.book[which][i]]

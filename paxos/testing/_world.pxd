@@ -111,6 +111,7 @@ cdef struct SimNode:                # one process and its machine. World.nodes l
     Inbox inbox
     uint32_t book[2][31]            # by node id - 1: index of the machine at the address in the membership, and of the
                                     # one at the address in cluster=. A node tries both in turn
+    uint32_t configured             # bit (node id - 1) is set if cluster= of the running process names that node
     uint32_t second                 # bit (node id - 1) is set if the next dial uses that node's address in cluster=
     bint newer                      # true if the node runs a newer release, which also speaks a newer wire version
     bint only_newer                 # true if the newer release no longer speaks the current wire version

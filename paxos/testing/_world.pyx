@@ -22,17 +22,17 @@ from libc.stdlib cimport free, strtoull
 from libc.string cimport memcpy, memset, strstr
 
 from paxos.native.protocol._bootstrap cimport (
-    HELLO_FRAME_BYTES, HELLO_NEWER, MEMBERS_FRAME_BYTES, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_OLD_COPY,
-    bootstrap_answered, bootstrap_hello, bootstrap_members,
+    HELLO_FRAME_BYTES, MEMBERS_FRAME_BYTES, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_OLD_COPY, bootstrap_answered,
+    bootstrap_hello,
 )
 from paxos.native.protocol._codec cimport FRAME_OK, crc32c, frame_check
 from paxos.native.engine._queues cimport GroupQueue, Status, queues_group, queues_sleep, queues_wanted
 from paxos.native.engine._busy cimport busy_wake
-from paxos.native.engine._member_gossip cimport members_told
+from paxos.native.engine._member_gossip cimport members_answer, members_seek, members_told
 from paxos.native.engine._old_copies cimport copies_answer
 from paxos.native.network._outqueue cimport OutQueue, out_drop, out_init, out_push, out_receive, out_reset
 from paxos.native.network._pieces cimport TRANSFER_MORE, TRANSFER_WHOLE
-from paxos.native.protocol._membership cimport membership_has, membership_index
+from paxos.native.protocol._membership cimport membership_index
 from paxos.native.protocol._replica cimport ROLE_PRE_CANDIDATE, ROLE_LEADER, Replica
 from paxos.native.protocol._sleep cimport sleep_end
 from paxos.native.engine._round cimport (
@@ -363,13 +363,37 @@ cdef void link_members(void *context, const Membership *m) noexcept nogil:
             dial_later(n, i, random_between(&w.random, MICROSECOND, 5 * MILLISECOND))
 
 
+cdef bint reaches(const World *w, const SimNode *n, uint32_t target) noexcept nogil:
+    return w.nodes[target].host != NULL and not w.cut[n.index] & bit(target) and not w.cut[target] & bit(n.index)
+
+
+cdef bint exchange_hellos(World *w, SimNode *n, uint32_t peer, uint32_t target, uint8_t *hello, uint8_t *members) noexcept nogil:
+    """Sends a HELLO for the node with the id `peer` + 1 to a process. Returns whether that node answers with its own.
+
+    The answer is known at once: `hello`, and `members`. The frame in `members` has the length 0 if there is none.
+    """
+    cdef SimNode *other = &w.nodes[target]
+    if not reaches(w, n, target):
+        return False
+    send_hello(w, n, peer, target)
+    bootstrap_hello(&n.host.bootstrap, peer + 1, hello)
+    (<Frame *>members).length = <uint32_t>members_answer(other.host, <const Frame *>hello, members)
+    world_hello(other, n.id, hello)
+    if (<const Frame *>hello).sender != peer + 1 or bootstrap_answered(&n.host.bootstrap, <const Frame *>hello) != REFUSE_NONE:
+        w.astray += 1               # another node answers at this address (rule 29)
+        return False
+    if (<const Frame *>members).length == 0:
+        return row_of(other, n.id - 1) != NO_ROW        # an unknown node gets only a REFUSE
+    if not other.copy:
+        checker_sent(&w.checker, other.index, other.run_number, members, (<const Frame *>members).length, NULL)
+    return True
+
+
 cdef void dial(World *w, SimNode *n, uint32_t peer) noexcept nogil:
-    """Connects to the node with the id `peer` + 1, or tries again later. The answer to the HELLO is known at once."""
-    cdef uint8_t *hello
+    """Connects to the node with the id `peer` + 1, or tries again later."""
+    cdef uint8_t hello[HELLO_FRAME_BYTES]
     cdef uint8_t members[MEMBERS_FRAME_BYTES]
-    cdef size_t size
     cdef uint32_t row, target
-    cdef bint answers
     if n.host == NULL or n.connected & bit(peer):
         return
     row = row_of(n, peer)
@@ -377,15 +401,7 @@ cdef void dial(World *w, SimNode *n, uint32_t peer) noexcept nogil:
         return
     target = n.book[1 if n.second & bit(peer) else 0][peer]
     n.second ^= bit(peer)
-    answers = w.nodes[target].host != NULL and not w.cut[n.index] & bit(target) and not w.cut[target] & bit(n.index)
-    if answers:
-        send_hello(w, n, peer, target)
-        world_hello(&w.nodes[target], n.id, members)
-        if ((<const Frame *>members).sender != peer + 1
-                or bootstrap_answered(&n.host.bootstrap, <const Frame *>members) != REFUSE_NONE):
-            w.astray += 1           # another node answers at this address (rule 29)
-            answers = False
-    if not answers:
+    if not exchange_hellos(w, n, peer, target, hello, members):
         dial_later(n, peer, random_between(&w.random, 10 * MILLISECOND, 300 * MILLISECOND))
         round_peer(n.host, row, False)          # the network reports a failed attempt like a lost connection
         return
@@ -394,19 +410,26 @@ cdef void dial(World *w, SimNode *n, uint32_t peer) noexcept nogil:
     if n.wires != NULL:
         queue_for(n, peer)
         wire_open(&n.wires[peer], w.now + w.delay_low, n.host.now, w.order)
-    copies_answer(n.host, <const Frame *>members)
-    if not membership_has(&w.nodes[target].host.bootstrap.members, n.id, n.inc_hi, n.inc_lo):
-        size = bootstrap_members(&w.nodes[target].host.bootstrap, members)      # the peer refuses us, with its members as proof
-        if size != 0:
-            members_told(n.host, <const Frame *>members, True)
-    size = bootstrap_members(&n.host.bootstrap, members)
-    if size != 0:
-        if not n.copy:
-            checker_sent(&w.checker, n.index, n.run_number, members, size, NULL)
-        hello = <uint8_t *>xalloc(size)
-        memcpy(hello, members, size)
-        heap_push(w, w.now + w.delay_low, EVENT_FRAME, target, n.index, 0, hello, size)
+    copies_answer(n.host, <const Frame *>hello)
     round_peer(n.host, row, True)
+    if (<const Frame *>members).length:
+        members_told(n.host, <const Frame *>members)
+
+
+cdef void seek_members(World *w, SimNode *n) noexcept nogil:
+    """Asks the connected members and the other nodes in cluster= for newer members, like seek_members in production."""
+    cdef uint8_t hello[HELLO_FRAME_BYTES]
+    cdef uint8_t members[MEMBERS_FRAME_BYTES]
+    cdef uint32_t peer, target
+    for peer in range(w.node_count):
+        if n.connected & bit(peer):
+            target = n.targets[peer]
+        elif n.configured & bit(peer) and row_of(n, peer) == NO_ROW:
+            target = n.book[1][peer]
+        else:
+            continue
+        if exchange_hellos(w, n, peer, target, hello, members) and (<const Frame *>members).length:
+            members_told(n.host, <const Frame *>members)
 
 
 cdef void world_hello(SimNode *n, uint32_t node, uint8_t *out) noexcept nogil:
@@ -485,11 +508,11 @@ cdef void arrived(SimNode *n, const Event *e) noexcept nogil:
     cdef bint good = frame_check(e.data, e.size, WIRE_VERSION, n.host.options.max_frame, &need) == FRAME_OK
     if good and frame.type == FRAME_HELLO:
         reason = round_hello(n.host, frame)
-        good = reason == REFUSE_NONE or reason == HELLO_NEWER
+        good = reason == REFUSE_NONE
         memcpy(&hello, frame + 1, sizeof(Hello))
         if good and (hello.to != n.id or hello.oldest > WIRE_VERSION):
             checker_found(&w.checker, "a node took a HELLO for another node or another version (rule 29)", n.id - 1, 0)
-        if reason == REFUSE_NONE or (good and world_leads(&w.nodes[e.other], n)):
+        if good:
             accept_connection(n, e.other)
         elif reason == REFUSE_OLD_COPY:
             dial_back(n, peer)
@@ -716,6 +739,8 @@ cdef void step_round(void *context) noexcept nogil:
         elif row_of(n, n.inbox.items[i].other) != NO_ROW:
             round_peer(n.host, row_of(n, n.inbox.items[i].other), False)
     world_clear(n)
+    if members_seek(n.host):
+        seek_members(w, n)
     if round_steps(n.host):
         n.stopped = True
         return

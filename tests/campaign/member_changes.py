@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from campaign.callback import Callback
 from campaign.rivals import Rivals
+from campaign.staging import Staging
 from paxos.errors import PaxosError
 from paxos.group.members.member_table import (
     FREE_ROW,
@@ -59,6 +60,7 @@ class Moves:
         self.end = 0
         self.asked: list[MembershipTable] = []  # the most recently proposed tables; each of them may still be chosen
         self.rivals = Rivals(seed, faults, self._change_at)
+        self.staging = Staging(seed, faults)
         if self.rivals.active:
             self.gap = min(self.gap, 300 * MS)
         faults.limit_rot(self._may_rot, changing_members=True)
@@ -67,6 +69,20 @@ class Moves:
         """Asks the leader for a membership change from time to time, until the faults end."""
         self.end = self.cluster.now + int(seconds * SECOND)
         self.cluster.world.call_at(self.cluster.now + 200 * MS, self._change_if_settled)
+        self.staging.begin()
+        self._follow_alarms()
+
+    def _follow_alarms(self) -> None:
+        """Restarts each node that knows no live member with a corrected ``cluster=``, as its alarm advises."""
+        for replica in self.cluster.replicas:
+            raised = [] if replica.group is None else replica.group.alarms.raised
+            if any(alarm.cause == "no-live-member" and not alarm.ended for alarm in raised):
+                present = [row.node for row in self._newest().rows if row.node]
+                if replica.status().membership_version < self._newest().version:
+                    self.hits["cluster= corrected"] += 1
+                    self.cluster.world.configured = present
+                    self.faults.reopen(replica)
+        self.cluster.world.call_at(self.cluster.now + 500 * MS, self._follow_alarms)
 
     def _change_if_settled(self) -> None:
         leader = self.cluster.leader()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import json
 import re
 import socket
 import socketserver
@@ -20,6 +21,7 @@ import pytest
 import paxos
 from calls import ask, finish, leader_of
 from campaign.workload import Registers
+from commands import printed
 from kv_certificates import certificate
 from nodes import DEADLINE, Journal, book
 from paxos.cli.app import run
@@ -30,6 +32,7 @@ from paxos.group.system.group_table import GroupTable
 from paxos.group.system.records import NodeRemoved
 from paxos.group.tasks.children import environment
 from paxos.kv import KvStateMachine
+from paxos.node import joining
 from paxos.node.joining import joined_addresses
 from paxos.node.open_node import may_open
 from paxos.offline.authority import Authority
@@ -75,6 +78,82 @@ def site(tmp_path: Path) -> Iterator[Site]:
 
 def votes(node: paxos.SyncNode) -> None:
     wait_until(lambda: node.status().votes and not node.members().pending, "the node votes")
+
+
+def three(site: Site) -> dict[int, paxos.SyncNode]:
+    """Bootstraps a cluster. Its table has no addresses."""
+    first = {node: site.at[node] for node in (1, 2, 3)}
+    nodes = {node: site.open(node, cluster=first, **SECRET) for node in first}
+    nodes[1].execute(b"a", timeout=DEADLINE)
+    return nodes
+
+
+def reached(node: paxos.SyncNode) -> set[int]:
+    return {peer for peer, is_connected in node.status().peers.items() if is_connected}
+
+
+def test_an_added_node_gets_the_other_addresses_from_a_member_and_keeps_them(site: Site) -> None:
+    """Rule 29. Node 4 lists only node 1, and node 5 only node 4. Node 1 is gone when they need the others."""
+    nodes = three(site)
+    listed = {4: {1: site.at[1], 4: site.at[4]}, 5: {4: site.at[4], 5: site.at[5]}}
+    nodes[1].admin.add(4, site.at[4])
+    votes(four := site.open(4, cluster=listed[4], **SECRET))
+    wait_until(lambda: joined_addresses(site.path / "4").keys() == {2, 3}, "node 4 has stored the addresses")
+    four.close()
+    nodes[1].close()
+    four = site.open(4, cluster=listed[4], **SECRET)
+    assert four.execute(b"b", timeout=DEADLINE) == 1, "three of four voters"
+    four.admin.replace(1, 5, site.at[5])
+    five = site.open(5, cluster=listed[5], **SECRET)
+    wait_until(lambda: five.members().ids == (2, 3, 4, 5) and reached(five) == {2, 3, 4}, "node 5 reaches all")
+    four.admin.move(2, site.at[2].replace("127.0.0.1", "localhost"))
+    for node in ("4", "5"):
+        wait_until(lambda node=node: joined_addresses(site.path / node).keys() == {3}, "the others are forgotten")  # type: ignore[misc]
+
+
+def test_a_node_warns_if_nobody_sends_an_address_that_others_can_dial(
+    site: Site, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Node 1 knows itself only as 0.0.0.0, and node 2, which knows better, is down."""
+    monkeypatch.setattr(joining, "ASK_AGAIN_SECONDS", (0.02, 0.2))
+    anywhere = site.at[1].replace("127.0.0.1", "0.0.0.0")
+    first = site.first(cluster={1: anywhere}, bind=site.at[1], auto_init=True, **SECRET)
+    first.admin.add(2, site.at[2], observer=True)
+    listed = {1: site.at[1], 2: site.at[2]}
+    second = site.open(2, cluster=listed, **SECRET)
+    second.wait_ready(DEADLINE)
+    second.close()
+    second = site.open(2, cluster={2: site.at[2]}, **SECRET)
+    wait_until(lambda: "no member has sent the addresses of the nodes [1]" in caplog.text, "the node warns")
+    assert not joined_addresses(site.path / "2")
+
+
+def test_a_node_that_knows_no_live_member_returns_by_the_steps_of_the_page(site: Site) -> None:
+    """Rule 30, and "A node that knows no live member" in members.md. Nodes 3 and 4 are a majority, but 3 does not know 4."""
+    nodes, alarms = three(site), list[paxos.Alarm]()
+    old = {node: site.at[node] for node in nodes}
+    nodes[3].wait_ready(DEADLINE)
+    nodes[3].close()
+    nodes[2].admin.replace(1, 4, site.at[4])
+    serve = f"unix:{site.path}/4.sock"
+    four = site.open(4, cluster={node: site.at[node] for node in (2, 4)}, serve=serve, **SECRET)
+    wait_until(lambda: four.members().ids == (2, 3, 4) and not four.members().pending, "node 4 has replaced node 1")
+    wait_until(lambda: joined_addresses(site.path / "4"), "node 4 has the address of node 3")
+    four.execute(b"b", timeout=DEADLINE)
+    nodes[1].close()
+    nodes[2].close()
+    late = site.open(3, cluster=old, on_alarm=alarms.append, **SECRET)
+    wait_until(lambda: alarms, "the alarm")
+    assert [alarm.kind for alarm in alarms] == ["no-live-member"]
+    assert site.at[4] not in alarms[0].text, "a copy would name its own address"
+    assert late.members().ids == (1, 2, 3)
+
+    shown = json.loads(printed(4, "status", "--json", "--at", serve))
+    present = {member["node_id"]: member["address"] for member in shown["members"]}
+    late.close()
+    late = site.open(3, cluster=present, on_alarm=alarms.append, **SECRET)
+    assert late.execute(b"c", timeout=DEADLINE) == 2
+    assert len(alarms) == 1
 
 
 def test_a_node_joins_and_restarts_without_the_address(site: Site) -> None:

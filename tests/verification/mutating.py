@@ -25,7 +25,13 @@ __all__ = ["build", "find", "hunt", "record_seed"]
 
 PACKAGE: Final = Path(paxos.__file__).resolve().parent
 TESTS: Final = Path(__file__).resolve().parent.parent
-DIRECTIVES: Final = {"boundscheck": True, "nonecheck": True, "wraparound": False, "cdivision": True, "initializedcheck": False}
+DIRECTIVES: Final = {
+    "boundscheck": True,
+    "nonecheck": True,
+    "wraparound": False,
+    "cdivision": True,
+    "initializedcheck": False,
+}
 #: For each mutant, the seed that has caught it before. An outdated seed costs only time, because all others follow.
 LIKELY_SEEDS: Final = TESTS / "verification/likely_seeds.json"
 

@@ -51,6 +51,7 @@ class OwnMembership:
             self._led_since = None
         elif self._led_since is None:
             self._led_since = self._engine.now()
+            self._alarms.end("no-live-member")
 
     def _note_service(self) -> None:
         self._served |= self._led_since is not None and self._engine.now() - self._led_since >= SERVED_NS
@@ -73,6 +74,7 @@ class OwnMembership:
 
     def _lose(self, why: str) -> None:
         self.outside = why
+        self._alarms.end("no-live-member")
         self._leave(why)
 
     def _removed(self) -> None:

@@ -222,6 +222,15 @@ class JoinAnswer(Message, frozen=True):
     addresses: Annotated[dict[U32, Text], Meta(max_length=31)] = {}
 
 
+class AskAddresses(Message, frozen=True):
+    """Asks for the addresses that the receiver has in ``cluster=``, or has got from a member."""
+
+
+class Addresses(AnswerMessage, frozen=True):
+    question: AskAddresses
+    addresses: Annotated[dict[U32, Text], Meta(max_length=31)]  # of members only
+
+
 class AskMembers(Message, frozen=True):
     """Asks for the members of a group."""
 
@@ -408,11 +417,12 @@ ALL: Final = (
     RequestChange, ChangeDone, ChangeDenied, AskMembers, MemberTable, AskReport, Report, SpareMe, AskCopy, CopyPart,
     AskResults, Objection, AskToJoin, JoinAnswer, AskFacts, Facts, Appointed, AskDelays, Delays,
     SpaceLeft, ArchiveUpdate, LatestChecksums, AskHosting, Hosting, LeadsElsewhere, AskPromotion, AskUnused, Unused,
+    AskAddresses, Addresses,
 )  # fmt: skip
 #: The messages that need no state machine. A group handles them even while a method of its state machines hangs.
 WITHOUT_STATE: Final = (
     AskOffer, Offer, AskManifestPart, ManifestPart, AskPiece, Piece, AskCopy, CopyPart, AskMembers, MemberTable, AskFacts, Facts,
-    ArchiveUpdate, LatestChecksums, AskHosting, Hosting, AskPromotion,
+    ArchiveUpdate, LatestChecksums, AskHosting, Hosting, AskPromotion, AskAddresses, Addresses,
 )  # fmt: skip
 _DECODER: Final = msgspec.msgpack.Decoder(functools.reduce(operator.or_, ALL))
 

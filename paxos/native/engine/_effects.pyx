@@ -197,8 +197,6 @@ cdef void execute_effects(Host *h, Outbox *out, HostedGroup *g) noexcept nogil:
             event.a = e.code
         elif e.type == EFFECT_LEADER:
             queue_leader_event(h, group, e.code, e.instance, e.end != 0)
-            if group == 0:
-                h.met_at = h.now        # after a change of the leader, this node waits before it trusts unknown nodes
         elif e.type == EFFECT_DIVERGED:
             event = queues_event(&h.queues, EVENT_DIVERGED, group)
             event.instance = e.instance

@@ -4,22 +4,24 @@
 An *incarnation* is the random id of a node's log, so a node that has lost its log returns as a new incarnation. A *copy* is a
 process that runs on a copied or restored data directory (_old_copies). The members of the *first group* are the cluster's nodes.
 """
-from libc.stdint cimport int64_t, uint32_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t
 from libc.stdio cimport snprintf
 from libc.string cimport memcpy
 
 from paxos._core cimport replica_change, replica_members, replica_replace
 from paxos.native.engine._effects cimport execute_effects
-from paxos.native.engine._queues cimport ALARM_NEWER_MEMBERS, queues_alarm
-from paxos.native.protocol._bootstrap cimport bootstrap_newer
+from paxos.native.engine._queues cimport ALARM_NEWER_MEMBERS, ALARM_NO_LIVE_MEMBER, queues_alarm
+from paxos.native.protocol._bootstrap cimport bootstrap_kin, bootstrap_members, bootstrap_newer
 from paxos.native.protocol._membership cimport membership_alone, membership_has, membership_index, membership_rows
 from paxos.native.engine._state cimport group_of
 from paxos.native.protocol._replica cimport ROLE_LEADER, Replica
 from paxos.native.protocol._starts cimport starts_answered, starts_newest
-from paxos.native.protocol._types cimport Change, Member, Membership, NO_ROW, Start, bit
+from paxos.native.protocol._types cimport Change, Hello, Member, Membership, NO_ROW, Start, bit
 
 cdef enum:
-    LEADERLESS_SECONDS = 10         # minimum seconds without a leader before this node trusts an unknown node
+    SECOND = 1000000000
+    CLAIMED_SECONDS = 5             # the alarm follows after an unknown node has claimed newer members for so long
+    ISOLATED_SECONDS = 60           # or after so long a search, if no member answers. They are more likely down than replaced
 
 
 cdef void members_join(Host *h, const Frame *frame) noexcept nogil:
@@ -36,65 +38,86 @@ cdef void members_join(Host *h, const Frame *frame) noexcept nogil:
         execute_effects(h, &g.replica.out, g)
 
 
-cdef bint _is_alone(const Host *h, const Replica *r) noexcept nogil:
-    """Whether this node has known no leader for some time. The members that it knows may all have been removed.
+cdef bint _lacks_leader(const Host *h, const Replica *r) noexcept nogil:
+    """Whether this node has known no leader for longer than an election takes. It may have missed a change of the members.
 
-    Always False for a sole voter: it chose its members itself, so it accepts no membership from another node.
+    Always False for a sole voter, which has chosen its members itself, and for a node that knows of its removal.
     """
-    cdef int64_t since = max(h.awake, max(h.met_at, r.leader_contact))
-    cdef int64_t max_wait = max(LEADERLESS_SECONDS * <int64_t>1000000000, max(2 * h.options.election_max, 3 * r.leader_every))
-    return r.role != ROLE_LEADER and not membership_alone(r) and h.now - since >= max_wait
+    cdef int64_t max_wait = max(2 * h.options.election_max, 3 * r.leader_every)
+    return (r.role != ROLE_LEADER and h.now - max(h.awake, r.leader_contact) >= max_wait and not membership_alone(r)
+            and not (r.outsider and r.was_member))
 
 
-cdef void members_met(Host *h) noexcept nogil:
-    """Records the first contact with a member after a long isolation. That member may soon report a leader.
+cdef void _alarm_no_live_member(Host *h, const char *sign) noexcept nogil:
+    """Raises the alarm once in each search for members.
 
-    A reconnection after a short break is ignored, because a removed node accepts each connection and closes it at once.
+    The text quotes no address from a HELLO. An operator would put it into cluster=, although it may be that of a copy.
     """
-    if h.now - h.contact_at >= LEADERLESS_SECONDS * <int64_t>1000000000:
-        h.met_at = h.now
-    h.contact_at = h.now
-
-
-cdef void _alarm_if_outgrown(Host *h, const Frame *frame) noexcept nogil:
-    """Raises an alarm if this node believes that it is the only voter, but another node has a newer membership.
-
-    A sole voter chooses each membership itself. So a newer one proves that a copy of its data directory runs somewhere (rule 31).
-    This node cannot know whether it or the sender is the copy.
-    """
-    cdef char text[768]
-    cdef Membership members
-    if (h.outgrown or not membership_alone(h.groups[0].replica)
-            or not bootstrap_newer(&h.bootstrap, frame, &members)):
+    cdef char text[1024]
+    if h.seek_alarmed:
         return
-    h.outgrown = frame.sender
-    snprintf(text, sizeof(text), "node %u has newer members of this cluster, but this node was its only voter. So one "
-             "of the two runs on an old copy of a data directory, and each takes writes that the other one never gets. "
-             "Stop the node that runs on the copy. Keep both data directories", frame.sender)
-    queues_alarm(&h.queues, ALARM_NEWER_MEMBERS, 50, text)
+    h.seek_alarmed = True
+    snprintf(text, sizeof(text), "this node finds no leader, and knows no live member that leads it to one. %s. If the members "
+             "have changed while this node was away, list the present ones in cluster=, and restart this node with its data "
+             "directory. Otherwise start the members, or repair the network; see `paxos help members`", sign)
+    queues_alarm(&h.queues, ALARM_NO_LIVE_MEMBER, 40, text)
 
 
-cdef void members_told(Host *h, const Frame *frame, bint answers) noexcept nogil:
-    """Handles a newer membership from another node.
+cdef bint members_seek(Host *h) noexcept nogil:
+    cdef const Replica *r = h.groups[0].replica
+    if r == NULL or not _lacks_leader(h, r):
+        h.seeks_since, h.claimed_since, h.seek_alarmed = 0, 0, False
+        return False
+    if not h.seeks_since:
+        h.seeks_since = h.seek_due = h.now
+    if h.now < h.seek_due:
+        return False
+    h.seek_due = h.now + SECOND
+    if r.self != NO_ROW and h.now - h.seeks_since >= ISOLATED_SECONDS * <int64_t>SECOND and not h.link.connected(h.link.context):
+        _alarm_no_live_member(h, "No member answers")
+    return True
 
-    Without this message, a node could not learn the present members if all members that it knows were removed while the
-    node was stopped. But the sender may also be a copy that runs elsewhere, and may have chosen other members together with
-    other copies (rule 31). So this node believes an unknown sender only while this node finds no leader. This node
-    believes a member only if that member answers at its address.
 
-    `answers` is true if the frame has arrived on a connection that this node has dialled.
-    """
+cdef void members_claimed(Host *h, uint32_t node) noexcept nogil:
+    cdef char text[768]
+    if h.seeks_since and not h.claimed_since:
+        h.claimed_since = h.now         # a partition may just have ended, so a known member may answer soon
+    elif h.seeks_since and h.now - h.claimed_since >= CLAIMED_SECONDS * <int64_t>SECOND:
+        snprintf(text, sizeof(text), "An unknown node %u says that it has newer members, but it may belong to a cluster that "
+                 "runs on copies of the data directories", node)
+        _alarm_no_live_member(h, text)
+    elif not h.outgrown and h.groups[0].replica != NULL and membership_alone(h.groups[0].replica):
+        # A sole voter chooses each membership itself. So a newer one proves that a copy of its data directory runs somewhere
+        # (rule 31). This node cannot know whether it or the sender is the copy.
+        h.outgrown = node
+        snprintf(text, sizeof(text), "node %u has newer members of this cluster, but this node was its only voter. So one "
+                 "of the two runs on an old copy of a data directory, and each takes writes that the other one never gets. "
+                 "Stop the node that runs on the copy. Keep both data directories", node)
+        queues_alarm(&h.queues, ALARM_NEWER_MEMBERS, 50, text)
+
+
+cdef size_t members_answer(const Host *h, const Frame *hello, uint8_t *out) noexcept nogil:
+    cdef const Membership *members = &h.bootstrap.members
+    cdef const Replica *r = h.groups[0].replica
+    cdef uint32_t version = (<const Hello *>(hello + 1)).config
+    if r == NULL or not bootstrap_kin(&h.bootstrap, hello) or version > members.version:
+        return 0
+    # A member that takes a table cannot vote until it has the values below that table. So this node must have them, too.
+    if (membership_has(members, hello.sender, hello.inc_hi, hello.inc_lo)
+            and (version == members.version or r.chosen < members.as_of)):
+        return 0
+    return bootstrap_members(&h.bootstrap, out)
+
+
+cdef void members_told(Host *h, const Frame *frame) noexcept nogil:
     cdef Membership members
     cdef HostedGroup *g = h.groups[0]     # the sender's membership is that of the first group
-    cdef bint known = membership_index(&h.bootstrap.members, frame.sender) != NO_ROW
-    if g.replica == NULL or not (answers or (starts_newest(&h.bootstrap.starts, frame) if known
-                                             else _is_alone(h, g.replica))):
-        if g.replica != NULL and not known:
-            _alarm_if_outgrown(h, frame)
+    if g.replica == NULL or not bootstrap_newer(&h.bootstrap, frame, h.seeks_since != 0, &members):
         return
-    if bootstrap_newer(&h.bootstrap, frame, &members):
-        replica_members(g.replica, h.now, &members)
-        execute_effects(h, &g.replica.out, g)
+    if h.seeks_since:
+        h.seeks_since, h.claimed_since = h.now, 0       # this node knows a live member, so no alarm is due
+    replica_members(g.replica, h.now, &members)
+    execute_effects(h, &g.replica.out, g)
 
 
 cdef bint members_rival_alive(const Host *h, const Frame *frame) noexcept nogil:

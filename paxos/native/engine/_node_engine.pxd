@@ -9,6 +9,8 @@ from paxos.native.engine._queues cimport Status
 from paxos.native.engine._state cimport Host
 from paxos.native.protocol._types cimport Membership, Value
 
+cdef Value *value_of(bytes data) except NULL
+
 cdef class NodeEngine:
     cdef Host *host                 # the subclass allocates and frees the Host
     cdef LogStore log

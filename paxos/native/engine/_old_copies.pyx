@@ -22,7 +22,7 @@ from paxos.native.engine._effects cimport execute_effects
 from paxos.native.log._log_writer cimport store_append
 from paxos.native.protocol._bootstrap cimport REFUSE_NONE, REFUSE_OLD_COPY, STATE_BOOTSTRAPPED, bootstrap_try
 from paxos.native.protocol._codec cimport crc32c
-from paxos.native.protocol._membership cimport membership_index
+from paxos.native.protocol._membership cimport membership_alone, membership_index
 from paxos.native.protocol._replica cimport Replica
 from paxos.native.protocol._starts cimport (
     STARTS_FRAME_BYTES, MAX_RUNS, Starts, start_follows, starts_copied, starts_find, starts_greeted, starts_learn,
@@ -97,7 +97,8 @@ cdef void copies_answer(Host *h, const Frame *frame) noexcept nogil:
     memcpy(&hello, frame + 1, sizeof(Hello))
     if membership_index(&h.bootstrap.members, frame.sender) == NO_ROW:
         # Only cluster= names the sender. The sender may run on a copy itself, so the rest of its HELLO has no effect.
-        if hello.state == STATE_BOOTSTRAPPED and hello.config > h.bootstrap.members.version:
+        if (hello.state == STATE_BOOTSTRAPPED and hello.config > h.bootstrap.members.version
+                and membership_alone(h.groups[0].replica)):
             h.outgrown = frame.sender
         return
     if hello.own.node == frame.sender and hello.own.inc_hi == frame.inc_hi and hello.own.inc_lo == frame.inc_lo:

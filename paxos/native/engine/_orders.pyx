@@ -15,7 +15,7 @@ from paxos.native.engine._groups cimport group_stand, groups_drop, groups_stop_v
 from paxos.native.engine._member_gossip cimport members_change
 from paxos.native.engine._prune cimport prune_base, prune_install
 from paxos.native.engine._queues cimport (
-    EVENT_CHAIN, Event, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT, ORDER_CORRUPT_SEGMENT,
+    EVENT_CHAIN, Event, ORDER_ADDRESS, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT, ORDER_CORRUPT_SEGMENT,
     ORDER_DELIVER, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS, ORDER_PATIENT,
     ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_TIMESTAMPS, ORDER_STEP_LOG, ORDER_STOP_VOTING,
     ORDER_TRANSFER, ORDER_ABSTAIN, ORDER_OFFER, ORDER_WALL, ORDER_TRIM_LOG, Order, queues_event, queues_orders,
@@ -108,6 +108,8 @@ cdef bint _for_node(Host *h, const Order *o) noexcept nogil:
     if o.type == ORDER_PEER_MESSAGE:
         if h.bootstrap.state == STATE_BOOTSTRAPPED:
             send_peer_message(h, o.group, o.node, o.value)
+    elif o.type == ORDER_ADDRESS:
+        h.link.address(h.link.context, o.node, <const char *>o.value.data)
     elif o.type == ORDER_CORRUPT_SEGMENT:
         h.corrupt_segment = max(h.corrupt_segment, o.instance)
         h.pruning = h.pruning or h.group_count > 1

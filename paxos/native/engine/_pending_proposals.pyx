@@ -51,7 +51,8 @@ cdef enum:
 
 cdef int DEBUG = logging.DEBUG
 # Names of the alarms in paxos.alarm, by AlarmKind.
-cdef tuple ALARMS = (None, "disk-full", "log-lost", "value-too-large", "old-copy", "newer-members", "clock-wrong")
+cdef tuple ALARMS = (None, "disk-full", "log-lost", "value-too-large", "old-copy", "newer-members", "clock-wrong",
+                     "no-live-member")
 
 
 cdef uint64_t pend(Queues *d, GroupQueue *q, int64_t now, uint64_t values, uint64_t bytes) noexcept nogil:

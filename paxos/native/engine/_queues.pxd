@@ -47,6 +47,7 @@ cdef enum AlarmKind:                # the alarm that an EVENT_LOG raises; 0: non
     ALARM_OLD_COPY = 4
     ALARM_NEWER_MEMBERS = 5
     ALARM_CLOCK_WRONG = 6
+    ALARM_NO_LIVE_MEMBER = 7
 
 cdef enum:
     REASON_COUNT = 21               # how many reasons there are for refusing a frame or a connection, see _net
@@ -103,6 +104,7 @@ cdef enum OrderType:
     ORDER_ABSTAIN = 21              # take no more values of this group into the log, until the process ends
     ORDER_PATIENT = 22              # node: HostedGroup.patient
     ORDER_OFFER = 23                # the answer to EVENT_LEADER_BUSY
+    ORDER_ADDRESS = 24              # the member `node`, which had no address, has one now. value: HOST:PORT, ended by 0
 
 cdef struct Order:
     int type

@@ -32,7 +32,7 @@ from libc.stdio cimport snprintf
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset, strerror
 from paxos.native.protocol._bootstrap cimport (
-    HELLO_NEWER, REFUSE_NONE, REFUSE_OTHER_INCARNATION, STATE_BOOTSTRAPPED, STATE_EMPTY, bootstrap_admits,
+    REFUSE_BEHIND, REFUSE_NONE, REFUSE_OTHER_INCARNATION, STATE_BOOTSTRAPPED, STATE_EMPTY, bootstrap_admits,
     bootstrap_durable, bootstrap_outside, bootstrap_receive, bootstrap_restore, bootstrap_start, bootstrap_tick,
 )
 from paxos.native.protocol._codec cimport out_free
@@ -59,7 +59,7 @@ from paxos.native.engine._histogram cimport histogram_add, shared_get, shared_se
 from paxos.native.engine._orders cimport handle_orders
 from paxos.native.engine._chosen_cache cimport cache_behind, cache_free, cache_refill, cache_serve
 from paxos.native.protocol._leadership cimport leadership_best
-from paxos.native.engine._member_gossip cimport members_join, members_met, members_rival_alive, members_told
+from paxos.native.engine._member_gossip cimport members_claimed, members_join, members_rival_alive
 from paxos.native.protocol._proposer cimport proposer_crowded, proposer_distance
 from paxos.native.engine._old_copies cimport copies_hello, copies_log, copies_restore, copies_tell, copies_told
 from paxos.native.engine._prune cimport prune_full, prune_idle_groups, prune_next, prune_rotates
@@ -75,7 +75,7 @@ from paxos.native.log._log_writer cimport (
     STORE_NO_SPACE_CODE, store_flush, store_full, store_pending, store_recycle, store_rotate,
 )
 from paxos.native.protocol._types cimport (
-    FRAME_ALIVE, FRAME_JOIN, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED, FRAME_MEMBERS, FRAME_PEER_MESSAGE,
+    FRAME_ALIVE, FRAME_JOIN, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED, FRAME_PEER_MESSAGE,
     FRAME_PREVOTE, FRAME_READ_INDEX_REPLY, FRAME_STARTS, Frame, GROUP_ID_MAX, Membership, NO_ROW, PeerMessage,
     RECORD_BASE, RECORD_BOOTSTRAP, RECORD_BOOTSTRAPPED, RECORD_DROPPED, RECORD_IDENTITY, RECORD_STARTS, Value, bit,
     value_new, value_unref,
@@ -167,9 +167,6 @@ cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
     _check_earlier_log(h)           # before this frame can change the members
     if h.stopped_voting and frame.type != FRAME_PEER_MESSAGE:
         return ROUND_TAKEN
-    if frame.type == FRAME_MEMBERS:
-        members_told(h, frame, False)
-        return ROUND_TAKEN
     if frame.type == FRAME_ALIVE:
         if starts_newest(&h.bootstrap.starts, frame):
             alive_receive(h, frame)
@@ -222,8 +219,8 @@ cdef int round_frame(Host *h, const Frame *frame) noexcept nogil:
 cdef int round_hello(Host *h, const Frame *frame) noexcept nogil:
     cdef int reason = bootstrap_receive(&h.bootstrap, h.now, frame)
     execute_effects(h, &h.bootstrap.out, NULL)
-    if reason == HELLO_NEWER:
-        return reason
+    if reason == REFUSE_BEHIND:
+        members_claimed(h, frame.sender)
     if reason == REFUSE_NONE and members_rival_alive(h, frame):
         return REFUSE_OTHER_INCARNATION
     if reason == REFUSE_NONE:
@@ -240,8 +237,6 @@ cdef int round_hello(Host *h, const Frame *frame) noexcept nogil:
 cdef void round_peer(Host *h, uint32_t index, bint up) noexcept nogil:
     cdef uint32_t k, member_index
     cdef HostedGroup *g
-    if up:
-        members_met(h)
     for k in range(h.group_count):
         g = h.groups[k]
         if g.replica == NULL:

@@ -28,6 +28,8 @@ cdef struct NetworkLink:            # sends frames to other members; frames may 
     uint32_t (*connected)(void *context) noexcept nogil                 # bit i: member i is connected
     void (*report)(void *context, Status *status) noexcept nogil        # fills in the network counters
     void (*members)(void *context, const Membership *m) noexcept nogil  # passes a new membership to the network
+    # Passes the address of a member for which the network has none. NULL in the simulator, which has no addresses.
+    void (*address)(void *context, uint32_t node, const char *text) noexcept nogil
 
 cdef struct HeldSend:               # a frame that waits until a log record is durable
     uint64_t after                  # the frame is sent after the record with this number is durable
@@ -226,8 +228,10 @@ cdef struct Host:
     uint64_t starts_segment         # the newest RECORD_STARTS is in this segment or a newer one; 0: there is none
     uint64_t hold                   # the log keeps this many instances below a checkpoint for other nodes
     uint64_t budget                 # bytes; a log above this size keeps no instances for other nodes
-    int64_t contact_at              # time when a connection to a member was last opened
-    int64_t met_at                  # time when this node last reached a member after a long time, or last changed its leader
+    int64_t seeks_since             # time since which this node has sought newer members in vain; 0: it seeks none
+    int64_t seek_due                # time at which to ask for newer members again
+    int64_t claimed_since           # time when an unknown node first claimed newer members during that search; 0: none has
+    bint seek_alarmed               # true after the present search has raised its alarm
     int64_t awake                   # time when the node started, or continued after its last long pause
     int64_t paused_at               # time of the last pause in a long log write; see _alive
     int64_t shown_at                # time when this node last told the others, during a long write, that it is alive

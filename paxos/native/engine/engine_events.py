@@ -164,7 +164,12 @@ class LogMessage(EngineEvent):
     level: int
     text: str
     #: The kind of the alarm to raise, or None.
-    alarm: Literal["disk-full", "log-lost", "value-too-large", "old-copy", "newer-members", "clock-wrong"] | None
+    alarm: (
+        Literal[
+            "disk-full", "log-lost", "value-too-large", "old-copy", "newer-members", "clock-wrong", "no-live-member"
+        ]
+        | None
+    )
 
 
 class Intake(enum.Enum):

@@ -74,9 +74,8 @@ cdef struct Conn:
 
 cdef enum:                          # where an address of a peer comes from; an index into Peer.endpoints
     ENDPOINT_MEMBERS = 0            # from the membership
-    ENDPOINT_CLUSTER = 1            # from cluster= of this node
-    ENDPOINT_HELLO = 2              # from cluster= of the peer, which has named the address in its HELLO
-    PEER_ENDPOINTS = 3
+    ENDPOINT_CLUSTER = 1            # from cluster= of this node, or from a member that this node has dialled
+    PEER_ENDPOINTS = 2
 
 cdef struct PeerEndpoint:           # an address at which the peer may be found
     char text[256]                  # HOST:PORT; "": there is no such address
@@ -93,7 +92,7 @@ cdef struct PeerEndpoint:           # an address at which the peer may be found
 cdef struct Peer:
     uint32_t node
     bint known                      # true if the peer is another node and has an address
-    PeerEndpoint endpoints[3]
+    PeerEndpoint endpoints[2]
     uint32_t at                     # index of the endpoint that this node dials now
     int64_t asked                   # time when this node stops waiting for the lookup; 0: the node is not waiting
     Address address                 # the IP address that this node dialled last
@@ -107,7 +106,7 @@ cdef struct Peer:
     int64_t backoff                 # longest pause after the next failed attempt, in ns
     int64_t refused_at              # time of the last log message about a refusal by this peer; 0: never
     uint32_t refused_reason
-    char claimed[256]               # the address that the peer advertises, if this node must not use it; else ""
+    char claimed[256]               # the address in the peer's HELLO. It is only shown: a copy names its own (rule 29)
     int64_t astray                  # time of the last log message about a wrong address in the membership; 0: never
     OutQueue out
 
@@ -129,7 +128,9 @@ cdef struct Net:
     int64_t waits_since             # time when this node began to wait for the bootstrap; 0: it has not begun yet
     int64_t told_missing            # time of the last log message about nodes that are missing for the bootstrap
     uint32_t peer_count
-    Peer peers[31]                  # one entry for each member, in the order of the membership
+    uint32_t member_count           # number of rows in the membership. The peers behind them only get HELLOs
+    bint dials_non_members          # true while the other nodes of `configured` are peers, too (rules 30 and 31)
+    Peer peers[31]                  # one entry for each member, in the order of the membership; then the non-members
     # By the index of the peer, and then VISITOR_INDEX.
     ConnectFailure connect_failures[32]
     uint32_t configured_count       # number of nodes in the configuration of this node

@@ -6,8 +6,6 @@ from paxos.native.network._conn cimport Conn, Net
 # Sets a peer's two addresses: one from the membership, and one from this node's cluster=. An unknown address is "". The caller
 # must first clear the peer's entry in Net.peers.
 cdef void dial_to(Net *net, uint32_t index, const char *in_members, const char *in_cluster) noexcept nogil
-# Sets the address that the peer advertised in a valid HELLO. This node uses it only if it knows no other address of the peer.
-cdef void dial_named(Net *net, uint32_t index, const char *text) noexcept nogil
 # Call this when it is time to dial a peer, and regularly while the peer's name is being resolved.
 cdef void dial_due(Net *net, uint32_t index) noexcept nogil
 # Logs a failed attempt to connect, after two seconds of failures and then once a minute. So nothing is logged if all

@@ -4,7 +4,7 @@
 The name of a peer is resolved again for each attempt, in another thread (see _resolver). If the lookup fails or is too slow, this
 node uses the addresses from the last successful lookup. If a name has several addresses, the node tries one after the other.
 
-An address may be wrong, and another process may answer there. So a peer has up to three endpoints, which are tried in turn. An
+An address may be wrong, and another process may answer there. So a peer has up to two endpoints, which are tried in turn. An
 attempt succeeds only when the answering node proves in its HELLO that it is the expected peer (rule 29).
 """
 from libc.errno cimport EINPROGRESS, errno
@@ -14,7 +14,7 @@ from libc.string cimport memcpy, memset, strcmp, strerror, strlen
 from paxos.native._syscalls cimport READABLE, WRITABLE, poller_add, poller_change, tcp_open
 from paxos.native.network._conn cimport (
     BACKOFF_LOW_MS, CONN_CONNECTING, CONN_DIALLED, CONN_HANDSHAKE, CONN_OPEN, HELLO_SECONDS, PEER_ENDPOINTS, ENDPOINT_CLUSTER,
-    ENDPOINT_HELLO, ENDPOINT_MEMBERS, Conn, Net, Peer, PeerEndpoint, back_off, conn_new, drop, note_connect_failure, options,
+    ENDPOINT_MEMBERS, Conn, Net, Peer, PeerEndpoint, back_off, conn_new, drop, note_connect_failure, options,
 )
 from paxos.native.engine._queues cimport queues_log
 from paxos.native.log._reserve cimport LOG_DESCRIPTORS, reserve_lend, reserve_refill
@@ -58,7 +58,6 @@ cdef void set_endpoint(Peer *p, uint32_t kind, const char *text) noexcept nogil:
 
 
 cdef void dial_to(Net *net, uint32_t index, const char *in_members, const char *in_cluster) noexcept nogil:
-    cdef char said[200]
     cdef Peer *p = &net.peers[index]
     p.backoff = BACKOFF_LOW_MS * MILLISECOND
     p.next_dial = net.now
@@ -66,22 +65,6 @@ cdef void dial_to(Net *net, uint32_t index, const char *in_members, const char *
         return
     set_endpoint(p, ENDPOINT_MEMBERS, in_members)
     set_endpoint(p, ENDPOINT_CLUSTER, in_cluster)
-    if not p.known:
-        snprintf(said, sizeof(said), "node %u has no address, neither in the membership nor in cluster= of this node. "
-                 "This node can reach it only after node %u has connected to this node", p.node, p.node)
-        queues_log(net.queues, 30, said)
-
-
-cdef void dial_named(Net *net, uint32_t index, const char *text) noexcept nogil:
-    cdef Peer *p = &net.peers[index]
-    # A node started elsewhere from a copy of the peer's data directory advertises its own address. If that copy received votes
-    # and values while the peer is down, acknowledged writes could be lost. So the advertised address is not used if an operator
-    # has configured an address for the peer.
-    if p.endpoints[ENDPOINT_MEMBERS].text[0] or p.endpoints[ENDPOINT_CLUSTER].text[0]:
-        snprintf(p.claimed, sizeof(p.claimed), "%s", text)
-        return
-    if text[0] and strcmp(p.endpoints[ENDPOINT_HELLO].text, text) != 0:
-        set_endpoint(p, ENDPOINT_HELLO, text)
 
 
 cdef void dial_failed(Net *net, uint32_t index, const char *why) noexcept nogil:

@@ -50,6 +50,8 @@ class Engine(NodeEngine):
     ) -> None: ...
     def renew(self, credentials: Credentials) -> None:
         """Replaces the credentials within a second. Raises ConfigError if the new ones cannot be used."""
+    def add_address(self, node: int, address: str) -> None:
+        """Gives the engine ``HOST:PORT`` of a member that has no address, neither in the membership nor in ``addresses``."""
     def watch_calls(self, slots: CallSlots) -> None:
         """Lets the native thread name a call that holds the GIL. Call this before ``start``."""
     def connect_failures(self) -> dict[int, int]:

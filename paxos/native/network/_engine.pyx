@@ -14,8 +14,10 @@ from libc.stdlib cimport free
 from paxos.native.network._conn cimport VISITOR_INDEX, Net
 from paxos.native.network._connect_failure cimport FAILURE_OLD_COPY, ConnectFailure
 from paxos.native.engine._histogram cimport shared_get
-from paxos.native.engine._queues cimport ORDER_STEP_LOG, queues_free, queues_init, queues_log, queues_order, queues_stop
-from paxos.native.engine._node_engine cimport NodeEngine
+from paxos.native.engine._queues cimport (
+    ORDER_ADDRESS, ORDER_STEP_LOG, queues_free, queues_init, queues_log, queues_order, queues_stop,
+)
+from paxos.native.engine._node_engine cimport NodeEngine, value_of
 from paxos.native.network._host cimport Native, native_ask, native_init, native_run
 from paxos.native.network._net cimport net_abandon, net_free, net_init, net_members
 from paxos.native.network._stream cimport stream_renew
@@ -161,6 +163,10 @@ cdef class Engine(NodeEngine):
             context_free(context)
         else:
             stream_renew(&self.native.net, context)
+
+    def add_address(self, uint32_t node, str address not None):
+        if not self.stopped:
+            queues_order(&self.host.queues, 0, ORDER_ADDRESS, node, 0, 0, value_of(address.encode("ascii") + b"\0"))
 
     def knows_cluster(self):
         return NodeEngine.knows_cluster(self) or shared_get(&self.native.knows_cluster) != 0

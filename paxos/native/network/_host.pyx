@@ -9,17 +9,18 @@ _engine calls native_ask while the node opens, and then runs native_run in the e
     node 1, which has dialled                                            node 2, which has accepted
     say_hello                          |-- HELLO to node 2 ------------>| receive: round_hello checks the sender
     read_answer checks who answers     |<------------ HELLO to node 1 --| answer_hello
-    greet tells the replicas           |-- MEMBERS, if they changed --->|
-                                       |-- all other frames ----------->|
+                                       |<------ MEMBERS, if they differ |
+    greet tells the replicas           |-- all other frames ----------->|
 
 A HELLO names the sender's cluster, its *incarnation* (the random id of its log), and the receiver's last known log position.
 So a node can find out that its data directory is an *old copy*, which has lost promises (rule 31). Other answers to a HELLO:
 
 - REFUSE, with a reason. An old copy first gets the HELLO. A removed or replaced node first gets HELLO and MEMBERS, as proof.
-- An unknown node of this cluster with a newer membership (HELLO_NEWER) gets the HELLO, and must then send MEMBERS that list it.
-  Until then, `conn.peer` is NO_PEER_INDEX.
 - `hello.to == 0` means "any member". It comes from a node that asks to join, or from `paxos init`: see asked_to_join. Such a
   connection stays open with `conn.node == 0`, and carries only the answers.
+
+**Newer members (rule 30).** A node without a leader repeats its HELLO each second, and also sends it to the other nodes in
+cluster=: see seek_members. It takes a membership only from their answers, never from a node that has dialled it.
 """
 from libc.signal cimport SIGALRM, SIG_DFL, signal
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
@@ -27,10 +28,9 @@ from libc.stdio cimport fflush, fprintf, snprintf, stderr
 from libc.string cimport memcpy, memset, strdup, strerror, strlen, strncmp
 from paxos.native._syscalls cimport TcpState, tcp_waits
 from paxos.native.protocol._bootstrap cimport (
-    Bootstrap, HELLO_FRAME_BYTES, HELLO_NEWER, MEMBERS_FRAME_BYTES, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_NOT_MEMBER,
+    Bootstrap, HELLO_FRAME_BYTES, MEMBERS_FRAME_BYTES, REFUSE_BEHIND, REFUSE_NONE, REFUSE_NOT_FOR_ME, REFUSE_NOT_MEMBER,
     REFUSE_NO_VERSION, REFUSE_OLD_COPY, REFUSE_OTHER_CLUSTER, REFUSE_OTHER_CONFIG, REFUSE_OTHER_INCARNATION,
-    STATE_BOOTSTRAPPED, STATE_BOOTSTRAPPING, bootstrap_answered, bootstrap_hello, bootstrap_kin, bootstrap_members,
-    bootstrap_version,
+    STATE_BOOTSTRAPPED, STATE_BOOTSTRAPPING, bootstrap_answered, bootstrap_hello, bootstrap_kin, bootstrap_version,
 )
 from paxos.native.protocol._codec cimport crc32c
 from paxos.native.network._conn cimport (
@@ -38,7 +38,7 @@ from paxos.native.network._conn cimport (
     REASON_NOT_ADMITTED, REASON_NOT_FOR_ME, REASON_NO_HELLO, REASON_SENDER, Conn, Net, Peer, conn_held, drop,
     note_connect_failure,
 )
-from paxos.native.network._dial_peers cimport dial_named, dial_proved
+from paxos.native.network._dial_peers cimport dial_proved
 from paxos.native.network._gate cimport gate_charge, gate_clock
 from paxos.native.engine._histogram cimport shared_get, shared_set
 from paxos.native.engine._busy cimport busy_wake
@@ -49,14 +49,14 @@ from paxos.native.engine._queues cimport (
 )
 from paxos.native.engine._chosen_cache cimport frame_head
 from paxos.native.network._net cimport (
-    net_connected, net_deadline, net_flush, net_frame, net_hello, net_members, net_more, net_open_for_non_member,
+    net_address, net_connected, net_deadline, net_flush, net_frame, net_hello, net_members, net_more,
     net_opened, net_poll, net_read, net_refuse, net_refused, net_same, net_send, net_sweep, net_tick,
 )
-from paxos.native.protocol._membership cimport membership_alone, membership_index
+from paxos.native.protocol._membership cimport membership_alone
 from paxos.native.network._connect_failure cimport FAILURE_NONE, FAILURE_OLD_COPY, NOBODY_ID
 from paxos.native.network._outqueue cimport out_fill, out_open
 from paxos.native.engine._init_request cimport INIT_ANSWER_BYTES, init_asked
-from paxos.native.engine._member_gossip cimport members_told
+from paxos.native.engine._member_gossip cimport members_answer, members_seek, members_told
 from paxos.native.engine._old_copies cimport copies_answer
 from paxos.native.engine._alive cimport long_write_pause
 from paxos.native.engine._prefetch cimport prefetch
@@ -67,8 +67,8 @@ from paxos.native.engine._round cimport (
 )
 from paxos.native.engine._state cimport Host, HostedGroup, arrays_ahead, group_ahead, group_of
 from paxos.native.protocol._types cimport (
-    FRAME_HELLO, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_REFUSE, Frame, Hello, MAX_MEMBERS, Member, Membership,
-    NO_ROW, PeerMessage, Refuse, Value, WIRE_OLDEST, WIRE_VERSION, bit, value_new, value_unref,
+    FRAME_HELLO, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_REFUSE, Frame, Hello, PeerMessage, Refuse, Value,
+    WIRE_OLDEST, WIRE_VERSION, bit, value_new, value_unref,
 )
 
 from paxos.errors import no_cluster_advice
@@ -161,6 +161,7 @@ cdef void native_init(Native *n) noexcept nogil:
     n.host.link.connected = net_connected
     n.host.link.report = _report
     n.host.link.members = net_members
+    n.host.link.address = net_address
 
 
 # ---- received frames ----
@@ -187,6 +188,9 @@ cdef void refuse(Native *n, Conn *conn, int reason, const Frame *frame) noexcept
         snprintf(text, sizeof(text), "node %u belongs to another cluster", h.options.node)
     elif reason == REFUSE_NOT_MEMBER:
         snprintf(text, sizeof(text), "node %u is not a member of this cluster", frame.sender)
+    elif reason == REFUSE_BEHIND:
+        snprintf(text, sizeof(text), "node %u has missed the change that added node %u", h.options.node, frame.sender)
+        reason = REFUSE_NOT_MEMBER      # for the counters
     elif reason == REFUSE_OTHER_INCARNATION:
         snprintf(text, sizeof(text), "the cluster knows node %u in another incarnation: its data directory was "
                  "replaced, or two processes use this node id", frame.sender)
@@ -223,43 +227,58 @@ cdef void refuse(Native *n, Conn *conn, int reason, const Frame *frame) noexcept
 cdef int member_of(const Native *n, uint32_t node) noexcept nogil:
     """Returns the index of a node in `net.peers`, or -1."""
     cdef uint32_t i
-    for i in range(n.net.peer_count):
+    for i in range(n.net.member_count):
         if n.net.peers[i].node == node and node != 0:
             return <int>i
     return -1
 
 
 cdef bint answer_hello(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
-    """Answers a valid HELLO with the HELLO of this node. The two frames determine which version both nodes use."""
+    """Answers a valid HELLO. Returns False if the connection has ended.
+
+    The first answer on a connection begins with the HELLO of this node. The two HELLOs determine which version both nodes use.
+    """
     cdef uint8_t hello[HELLO_FRAME_BYTES]
-    bootstrap_hello(&n.host.bootstrap, frame.sender, hello)
-    return net_hello(&n.net, conn, bootstrap_version(<const Hello *>(frame + 1)), hello, HELLO_FRAME_BYTES)
+    cdef uint8_t members[MEMBERS_FRAME_BYTES]
+    cdef size_t size = members_answer(&n.host, frame, members)
+    if conn.state == CONN_HANDSHAKE:
+        bootstrap_hello(&n.host.bootstrap, frame.sender, hello)
+        if not net_hello(&n.net, conn, bootstrap_version(<const Hello *>(frame + 1)), hello, HELLO_FRAME_BYTES):
+            return False
+    return size == 0 or net_hello(&n.net, conn, conn.version, members, size)
 
 
-cdef void send_proof_of_removal(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
-    """Sends the membership to a node that is refused because it was removed or replaced.
+cdef bint gets_proof(const Native *n, const Frame *frame, int reason) noexcept nogil:
+    """Whether a refused node gets an answer before the REFUSE, because it trusts no refusal alone (rules 30 and 31).
 
-    The refused node needs the membership as proof, because it does not trust a refusal alone (rule 30). A node of another
-    cluster gets nothing: bootstrap_kin compares the cluster tokens.
+    An old copy needs the HELLO, and a removed or replaced node needs the membership. A node of another cluster gets nothing.
     """
     cdef uint8_t members[MEMBERS_FRAME_BYTES]
-    cdef size_t size = bootstrap_members(&n.host.bootstrap, members)
-    if (size != 0 and conn.state == CONN_HANDSHAKE and bootstrap_kin(&n.host.bootstrap, frame)
-            and answer_hello(n, conn, frame)):
-        net_hello(&n.net, conn, conn.version, members, size)
+    if reason == REFUSE_NOT_MEMBER or reason == REFUSE_OTHER_INCARNATION:
+        return members_answer(&n.host, frame, members) != 0
+    return reason == REFUSE_OLD_COPY
+
+
+cdef void repeat_hello(Native *n, uint32_t index) noexcept nogil:
+    """Sends a HELLO on the open connection to a peer, if there is one."""
+    cdef Peer *p = &n.net.peers[index]
+    cdef uint8_t hello[HELLO_FRAME_BYTES]
+    bootstrap_hello(&n.host.bootstrap, p.node, hello)
+    if index < n.net.member_count:
+        net_send(&n.net, bit(index), hello, HELLO_FRAME_BYTES, NULL)
+    elif p.dialled != NULL and p.dialled.state == CONN_OPEN:        # a non-member has no queue
+        net_hello(&n.net, p.dialled, p.dialled.version, hello, HELLO_FRAME_BYTES)
 
 
 cdef void dial_back(Native *n, uint32_t index) noexcept nogil:
     """Makes sure that the process at a peer's address soon learns what this node knows about the peer's log (rule 31)."""
     cdef Peer *p = &n.net.peers[index]
-    cdef uint8_t hello[HELLO_FRAME_BYTES]
     if p.dialled == NULL:
         p.backoff = BACKOFF_LOW_MS * <int64_t>MILLISECOND
         p.next_dial = n.net.now
         return
     # If the peer's process has died silently, this frame makes its machine close the connection. This node then redials.
-    bootstrap_hello(&n.host.bootstrap, p.node, hello)
-    net_send(&n.net, bit(index), hello, HELLO_FRAME_BYTES, NULL)
+    repeat_hello(n, index)
 
 
 cdef void note_old_copy(Net *net, Conn *conn, uint32_t index, uint32_t cause) noexcept nogil:
@@ -267,20 +286,6 @@ cdef void note_old_copy(Net *net, Conn *conn, uint32_t index, uint32_t cause) no
     cdef Peer *p = &net.peers[index]
     if p.accepted == NULL and p.dialled != NULL and p.dialled.state == CONN_OPEN and net_same(p.dialled, conn):
         note_connect_failure(net, p.dialled, p.node, cause)
-
-
-cdef bint may_introduce(const Native *n, const Conn *conn) noexcept nogil:
-    """Returns whether an unknown node may report a newer membership.
-
-    A certificate alone must not grant membership (rule 40), so cluster= must name the node, too. A sole voter lets every report
-    through, because it only raises an alarm and never adopts the members.
-    """
-    cdef uint32_t i
-    for i in range(n.net.configured_count):
-        if n.net.configured[i].node == conn.node:
-            return True
-    return (conn.tls == NULL or conn.tls.node == 0
-            or (n.host.groups[0].replica != NULL and membership_alone(n.host.groups[0].replica)))
 
 
 cdef void asked_to_init(Native *n, Conn *conn, const Hello *hello) noexcept nogil:
@@ -295,7 +300,7 @@ cdef void asked_to_init(Native *n, Conn *conn, const Hello *hello) noexcept nogi
     memcpy(out, &f, sizeof(Frame))
     f.crc = crc32c(0, out + 12, size - 12)
     memcpy(out, &f, sizeof(Frame))
-    net_open_for_non_member(&n.net, conn, 0)
+    conn.state = CONN_OPEN
     net_hello(&n.net, conn, WIRE_VERSION, out, size)
 
 
@@ -318,7 +323,7 @@ cdef void asked_to_join(Native *n, Conn *conn, const Frame *frame) noexcept nogi
     elif hello.state == STATE_BOOTSTRAPPED and not bootstrap_kin(&n.host.bootstrap, frame):
         refuse(n, conn, REFUSE_OTHER_CLUSTER, frame)
     elif queues_have_space(&n.host.queues):
-        net_open_for_non_member(&n.net, conn, 0)
+        conn.state = CONN_OPEN
         message = value_new(0, 0, <uint32_t>(13 + size))
         memcpy(message.data, b"\222\251AskToJoin\331", 12)     # MessagePack: the name, and a text of up to 255 bytes
         message.data[12] = <uint8_t>size
@@ -343,32 +348,23 @@ cdef void receive(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
         conn.inc_hi = frame.inc_hi
         conn.inc_lo = frame.inc_lo
         reason = round_hello(h, frame)
-        if reason == HELLO_NEWER:
-            if conn.state == CONN_HANDSHAKE:
-                if answer_hello(n, conn, frame):
-                    net_open_for_non_member(net, conn, frame.sender)
-                return
-            reason = REFUSE_NOT_MEMBER          # the peer should have sent MEMBERS after its first HELLO
         index = member_of(n, frame.sender)
         if reason == REFUSE_NONE and (index < 0 or <uint32_t>index == h.bootstrap.self):
             reason = REFUSE_NOT_MEMBER
-        # Refuse the HELLO, or accept it. A valid HELLO on an open connection (see dial_back) needs no answer.
         if reason != REFUSE_NONE:
             note_connect_failure(net, conn, frame.sender, <uint32_t>reason)
-            if reason == REFUSE_OLD_COPY and conn.state == CONN_HANDSHAKE and not answer_hello(n, conn, frame):
+            if gets_proof(n, frame, reason) and not answer_hello(n, conn, frame):
                 return
-            if reason == REFUSE_NOT_MEMBER or reason == REFUSE_OTHER_INCARNATION:
-                send_proof_of_removal(n, conn, frame)
             refuse(n, conn, reason, frame)
             if reason == REFUSE_OLD_COPY and index >= 0:
                 note_old_copy(net, conn, <uint32_t>index, FAILURE_OLD_COPY)
                 dial_back(n, <uint32_t>index)
         elif conn.state == CONN_OPEN and conn.node != frame.sender:
             net_refuse(net, conn, REASON_SENDER, NULL, 0)
-        elif conn.state == CONN_HANDSHAKE and answer_hello(n, conn, frame):
+        elif answer_hello(n, conn, frame) and conn.state == CONN_HANDSHAKE:
             note_old_copy(net, conn, <uint32_t>index, FAILURE_NONE)
             net_opened(net, conn, <uint32_t>index)
-            dial_named(net, <uint32_t>index, (<const Hello *>(frame + 1)).address)
+            snprintf(net.peers[index].claimed, sizeof(net.peers[0].claimed), "%s", (<const Hello *>(frame + 1)).address)
         return
     # The frame is not a HELLO.
     if conn.state == CONN_HANDSHAKE:
@@ -380,18 +376,6 @@ cdef void receive(Native *n, Conn *conn, const Frame *frame) noexcept nogil:
     if frame.type == FRAME_REFUSE:
         net_refuse(net, conn, REASON_DIRECTION, NULL, 0)
         return
-    if conn.peer == NO_PEER_INDEX:
-        # The sender is not a known member. From such a sender, this node accepts only a newer list of members, and this
-        # list must contain the sender.
-        if frame.type == FRAME_MEMBERS and may_introduce(n, conn):
-            round_frame(h, frame)
-        index = member_of(n, frame.sender)
-        if index < 0 or frame.type == FRAME_PIECE:
-            net_refuse(net, conn, REASON_NOT_MEMBER, NULL, 0)
-            return
-        net_opened(net, conn, <uint32_t>index)
-        if frame.type == FRAME_MEMBERS:
-            return
     taken = round_frame(h, frame)
     if taken == ROUND_NOT_ADMITTED:
         net_refuse(net, conn, REASON_NOT_ADMITTED, NULL, 0)
@@ -479,7 +463,7 @@ cdef void read_answer(Native *n, Conn *conn, bint only_hello) noexcept nogil:
                 note_connect_failure(net, conn, conn.node, <uint32_t>reason)
                 net_refuse(net, conn, reason - REFUSE_NOT_FOR_ME + REASON_NOT_FOR_ME, NULL, 0)
         elif frame.type == FRAME_MEMBERS and conn.state == CONN_OPEN:
-            members_told(&n.host, frame, True)
+            members_told(&n.host, frame)
         else:
             net_refuse(net, conn, REASON_DIRECTION, NULL, 0)
     if conn.state == CONN_OPEN:
@@ -498,10 +482,7 @@ cdef void say_hello(Native *n) noexcept nogil:
 
 
 cdef void greet(Native *n) noexcept nogil:
-    """Sends HELLO on new connections, and MEMBERS to the peers that have answered (`came_up`). Tells the replicas which
-    connections were opened and closed."""
-    cdef uint8_t members[MEMBERS_FRAME_BYTES]
-    cdef size_t size = 0
+    """Sends HELLO on new connections. Tells the replicas which connections to members were opened and closed."""
     cdef uint32_t i, up, down
     say_hello(n)
     up = n.net.came_up
@@ -510,19 +491,31 @@ cdef void greet(Native *n) noexcept nogil:
         return
     n.net.came_up = 0
     n.net.went_down = 0
-    for i in range(n.net.peer_count):
+    for i in range(n.net.member_count):
         if up & bit(i):
             n.net.peers[i].greeted = True
             out_open(&n.net.peers[i].out, n.net.now)
-            if size == 0:
-                size = bootstrap_members(&n.host.bootstrap, members)
-            if size != 0:
-                net_send(&n.net, bit(i), members, size, NULL)
-            out_fill(&n.net.peers[i].out, n.net.now)        # the first probe. It must follow the MEMBERS frame
+            out_fill(&n.net.peers[i].out, n.net.now)        # the first probe
         if down & bit(i):
             round_peer(&n.host, i, False)
         if up & bit(i):
             round_peer(&n.host, i, True)
+
+
+cdef void dial_non_members(Native *n, bint wanted) noexcept nogil:
+    """Begins or ends the connections to the nodes that are in cluster=, but not in the membership."""
+    if n.net.dials_non_members != wanted:
+        n.net.dials_non_members = wanted
+        net_members(&n.net, &n.host.bootstrap.members)
+
+
+cdef void seek_members(Native *n) noexcept nogil:
+    """Asks for newer members while this node has no leader. All members that it knows may have been replaced (rule 30)."""
+    cdef bint is_due = members_seek(&n.host)
+    cdef uint32_t i
+    dial_non_members(n, n.host.seeks_since != 0)
+    for i in range(n.net.peer_count if is_due else 0):
+        repeat_hello(n, i)
 
 
 cdef bint is_unacknowledged(Net *net, Conn *conn) noexcept nogil:
@@ -628,30 +621,6 @@ cdef bint _all_far(const Native *n) noexcept nogil:
     return False
 
 
-cdef uint32_t _dial_non_members(Native *n) noexcept nogil:
-    """Also connects to the nodes that are in cluster= but not in the membership. Returns a bit mask of these peers.
-
-    The directory may be a copy from a time when this node was the only voter. Then its table of members names no node with newer
-    data, and this node would accept writes alone.
-    """
-    cdef Bootstrap *f = &n.host.bootstrap
-    cdef Membership m = f.members
-    cdef uint32_t i, added = 0
-    if f.state != STATE_BOOTSTRAPPED or not membership_alone(n.host.groups[0].replica):
-        return 0
-    for i in range(n.net.configured_count):
-        if m.count == MAX_MEMBERS or membership_index(&m, n.net.configured[i].node) != NO_ROW:
-            continue
-        memset(&m.members[m.count], 0, sizeof(Member))
-        m.members[m.count].node = n.net.configured[i].node
-        memcpy(m.address[m.count], n.net.configured[i].text, sizeof(m.address[0]))
-        added |= bit(m.count)
-        m.count += 1
-    if added:
-        net_members(&n.net, &m)
-    return added
-
-
 cdef void native_ask(Native *n) noexcept nogil:
     """Runs only handshakes, until all peers have reported what they know of this node's log, or the time is up (rule 31).
 
@@ -667,10 +636,14 @@ cdef void native_ask(Native *n) noexcept nogil:
     cdef int64_t until = asked + h.options.election_min * (1 if net.tls == NULL else 2)
     cdef int64_t latest = until + FAR_ANSWER_SECONDS * <int64_t>SECOND
     cdef int64_t begun
-    cdef uint32_t i, non_members
+    cdef uint32_t i, non_members = 0
     if h.restart_count == 1:
         return                          # a new log: no copy of it has made promises
-    non_members = _dial_non_members(n)
+    # The directory may be a copy from a time when this node was the only voter. Then its table of members names no node with
+    # newer data, and this node would accept writes alone.
+    dial_non_members(n, h.bootstrap.state == STATE_BOOTSTRAPPED and membership_alone(h.groups[0].replica))
+    for i in range(net.member_count, net.peer_count):
+        non_members |= bit(i)
     while not h.old_copy_reason[0] and not h.outgrown and (non_members & ~net.came_up or not _greeted_by_all(h)):
         net_poll(net, 0)
         h.now = net.now
@@ -705,8 +678,7 @@ cdef void native_ask(Native *n) noexcept nogil:
         net_flush(net, h.now)
         net_sweep(net)
         usleep(200)
-    if non_members:
-        net_members(net, &h.bootstrap.members)
+    dial_non_members(n, False)
 
 
 # ---- the loop ----
@@ -760,6 +732,7 @@ cdef void native_run(Native *n) noexcept nogil:
             if i < n.net.accepted_count:        # drop() shrinks the array by moving the last connection into the freed slot
                 read_connection(n, n.net.accepted[i])
         replace_forgotten(n)
+        seek_members(n)
         net_tick(&n.net)
         greet(n)
         report_missing_cluster(n)

@@ -3,9 +3,9 @@
 
 Each node dials every other node. So there are two connections between two nodes. A node sends frames only on the
 connection that it has dialled, and receives frames only on the connection that it has accepted. There is one exception:
-a node answers a HELLO on the same connection, with a HELLO, a REFUSE, or both. Between them may be a MEMBERS frame,
-which proves to a removed node that it was removed (rule 30). The dialling node sends other frames only after it has received the
-answering HELLO (rule 29).
+a node answers a HELLO on the same connection, with a HELLO, a REFUSE, or both. A MEMBERS frame travels only as a part of
+such an answer, so its receiver has dialled its sender (rule 30). The dialling node sends other frames only after it has received
+the answering HELLO (rule 29).
 
 Only net_poll blocks. All other functions return at once.
 """
@@ -35,9 +35,6 @@ cdef bint net_same(const Conn *a, const Conn *b) noexcept nogil
 cdef void net_refused(Net *net, Conn *conn, const Refuse *refuse) noexcept nogil
 # Call this after a valid HELLO from a member.
 cdef void net_opened(Net *net, Conn *conn, uint32_t peer) noexcept nogil
-# Call this after a HELLO from an unknown node that has a newer list of members. The node must send this list before the handshake
-# times out.
-cdef void net_open_for_non_member(Net *net, Conn *conn, uint32_t node) noexcept nogil
 # Refuses a connection, and closes it. `reason` is one of REASON_…. If `frame` is not NULL, sends `frame` first.
 cdef void net_refuse(Net *net, Conn *conn, int reason, const uint8_t *frame, size_t size) noexcept nogil
 cdef void net_tick(Net *net) noexcept nogil                     # dials peers, and closes connections that took too long
@@ -49,6 +46,7 @@ cdef bint net_more(const Net *net) noexcept nogil
 
 # Sets the members and their addresses. Closes the connections with nodes that are not members any more.
 cdef void net_members(void *context, const Membership *m) noexcept nogil
+cdef void net_address(void *context, uint32_t node, const char *text) noexcept nogil
 cdef void net_send(void *context, uint32_t peers, const uint8_t *head, size_t size, Value *value) noexcept nogil
 cdef void net_flush(void *context, int64_t now) noexcept nogil
 cdef uint32_t net_connected(void *context) noexcept nogil

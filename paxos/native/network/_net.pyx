@@ -24,13 +24,13 @@ from paxos.native._syscalls cimport (
 from paxos.native.protocol._codec cimport FRAME_BAD_MAGIC, FRAME_OK, FRAME_SHORT, frame_check
 from paxos.native.network._conn cimport (
     BACKOFF_HIGH_MS, BACKOFF_LOW_MS, CONN_ACCEPTED, CONN_CLOSED, CONN_CONNECTING, CONN_DIALLED, CONN_HANDSHAKE, CONN_LINGER,
-    CONN_OPEN, HELLO_SECONDS, MAX_ACCEPTED_CONNECTIONS, NO_PEER_INDEX, PEER_ENDPOINTS, ENDPOINT_HELLO, ENDPOINT_MEMBERS, REASON_LENGTH,
+    CONN_OPEN, HELLO_SECONDS, MAX_ACCEPTED_CONNECTIONS, NO_PEER_INDEX, PEER_ENDPOINTS, ENDPOINT_MEMBERS, REASON_LENGTH,
     REASON_MAGIC, REASON_NO_HELLO, REASON_PIECE, REASON_TLS, REASON_TOO_MANY, Address, Peer, complain, conn_free,
     conn_new, drop, note, note_as, note_connect_failure, options,
 )
 from paxos.native.engine._queues cimport Queues, queues_log
 from paxos.native.log._reserve cimport LOG_DESCRIPTORS, reserve_lend, reserve_refill
-from paxos.native.network._dial_peers cimport connected, dial_due, dial_failed, dial_named, dial_to
+from paxos.native.network._dial_peers cimport connected, dial_due, dial_failed, dial_to
 from paxos.native.network._gate cimport gate_admits, gate_charge, gate_clock, gate_pause, gate_tick
 from paxos.native.network._connect_failure cimport FAILURE_NO_NODE, FAILURE_SILENT
 from paxos.native.network._outqueue cimport out_deadline, out_drop, out_init, out_lane, out_push, out_receive
@@ -39,9 +39,12 @@ from paxos.native.network._resolver cimport lookup_drop
 from paxos.native.network._sockets cimport SHUT_WR, address_capacity, address_pointer, close, shutdown
 from paxos.native.network._stream cimport stream_flush, stream_read, stream_send, stream_take_renewed, stream_waits
 from paxos.native.network._tls cimport context_free
+from paxos.native.protocol._bootstrap cimport REFUSE_BEHIND
 from paxos.native.protocol._links cimport LANE_CONTROL
+from paxos.native.protocol._membership cimport membership_index
 from paxos.native.protocol._types cimport (
-    FRAME_PIECE, FRAME_PREVOTE, FRAME_PROMISE, WHOLE_FRAME_BYTES, Frame, Membership, Refuse, Value, bit, xrealloc,
+    FRAME_PIECE, FRAME_PREVOTE, FRAME_PROMISE, MAX_MEMBERS, NO_ROW, WHOLE_FRAME_BYTES, Frame, Membership, Refuse, Value, bit,
+    xrealloc,
 )
 
 cdef enum:
@@ -282,11 +285,6 @@ cdef bint net_same(const Conn *a, const Conn *b) noexcept nogil:
     return a.inc_hi == b.inc_hi and a.inc_lo == b.inc_lo
 
 
-cdef void net_open_for_non_member(Net *net, Conn *conn, uint32_t node) noexcept nogil:
-    conn.node = node
-    conn.state = CONN_OPEN
-
-
 cdef void net_refuse(Net *net, Conn *conn, int reason, const uint8_t *frame, size_t size) noexcept nogil:
     note(net, reason, conn)
     if frame == NULL or conn.state == CONN_CLOSED:
@@ -317,7 +315,7 @@ cdef void net_refused(Net *net, Conn *conn, const Refuse *refuse) noexcept nogil
         p.refused_reason = refuse.reason
         snprintf(text, sizeof(text), "node %u refused this node: %.*s", p.node, <int>refuse.size,
                  <const char *>(refuse + 1))
-        queues_log(net.queues, 40, text)
+        queues_log(net.queues, 20 if refuse.reason == REFUSE_BEHIND else 40, text)     # the peer usually catches up soon
     drop(net, conn)
 
 
@@ -347,39 +345,59 @@ cdef const char *_in_cluster(const Net *net, uint32_t node) noexcept nogil:
     return ""
 
 
+cdef void _set_peer(Net *net, uint32_t index, uint32_t node, const char *in_members, bint is_member) noexcept nogil:
+    """Puts a node into an entry of `peers`, unless it is there with this address. Node 0 frees the entry."""
+    cdef Peer *p = &net.peers[index]
+    cdef bint stays = p.node == node and is_member == (index < net.member_count)
+    cdef Conn *accepted = p.accepted if stays else NULL     # a new address does not affect the connection from the node
+    cdef uint32_t k
+    if stays and strcmp(p.endpoints[ENDPOINT_MEMBERS].text, in_members) == 0:
+        return
+    if p.accepted != accepted:
+        drop(net, p.accepted)
+    stream_flush(net, p)            # the queue may contain the frame that tells the peer about its removal
+    if p.dialled != NULL:
+        drop(net, p.dialled)
+    out_drop(&p.out)
+    for k in range(PEER_ENDPOINTS):
+        lookup_drop(p.endpoints[k].lookup)
+    memset(p, 0, sizeof(Peer))
+    out_init(&p.out, net.node, &net.links[index], net.log_write)
+    net.came_up &= ~bit(index)
+    p.node = node
+    p.accepted = accepted
+    dial_to(net, index, in_members, _in_cluster(net, node))
+    if accepted != NULL:
+        p.source = accepted.address
+
+
 cdef void net_members(void *context, const Membership *m) noexcept nogil:
     cdef Net *net = <Net *>context
-    cdef char named[256]
-    cdef Conn *accepted
-    cdef uint32_t i, k
-    cdef Peer *p
+    cdef uint32_t i, node, count = m.count
     if net.queues == NULL:
         return                      # the log is being replayed, and the network is not set up yet
-    for i in range(max(net.peer_count, m.count)):
-        p = &net.peers[i]
-        if p.node == m.members[i].node and strcmp(p.endpoints[ENDPOINT_MEMBERS].text, m.address[i]) == 0:
-            continue
-        # If only the address of a node has changed, the connection from that node stays valid.
-        accepted = p.accepted if p.node == m.members[i].node else NULL
-        if p.accepted != accepted:
-            drop(net, p.accepted)
-        memcpy(named, p.endpoints[ENDPOINT_HELLO].text, sizeof(named))
-        stream_flush(net, p)        # the queue may contain the frame that tells the peer about its removal
-        if p.dialled != NULL:
-            drop(net, p.dialled)
-        out_drop(&p.out)
-        for k in range(PEER_ENDPOINTS):
-            lookup_drop(p.endpoints[k].lookup)
-        memset(p, 0, sizeof(Peer))
-        out_init(&p.out, net.node, &net.links[i], net.log_write)
-        net.came_up &= ~bit(i)
-        p.node = m.members[i].node
-        p.accepted = accepted
-        dial_to(net, i, m.address[i], _in_cluster(net, p.node))
-        if accepted != NULL:
-            p.source = accepted.address
-            dial_named(net, i, named)
-    net.peer_count = m.count
+    for i in range(m.count):
+        _set_peer(net, i, m.members[i].node, m.address[i], True)
+    for i in range(net.configured_count if net.dials_non_members else 0):
+        node = net.configured[i].node
+        if count < MAX_MEMBERS and node != net.node and membership_index(m, node) == NO_ROW:
+            _set_peer(net, count, node, "", False)
+            count += 1
+    for i in range(count, net.peer_count):
+        _set_peer(net, i, 0, "", False)
+    net.peer_count, net.member_count = count, m.count
+
+
+cdef void net_address(void *context, uint32_t node, const char *text) noexcept nogil:
+    cdef Net *net = <Net *>context
+    cdef uint32_t i
+    if net.configured_count < MAX_MEMBERS:
+        net.configured[net.configured_count].node = node
+        snprintf(net.configured[net.configured_count].text, sizeof(net.configured[0].text), "%s", text)
+        net.configured_count += 1
+    for i in range(net.member_count):
+        if net.peers[i].node == node and not net.peers[i].known:
+            dial_to(net, i, "", text)
 
 
 cdef void net_free(Net *net) noexcept nogil:
@@ -546,7 +564,7 @@ cdef uint32_t net_connected(void *context) noexcept nogil:
     cdef const Net *net = <const Net *>context
     cdef uint32_t mask = 0
     cdef uint32_t i
-    for i in range(net.peer_count):
+    for i in range(net.member_count):
         if net.peers[i].dialled != NULL and net.peers[i].dialled.state == CONN_OPEN:
             mask |= bit(i)
     return mask

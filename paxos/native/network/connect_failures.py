@@ -35,6 +35,10 @@ _CAUSES: Final = {
     5: ("it has other nodes in cluster=", "Give all nodes the same cluster=, and restart those that you change"),
     6: ("its release has no version of the protocol in common", "Run the same release; see `paxos help deploy`"),
     7: ("it knows a newer process or data directory of {own}", _TWICE),
+    8: (
+        "it has missed the change that added {own}",
+        "If this lasts, list the present members in its cluster=, and restart it; see `paxos help members`",
+    ),
     100: ("it does not have the secret of {own}", _TLS),
     101: ("its certificate is of another authority or cluster, or is unfit for a node", _CERTIFICATES),
     102: ("it refuses the certificate of {own}, or has only a secret", _CERTIFICATES),

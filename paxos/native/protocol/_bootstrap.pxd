@@ -23,7 +23,7 @@ cdef enum RefuseReason:             # why a node refuses a HELLO; its REFUSE fra
     REFUSE_OTHER_CONFIG = 5         # both nodes are empty, and their cluster= lists differ
     REFUSE_NO_VERSION = 6           # the nodes have no frame version in common
     REFUSE_OLD_COPY = 7             # the sender runs on an old copy of its data directory, or a newer process has its id
-    HELLO_NEWER = 8                 # no refusal yet: the sender is unknown, but its MEMBERS frame may list it
+    REFUSE_BEHIND = 8               # the sender is unknown, and claims a newer membership than that of the receiver
 
 cdef enum:
     HELLO_FRAME_BYTES = 456         # size of a HELLO of this release in bytes, including the frame header
@@ -65,9 +65,9 @@ cdef void bootstrap_start(Bootstrap *f, int64_t now) noexcept nogil
 cdef void bootstrap_try(Bootstrap *f) noexcept nogil
 # Writes a MEMBERS frame into `out` and returns its size. Returns 0 if this node need not send a MEMBERS frame.
 cdef size_t bootstrap_members(const Bootstrap *f, uint8_t *out) noexcept nogil
-# Whether a MEMBERS frame contains a newer membership of this cluster that this node cannot learn from the log. That is the case
-# if the sender is unknown, or if this node is not a member any more (rule 30). Copies the membership in the frame to *m.
-cdef bint bootstrap_newer(const Bootstrap *f, const Frame *frame, Membership *m) noexcept nogil
+# Whether this node must take the membership in a MEMBERS frame (rule 30). That is the case if it proves that this node is no
+# member any more, or if it is newer while this node `seeks` newer members. Copies the membership in the frame to *m.
+cdef bint bootstrap_newer(const Bootstrap *f, const Frame *frame, bint seeks, Membership *m) noexcept nogil
 # Writes a HELLO frame for node `node` into `out`. The frame has HELLO_FRAME_BYTES.
 cdef void bootstrap_hello(Bootstrap *f, uint32_t node, uint8_t *out) noexcept nogil
 # Checks the HELLO with which a dialled node has answered. Returns a RefuseReason; REFUSE_NONE means that the node is the

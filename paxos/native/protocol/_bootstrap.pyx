@@ -120,7 +120,7 @@ cdef size_t bootstrap_members(const Bootstrap *f, uint8_t *out) noexcept nogil:
     return _write_members(f, FRAME_MEMBERS, out)
 
 
-cdef bint bootstrap_newer(const Bootstrap *f, const Frame *frame, Membership *m) noexcept nogil:
+cdef bint bootstrap_newer(const Bootstrap *f, const Frame *frame, bint seeks, Membership *m) noexcept nogil:
     cdef const uint8_t *body = <const uint8_t *>frame + sizeof(Frame)
     cdef BootstrapHead head
     cdef uint32_t self
@@ -133,7 +133,7 @@ cdef bint bootstrap_newer(const Bootstrap *f, const Frame *frame, Membership *m)
     self = membership_index(m, f.node)
     if f.was_member and (self == NO_ROW or m.members[self].inc_hi != f.inc_hi or m.members[self].inc_lo != f.inc_lo):
         return m.version > f.members.version or membership_left(&f.members, m, f.node)
-    return membership_index(&f.members, frame.sender) == NO_ROW and m.version > f.members.version
+    return seeks and m.version > f.members.version
 
 
 cdef void _send(Bootstrap *f, uint8_t type, uint32_t peers) noexcept nogil:
@@ -275,9 +275,8 @@ cdef int _receive_hello(Bootstrap *f, const Frame *frame, const Hello *hello) no
         return REFUSE_NOT_FOR_ME
     if f.state == STATE_BOOTSTRAPPED and hello.state == STATE_BOOTSTRAPPED and not bootstrap_kin(f, frame):
         return REFUSE_OTHER_CLUSTER
-    if (index == NO_ROW and f.state == STATE_BOOTSTRAPPED and hello.state == STATE_BOOTSTRAPPED
-            and hello.token_hi == f.token_hi and hello.token_lo == f.token_lo and hello.config > f.members.version):
-        return HELLO_NEWER
+    if index == NO_ROW and bootstrap_kin(f, frame) and hello.config > f.members.version:
+        return REFUSE_BEHIND
     if index == NO_ROW and f.state == STATE_EMPTY and hello.state == STATE_BOOTSTRAPPED and f.fresh_lo == 0:
         f.empty &= ~bit(f.self)         # this node's cluster exists and has outgrown cluster=, so refuse `paxos init`
     if index == NO_ROW or index == f.self:

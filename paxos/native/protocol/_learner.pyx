@@ -28,7 +28,7 @@ from paxos.native.protocol._codec cimport chain_next, out_effect, value_copy, va
 from paxos.native.protocol._leadership cimport leadership_chosen, leadership_logged
 from paxos.native.protocol._links cimport LANE_BULK, LANE_DATA
 from paxos.native.protocol._membership cimport (
-    membership_advance, membership_chosen, membership_index, membership_install, membership_read, membership_restore,
+    membership_advance, membership_chosen, membership_index, membership_install, membership_read,
     membership_size, membership_write, votes,
 )
 from paxos.native.protocol._replica cimport (
@@ -445,7 +445,7 @@ cdef void learner_install(Replica *r, uint64_t instance, uint32_t chain, const M
     e = out_effect(&r.out, EFFECT_INSTALLED)
     e.instance = instance
     e.after = chain
-    membership_restore(r, instance, members)
+    membership_install(r, members)
     membership_advance(r)
     r.learning = False
 

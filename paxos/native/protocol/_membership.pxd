@@ -33,8 +33,6 @@ cdef void membership_advance(Replica *r) noexcept nogil
 cdef bint membership_left(const Membership *old, const Membership *m, uint32_t node) noexcept nogil
 # Replaces the present membership by `m` if `m` is newer. `m` comes from a RECORD_BASE or from another node.
 cdef void membership_install(Replica *r, const Membership *m) noexcept nogil
-# Like membership_install, for the table of the checkpoint at `instance`. It also replaces another table of its version.
-cdef void membership_restore(Replica *r, uint64_t instance, const Membership *m) noexcept nogil
 # Whether this leader also leads at the next instance. Otherwise the leader must not confirm reads or hold a lease. To
 # lead there, the leader needs promises from a quorum of the voters at that instance. The values that these voters
 # reported must be chosen.

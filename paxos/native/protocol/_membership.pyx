@@ -123,18 +123,6 @@ cdef inline bint _same(const Member *a, const Member *b) noexcept nogil:
     return a.node == b.node and a.inc_hi == b.inc_hi and a.inc_lo == b.inc_lo
 
 
-cdef bint _same_table(const Membership *a, const Membership *b) noexcept nogil:
-    cdef uint32_t i
-    if a.count != b.count or a.before != b.before or a.in_force != b.in_force or a.as_of != b.as_of:
-        return False
-    for i in range(a.count):
-        if not _same(&a.members[i], &b.members[i]) or a.members[i].role != b.members[i].role:
-            return False
-        if a.since[i] != b.since[i] or a.instead[i] != b.instead[i] or strcmp(a.address[i], b.address[i]) != 0:
-            return False
-    return True
-
-
 cdef bint membership_follows(const Membership *m, const Membership *old) noexcept nogil:
     """`m` may replace `old` if all of these conditions hold:
 
@@ -320,15 +308,6 @@ cdef void membership_install(Replica *r, const Membership *m) noexcept nogil:
         e.instance = m.leadership
         e.end = m.lease
     if m.version > r.members.version or membership_left(&r.members, m, r.options.node):
-        _take(r, m)
-
-
-cdef void membership_restore(Replica *r, uint64_t instance, const Membership *m) noexcept nogil:
-    # This node may have been told that the change is complete, although it is still pending at `instance`.
-    cdef bint knows_completion = instance <= m.in_force and r.members.as_of == m.in_force + 1
-    membership_install(r, m)
-    # An equal version does not prove an equal table, because this node may have believed a copy (rule 30).
-    if m.version == r.members.version and not knows_completion and not _same_table(m, &r.members):
         _take(r, m)
 
 

@@ -59,7 +59,7 @@ SHOWN_TROUBLES: Final = {POISON_TIMER: "has paused a poison timer"}
 _UNTIL_ENDED: Final = {
     "certificate", "clock-wrong", "insecure", "log-too-long", "newer-members", "old-copy", "state-warning", "class-refused",
     "upgrade-overdue", "value-too-large", "archive-behind", "archive-failed", "archive-unpruned", "archive-unrenewed",
-    "mirror-differs", "rows-do-not-fit", *LIMITS,
+    "mirror-differs", "no-live-member", "rows-do-not-fit", *LIMITS,
 }  # fmt: skip
 #: These alarms are active as long as their group is failed.
 _WHILE_FAILED: Final = {

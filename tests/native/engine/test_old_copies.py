@@ -6,6 +6,7 @@ import importlib
 import shutil
 from collections.abc import Iterable, Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -379,13 +380,9 @@ def test_members_that_copies_have_chosen_are_not_believed(cut_off: bool) -> None
         cluster.close()
 
 
-@pytest.mark.parametrize("writes_of_copies", [0, 300])
-def test_a_checkpoint_replaces_members_that_copies_have_chosen(writes_of_copies: int) -> None:
-    """Node 1 finds no leader for so long that it believes a copy. The cluster has other members with the same version.
-
-    After many writes, the copies choose their members at an instance above that of the cluster's checkpoint.
-    """
-    cluster = Cluster(lambda node, before: Registers(), nodes=6, first=3, seed=7, segment_size=1 << 16)
+def test_a_node_that_is_cut_off_takes_nothing_from_copies_that_are_ahead(alarms: list[Alarm]) -> None:
+    """Rule 30. The copies have added a node, which node 1 does not know. All of them dial node 1."""
+    cluster = Cluster(lambda node, before: Registers(), nodes=5, first=3, seed=7, on_alarm=alarms.append)
     late, real = cluster.replicas[0], cluster.replicas[1:4]
 
     def leader(replicas: Iterable[SimReplica]) -> SimReplica:
@@ -397,18 +394,8 @@ def test_a_checkpoint_replaces_members_that_copies_have_chosen(writes_of_copies:
         leader(replicas).runtime.cluster.changes.request(done := Callback(failed=raise_it), request, 20)
         assert cluster.run_until(done.done, 20)
 
-    def members(replica: SimReplica) -> Members:
-        assert replica.group is not None
-        return replica.group.members.now
-
-    def checkpoint(replica: SimReplica) -> None:
-        assert replica.group is not None
-        replica.group.checkpoint(done := Callback(failed=raise_it))
-        assert cluster.run_until(done.done, 20)
-
     with closing(cluster):
-        for replica in cluster.replicas[4:]:
-            cluster.crash(replica)
+        cluster.crash(cluster.replicas[4])
         write(cluster, b"first")
         cluster.cut([late], cluster.replicas)
         add(real, 4)
@@ -416,63 +403,119 @@ def test_a_checkpoint_replaces_members_that_copies_have_chosen(writes_of_copies:
         assert cluster.clone([2, 3, 4], together=True)
         copies = list(cluster.copies.values())
         cluster.cut(copies, cluster.replicas)
-        for _ in range(writes_of_copies):
-            leader(copies).submit(done := Callback(failed=raise_it), b"set:k:copied:")
-            assert cluster.run_until(done.done, 10)
         add(copies, 5)
-        add(real, 6)
         cluster.world.heal()
         cluster.cut([late, *copies], real)
-        assert cluster.run_until(lambda: 5 in members(late).ids, 30)
-        cluster.end_copies()
-
-        for _ in range(100):
-            write(cluster, bytes(4000))
-        for replica in real:
-            checkpoint(replica)
-        assert cluster.run_until(lambda: all(each.status().first_instance > late.status().chosen for each in real), 20)
-        assert members(late).version == members(real[0]).version
+        cluster.run(30)
+        assert late.status().membership_version == 0
+        assert [(alarm.node_id, alarm.kind) for alarm in alarms] == [(1, "no-live-member")]
         cluster.world.heal()
-        assert cluster.run_until(lambda: cluster.level([late, *real]), 30)
-        assert members(late) == members(real[0])
         write(cluster, b"second")
-        assert cluster.run_until(lambda: cluster.level([late, *real]), 20)
-        cluster.crash(late)
-        cluster.cut([late], real)
-        assert late.start()
-        assert cluster.run_until(lambda: members(late) == members(real[0]), 5)
+        assert cluster.run_until(lambda: cluster.level([late, *real]) and late.status().leader_id != 0, 30)
+        assert members_of(late) == members_of(real[0])
+        cluster.run(1)
+        assert is_over(late, "no-live-member")
+
+
+def members_of(replica: SimReplica) -> Members:
+    assert replica.group is not None
+    return replica.group.members.now
+
+
+def is_over(replica: SimReplica, cause: str) -> bool:
+    assert replica.group is not None
+    return next(alarm.ended for alarm in replica.group.alarms.raised if alarm.cause == cause)
+
+
+def replace_while_away(cluster: Cluster, *pairs: tuple[int, int]) -> None:
+    """Cuts node 1 off, and replaces each old node by a new one meanwhile. The old nodes keep running."""
+    write(cluster, b"first")
+    cluster.cut(cluster.replicas[:1], cluster.replicas[1:])
+    cluster.run(2)
+    for old, new in pairs:
+        change(cluster, ChangeKind.ADD, new)
+        assert cluster.run_until(partial(cluster.world.votes, new - 1), 20)
+        cluster.run(3)
+        change(cluster, ChangeKind.REMOVE, old)
+        cluster.run(3)
 
 
 @pytest.mark.parametrize("priority", [0, 1])
-def test_a_node_that_was_cut_off_finds_members_that_it_does_not_know(priority: int) -> None:
+def test_a_node_that_knows_no_live_member_needs_a_corrected_cluster(priority: int, alarms: list[Alarm]) -> None:
     """All members that it knows are gone. With priority 0, it never looks for a leader."""
-    cluster = Cluster(lambda node, before: Registers(), nodes=5, first=3, seed=7, own={1: {"priority": priority}})
-    one, others = cluster.replicas[0], cluster.replicas[1:]
-
-    def change(kind: ChangeKind, node: int) -> None:
-        done = Callback(failed=raise_it)
-        assert cluster.run_until(lambda: any(r.up and r.status().role == "leader" for r in others), 20)
-        leader = next(r for r in others if r.up and r.status().role == "leader")
-        assert leader.group is not None
-        address = f"node{node}:7101" if kind is ChangeKind.ADD else ""
-        leader.runtime.cluster.changes.request(done, MembershipChange.checked(kind, node, 0, address), 20)
-        assert cluster.run_until(done.done, 20)
-        assert kind is ChangeKind.REMOVE or cluster.run_until(lambda: cluster.world.votes(node - 1), 20)
-        cluster.run(3)
-
-    try:
-        write(cluster, b"first")
-        cluster.cut([one], others)
-        cluster.run(2)
-        for new, old in ((4, 2), (5, 3)):
-            change(ChangeKind.ADD, new)
-            change(ChangeKind.REMOVE, old)
-        for old in (2, 3):
-            cluster.crash(cluster.replicas[old - 1])
+    own = {1: {"priority": priority}}
+    with closing(Cluster(lambda *_: Registers(), nodes=5, first=3, seed=7, own=own, on_alarm=alarms.append)) as cluster:
+        one, two, three, *new = cluster.replicas
+        replace_while_away(cluster, (2, 4), (3, 5))
+        for old in (two, three):
+            cluster.crash(old)
+        alarms.clear()
         cluster.world.heal()
-        assert cluster.run_until(lambda: cluster.level([one, *others[2:]]), 30)
-    finally:
-        cluster.close()
+        cluster.run(20)
+        assert [(alarm.node_id, alarm.kind) for alarm in alarms] == [(1, "no-live-member")]
+        assert members_of(one).ids == (1, 2, 3)
+        cluster.crash(one)
+        cluster.world.configured = [1, 5]
+        cluster.cut([one], new)  # the nodes in cluster= need not answer when the node starts
+        assert one.start()
+        cluster.run(10)
+        cluster.world.heal()
+        assert cluster.run_until(lambda: cluster.level([one, *new]), 5)
+        assert len(alarms) == 1
+
+
+@pytest.mark.parametrize("priority", [0, 1])
+def test_any_live_member_leads_a_node_to_the_new_ones(priority: int, alarms: list[Alarm]) -> None:
+    """Node 1 knows node 3, which follows a leader that node 1 does not know."""
+    own = {1: {"priority": priority}, 3: {"priority": 0}}
+    with closing(Cluster(lambda *_: Registers(), nodes=4, first=3, seed=7, own=own, on_alarm=alarms.append)) as cluster:
+        one, two, three, four = cluster.replicas
+        replace_while_away(cluster, (2, 4))
+        cluster.crash(two)
+        alarms.clear()
+        cluster.world.heal()
+        assert cluster.run_until(lambda: cluster.level([one, three, four]) and one.status().leader_id == 4, 5)
+        cluster.run(10)
+        assert not alarms
+
+
+def test_a_node_that_hears_of_nobody_raises_the_alarm_after_a_minute(cluster: Cluster, alarms: list[Alarm]) -> None:
+    """Nobody dials a node that was removed while it was away. But the members may also just be down."""
+    alone, *others = cluster.replicas
+    for other in others:
+        cluster.crash(other)
+    cluster.run(55)
+    assert not alarms
+    cluster.run(120)
+    assert [(alarm.node_id, alarm.kind) for alarm in alarms] == [(1, "no-live-member")]
+    assert "No member answers" in alarms[0].text
+    assert not is_over(alone, "no-live-member")
+    for other in others:
+        assert other.start()
+    assert cluster.run_until(lambda: is_over(alone, "no-live-member"), 5)
+
+
+def test_a_minority_that_knows_each_other_raises_no_alarm(alarms: list[Alarm]) -> None:
+    with closing(Cluster(lambda *_: Registers(), nodes=5, seed=7, on_alarm=alarms.append)) as cluster:
+        write(cluster, b"first")
+        cluster.cut(cluster.replicas[:2], cluster.replicas[2:])
+        cluster.run(120)
+        assert not alarms
+
+
+def test_a_node_that_was_removed_while_away_learns_that_from_its_cluster_option(alarms: list[Alarm]) -> None:
+    with closing(Cluster(lambda *_: Registers(), nodes=5, first=3, seed=7, on_alarm=alarms.append)) as cluster:
+        one, two, three, *_ = cluster.replicas
+        replace_while_away(cluster, (2, 4), (3, 5))
+        change(cluster, ChangeKind.REMOVE, 1)
+        for old in (one, two, three):
+            cluster.crash(old)
+        alarms.clear()
+        cluster.world.heal()
+        cluster.world.configured = [4, 5]
+        assert one.start()
+        cluster.run(120)
+        assert [(alarm.node_id, alarm.kind) for alarm in alarms] == [(1, "removed")]
 
 
 def test_a_former_only_voter_does_not_lead_from_an_old_copy(alarms: list[Alarm]) -> None:
@@ -578,7 +621,7 @@ def test_a_node_without_a_vote_does_not_call_itself_the_only_voter() -> None:
 def test_a_node_that_is_added_again_does_not_wait_for_a_removed_one(restarted: bool) -> None:
     """Node 6 knows only members that have since been removed. One of them still runs, and ends each connection.
 
-    Without a restart, node 6 also remembers this node as its last leader.
+    Without a restart, node 6 also remembers this node as its last leader. Its cluster= names the present members.
     """
     cluster = Cluster(lambda node, before: Registers(), nodes=6, first=3, seed=7)
     late = cluster.replicas[5]
@@ -588,6 +631,7 @@ def test_a_node_that_is_added_again_does_not_wait_for_a_removed_one(restarted: b
         cluster.crash(late)
         cluster.world.wipe(late.index)
         change(cluster, ChangeKind.ADD, 6)
+        cluster.world.configured = [1, 2, 3, 4, 5]
         assert late.start()
         assert cluster.run_until(lambda: late.status().leader_id != 0, 20)
         if restarted:
@@ -644,6 +688,16 @@ def test_simulated_rollbacks_lose_no_value() -> None:
         outcome = run(Plan(kinds=("rollback", "kill", "isolate")), seed)
         assert outcome.violation is None
         hits += outcome.faults["rollback"]
+    assert hits
+
+
+@pytest.mark.long
+def test_simulated_staging_clusters_get_nothing_into_the_real_one() -> None:
+    hits = 0
+    for seed in range(12):
+        outcome = run(Plan(kinds=("kill",), spares=2), seed)
+        assert outcome.violation is None
+        hits += outcome.faults["staging is ahead"]
     assert hits
 
 

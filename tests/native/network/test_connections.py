@@ -85,7 +85,7 @@ def test_garbage_after_a_good_handshake_ends_the_connection_too(cluster: Engines
 
 
 @pytest.mark.parametrize("kind", ["hello", "piece", "heartbeat"])
-def test_a_node_takes_only_a_membership_from_an_unknown_node(cluster: Engines, kind: str) -> None:
+def test_a_node_takes_nothing_from_an_unknown_node(cluster: Engines, kind: str) -> None:
     """The unknown node says that it knows a newer membership. The node keeps nothing of a large frame from it."""
     unknown = {"sender": 9, "inc": (1, 2)}
     first = hello(cluster, **unknown, config=7)  # type: ignore[arg-type]
@@ -98,7 +98,7 @@ def test_a_node_takes_only_a_membership_from_an_unknown_node(cluster: Engines, k
     before = cluster.running[1].group(0).status().frames_refused
     with connect(cluster) as s:
         s.sendall(first + data)
-        assert (b"node 9 is not a member" in until_closed(s)) == (kind == "hello")
+        assert b"node 1 has missed the change that added node 9" in until_closed(s)
     cluster.until(lambda: refused(cluster, "not_member") == before["not_member"] + 1)
     assert cluster.running[1].group(0).status().frames_refused == {**before, "not_member": before["not_member"] + 1}
     still_works(cluster)

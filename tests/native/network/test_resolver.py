@@ -24,7 +24,7 @@ from paxos.errors import ConfigError
 from paxos.native.engine.engine_events import LogMessage
 from paxos.native.network._engine import Engine
 from ports import free_ports
-from raw_peer import ANSWER_BYTES, HELLO, REFUSE, answering, connect, frame, hello, incarnation
+from raw_peer import ANSWER_BYTES, HELLO, REFUSE, answering, connect, frame, hello, incarnation, until_closed
 from verification._names import use_python
 
 LEARNER, OBSERVER, LEAVING = 1, 2, 3
@@ -272,16 +272,26 @@ def test_a_node_with_a_wrong_address_in_the_membership_is_still_found(c: Engines
     c.wait_level()
 
 
-def test_a_node_without_another_address_is_found_where_it_says(c: Engines) -> None:
-    """The cluster= of node 1 names only some of the members."""
+def test_a_node_without_an_address_is_not_dialled_where_it_says(c: Engines) -> None:
+    """Rule 29. The cluster= of node 1 names only some of the members, and a copy of node 3 runs elsewhere."""
     c.start()
     c.wait_leader()
-    c.stop(1)
+    own, three = incarnation(c, 3), c.addresses[3]
+    c.stop(1, 3)
     c.addresses = {node: c.addresses[node] for node in (1, 2)}
     c.start(1)
+    with socket.create_server(("127.0.0.1", 0)) as elsewhere, connect(c) as s:
+        elsewhere.setblocking(False)
+        s.sendall(hello(c, sender=3, inc=own, address=f"127.0.0.1:{elsewhere.getsockname()[1]}".encode()))
+        assert s.recv(ANSWER_BYTES, socket.MSG_WAITALL)[13] == HELLO
+        c.propose(c.wait_leader(), b"v")
+        c.wait_level()
+        with pytest.raises(BlockingIOError):
+            elsewhere.accept()
+    c.addresses[3] = three
+    c.start(3)
+    c.running[1].add_address(3, f"{three[0]}:{three[1]}")
     c.until(lambda: connected(c))
-    c.propose(c.wait_leader(), b"v")
-    c.wait_level()
 
 
 def test_a_copy_that_names_its_own_address_is_not_dialled(c: Engines) -> None:
@@ -330,8 +340,6 @@ def test_a_new_node_is_reached_at_its_address_in_the_membership(c: Engines) -> N
     c.propose(c.wait_leader(), b"v")
     own = ("127.0.0.1", free_ports(1)[0])
     change(c, lambda row: row, new=(4, OBSERVER, 0, 0, 0, 0, ""))
-    words = "node 4 has no address, neither in the membership nor in cluster="
-    c.until(lambda: all(words in c.logs(node) for node in (1, 2, 3)))
     change(c, address_of(4, f"{own[0]}:{own[1]}"))
     c.addresses[4] = own
     c.start(4)
@@ -431,6 +439,27 @@ def test_only_a_newer_table_of_members_proves_a_removal(c: Engines, newer: int) 
     if newer:
         c.until(lambda: c.running[3].group(0).status().replaced)
     assert c.running[3].group(0).status().replaced == bool(newer)
+
+
+def test_members_from_a_node_that_has_dialled_are_ignored(c: Engines) -> None:
+    """Rule 30. Node 1 is alone, and seeks newer members. A copy of node 2 and an unknown node bring some."""
+    c.start()
+    c.wait_leader()
+    own, token = incarnation(c, 2), int(c.running[1].group(0).status().cluster_token, 16)
+    c.stop(2, 3)
+    bootstrap = struct.pack("<QQII", token >> 64, token & (2**64 - 1), 64, 0)
+    table = bootstrap + membership([row(1), row(2), row(9)], 5)
+
+    def has_alarm() -> bool:
+        for sender, inc in ((2, own), (9, (1, 2))):
+            with connect(c) as s:
+                s.sendall(hello(c, sender=sender, inc=inc, config=5) + frame(MEMBERS, table, sender=sender) + bytes(64))
+                until_closed(s)
+        return "knows no live member" in c.logs(1)
+
+    c.until(has_alarm)
+    assert "An unknown node 9 says that it has newer members" in c.logs(1)
+    assert c.running[1].group(0).status().membership_version == 0
 
 
 def test_a_removed_node_gets_the_members_with_the_refusal(c: Engines) -> None:
