@@ -36,7 +36,9 @@ __all__ = [
     "own_name_known",
     "parse_address",
     "parse_cluster",
+    "path_of_key",
     "reachable_from",
+    "refuse_password",
     "unprotected",
     "voter_ids",
 ]
@@ -56,6 +58,10 @@ CATCH_UP_SECONDS: Final = 30.0
 AUTHORITIES = "ca.crt"
 CERTIFICATE = "tls.crt"
 KEY = "tls.key"
+#: Matches PEM, several lines, a line of an ACL file, and at least 32 bytes in hexadecimal or base64.
+_CONTENT_OF_KEY_FILE: Final = re.compile(
+    r"""-----BEGIN|\n|^user .* [>#]|^[0-9a-fA-Fx\s'"]{64,}$|^(?!/)(?=.*[A-Z])(?=.*\d)[A-Za-z0-9+/=]{43,}$"""
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,11 +87,28 @@ def _is_path(path: object) -> bool:
     return isinstance(path, str | os.PathLike) and path != "" and "\0" not in str(path)
 
 
-def _is_secret(secret: object) -> bool:
-    if isinstance(secret, bytes):
-        return len(secret) == SECRET_BYTES
-    # Reject a string that looks like the secret itself. If it were treated as a path, the "missing file" error would leak it.
-    return _is_path(secret) and not re.fullmatch(r"[0-9a-fA-F\s]{64,}", str(secret))
+def _is_path_of_key(path: object) -> bool:
+    """Returns False for the content of a key or ACL file, too. The error about a missing file would show that content."""
+    return _is_path(path) and not _CONTENT_OF_KEY_FILE.search(str(path))
+
+
+def path_of_key(name: str, path: Any) -> Any:
+    """Returns the path of a key, a certificate or a password, or None. Raises ConfigError, which does not quote the value."""
+    if path is not None and not _is_path_of_key(path):
+        raise ConfigError(f"{name} must be a path, such as /etc/paxos/NAME. Do not give the text that is in the file")
+    return path
+
+
+def refuse_password(address: object) -> None:
+    """Raises ConfigError if an address may contain a password. Call this before any error can quote the address."""
+    text = str(address)
+    # The path of a socket may contain an @, but not after USER:PASSWORD.
+    has_user = re.search(":.*@", text.removeprefix("unix:")) if text.startswith("unix:") else "@" in text
+    if has_user or re.search(r"(?i)(pass\w*|pwd) *=", text):
+        raise ConfigError(
+            "an address must not contain a user or a password, so this one is not shown. Write HOST:PORT. A client takes "
+            "user= and password=, and a command takes --user and --password-file"
+        )
 
 
 def _is_id(node: object) -> bool:
@@ -194,12 +217,11 @@ class Access:
     tls: str | os.PathLike[str] | None = None
     """Folder with ``tls.crt`` and ``tls.key``. All clients must then use TLS. The files are read again when they change."""
     client_ca: str | os.PathLike[str] | None = None
-    """With ``tls``: each client needs a certificate from an authority in this file."""
+    """With ``tls``: each client needs a certificate from an authority in this file. The nodes must have other authorities."""
 
     def __post_init__(self) -> None:
         for option in fields(Access):
-            if (path := getattr(self, option.name)) is not None and not _is_path(path):
-                raise ConfigError(f"option access.{option.name} must be a path")  # the value may be a password
+            path_of_key(f"option access.{option.name}", getattr(self, option.name))
         if self.password_file is not None and self.acl_file is not None:
             raise ConfigError(
                 "give a password file or an ACL file, not both. This line of an ACL file replaces the password file: "
@@ -241,7 +263,7 @@ class ArchiveUrl:
             raise ConfigError(
                 "credentials= of an archive must be the path of a file, and only a bucket has credentials"
             )
-        if "key" in given and not _is_secret(given["key"]):
+        if "key" in given and not _is_path_of_key(given["key"]):
             raise ConfigError(
                 "the key of an archive must be the path of a file that `paxos certs --secret FILE` has made"
             )
@@ -357,7 +379,7 @@ class Options:
     """A secret that all nodes share, for TLS without certificates: 32 random bytes, or the path of a file that
     ``paxos certs --secret`` has made. The node reads the file again when it changes."""
     insecure: bool = False
-    """Talk to nodes without TLS. Anybody who reaches the port can then act as a member. A new node with addresses other than
+    """Talk to nodes without TLS. Anybody who reaches the port can then act as a member. A node with addresses other than
     loopback needs ``tls``, ``secret`` or this option. Together with ``tls`` or ``secret``, this option lets a running cluster
     change to TLS. It also allows an address in ``serve`` that other machines can use without a password."""
     serve: str | None = None
@@ -398,9 +420,10 @@ class Options:
                 f"option log_budget={self.log_budget} is less than four segments or four of the largest values: give a "
                 f"number from {least} on"
             )
-        if self.tls is not None and not _is_path(self.tls):
-            raise ConfigError(f"option tls={self.tls!r} must be the path of a folder that `paxos certs` has made")
-        if self.secret is not None and not _is_secret(self.secret):  # this message must not show the value
+        path_of_key("option tls=", self.tls)
+        refuse_password(self.serve)
+        is_key = isinstance(self.secret, bytes) and len(self.secret) == SECRET_BYTES
+        if not (self.secret is None or is_key or _is_path_of_key(self.secret)):  # this message must not show the value
             raise ConfigError(
                 f"option secret= must be {SECRET_BYTES} random bytes, or the path of a file that `paxos certs --secret "
                 "FILE` has made. Do not give the text that is in this file"
@@ -526,6 +549,7 @@ def parse_address(text: str) -> tuple[str, int]:
 
     The returned host has its standard spelling: the shortest form of an IPv6 address, or the ASCII form of a name.
     """
+    refuse_password(text)
     host, _, port = str(text).strip().rpartition(":")
     try:
         if host.startswith("[") and host.endswith("]"):
@@ -617,14 +641,15 @@ def doubts(node_id: int, book: Mapping[int, tuple[str, int]], listening: str, bo
 
 
 def unprotected(book: Mapping[int, tuple[str, int]], bind: str | None, options: Options) -> str | None:
-    """Returns a warning if other machines may reach a node that has no TLS, unless the option ``insecure`` is set."""
+    """Returns why a node must not start: other machines may reach it, and it has neither TLS nor the option ``insecure``."""
     if options.tls is not None or options.secret is not None or options.insecure:
         return None
     for host, port in [*([parse_address(bind)] if bind is not None else []), *book.values()]:
         if reachable_from(host) != "this machine":
             return (
                 f"{address_text(host, port)} is not a loopback address, and this node has no TLS. Anybody who reaches its "
-                "port could read and change all data. Give all nodes a shared secret (`paxos certs --secret FILE`, then "
+                "port could read and change all data. If the cluster has TLS, check this node's settings: an empty variable "
+                "counts as not set. Otherwise give all nodes a shared secret (`paxos certs --secret FILE`, then "
                 "secret=), or certificates (`paxos certs`, then tls=). If you trust the whole network, "
                 "or if other nodes still run without TLS, add insecure=True"
             )
@@ -669,6 +694,7 @@ def voter_ids(voters: Iterable[int] | None) -> list[int] | None:
 
 def parse_cluster(node_id: int, cluster: Mapping[int, str]) -> dict[int, tuple[str, int]]:
     """Checks the addresses of a cluster. Returns host and port by node id, or raises ConfigError."""
+    refuse_password(cluster)
     if not isinstance(cluster, Mapping):
         raise ConfigError(f'cluster={cluster!r} must map node ids to addresses, as in {{1: "10.0.0.1:7101"}}')
     member_id(node_id)

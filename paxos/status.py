@@ -8,8 +8,8 @@ __all__ = ["BackupInfo", "GroupInfo", "Leader", "NodeStatus"]
 
 
 def id_of(cluster_token: str) -> str:
-    """Returns the cluster id, the public half of a cluster token. Never show the other half: it protects frames against
-    forgery (rule 32)."""
+    """Returns the cluster id, the first half of a cluster token. The token is no secret, because each client gets it.
+    Only TLS protects frames against forgery (rule 40)."""
     return cluster_token[:16]
 
 
@@ -228,7 +228,7 @@ class UnusedData:
     """For a table, the number of its rows. A field or an attribute at its first default has no stored value."""
     groups: int
     """The number of groups that have such values."""
-    ticket: bytes = field(repr=False)  # it contains the cluster token
+    ticket: bytes = field(repr=False)  # long, and not meant for people
     """Says what was counted. :meth:`paxos.Admin.drop_data` deletes nothing else."""
 
 

@@ -54,7 +54,7 @@ class Endpoints:
         if options.serve is not None:
             from paxos.remote.server.endpoint import Endpoint, ServeGate
 
-            self.open.append(Endpoint(options.serve, gate := ServeGate(options.access), options.insecure))
+            self.open.append(Endpoint(options.serve, gate := ServeGate(options.access, options), options.insecure))
             self.danger = gate.danger
 
     def turn_away(self, options: Options) -> None:

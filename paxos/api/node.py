@@ -156,9 +156,6 @@ class Node(FirstGroup, AnyNode):
         checked = Options.make(**options)
         with logs_as(node_id), metrics_server(node_id, checked) as metrics, Endpoints(path, checked) as endpoints:
             node = await cls._open(path, node_id, cluster, state_machine, bind, kinds, checked, endpoints)
-            if endpoints.open:
-                node._server = server_of(node, endpoints.open)
-                await node._server.start()
             return node._opened(checked, metrics)
 
     @classmethod
@@ -213,6 +210,9 @@ class Node(FirstGroup, AnyNode):
             while node._runtime.cluster.is_opening():
                 await asyncio.sleep(0.01)
             endpoints.add_shared()
+            if endpoints.open:
+                node._server = server_of(node, endpoints.open)
+                await node._server.start()
         except BaseException:
             await node.close()
             raise

@@ -95,15 +95,15 @@ class SyncNode(SyncFirstGroup, AnyNode):
                 while node._runtime.cluster.is_opening() and node._thread.is_alive():
                     time.sleep(0.01)
                 endpoints.add_shared()
+                if endpoints.open:
+                    from paxos.remote.server.server import Server  # already imported by Endpoints
+
+                    node._server = Server(endpoints.open, node._local, here=False)
+                    node._serving = LoopThread(f"paxos-serve-{node_id}")
+                    node._serving.run(node._server.start())
             except BaseException:
                 node.close()
                 raise
-            if endpoints.open:
-                from paxos.remote.server.server import Server  # already imported by Endpoints
-
-                node._server = Server(endpoints.open, node._local, here=False)
-                node._serving = LoopThread(f"paxos-serve-{node_id}")
-                node._serving.run(node._server.start())
             _open.add(node)
             return node._opened(checked, metrics)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import importlib
+import re
 from collections.abc import Sequence
 from typing import Final
 
@@ -72,6 +73,7 @@ def run(arguments: Sequence[str] | None, command: click.Command = cli) -> int:
     except click.UsageError as error:
         path = error.ctx.command_path if error.ctx is not None else "paxos"
         message = " ".join(error.format_message().split())
+        message = re.sub(r"(?<=:)(?!/)\S+@", "***@", message)  # click quotes an unexpected USER:PASSWORD@HOST
         complain(f"{path}: {message} (see {path} --help)")
         return 2
     except (click.Abort, KeyboardInterrupt):

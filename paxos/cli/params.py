@@ -11,13 +11,14 @@ from typing import Any, Final
 import click
 
 from paxos import ConfigError
-from paxos.config import BEYOND_ALL_INSTANCES, BOUNDS, DEFAULTS, MAX_ID, parse_address
+from paxos.config import BEYOND_ALL_INSTANCES, BOUNDS, DEFAULTS, MAX_ID, parse_address, refuse_password
 
 _SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
 
 def parse_cluster(text: str) -> dict[int, str]:
     """Parses ``1=HOST:PORT,2=HOST:PORT,…``. Raises :class:`paxos.ConfigError`."""
+    refuse_password(text)
     cluster: dict[int, str] = {}
     for item in text.split(","):
         number, equals, address = item.strip().partition("=")

@@ -64,7 +64,7 @@ class RedisPort:
         self._max_clients = client_limit(len(settings.cluster))
         self.socket = listen(parse_address(redis.bind), "redis.bind")
         try:
-            RedisGate(redis).protect(self.socket)
+            RedisGate(redis, paxos.Options(**settings.options)).protect(self.socket)
         except paxos.ConfigError:
             self.socket.close()
             raise

@@ -217,12 +217,12 @@ class _Given:
         try:
             if value == "" and get_origin(KEYS[key]) is not Sequence:
                 raise ValueError("the value is empty")
+            if KEYS[key] is Path and key not in ("path", "require_mount", "archive"):
+                config.path_of_key("the value", value)  # an absolute path would no longer look like a key
             typed = _typed(str if KEYS[key] is Path else KEYS[key], value)
-            if key == "secret":
-                Options(secret=typed)  # reject a literal secret: as a path, it would leak in an error
-            elif key == "archive":
+            if key == "archive":
                 return config.ArchiveUrl.parse(typed).with_paths(self._absolute)
-            elif key == "node_id":
+            if key == "node_id":
                 config.member_id(typed)
             elif key in ("bind", "redis.bind"):
                 parse_address(typed)

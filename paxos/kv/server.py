@@ -81,7 +81,8 @@ class KvServer:
         """Listens on ``host:port``, or on ``sock``, which must be bound already. Raises ``OSError`` if that fails.
 
         If ``host`` is a name, its first address is used. If it is empty, the server listens on all IPv4 addresses.
-        Raises ConfigError, and closes the socket, if other machines could connect without a password or certificate.
+        Raises ConfigError, and closes the socket, if other machines could connect without a password or certificate, or
+        if the clients share an authority with the nodes.
         """
         if sock is None:
             loop = asyncio.get_running_loop()
@@ -89,10 +90,10 @@ class KvServer:
             sock = socket.create_server(found[0][4], family=found[0][0])
         try:
             self.gate.protect(sock)
+            self.clients.listen(sock, self.gate, lambda: KvConnection(self, self.clients))
         except ConfigError:
             sock.close()
             raise
-        self.clients.listen(sock, self.gate, lambda: KvConnection(self, self.clients))
 
     @property
     def address(self) -> tuple[str, int]:

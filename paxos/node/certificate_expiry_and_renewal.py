@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
@@ -14,7 +15,7 @@ from paxos.errors import ConfigError
 from paxos.group.tasks.runner import Tasks
 from paxos.logger import logger
 from paxos.native.network._engine import Engine
-from paxos.native.network.credentials import CertificateExpiry, Credentials, Sources
+from paxos.native.network.credentials import CertificateExpiry, Credentials, Sources, refuse_shared_authority
 
 _DAY_SECONDS: Final = 86_400
 #: Seconds between two reads of the files.
@@ -34,13 +35,26 @@ class Renewal(ABC):
     """
 
     def __init__(self, used: Credentials, node: int, who: str) -> None:
-        self._used = used
+        self.used = used
         self._node = node
         self._who = who
         self.expiry: CertificateExpiry | None = used.validate(node)
         #: The texts of the alarms that are due now. Any thread may read this, and ``expiry``.
         self.troubles: list[str] = []
         self._refusal: str | None = None  # why the last step refused the files
+        self._ports: list[Renewal] = []  # all ports of the node
+        self._lock = threading.Lock()  # the ports of a node share it, and so take new files in turn
+
+    def register(self, alarms: CertificateAlarms) -> None:
+        """Adds this port to those of a node. Raises ConfigError if clients and nodes would then share an authority."""
+        self._ports, self._lock = alarms.ports, alarms.lock
+        with self._lock:
+            self._compare_authorities(self.used)
+            self._ports.append(self)
+
+    def _compare_authorities(self, own: Credentials) -> None:
+        for port in self._ports.copy():
+            refuse_shared_authority(port.used, own)
 
     @abstractmethod
     def _take(self, found: Credentials) -> None:
@@ -50,10 +64,12 @@ class Renewal(ABC):
         """Switches to the credentials that ``read`` returns, if they are new and usable. Updates ``troubles``."""
         troubles = []
         try:
-            if (found := read()) is not None and found != self._used:
+            if (found := read()) is not None and found != self.used:
                 expiry = found.validate(self._node)
-                self._take(found)
-                self._used, self.expiry = found, expiry
+                with self._lock:
+                    self._compare_authorities(found)
+                    self._take(found)
+                    self.used, self.expiry = found, expiry
                 logger.info("this node now uses its new certificates or secrets for %s", self._who)
             self._refusal = None
         except ConfigError as error:
@@ -64,7 +80,7 @@ class Renewal(ABC):
             self._refusal = str(error)
         if self.expiry is not None and self.expiry.expires <= time.time():
             with suppress(ConfigError):  # the expired authority may be unneeded; otherwise the alarm below stays
-                self.expiry = self._used.validate(self._node)
+                self.expiry = self.used.validate(self._node)
         if self.expiry is not None and expires_soon(self.expiry, time.time()):
             troubles.append(
                 f"{self.expiry}. From then on, {self._who} cannot connect, and this node cannot start. Replace the files; "
@@ -80,6 +96,7 @@ class CertificateAlarms:
         self._alarms = alarms
         #: Any thread may add or remove a port.
         self.ports: list[Renewal] = []
+        self.lock = threading.Lock()
         self._alarmed_at: dict[str, float] = {}  # the wall time of the last alarm about each trouble
 
     @property
@@ -118,7 +135,7 @@ class NodeCertificates(Renewal):
             await tasks.sleep(READ_EVERY_SECONDS)
 
     def _take(self, found: Credentials) -> None:
-        if not found.trusted() & self._used.trusted():
+        if not found.trusted() & self.used.trusted():
             raise ConfigError(
                 "the new files of tls= or secret= have none of the present authorities and secrets, so they may cut "
                 "this node off. Keep the old one beside the new one until all nodes have both"

@@ -57,6 +57,7 @@ LARGEST_FILE_BYTES: Final = int(BOUNDS["max_value"].most) + (128 << 10)
 BOOTSTRAPS_ITSELF: Final = (
     "with auto_init=True, nodes that lose their disks bootstrap an empty cluster. Remove it if the data matters"
 )
+LETS_ANYBODY_IN: Final = "this node has TLS, but insecure=True still lets anybody in. Remove it when all nodes have TLS"
 
 
 def may_open(
@@ -109,13 +110,15 @@ def open_node(
     warn_of_volume(path)
     refuse_half_moved(path)
     book = joined_addresses(path) | parse_cluster(node_id, cluster)
-    sources, danger = Sources(options), unprotected(book, bind, options)
+    if (refusal := unprotected(book, bind, options)) is not None:  # rule 40
+        raise ConfigError(refusal)
+    sources = Sources(options)
     credentials = sources.read()
     local = all_loopback(cluster, bind)
     auto_init = local if options.auto_init is None else options.auto_init
     engine = Engine(
         os.fspath(path), node_id, book, bind=parse_address(bind) if bind is not None else None,
-        credentials=credentials, insecure=options.insecure, refuse_new=danger or misplaced(path),
+        credentials=credentials, insecure=options.insecure, refuse_new=misplaced(path),
         joins=options.join is not None, auto_init=auto_init, **engine_options(options),
     )  # fmt: skip
     threads = Threads(engine.group(0).poke)
@@ -154,10 +157,10 @@ def open_node(
         runtime.first.tasks.start(AddressBook(engine, runtime.first, directory, addresses).keep_complete())
         runtime.start()
         if credentials is not None:
-            runtime.survey.certificates.ports.append(own := NodeCertificates(engine, node_id, credentials))
+            own = NodeCertificates(engine, node_id, credentials)
+            own.register(runtime.survey.certificates)
             runtime.tasks.start(own.watch(sources, runtime.tasks, runtime.survey.certificates))
-            if options.insecure:
-                danger = "this node has TLS, but insecure=True still lets anybody in. Remove it when all nodes have TLS"
+        danger = LETS_ANYBODY_IN if credentials is not None and options.insecure else None
         for text in filter(None, (BOOTSTRAPS_ITSELF if auto_init and not local else None, danger, exposed)):
             alarms.sound("insecure", "%s", text, level=logging.ERROR)
     except BaseException:

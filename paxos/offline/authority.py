@@ -1,4 +1,4 @@
-"""Makes a certificate authority and the certificates of nodes, or a shared secret. It needs the extra ``cypaxos[cli]``."""
+"""Makes an authority and the certificates of nodes or clients, or a shared secret. It needs the extra ``cypaxos[cli]``."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from paxos.config import AUTHORITIES, CERTIFICATE, KEY, SECRET_BYTES, address_text, parse_address
+from paxos.config import AUTHORITIES, CERTIFICATE, KEY, SECRET_BYTES, address_text, parse_address, refuse_password
 from paxos.errors import ConfigError
 from paxos.syscalls import sync_all, sync_path
 
@@ -69,6 +69,7 @@ def _draft(name: x509.Name, key: ec.EllipticCurvePrivateKey, days: float, author
 
 def host_name(host: str) -> x509.GeneralName:
     """Returns an IP address or the name of a host as an alternative name. Raises ConfigError."""
+    refuse_password(host)
     try:
         return x509.IPAddress(ipaddress.ip_address(host))
     except ValueError:
@@ -121,18 +122,27 @@ class Authority:
         host names of the old one."""
         folder = self._folder / f"node-{node}"
         names = [x509.UniformResourceIdentifier(f"paxos://{self.cluster}/node/{node}"), *(hosts or _hosts(folder))]
+        return self._issue(folder, f"node {node}", days, names, self._trusted)
+
+    def issue_for_client(self, name: str, days: float, nodes: Authority) -> Path:
+        """Makes a new key and certificate for a client that trusts ``nodes``, and returns their folder."""
+        return self._issue(nodes._folder / f"client-{name}", name, days, [], nodes._trusted)
+
+    def _issue(self, folder: Path, holder: str, days: float, names: list[x509.GeneralName], trusted: bytes) -> Path:
         key = ec.generate_private_key(ec.SECP256R1())
-        uses = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+        draft = _draft(x509.Name.from_rfc4514_string(f"CN={holder}"), key, days, False)
+        uses = [ExtendedKeyUsageOID.CLIENT_AUTH]
+        if names:  # only nodes have names, and only they are servers
+            draft = draft.add_extension(x509.SubjectAlternativeName(names), critical=False)
+            uses.append(ExtendedKeyUsageOID.SERVER_AUTH)
         certificate = (
-            _draft(x509.Name.from_rfc4514_string(f"CN=node {node}"), key, days, False)
-            .issuer_name(self._name)
-            .add_extension(x509.SubjectAlternativeName(names), critical=False)
+            draft.issuer_name(self._name)
             .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
             .sign(self._key, hashes.SHA256())
         )
         folder.mkdir(mode=0o700, exist_ok=True)
-        _write(folder / AUTHORITIES, self._trusted, replace=True)
+        _write(folder / AUTHORITIES, trusted, replace=True)
         _write(folder / KEY, _key_text(key), private=True, replace=True)
         _write(folder / CERTIFICATE, certificate.public_bytes(_PEM), replace=True)
         return folder

@@ -30,7 +30,7 @@ from paxos.group.tasks.retry import Retry
 from paxos.machine.statemachine import StateMachine
 from paxos.native.log._segments import LogStore
 from paxos.native.network._join_request import ask
-from paxos.native.network.credentials import CLIENTS_ID, Sources, read_for_clients
+from paxos.native.network.credentials import CLIENTS_ID, Sources, read_for_clients, refuse_shared_authority
 from paxos.node.archive.archive_format import ClusterArchive
 from paxos.node.archive.stores import FolderStore
 from paxos.node.certificate_expiry_and_renewal import expires_soon
@@ -228,11 +228,14 @@ class Doctor:
                 yield DoctorFinding(
                     "certificates", "warning", f"the mode of {path} lets every user read it: chmod o-r {path}"
                 )
+        of_nodes = None
         for who, id_, read in ports:
             try:
                 if (found := read()) is None:
                     continue
                 expiry = found.validate(id_)
+                refuse_shared_authority(of_nodes, found)
+                of_nodes = of_nodes if found.for_clients else found
             except ConfigError as error:
                 yield finding_from_message("certificates", error)
                 continue

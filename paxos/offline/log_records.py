@@ -70,7 +70,7 @@ def purpose_of(machine: int, data: bytes) -> str:
 
 
 def shown_hex(machine: int, data: bytes) -> str:
-    """Returns a value in hexadecimal. In a NewEpoch record, the letter x replaces the secret half of each token."""
+    """Returns a value in hexadecimal. In a NewEpoch record, the letter x replaces the second half of each token."""
     if machine == records.SYSTEM_ID and data.startswith(_NEW_EPOCH):
         data = re.sub(rb'("[0-9a-f]{16})[0-9a-f]{16}"', rb"\1" + b"x" * 16 + b'"', data)
     return data.hex()

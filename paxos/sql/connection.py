@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
 from urllib.parse import quote, urlencode
 from weakref import WeakSet
 
+from paxos.config import path_of_key, refuse_password
 from paxos.sql._vfs import ConnectionGate, by_statement, finalize, guarded, register
 from paxos.sql.file import OPTIONS, READS, DatabaseFile, opening
 from paxos.sql.protocol import LEASE_SECONDS
@@ -77,10 +78,13 @@ def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: A
     """
     if reads not in READS:
         raise ValueError(f"reads must be 'linearizable', 'lease', 'request' or 'stale', not {reads!r}")
+    refuse_password(address)
     if not isinstance(address, str):
         raise TypeError(f"the address must be that of one node on this machine, not {address!r}")
     if unknown := options.keys() - set(OPTIONS):
         raise TypeError(f"uri() got an unexpected keyword argument {min(unknown)!r}")
+    for name in ("tls_ca", "tls_cert", "tls_key"):
+        path_of_key(f"{name}=", options.get(name))  # error pages show the URI
     if (limit := options.get("lock_timeout")) is not None:
         try:
             valid = LEASE_SECONDS[0] <= float(limit) <= LEASE_SECONDS[1]  # options from a SQLAlchemy URL are strings

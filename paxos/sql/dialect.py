@@ -37,7 +37,7 @@ class Dialect(SQLiteDialect_pysqlite):
     def create_connect_args(self, url: URL) -> tuple[list[str], dict[str, Any]]:
         options = dict(url.query)
         if url.host or url.port or "address" not in options:
-            raise ArgumentError(f"{url} must have the form sqlite+paxos:///DATABASE?address=unix:/path/of/the/socket")
+            raise ArgumentError("the URL must have the form sqlite+paxos:///DATABASE?address=unix:/path/of/the/socket")
         if (level := options.pop("isolation_level", "SERIALIZABLE").upper()) not in _LEVELS:
             raise ArgumentError(f"isolation_level must be one of {', '.join(_LEVELS)}, not {level!r}")
         given = {key: cls(options.pop(key)) for key, cls in _OF_SQLITE3.items() if key in options}

@@ -54,7 +54,7 @@ CHECKS: list[tuple[str, Callable[[Any], object], list[Any], list[Any]]] = [
       for name in ("max_value", "batch_bytes")],
     *[(f"{name}=.* True or False", option(name), [True, False], ["no", 1]) for name in ("mirror", "direct_io", "auto_init")],
     *[(f"option {name}: address", option(name), ["h:1"], ["h", 1]) for name in ("metrics", "join")],
-    ("tls=.* must be the path", option("tls"), ["a", TOP], NO_PATHS),
+    ("tls= must be a path", option("tls"), ["a", TOP], NO_PATHS),
     ("secret= must be 32", option("secret"), [bytes(32), "a" * 63, TOP], [bytes(31), bytes(33), "a" * 64, *NO_PATHS]),
     ("path of a mount point", option("require_mount"), ["/"], ["", 5]),
     ("archive: days", option("archive"), ["a?days=36500"], ["a?days=36501", "a?days=x"]),

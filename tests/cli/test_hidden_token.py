@@ -1,4 +1,4 @@
-"""No command shows the secret half of the cluster token."""
+"""Commands name a cluster by its id, and not by its whole token."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from paxos.offline.stopped_node import StoppedNode
 
 
 def halves(directory: str) -> tuple[str, str]:
-    """Returns the cluster id, and the secret half of the token."""
+    """Returns the cluster id, and the second half of the token."""
     with StoppedNode(directory) as node:
         token = node.system().cluster_token
     assert token

@@ -10,6 +10,7 @@ __all__ = ["TLS"]
 
 _ACCEPTS: Final = "test native/network/test_tls.py::test_only_the_certificate_of_a_member_gets_an_answer"
 _FLOODS: Final = "test native/network/test_tls.py::test_unauthenticated_peers_use_up_only_their_own_budget"
+_CERTIFICATES: Final = "test remote/server/test_certificates.py"
 _DIALS: Final = "test native/network/test_tls.py::test_a_node_tells_nothing_to_an_impostor_at_the_address_of_a_member"
 
 TLS: Final[tuple[Mutant, ...]] = (
@@ -84,5 +85,37 @@ TLS: Final[tuple[Mutant, ...]] = (
         "net.insecure and ",
         "",
         hunt=_DIALS,
+    ),
+    Mutant(
+        "starts-unprotected",
+        "40: a node that has lost its secret starts without TLS",
+        "node/open_node.py:open_node",
+        "raise ConfigError(refusal)",
+        "pass",
+        hunt="test native/network/test_security.py::test_a_member_that_has_lost_its_secret_does_not_start",
+    ),
+    Mutant(
+        "intermediate-shared",
+        "40: the authority of clients may be two steps below that of the nodes",
+        "native/network/credentials.py:refuse_shared_authority",
+        "for authority in trusted:",
+        "for authority in trusted.copy():",
+        hunt=f"{_CERTIFICATES}::test_clients_and_nodes_share_no_authority",
+    ),
+    Mutant(
+        "reload-shares-authority",
+        "40: a reload gives clients and nodes the same authority",
+        "node/certificate_expiry_and_renewal.py:step",
+        "self._compare_authorities(found)",
+        "pass",
+        hunt=f"{_CERTIFICATES}::test_a_reload_that_would_share_an_authority_keeps_the_old_files",
+    ),
+    Mutant(
+        "clients-resume",
+        "40: a client resumes its session, and shows no certificate",
+        "remote/server/tls_transport.py:_take",
+        "context.num_tickets = 0",
+        "context.num_tickets = 2",
+        hunt=f"{_CERTIFICATES}::test_a_port_for_clients_speaks_only_tls_1_3_and_resumes_no_session",
     ),
 )

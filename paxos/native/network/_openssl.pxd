@@ -39,6 +39,9 @@ cdef extern from "<openssl/x509v3.h>" nogil:
         X509_V_FLAG_NO_CHECK_TIME, X509_V_FLAG_PARTIAL_CHAIN, X509_PURPOSE_SSL_CLIENT, X509_PURPOSE_SSL_SERVER
     void X509_free(X509 *certificate)
     void EVP_PKEY_free(EVP_PKEY *key)
+    int EVP_PKEY_eq(const EVP_PKEY *one, const EVP_PKEY *other)
+    EVP_PKEY *X509_get0_pubkey(const X509 *certificate)
+    int X509_verify(X509 *certificate, EVP_PKEY *key)
     int sk_X509_num(const Chain *chain)
     X509 *sk_X509_value(const Chain *chain, int index)
     void *X509_get_ext_d2i(const X509 *certificate, int extension, int *critical, int *index)

@@ -19,3 +19,6 @@ def holders(file: CredentialFile) -> dict[bytes, tuple[int, int]]:
 
     Raises ConfigError if the file is unusable.
     """
+
+def vouches_for(authority: CredentialFile, other: CredentialFile) -> bool:
+    """Returns whether the key of a certificate has signed another one, or is its key too. Raises ConfigError."""

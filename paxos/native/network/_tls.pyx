@@ -468,6 +468,23 @@ def holders(file):
         o.ERR_clear_error()
 
 
+def vouches_for(authority, other):
+    both = authority.data + b"\n" + other.data
+    cdef o.BIO *bio = _reader(both)
+    cdef o.X509 *upper = o.PEM_read_bio_X509(bio, NULL, NULL, b"")
+    cdef o.X509 *lower = o.PEM_read_bio_X509(bio, NULL, NULL, b"")
+    try:
+        if upper == NULL or lower == NULL:
+            raise ConfigError(f"{authority.path} and {other.path} must hold only blocks with BEGIN CERTIFICATE")
+        key = o.X509_get0_pubkey(upper)
+        return o.EVP_PKEY_eq(key, o.X509_get0_pubkey(lower)) == 1 or o.X509_verify(lower, key) == 1
+    finally:
+        o.BIO_free(bio)
+        o.X509_free(upper)
+        o.X509_free(lower)
+        o.ERR_clear_error()
+
+
 # ---- socket I/O for OpenSSL. The I/O of OpenSSL itself makes a system call for each record, and may raise SIGPIPE ----
 
 cdef int _receive(o.BIO *bio, char *out, int capacity) noexcept nogil:

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from paxos.config import AUTHORITIES, CERTIFICATE, KEY, SECRET_BYTES, Options
 from paxos.errors import ConfigError
-from paxos.native.network._tls import check_credentials, holders
+from paxos.native.network._tls import check_credentials, holders, vouches_for
 
 #: Used instead of a node id when the credentials belong to a port for clients.
 CLIENTS_ID: Final = 0
@@ -50,6 +50,7 @@ class Credentials:
     authorities: CredentialFile | None = None
     certificate: CredentialFile | None = None
     key: CredentialFile | None = None
+    for_clients: bool = field(default=False, kw_only=True)
 
     def trusted(self) -> set[bytes]:
         """Returns the secrets, and the names and keys of the authorities. Raises ConfigError."""
@@ -84,9 +85,33 @@ class Credentials:
 
 def _any_valid(file: CredentialFile, now: float) -> bool:
     # Check the certificates one at a time, because `holders` returns only the newest certificate of an authority.
-    blocks = re.findall(rb"(?s)-----BEGIN (?:X509 )?CERTIFICATE-----.*?-----END [^\n]*", file.data)
-    each = (holders(CredentialFile(file.path, block)) for block in blocks)
-    return any(issued <= now < expires for one in each for expires, issued in one.values())
+    return any(issued <= now < expires for one in _split(file) for expires, issued in holders(one).values())
+
+
+def _split(file: CredentialFile | None) -> list[CredentialFile]:
+    """Returns each certificate of a file."""
+    pattern = rb"(?s)-----BEGIN (?:X509 |TRUSTED )?CERTIFICATE-----.*?-----END [^\n]*"
+    return [] if file is None else [CredentialFile(file.path, block) for block in re.findall(pattern, file.data)]
+
+
+def refuse_shared_authority(one: Credentials | None, other: Credentials) -> None:
+    """Raises ConfigError if an authority of clients is also one of the nodes, or is above or below one (rule 40)."""
+    if one is None or one.for_clients == other.for_clients or one.authorities is None or other.authorities is None:
+        return
+    files = one.authorities, one.certificate, other.authorities, other.certificate
+    known = [each for file in files for each in _split(file)]
+
+    def trusted_by(authorities: CredentialFile) -> set[CredentialFile]:
+        trusted = _split(authorities)
+        for authority in trusted:  # the loop also visits what it appends
+            trusted += [each for each in known if each not in trusted and vouches_for(authority, each)]
+        return set(trusted)
+
+    if trusted_by(one.authorities) & trusted_by(other.authorities):
+        raise ConfigError(
+            f"{other.authorities.path} shares an authority with {one.authorities.path}, so a client could act as a node. "
+            "Give client_ca an authority of its own: `paxos certs FOLDER --clients NAME` makes one"
+        )
 
 
 class Sources:
@@ -113,7 +138,7 @@ def read_for_clients(folder: Path, authorities: Path | None) -> Credentials:
     """Returns the present credentials of a port for clients. Raises ConfigError."""
     hint = f"For TLS with clients, name a folder with {CERTIFICATE} and {KEY}. `paxos certs` makes FOLDER/node-ID"
     trusted = None if authorities is None else _read(authorities, "It must hold the authorities of the clients")
-    return Credentials((), trusted, _read(folder / CERTIFICATE, hint), _read(folder / KEY, hint))
+    return Credentials((), trusted, _read(folder / CERTIFICATE, hint), _read(folder / KEY, hint), for_clients=True)
 
 
 def _read(path: Path, hint: str) -> CredentialFile:

@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterable
 from typing import Any, Final
 
-from paxos.config import parse_address, reachable_from
+from paxos.config import parse_address, reachable_from, refuse_password
 from paxos.errors import ConfigError
 from paxos.syscalls import SOCKET_PATH_BYTES
 
@@ -15,6 +15,7 @@ _UNIX: Final = "unix:"
 
 def parse_endpoint(text: str) -> str | tuple[str, int]:
     """Returns the path in ``unix:PATH``, or host and port in ``HOST:PORT``. Raises ConfigError if the text is neither."""
+    refuse_password(text)
     if not isinstance(text, str):
         raise ConfigError(f'address {text!r} is not a string such as "unix:/run/app/paxos.sock" or "127.0.0.1:7201"')
     if not text.startswith(_UNIX):

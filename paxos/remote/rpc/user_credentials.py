@@ -7,6 +7,7 @@ import ssl
 from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
+from paxos.config import path_of_key
 from paxos.errors import ConfigError
 from paxos.remote.rpc.tls_contexts import client_context
 
@@ -32,6 +33,8 @@ class UserCredentials:
             isinstance(self.password, str | bytes) and 1 <= len(self._password()) <= MAX_PASSWORD_BYTES
         ):
             raise ConfigError(f"password= must be a str or bytes with 1 to {MAX_PASSWORD_BYTES} bytes")
+        for name in ("tls_ca", "tls_cert", "tls_key"):
+            path_of_key(f"{name}=", getattr(self, name))
         if self.tls_key is not None and self.tls_cert is None:
             raise ConfigError("tls_key= needs tls_cert=")
         if self.tls_cert is not None and self.tls_ca is None:

@@ -7,22 +7,26 @@ import socket
 from pathlib import Path
 from typing import ClassVar
 
-from paxos.config import Access, address_text, reachable_from
+from paxos.config import Access, Options, address_text, reachable_from
 from paxos.errors import ConfigError
 from paxos.logger import logger
+from paxos.native.network.credentials import Sources, refuse_shared_authority
 from paxos.remote.server.acl_file import default_user, read_password, read_users
 from paxos.remote.server.tls_transport import Certificates
 from paxos.remote.server.users import DEFAULT, NOBODY, Port, User
 
 
 class Gate:
-    """The users and certificates of one server. Each port has a subclass. Raises ConfigError if a file is unusable."""
+    """The users and certificates of one server. Each port has a subclass. Raises ConfigError if a file is unusable.
+
+    Give ``options`` if the node is not open yet. An authority that it shares with the clients is then refused before it starts.
+    """
 
     port: ClassVar[Port]
     #: Where the users' rights are defined, for error messages.
     source = "in the ACL file of the node"
 
-    def __init__(self, access: Access | None = None) -> None:
+    def __init__(self, access: Access | None = None, options: Options | None = None) -> None:
         access = access or Access()
         self._password_file, self._acl_file, tls, self._client_ca = (
             None if path is None else Path(path)
@@ -33,6 +37,8 @@ class Gate:
         self.danger: str | None = None  # the alarm text, if other machines can connect without authentication
         self.users = self._read()
         self.certificates = None if tls is None else Certificates(tls, self._client_ca, self.port.clients)
+        if options is not None and self.certificates is not None:
+            refuse_shared_authority(Sources(options).read(), self.certificates.used)
 
     def _read(self) -> dict[bytes, User]:
         if self._acl_file is not None:
@@ -91,7 +97,7 @@ class Gate:
     def watch(self, node: object) -> asyncio.Task[None] | None:
         """Call this when the server starts. Returns the task that renews the certificates, which the server must cancel."""
         if self.certificates is not None:
-            return asyncio.create_task(self.certificates.watch(node))
+            return self.certificates.watch(node)
         if self.public:
             logger.warning(
                 "%s send passwords and data to %s unencrypted: use %s", self.port.clients, self.public, self.port.tls

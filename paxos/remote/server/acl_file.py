@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from paxos.config import path_of_key
 from paxos.errors import ConfigError
 from paxos.remote.rpc.user_credentials import MAX_PASSWORD_BYTES
 from paxos.remote.server.users import CATEGORIES, DEFAULT, Port, User, digest_of
@@ -30,6 +31,7 @@ def _with_unchecked(user: User, port: Port) -> User:
 
 
 def _read(path: Path, what: str) -> bytes:
+    path_of_key(f"the {what}", path)
     try:
         with path.open("rb") as file:
             data = file.read(_MAX_FILE_BYTES + 1)

@@ -39,14 +39,14 @@ class Certificates(renewal.Renewal):
     def __init__(self, directory: Path, client_ca: Path | None, clients: str) -> None:
         self._read = partial(read_for_clients, directory.absolute(), client_ca and client_ca.absolute())
         super().__init__(self._read(), CLIENTS_ID, clients)
-        self._take(self._used)
+        self._take(self.used)
 
     def _take(self, found: Credentials) -> None:
         assert found.certificate is not None
         assert found.key is not None
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.minimum_version = ssl.TLSVersion.TLSv1_2
-        context.options |= ssl.OP_NO_RENEGOTIATION
+        context.minimum_version = ssl.TLSVersion.TLSv1_3
+        context.num_tickets = 0  # a resumed session would let an expired certificate in
         load_identity(context, found.certificate.path, found.key.path)
         if found.authorities is not None:
             load_authority(context, found.authorities.path)
@@ -54,21 +54,27 @@ class Certificates(renewal.Renewal):
             raise ConfigError(f"the files in {found.key.path.parent} changed while they were read. Try again")
         self.context = context
 
-    async def watch(self, node: object) -> None:
-        """Reads the files regularly, until the task is cancelled. ``node``, or its runtime, raises the alarms."""
+    def watch(self, node: object) -> asyncio.Task[None]:
+        """Returns a task that reads the files regularly. ``node``, or its runtime, raises the alarms. Raises ConfigError."""
         runtime = node if isinstance(node, NodeRuntime) else RUNTIMES.get(node)
-        ports = [] if runtime is None else runtime.survey.certificates.ports
-        ports.append(self)
-        try:
+        if runtime is not None:
+            self.register(runtime.survey.certificates)
+
+        async def renew() -> None:
             while True:
                 await asyncio.to_thread(self.step, self._read)
                 if runtime is not None:
                     runtime.tasks.background.soon(runtime.survey.certificates.check)
                 await asyncio.sleep(renewal.READ_EVERY_SECONDS)
-        finally:
-            ports.remove(self)
+
+        def leave(_: object) -> None:
             if runtime is not None:
+                self._ports.remove(self)
                 runtime.tasks.background.soon(runtime.survey.certificates.check)
+
+        task = asyncio.create_task(renew())
+        task.add_done_callback(leave)  # unlike `finally`, this also runs if the task is cancelled before its start
+        return task
 
 
 class Handshakes:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import ssl
 import subprocess
 import sys
 import time
@@ -18,6 +19,7 @@ from paxos.cli import main
 from paxos.group.tasks.children import environment
 from paxos.node import certificate_expiry_and_renewal as renewal
 from paxos.offline.authority import Authority
+from paxos.recipes import Dict
 from ports import free_port
 
 
@@ -42,7 +44,6 @@ def test_a_new_node_that_others_can_reach_needs_a_decision() -> None:
     far = {"cluster": {1: "192.0.2.1:7101"}, "bind": book(1)[1]}
     for options, alarms in (
         ({"insecure": True}, {}),
-        ({}, {"insecure": 1}),  # the cluster is bootstrapped now, so it goes on
         ({"secret": bytes(32), "insecure": True}, {"insecure": 1}),
         ({"secret": bytes(32)}, {}),
     ):
@@ -51,6 +52,49 @@ def test_a_new_node_that_others_can_reach_needs_a_decision() -> None:
                 paxos.init({1: far["bind"]}, timeout=DEADLINE)
             node.propose(b"x", timeout=DEADLINE)
             assert node.status().alarms == alarms
+
+
+@pytest.mark.parametrize("path", ["data", "restored/1"])
+def test_a_member_that_has_lost_its_secret_does_not_start(
+    path: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    own, serve = book(1)[1], f"127.0.0.1:{free_port()}"
+    options: dict[str, Any] = {"node_id": 1, "cluster": {1: own}, "state_machine": Dict}
+    with paxos.SyncNode.open("data", **options, secret=bytes(32), serve=serve) as node:
+        node.execute(Dict.set("a", 1), timeout=DEADLINE)
+        if path != "data":
+            assert main(f"backup create --at {serve} saved".split()) == 0
+            assert main(f"backup restore saved --cluster 1={own} --to restored --replace".split()) == 0
+    options["bind"] = public = own.replace("127.0.0.1", "0.0.0.0")
+    with pytest.raises(paxos.ConfigError, match="not a loopback address"):
+        paxos.SyncNode.open(path, **options).close()
+    monkeypatch.setenv("PAXOS_SECRET", "")
+    assert main(f"run --node-id 1 --cluster 1={own} --path {path} --set bind={public} --set databases=".split()) == 1
+    assert "an empty variable" in capsys.readouterr().err
+    for way_out in ({"secret": bytes(32)}, {"insecure": True}):
+        with paxos.SyncNode.open(path, **options | way_out) as node:
+            assert node.read(Dict.get("a"), timeout=DEADLINE) == 1
+
+
+def test_certs_makes_certificates_that_only_clients_can_use() -> None:
+    assert certs("certs --nodes 1") == certs("certs --clients app") == certs("certs --clients worker,app") == 0
+    assert certs("certs --clients ../app") == certs("certs --clients app --host a") == 2
+    assert certs("--secret secret --clients app") == 2
+    for name in ("certs/clients/ca.key", "certs/client-app/tls.key"):
+        assert Path(name).stat().st_mode & 0o777 == 0o600
+    assert b"paxos://" not in ssl.PEM_cert_to_DER_cert(Path("certs/client-app/tls.crt").read_text())
+    serve, access = f"127.0.0.1:{free_port()}", paxos.Access(tls="certs/node-1", client_ca="certs/clients/ca.crt")
+
+    def connect(folder: str, timeout: float) -> None:
+        files = {"tls_ca": f"{folder}/ca.crt", "tls_cert": f"{folder}/tls.crt", "tls_key": f"{folder}/tls.key"}
+        paxos.connect_sync(serve, timeout=timeout, **files).close()
+
+    with alone(tls="certs/node-1", serve=serve, access=access):
+        connect("certs/client-app", DEADLINE)
+        with pytest.raises(paxos.NotAvailable):
+            connect("certs/node-1", 0.2)
+    with pytest.raises(paxos.ConfigError, match="names no node"):
+        alone(tls="certs/client-app")
 
 
 @pytest.mark.parametrize(

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import queue
+import re
 import socket
 import ssl
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -24,12 +25,14 @@ import paxos
 from kv_wire import DEADLINE, until
 from nodes import book, free_port
 from paxos import Access
+from paxos.cli import main
 from paxos.config import parse_address
 from paxos.kv import KvServer, KvStateMachine
 from paxos.native.network.credentials import Credentials, Sources, read_for_clients
 from paxos.node import certificate_expiry_and_renewal as renewal
 from paxos.node.certificate_expiry_and_renewal import CertificateAlarms, NodeCertificates
 from paxos.node.status.overview import take_overview
+from paxos.offline.doctor import Doctor
 from paxos.remote.rpc.tls_contexts import client_context
 from paxos.remote.server import tls_transport
 from process_cluster import wait_until
@@ -65,10 +68,14 @@ def make(
     return Made(draft.sign(by.key if by else key, SHA256()), key)
 
 
+def pem(*certificates: Made) -> bytes:
+    return b"".join(one.certificate.public_bytes(Encoding.PEM) for one in certificates)
+
+
 def put(folder: Path, chain: list[Made], trusted: list[Made]) -> Path:
     folder.mkdir(exist_ok=True)
     for name, made in (("tls.crt", chain), ("ca.crt", trusted)):
-        (folder / name).write_bytes(b"".join(one.certificate.public_bytes(Encoding.PEM) for one in made))
+        (folder / name).write_bytes(pem(*made))
     (folder / "tls.key").write_bytes(chain[0].key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
     return folder
 
@@ -311,3 +318,136 @@ def test_a_node_for_threads_raises_the_alarm_of_its_port(tmp_path: Path) -> None
         serve=f"127.0.0.1:{free_port()}", access=paxos.Access(tls=put(tmp_path / "tls", [make("node", root, (-300, 5))], [root])),
     ):  # fmt: skip
         assert heard.get(timeout=DEADLINE).kind == "certificate"
+
+
+def test_a_port_for_clients_speaks_only_tls_1_3_and_resumes_no_session(tmp_path: Path) -> None:
+    root = make("root")
+    put(tmp_path, [make("node", root)], [root])
+    port = tls_transport.Certificates(tmp_path, tmp_path / "ca.crt", "clients")
+    context = client_context(tmp_path / "ca.crt", tmp_path / "tls.crt", tmp_path / "tls.key")
+
+    def connect(session: ssl.SSLSession | None) -> ssl.SSLObject:
+        up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+        server = port.context.wrap_bio(up, down, server_side=True)
+        client = context.wrap_bio(down, up, server_hostname="localhost", session=session)
+        for side in (client, server) * 3:
+            with suppress(ssl.SSLWantReadError):
+                side.read()  # makes the handshake, and takes the tickets that follow it
+        return client
+
+    second = connect(connect(None).session)
+    assert (second.version(), second.session_reused) == ("TLSv1.3", False)
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    with pytest.raises(ssl.SSLError, match="UNSUPPORTED_PROTOCOL"):
+        connect(None)
+
+
+@pytest.mark.parametrize(
+    ("chain", "of_nodes", "of_clients", "shared"),
+    [
+        ("root", "root", "root", True),
+        ("root", "root", "other root", True),
+        ("root", "root other", "other", True),
+        ("root", "root", "renewed", True),
+        ("root", "root", "renamed", True),
+        ("root", "root", "left", True),
+        ("left", "root", "right", True),
+        ("left", "left", "root", True),
+        ("left", "root", "below-left", True),
+        ("below-left left", "below-left", "root", True),
+        ("root", "root", "other", False),
+        ("root", "root", "namesake", False),
+        ("left root", "left", "right", False),
+    ],
+)
+def test_clients_and_nodes_share_no_authority(
+    tmp_path: Path, chain: str, of_nodes: str, of_clients: str, shared: bool
+) -> None:
+    root = make("root")
+    made = {"root": root, "renewed": make("root", like=root), "renamed": make("new", like=root)}
+    made |= {"other": make("other"), "namesake": make("root"), "left": make("left", root), "right": make("right", root)}
+    made["below-left"] = make("below", made["left"])
+    above, trusted, clients = ([made[name] for name in names.split()] for names in (chain, of_nodes, of_clients))
+    folder = put(tmp_path / "node", [make("node", above[0]), *above], trusted)
+    (tmp_path / "clients.crt").write_bytes(pem(*clients))
+    with pytest.raises(paxos.ConfigError, match="shares an authority") if shared else nullcontext():
+        paxos.SyncNode.open(
+            tmp_path / "data", node_id=1, cluster=book(1), state_machine=KvStateMachine, mirror=False, tls=folder,
+            serve=f"127.0.0.1:{free_port()}", access=Access(tls=folder, client_ca=tmp_path / "clients.crt"),
+        ).close()  # fmt: skip
+    assert (tmp_path / "data").exists() != shared
+
+
+@pytest.mark.parametrize(("command", "table"), [("run", "redis"), ("doctor", "redis"), ("doctor", "access")])
+def test_the_commands_refuse_a_shared_authority(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, command: str, table: str
+) -> None:
+    for slow in ("disk", "latency"):
+        monkeypatch.setattr(Doctor, slow, lambda *_: iter(()))
+    root = make("root")
+    folder = put(tmp_path / "node", [make("node", root)], [root])
+    settings = [f"tls={folder}", f"{table}.tls={folder}", f"{table}.client_ca={folder}/ca.crt"]
+    settings += [f"{key}=127.0.0.1:{free_port()}" for key in ("serve", "redis.bind")]
+    words = [command, "--node-id=1", f"--cluster=1={book(1)[1]}", f"--path={tmp_path / 'data'}"]
+    assert main([*words, *(f"--set={each}" for each in settings)]) == 1
+    assert "shares an authority" in "".join(capsys.readouterr())
+    assert not (tmp_path / "data").exists()
+
+
+@pytest.mark.parametrize("port", ["serve", "redis"])
+@pytest.mark.parametrize("changed", ["clients.crt", "node/ca.crt"])
+def test_a_reload_that_would_share_an_authority_keeps_the_old_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, port: str, changed: str
+) -> None:
+    monkeypatch.setattr(renewal, "READ_EVERY_SECONDS", 0.02)
+    root, of_clients = make("root"), make("clients")
+    folder = put(tmp_path / "node", [make("node", root)], [root])
+    (tmp_path / "clients.crt").write_bytes(pem(of_clients))
+    access = Access(tls=folder, client_ca=tmp_path / "clients.crt")
+    before = (tmp_path / changed).read_bytes()
+
+    def replace(data: bytes) -> None:
+        (tmp_path / "new").write_bytes(data)
+        (tmp_path / "new").replace(tmp_path / changed)
+
+    async def story() -> None:
+        heard: list[paxos.Alarm] = []
+        async with paxos.Node.open(
+            tmp_path / "data", node_id=1, cluster=book(1), state_machine=KvStateMachine, on_alarm=heard.append, tls=folder,
+            serve=f"127.0.0.1:{free_port()}", access=access if port == "serve" else None, mirror=False,
+        ) as node:  # fmt: skip
+            server = KvServer(node, access=access if port == "redis" else None)
+            await server.start()
+            try:
+                ports = node._runtime.survey.certificates.ports
+                used = [each.used for each in ports]
+                replace(pem(root, of_clients))
+                await until(lambda: bool(heard))
+                assert re.search("shares an authority.*goes on with what it has read before", heard[0].text)
+                assert [each.used for each in ports] == used
+                replace(before + pem(make("new")))
+                await until(lambda: [each.used for each in ports] != used)
+            finally:
+                await server.close()
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize("opener", ["threads", "asyncio", "redis"])
+def test_a_port_that_opens_later_is_compared_with_the_authorities_in_use(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, opener: str
+) -> None:
+    monkeypatch.setattr("paxos.remote.server.access.refuse_shared_authority", Mock())  # as if the files changed later
+    root = make("root")
+    folder = put(tmp_path / "node", [make("node", root)], [root])
+    access = Access(tls=folder, client_ca=folder / "ca.crt")
+    options: dict[str, Any] = {"node_id": 1, "cluster": book(1), "state_machine": KvStateMachine, "mirror": False}
+    options |= {"tls": folder} | ({} if opener == "redis" else {"serve": f"127.0.0.1:{free_port()}", "access": access})
+
+    async def story() -> None:
+        async with paxos.Node.open(tmp_path / "data", **options) as node:
+            await KvServer(node, access=access).start()
+
+    with pytest.raises(paxos.ConfigError, match="shares an authority"):
+        paxos.SyncNode.open(tmp_path / "data", **options).close() if opener == "threads" else asyncio.run(story())
+    paxos.SyncNode.open(tmp_path / "data", **options | {"access": None}).close()  # the refused node has been closed
