@@ -11,9 +11,9 @@ Without it, the shared library of the system is used. On macOS, this is that of 
 
 ``CC``, ``CPPFLAGS``, ``CFLAGS`` and ``LDFLAGS`` count as usual. ``CFLAGS`` override the flags of this file.
 
-``PAXOS_DEBUG`` selects a variant:
+Every build checks the indexes of Python objects, and checks for None. ``PAXOS_DEBUG`` selects a variant:
 
-- ``1``: with bounds, overflow and None checks, AddressSanitizer and UndefinedBehaviorSanitizer. The first error that a
+- ``1``: with overflow checks, AddressSanitizer and UndefinedBehaviorSanitizer. The first error that a
   sanitizer finds ends the process. An interpreter can load these modules only if the runtime of AddressSanitizer was
   loaded first (``LD_PRELOAD``, see .ci/debug_test.sh).
 - ``coverage``: without optimization. gcov counts lines and branches of the C files at native speed, without Python's

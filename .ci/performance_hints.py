@@ -11,6 +11,7 @@ import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+DIRECTIVES = "cdivision=True,boundscheck=True,nonecheck=True,initializedcheck=False,wraparound=False"  # of a release
 # "file:hint" texts that are known and accepted, each with its reason. Empty while there are none.
 EXPECTED: dict[str, str] = {}
 
@@ -19,8 +20,7 @@ def translate(sources: list[Path]) -> list[str]:
     """Returns what Cython says. It gets many modules, because it takes longer to start than to translate most of them."""
     with tempfile.TemporaryDirectory() as folder:
         command = [sys.executable, "-m", "cython", "-3", "-X", "show_performance_hints=True"]
-        for directive in ("boundscheck=False", "wraparound=False", "initializedcheck=False", "cdivision=True"):
-            command += ["-X", directive]
+        command += ["-X", DIRECTIVES]
         run = subprocess.run([*command, "-o", folder, *map(str, sources)], capture_output=True, text=True, check=False)
         translated = {path.stem for path in Path(folder).glob("*.c")}
     if run.returncode != 0 or translated != {source.stem for source in sources}:

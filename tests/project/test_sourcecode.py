@@ -109,6 +109,51 @@ def test_no_enum_computes_a_value() -> None:
     assert not computed
 
 
+#: The only code that does without a check of Cython. `make instructions` asks for each entry. The text says why it is safe.
+UNCHECKED = {
+    ("_keystore.pyx", "KeyStore", "nonecheck"): "it uses only the attributes of self",
+    ("_objects.pyx", "gather", "boundscheck"): "it compares the index with the length first",
+    ("_objects.pyx", "_with_name", "boundscheck"): "it compares the index with the length first",
+    ("_values.pyx", "Writer", "nonecheck"): "it gets its codec, layouts and accesses from functions that never return None",
+    ("_values.pyx", "_is_factory", "nonecheck"): "each caller has used the layout before",
+    ("_values.pyx", "byte", "nonecheck"): "it uses only the attributes of self",
+    ("_values.pyx", "length", "nonecheck"): "it uses only the attributes of self",
+    ("_values.pyx", "attribute", "nonecheck"): "its caller has used the layout before",
+    ("_values.pyx", "attribute", "boundscheck"): "the index counts the names of a Layout, which has checked its lengths",
+    ("_values.pyx", "is_omitted", "boundscheck"): "the index counts the names of a Layout, which has checked its lengths",
+}  # fmt: skip
+#: Finds each use of the two directives that does not turn them on. For a decorator, it also finds the name below.
+TURNED_OFF = re.compile(
+    r"\b(boundscheck|nonecheck)\b(?!\W+True\b)(?:\(False\)\n(?: *@.*\n)*? *cdef (?:class )?[^(:\n]*?(\w+)[(:])?"
+)
+
+
+def turned_off(text: str) -> set[tuple[str, str]]:
+    """The checks that a file turns off, each with its function or class. "" stands for any other place."""
+    starts = [found.start() for found in re.finditer("boundscheck|nonecheck", text)]
+    return {(found[2] or "", found[1]) for start in starts if (found := TURNED_OFF.match(text, start))}
+
+
+def test_compiled_code_checks_indexes_and_none() -> None:
+    found = {
+        (path.name, *each)
+        for path in files(".py", ".pyx", ".pxd", ".sh")
+        if path != Path(__file__).resolve()
+        for each in turned_off(path.read_text())
+    }
+    assert found == UNCHECKED.keys()
+    # The default of Cython is not to check for None. So each tool that compiles the package must name both checks.
+    for name in ("setup.py", ".ci/performance_hints.py", "tests/support/tsan.py", "tests/verification/mutating.py"):
+        assert {*re.findall(r"(bounds|none)check\W+True", (TOP / name).read_text())} == {"bounds", "none"}, name
+
+
+@pytest.mark.parametrize(
+    "code", ['"boundscheck": DEBUG,', "# cython: nonecheck=False", "with cython.boundscheck(False):\n    cdef f():"]
+)
+def test_the_check_for_checks_finds_each_way_to_turn_them_off(code: str) -> None:
+    assert [name for name, _ in turned_off(code)] == [""]
+
+
 def test_the_package_unpickles_nothing() -> None:
     wrong = [
         f"{name_of(path)}:{line}: {module}"

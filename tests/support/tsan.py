@@ -17,7 +17,9 @@ from pathlib import Path
 from typing import Any
 
 TOP = Path(__file__).resolve().parent.parent.parent
-DIRECTIVES = "cdivision=True,boundscheck=False,initializedcheck=False,wraparound=False"  # those of a release
+DIRECTIVES = (
+    "cdivision=True,boundscheck=True,nonecheck=True,initializedcheck=False,wraparound=False"  # those of a release
+)
 COMPILER = (sysconfig.get_config_var("CC") or "cc").split()
 # Functions that nothing calls are left out by the linker, and with them every reference to Python.
 FLAGS = ["-fsanitize=thread", "-O1", "-g", "-w", "-pthread", "-ffunction-sections", "-fdata-sections"]

@@ -63,7 +63,6 @@ cdef class Numbers:
                 series.watermark += 1
 
 
-@cython.boundscheck(True)
 cpdef deliver(list completions, list forms, list results, gather):
     cdef Wakeups wakeups = None
     cdef Py_ssize_t i

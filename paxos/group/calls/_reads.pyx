@@ -77,8 +77,7 @@ cdef class ReadProgress:
         if self.taken >= self.end or self.is_out_of_time():
             raise StopIteration
         self.taken += 1
-        with cython.boundscheck(True):
-            return self.queries[self.taken - 1]
+        return self.queries[self.taken - 1]
 
     cdef bint is_out_of_time(self) noexcept:
         return self.taken > self.first and clock_now(&self.meter.clock) >= self.until
@@ -276,8 +275,7 @@ cdef class WaitingReads:
             else:
                 answers = machine.read_batch(read.queries)
                 check_count(machine, answers, count)
-            with cython.boundscheck(True):
-                result = answers[0] if read.single else list(answers)
+            result = answers[0] if read.single else list(answers)
         except BaseException as error:
             # The error is in the query or in the state machine's read(). A read does not change the state, so the node
             # can continue.

@@ -95,6 +95,7 @@ cdef bytes _exactly(object take, Py_ssize_t size):
 
 
 @cython.final
+@cython.nonecheck(False)
 cdef class KeyStore:
     """See the stub _keystore.pyi."""
 

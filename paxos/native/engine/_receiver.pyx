@@ -8,7 +8,6 @@ code of this library, unless the group has keys, a timer or marks.
 All other events take the general path, through GroupRuntime.handle.
 """
 
-cimport cython
 from cpython.dict cimport PyDict_GetItem
 from cpython.object cimport PyObject
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -192,7 +191,6 @@ cdef class Callers:
         self.waiting[seq] = caller, deadline, begun, calls
         self.in_flight += calls
 
-    @cython.boundscheck(True)
     cpdef tuple pop_waiting(self, object seq):
         cdef tuple entry = self.waiting.pop(seq, None)
         if entry is not None:
@@ -208,8 +206,6 @@ cdef class Callers:
             self.slow_apply(begun, now)
         return 0
 
-    # Check bounds: the results come from Python code, and a mismatch with `settled` must raise instead of crashing.
-    @cython.boundscheck(True)
     def answer_all(self, results, settled, Receiver receiver=None):
         cdef Wakeups wakeups = None
         cdef Meter meter = self.meter
@@ -220,7 +216,6 @@ cdef class Callers:
         for seq, run, start, count in settled:
             wakeups = self.answer_any(wakeups, seq, results[run], start, count)
 
-    @cython.boundscheck(True)
     cdef Wakeups answer_any(self, Wakeups wakeups, object seq, object results, Py_ssize_t start, Py_ssize_t count):
         """Like `answer`, but the chunk may be a receipt."""
         end = results[start]
@@ -231,7 +226,6 @@ cdef class Callers:
             return None
         return self.answer(wakeups, seq, end.results, 0, len(end.results))
 
-    @cython.boundscheck(True)
     cdef Wakeups answer(self, Wakeups wakeups, object seq, object results, Py_ssize_t start, Py_ssize_t count):
         """Gives a caller its results. For `wakeups` and the returned object, see complete_in_row."""
         entry = Callers.pop_waiting(self, seq)

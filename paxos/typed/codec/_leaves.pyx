@@ -1,4 +1,4 @@
-# cython: language_level=3, boundscheck=True
+# cython: language_level=3
 """Encodes and decodes leaves. Those that many rows have are compiled here, and the others are in leaves.py.
 
 A *leaf* is an immutable value with a fixed encoding, such as a date. Its *code* is its index in ``LEAVES``.

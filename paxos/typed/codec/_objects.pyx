@@ -2,6 +2,7 @@
 """Reads the attributes of any object. It runs no code of the object's class."""
 import enum
 
+cimport cython
 from cpython.long cimport PyLong_AsLongAndOverflow
 from cpython.object cimport Py_TYPE
 from paxos.typed.codec._cache cimport Cache
@@ -38,6 +39,7 @@ cdef class ContentAccess:
         self.is_set = issubclass(cls, (set, frozenset))
         self.is_value = is_value(cls)
 
+    @cython.boundscheck(False)
     cdef tuple gather(self, object value, list values):
         """Appends the stored attributes of an object to `values`, and returns their names."""
         cdef tuple usual = self.usual
@@ -61,6 +63,7 @@ cdef class ContentAccess:
         return usual
 
 
+@cython.boundscheck(False)
 cdef inline list _with_name(list names, tuple usual, Py_ssize_t count, object name):
     """Adds a name to `count` others. None stands for the beginning of `usual`."""
     if names is None:

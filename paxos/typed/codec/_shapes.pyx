@@ -299,7 +299,6 @@ def row_violation(shape, row):
     return violation_in_row(shape, row)
 
 
-@cython.boundscheck(True)
 cpdef first_violation(tuple shapes, values, Py_ssize_t size):
     cdef Py_ssize_t index = 0
     cdef Walk walk = Walk(MOST_STEPS if size < 0 else min(MOST_STEPS, FREE_STEPS + STEPS_PER_BYTE * size), NULL)

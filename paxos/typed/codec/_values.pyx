@@ -22,7 +22,7 @@ from cpython.long cimport PyLong_AsLongLongAndOverflow
 from cpython.mem cimport PyMem_Free, PyMem_Realloc
 from cpython.object cimport Py_TYPE, PyObject, PyObject_GenericGetAttr, PyObject_GenericSetAttr, PyTypeObject
 from cpython.ref cimport Py_INCREF, Py_XDECREF
-from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_New, PyTuple_SET_ITEM
+from cpython.tuple cimport PyTuple_GET_ITEM, PyTuple_GetItem, PyTuple_New, PyTuple_SET_ITEM
 from cpython.unicode cimport PyUnicode_DATA, PyUnicode_DecodeUTF8
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.string cimport memcmp, memcpy, memmove
@@ -262,6 +262,7 @@ cdef str _too_deep(Codec codec, Mode mode):
     return f"is nested more than {MOST_LEVELS - _first_depth(codec, mode)} levels deep, or contains itself"
 
 
+@cython.nonecheck(False)
 cdef inline bint _is_factory(Layout layout, Py_ssize_t index) except -1:
     return layout.container is DEFAULT_DICTS and index >= 0 and layout.names[index] == "default_factory"
 
@@ -329,6 +330,7 @@ def crowd_together(list hashes not None, bint in_set):
 @cython.internal
 @cython.no_gc
 @cython.freelist(4)
+@cython.nonecheck(False)
 cdef class Writer:
     """Writes one row, one result, or the arguments of one call.
 
@@ -784,6 +786,7 @@ cdef class Reader:
             raise Malformed("the bytes end early")
         return 0
 
+    @cython.nonecheck(False)
     cdef inline int byte(self) except -1:
         if self.at == self.end:
             self.need(1)
@@ -800,6 +803,7 @@ cdef class Reader:
                 return number
         raise Malformed("a number is too long")
 
+    @cython.nonecheck(False)
     cdef inline Py_ssize_t length(self) except -1:
         if self.at < self.end and self.at[0] < min(0x80, self.end - self.at):       # the usual case
             return self.byte()
@@ -826,7 +830,6 @@ cdef class Reader:
         self.at += size
         return 0
 
-    @cython.boundscheck(True)
     cdef inline list arguments(self, tuple wanted, tuple names, tuple shapes):
         cdef list values = []
         each = None
@@ -1183,6 +1186,8 @@ cdef class Reader:
             items.append(item)
         return 0 if items is None else self.fill_or_wait(target, DICTS, items)
 
+    @cython.boundscheck(False)
+    @cython.nonecheck(False)
     cdef inline object attribute(self, Layout layout, Py_ssize_t index, int depth, tuple guide):
         if guide is not None:
             self.expected = None if layout.setters[index] is False else (<dict>guide[2]).get(layout.names[index])
@@ -1282,6 +1287,7 @@ cdef class Reader:
             self.adapt(layout, (target,), depth)
         return 0
 
+    @cython.boundscheck(False)
     cdef inline bint is_omitted(self, Layout layout, Py_ssize_t index) except -1:
         """Reads the tag of a field, if it has one."""
         if layout.defaults[index] is None:
@@ -1359,11 +1365,12 @@ cdef inline uint64_t _shifted(int bits, int shift) noexcept:
     return <uint64_t>bits << shift
 
 
-cdef inline void _set_item(object target, Py_ssize_t position, object item) noexcept:
-    cdef PyObject *old = PyTuple_GET_ITEM(target, position)
+cdef inline int _set_item(object target, Py_ssize_t position, object item) except -1:
+    cdef PyObject *old = PyTuple_GetItem(target, position)      # checks the position, which a stored form decides
     Py_INCREF(item)
     PyTuple_SET_ITEM(target, position, item)
     Py_XDECREF(old)
+    return 0
 
 
 cdef tuple _unread_tuple(Py_ssize_t size):
