@@ -193,8 +193,13 @@ def test_an_exception_does_not_carry_the_state_away() -> None:
     assert b"secret".hex() not in str(Raised.of(AttributeError("text", name="x", obj={"secret": 1})))
 
 
-@pytest.mark.parametrize("text", ["", "zz", "00", "ff" * 9])
+@pytest.mark.parametrize("text", ["", "00", "ff" * 9])
 def test_a_corrupt_exception_is_an_error(text: str) -> None:
     raised = decode_error(f"Raised {text}")
     assert isinstance(raised, Raised)
-    assert isinstance(raised.unpacked(), TypeError | ValueError)
+    assert isinstance(raised.unpacked(), TypeError)
+
+
+@pytest.mark.parametrize("text", ["Raised zz", "Overloaded expected_wait=soon"])
+def test_a_garbled_error_counts_as_an_unknown_one(text: str) -> None:
+    assert type(decode_error(text)) is paxos.PaxosError

@@ -14,7 +14,6 @@ from paxos.remote.rpc.replies import Limits
 __test__: dict[str, str]
 
 FIRST_ATTEMPT_SECONDS: Final[float]
-BAD_REPLY: Final[str]
 
 @disjoint_base
 class AttemptState:

@@ -11,6 +11,7 @@ from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
 from paxos.group.backups.part_stream import PartStream
 from paxos.group.tasks.completion import NOBODY, Completion, ThreadFuture, complete
 from paxos.remote.client.link import Call, ClientLink, TargetGroup
+from paxos.remote.rpc.replies import listed
 
 
 class FetchedBackup(PartStream):
@@ -38,9 +39,10 @@ class FetchedBackup(PartStream):
         self._own: list[ClientLink] = []  # the link of this backup, after the first read
 
     def _fetch(self) -> bytes:
-        while isinstance(reply := self._reply(), list):
+        while not isinstance(reply := self._reply(), bytes):
+            written, total = listed(reply, 2, PaxosError)
             if self._progress is not None:
-                self._progress(*reply)
+                self._progress(written, total)
         return reply
 
     def _reply(self) -> bytes | list[int]:

@@ -30,7 +30,7 @@ from typing import Any, Final
 import hiredis
 from msgspec.structs import replace
 
-from paxos.errors import PaxosError
+from paxos.errors import PaxosError, error_repr
 from paxos.group.tasks.completion import NOBODY, Completion
 from paxos.logger import logger
 from paxos.remote.client._lone_calls import LoneRead
@@ -38,7 +38,7 @@ from paxos.remote.client.link import GRACE_SECONDS, KEEPALIVE, Arg, Call, Client
 from paxos.remote.client.writes import LoneWrite
 from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import Identity
-from paxos.remote.rpc.replies import VERSION, decode_error
+from paxos.remote.rpc.replies import VERSION, decode_error, next_reply
 from paxos.syscalls import keep_alive, show_in_top
 
 #: A client opens its direct connection after this many calls. Most short programs thus need no second connection.
@@ -122,11 +122,11 @@ class _DirectConnection:
                         parser.feed(self._buffer, 0, size)
                     except (BlockingIOError, ssl.SSLWantReadError):
                         pass  # only part of a TLS record has arrived
-                    while (reply := parser.gets()) is not False:
+                    while (reply := next_reply(parser)) is not False:
                         if type(reply) is list and len(reply) > 1 and reply[0] == number:
                             return reply[1]
                         if type(reply) is not int:
-                            return ConnectionError(f"the node has sent {reply!r:.200}")
+                            return ConnectionError(f"the node has sent {error_repr(reply):.200}")
                         if reply == number:  # the write has stalled; see `Wire` for the kinds of replies
                             extension = 0.0
                     received_at = monotonic()
@@ -137,8 +137,8 @@ class _DirectConnection:
                 if monotonic() >= timeout_began_at + call.timeout + GRACE_SECONDS + self.wire.round_trip:
                     was_receiving = received_at > begun and monotonic() < received_at + GRACE_SECONDS
                     return TimeoutError(was_receiving)
-        except (OSError, hiredis.ProtocolError) as error:
-            if isinstance(error, OSError) and error.errno is None:
+        except OSError as error:
+            if error.errno is None:
                 raise  # from a signal handler, such as the TimeoutError of an alarm
             return ConnectionError(str(error))
 

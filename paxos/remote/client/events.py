@@ -180,7 +180,7 @@ class _Channel:
             return
         try:
             self._apply_update(read_update(data))
-        except (msgspec.DecodeError, IndexError, TypeError) as error:
+        except (msgspec.DecodeError, ValueError, IndexError, TypeError) as error:
             self._restart_after(NotAvailable(f"a node has sent events that cannot be read: {error}"))
             return
         self._calls.remove(reply)

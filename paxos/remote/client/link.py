@@ -64,8 +64,8 @@ from paxos.machine.calls import WITHHELD_MARK
 from paxos.remote.client._collector import RequestCollector
 from paxos.remote.rpc._packing import packed, time_limits
 from paxos.remote.rpc.addresses import parse_endpoint
-from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity, node_tag
-from paxos.remote.rpc.replies import VERSION, Limits, Raised, decode_error
+from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity, no_node, node_tag
+from paxos.remote.rpc.replies import VERSION, Limits, Raised, decode_error, next_reply
 from paxos.remote.rpc.rpcs import RPCS, Place
 from paxos.remote.rpc.tls_contexts import NEEDS_TLS, reason_of
 from paxos.remote.rpc.user_credentials import UserCredentials
@@ -976,15 +976,19 @@ class Wire(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         self._parser.feed(self._buffer, 0, nbytes)
         self.received_at = self.link.loop.time()
-        while self.open and (reply := self._next_reply()) is not False:
-            if type(reply) is list and 2 <= len(reply) <= 3:
+        while self.open and (reply := next_reply(self._parser)) is not False:
+            size = len(reply) if type(reply) is list else 0
+            if (size == 2 or (size == 3 and type(reply[2]) is int)) and type(reply[0]) is int:
                 if reply[0] in self.calls:
                     call = self.pop(reply[0])
-                    if len(reply) == 3:
+                    if size == 3:
                         call.group.bind(reply[2])
                     self.link.answered(self, call, reply[1])
                 elif reply[0] == 0:
-                    self.link.check_identity(self, Identity.of(reply[1]))
+                    try:
+                        self.link.check_identity(self, Identity.of(reply[1]))
+                    except PaxosError as error:
+                        self.end(str(error))
             elif type(reply) is int:
                 if reply == 0:
                     self.progress_at = self.received_at
@@ -995,7 +999,7 @@ class Wire(asyncio.BufferedProtocol):
             elif isinstance(reply, PaxosError) and str(reply) == NEEDS_TLS:
                 self.end(_NO_TLS)
             else:
-                self.end(f"this is not a node that was opened with serve=; its answer is {reply!r:.200}")
+                self.end(no_node(reply))
         if self._parser.has_data():  # a large reply is arriving
             self.progress_at = self.received_at
         if self.queued:
@@ -1003,13 +1007,6 @@ class Wire(asyncio.BufferedProtocol):
                 self._send_queued(group)
         if self.retired and not self.calls:
             self.end()
-
-    def _next_reply(self) -> Any:
-        """Returns the next reply, or False if its last byte has not arrived."""
-        try:
-            return self._parser.gets()
-        except hiredis.ProtocolError as error:
-            return error
 
     def retire(self) -> None:
         """Ends the connection after the last answer. The queued writes fail at once."""

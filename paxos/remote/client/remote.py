@@ -18,7 +18,7 @@ from functools import partial
 from typing import Any, ClassVar, Final, Protocol
 
 from paxos.config import CATCH_UP_SECONDS, voter_ids
-from paxos.errors import InvalidValue, ValueTooLarge
+from paxos.errors import InvalidValue, NotAvailable, ValueTooLarge
 from paxos.group.events.feed import Feed
 from paxos.group.members.member_table import Members
 from paxos.group.system.caller_table import MOST_VALUES
@@ -34,8 +34,8 @@ from paxos.remote.client.admin_calls import Watch, ask
 from paxos.remote.client.backups import FetchedBackup
 from paxos.remote.client.events import subscribe
 from paxos.remote.client.link import Call, TargetGroup
-from paxos.remote.rpc.replies import MAX_VALUE_BYTES
-from paxos.remote.rpc.rpcs import RPCS
+from paxos.remote.rpc.replies import MAX_VALUE_BYTES, listed
+from paxos.remote.rpc.rpcs import BAD_REPLY, RPCS
 from paxos.status import Leader
 
 _CALLS: Final = Command, Query
@@ -203,7 +203,8 @@ class RemoteGroup:
             self._post(writes.propose_in_batches, done, self._target, data, timeout, (machine_arg, classes))
             return
         args: tuple[Any, ...] = machine_arg, classes, *data
-        self._begin(Call(Then(done, writes.proposed_results), self._target, "PROPOSEMANY", timeout, args, True))
+        done = Then(done, partial(writes.proposed_results, len(data)))
+        self._begin(Call(done, self._target, "PROPOSEMANY", timeout, args, True))
 
     # -- reads
 
@@ -238,15 +239,17 @@ class RemoteGroup:
         forms = [query.method.result if isinstance(query, Query) else None for query in queries]
 
         def decode(results: Any) -> object:
-            pairs = zip(forms, [results] if single else results, strict=True)
+            pairs = zip(forms, [results] if single else listed(results, len(forms), NotAvailable), strict=True)
             answers = [result if form is None else form(result) for form, result in pairs]
             return answers[0] if single else answers
 
         if with_cursor:
 
             def decode_with_cursor(reply: Any) -> tuple[object, str]:
-                results, cursor = reply[0], reply[1]
-                return decode(results[0] if single else results), cursor.decode()
+                results, cursor = listed(reply, 2, NotAvailable)
+                if type(cursor) is not bytes or not cursor.isascii():
+                    raise NotAvailable(f"{BAD_REPLY}: it has no cursor")
+                return decode(listed(results, 1, NotAvailable)[0] if single else results), cursor.decode()
 
             done = Then(done, decode_with_cursor)
             reply_format = _WITH_CURSOR_FORMAT

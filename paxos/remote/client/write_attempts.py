@@ -32,9 +32,10 @@ from paxos.errors import NotAvailable, NotHere, OutcomeUnknown, PaxosError, Refu
 from paxos.group.calls.deadlines import not_run_in_time
 from paxos.group.tasks.completion import BatchRefused
 from paxos.group.tasks.runner import Future
-from paxos.remote.client._attempts import BAD_REPLY, AttemptState
+from paxos.remote.client._attempts import AttemptState
 from paxos.remote.client.link import Arg, TargetGroup
 from paxos.remote.rpc.replies import BEGUN, Limits
+from paxos.remote.rpc.rpcs import BAD_REPLY
 
 
 class _AfterFailure(enum.Enum):
@@ -126,6 +127,9 @@ class Attempts(AttemptState):
             if not is_from_earlier_attempt:
                 raise OutcomeUnknown(f"{BAD_REPLY}: it has {len(outcomes)} results for {count} values")
         if is_refused:
+            errors = [each for each in outcomes if each is not None]
+            if rpc != "BATCH" or not errors or not all(isinstance(each, Exception) for each in errors):
+                raise OutcomeUnknown(f"{BAD_REPLY}: its refusal does not fit the request")
             raise BatchRefused(*outcomes)
         return outcomes
 

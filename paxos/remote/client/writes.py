@@ -62,7 +62,8 @@ from paxos.remote.client._lone_calls import FirstWrite, LoneRead
 from paxos.remote.client.link import Arg, Call, ClientLink, TargetGroup
 from paxos.remote.client.write_attempts import Attempts
 from paxos.remote.rpc._packing import size_if_bytes
-from paxos.remote.rpc.replies import MAX_VALUE_BYTES
+from paxos.remote.rpc.replies import MAX_VALUE_BYTES, listed
+from paxos.remote.rpc.rpcs import BAD_REPLY
 from paxos.typed.codec.classes import type_name
 
 #: The bytes that a key adds to a batch in the log.
@@ -436,8 +437,9 @@ async def _execute_many(
 # ---- propose_many ----
 
 
-def proposed_results(outcomes: list[object]) -> list[object]:
-    """Returns the results of ``propose_many``. Raises PartialOutcome if there are errors among them."""
+def proposed_results(count: int, answer: object) -> list[object]:
+    """Returns the results of ``count`` proposed values. Raises PartialOutcome if there are errors among them."""
+    outcomes = listed(answer, count, OutcomeUnknown)
     failed = sum([isinstance(outcome, Exception) for outcome in outcomes])
     if failed:
         text = f"{failed} of {len(outcomes)} values are not known to be applied; .outcomes has each result"
@@ -461,9 +463,7 @@ def propose_in_batches(
         link.begin(Call(reply, group, "PROPOSEMANY", left, (*args, *batch), True, moves=moves))
         outcomes = await reply
         moves = link.cluster_identity.moves  # later batches must go to the same cluster
-        if len(outcomes) != len(batch):
-            raise OutcomeUnknown(f"the reply of the node has {len(outcomes)} results for {len(batch)} values")
-        return proposed_results(outcomes)
+        return proposed_results(len(batch), outcomes)
 
     run_call(in_batches(values, MAX_VALUE_BYTES, MOST_VALUES, send), Uncancellable(completion))
 
@@ -481,7 +481,9 @@ async def _abandon(attempts: Attempts, key: bytes) -> Outcome:
     outcomes = None
     while outcomes is None:
         outcomes = await attempts.send("ABANDON", (key,), 1)
-    return Outcome(*outcomes)
+    if type(outcomes[0]) is not bool:
+        raise OutcomeUnknown(f"{BAD_REPLY}: it does not say whether the value was applied")
+    return Outcome(outcomes[0])
 
 
 # ---- typed reads ----
@@ -525,8 +527,7 @@ async def _read(link: ClientLink, callers: _Callers, args: tuple[Arg, ...], move
         elif concerns_all or (len(callers.values) == 1 and callers.group.fits(callers.handles)):
             raise
     else:
-        if type(answers) is not list or len(answers) != len(callers.values):
-            raise NotAvailable(f"the client cannot use the reply of the node: {answers!r:.80}")
+        answers = listed(answers, len(callers.values), NotAvailable)
         if not callers.handles or callers.group.fits(callers.handles):
             return answers
     for part in callers.each_alone():

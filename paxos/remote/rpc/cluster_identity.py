@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from paxos.errors import PaxosError
+from paxos.errors import PaxosError, error_repr
 from paxos.logger import logger
 from paxos.status import id_of
 
@@ -20,6 +20,11 @@ from paxos.status import id_of
 def node_tag(cluster_token: str, node_id: int) -> bytes:
     """Returns the bytes by which a client recognizes a node before authentication. They tell others nothing (rule 82)."""
     return hashlib.sha256(f"node {node_id} of {cluster_token}".encode()).digest()
+
+
+def no_node(reply: Any) -> str:
+    """Returns the message for a reply that no node sends. The reply may be nested too deeply for ``repr``."""
+    return f"this is not a node that was opened with serve=; its answer is {error_repr(reply):.200}"
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -43,8 +48,8 @@ class Identity(msgspec.Struct, frozen=True):
         """Decodes the answer to HELLO. Raises PaxosError if it is not valid."""
         try:
             return msgspec.json.decode(reply, type=cls)
-        except (TypeError, msgspec.DecodeError) as error:
-            raise PaxosError(f"this is not a node that was opened with serve=; its answer is {reply!r:.200}") from error
+        except (TypeError, ValueError, RecursionError, msgspec.DecodeError) as error:
+            raise PaxosError(no_node(reply)) from error
 
 
 @dataclass(slots=True)

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
+import hiredis
 import msgspec
 
 from paxos import errors
@@ -17,6 +19,7 @@ from paxos.config import BOUNDS
 from paxos.errors import Applied, Overloaded, PartialOutcome, PaxosError, error_repr, error_text
 from paxos.group.tasks.completion import NotRun
 from paxos.remote.rpc._packing import packed, size_if_bytes
+from paxos.remote.rpc.rpcs import BAD_REPLY
 from paxos.typed import outcomes
 from paxos.typed.codec.class_codec import ClassCodec
 
@@ -147,7 +150,7 @@ class Outcomes(list[Any]):
         return b"".join(parts)
 
 
-class Raised(Exception):
+class Raised(PaxosError):
     """Carries an exception that ``read`` of a state machine has raised, in the form of :mod:`paxos.typed.outcomes`.
 
     That exception may have any class, even one of this library. So it stays packed until the call has ended.
@@ -182,11 +185,27 @@ def _encode_error(error: BaseException) -> bytes:
 def decode_error(text: str) -> Exception:
     """Returns the error of a reply."""
     name, _, message = text.partition(" ")
-    if name == Raised.__name__:
-        return Raised(message)
-    if name not in _ERRORS:
-        return PaxosError(text)
-    if message.startswith(_WAIT):
-        wait, _, message = message.removeprefix(_WAIT).partition(" ")
-        return Overloaded(message, float(wait))
-    return _ERRORS[name](message.replace(_BREAK, "\n"))
+    with suppress(ValueError):  # a garbled error counts as an unknown one
+        if name == Raised.__name__:
+            return Raised(bytes.fromhex(message).hex())
+        if name in _ERRORS and message.startswith(_WAIT):
+            wait, _, message = message.removeprefix(_WAIT).partition(" ")
+            return Overloaded(message, float(wait))
+        if name in _ERRORS:
+            return _ERRORS[name](message.replace(_BREAK, "\n"))
+    return PaxosError(text)
+
+
+def next_reply(parser: Any) -> Any:
+    """Returns the next reply, or False if its last byte has not arrived. Returns an error for bytes that are no reply."""
+    try:
+        return parser.gets()
+    except (hiredis.ProtocolError, TypeError, MemoryError) as error:  # also for a list as a key, or a huge length
+        return error
+
+
+def listed(answer: object, count: int, error_type: type[PaxosError]) -> list[Any]:
+    """Returns an answer that is a list of ``count`` items. Raises ``error_type`` for any other answer."""
+    if type(answer) is not list or len(answer) != count:
+        raise error_type(f"{BAD_REPLY}: it is not a list of length {count}")
+    return answer

@@ -16,12 +16,13 @@ from typing import Any, Final, Literal
 import msgspec
 
 from paxos.alarm import received_name, sent_name
-from paxos.errors import ConfigError
+from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown
 from paxos.group.members.member_table import ChangeKind, Members
 from paxos.group.members.placement import GroupMove, RebalancePlan
 from paxos.remote.rpc.rights import ANY_USER, CREATE, STATUS
 from paxos.status import FailedValue, GroupInfo, Leader, NodeStatus, UnusedData
 
+BAD_REPLY: Final = "the client cannot use the reply of the node"
 #: Seconds for which a node holds a long poll for a change. The node then answers anyway, to show that it still works.
 HOLD_SECONDS: Final = 5.0
 #: The reply to STATUS keeps the first names of these fields of NodeStatus, because older clients require them.
@@ -89,14 +90,18 @@ class Rpc:
         return msgspec.json.encode(result)
 
     def decode(self, result: bytes) -> Any:
-        """Returns the result in the reply of a node."""
-        if self.method == "status":
-            sent = msgspec.json.decode(result, type=dict[str, Any])
-            status = _respell_status(sent, _RECEIVED_STATUS_KEYS, received_name)
-            return msgspec.convert(status, self.result, str_keys=True)
-        if self.method == "overview":
-            return _respell_overview(msgspec.json.decode(result, type=self.result), received_name)
-        return msgspec.json.decode(result, type=self.result)
+        """Returns the result in the reply of a node. Raises NotAvailable, or OutcomeUnknown if the call has an effect."""
+        try:
+            if self.method == "status":
+                sent = msgspec.json.decode(result, type=dict[str, Any])
+                status = _respell_status(sent, _RECEIVED_STATUS_KEYS, received_name)
+                return msgspec.convert(status, self.result, str_keys=True)
+            if self.method == "overview":
+                return _respell_overview(msgspec.json.decode(result, type=self.result), received_name)
+            return msgspec.json.decode(result, type=self.result)
+        except (msgspec.DecodeError, ValueError, TypeError, AttributeError, RecursionError) as error:
+            error_type = NotAvailable if self.effect is RpcEffect.NONE else OutcomeUnknown
+            raise error_type(f"{BAD_REPLY}: {error}") from error
 
     def parse(self, data: bytes) -> dict[str, Any]:
         """Decodes the arguments from the output of :meth:`encode`. Raises ConfigError."""

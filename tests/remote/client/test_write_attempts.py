@@ -167,7 +167,7 @@ def test_only_a_rest_is_not_sent_at_its_deadline(doubt: bool, error: type[PaxosE
     ],
 )
 def test_results_may_fit_an_earlier_attempt_but_a_refusal_may_not(count: int, refused: bool, error: Any) -> None:
-    outcomes = [b"%d" % index for index in range(count)]
+    outcomes = [PaxosError(index) if refused else b"%d" % index for index in range(count)]
     attempt = PlayedLink([limits(refused=refused), *outcomes]).write().send("BATCH", (b"a", b"b"), 2, {3})
     if error is None:
         assert run(attempt) == outcomes
