@@ -50,12 +50,13 @@ def commands(data: bytes) -> bytes:
 class Tracebacks(logging.Handler):
     """Collects the exceptions that the node or its event loop only logs."""
 
-    def __init__(self) -> None:
+    def __init__(self, ignored: tuple[type[BaseException], ...] = (paxos.PaxosError,)) -> None:
         super().__init__(logging.ERROR)
+        self._ignored = ignored
         self.found: list[BaseException] = []
 
     def emit(self, record: logging.LogRecord) -> None:
-        if record.exc_info and not isinstance(record.exc_info[1], paxos.PaxosError):
+        if record.exc_info and not isinstance(record.exc_info[1], self._ignored):
             self.found.append(record.exc_info[1])
 
 

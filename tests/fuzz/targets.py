@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from fuzz import app_seeds, seeds, write_sets
+from fuzz import app_seeds, clients, seeds, write_sets
 
 
 @dataclass(frozen=True)
@@ -44,6 +44,7 @@ SCHEMA = (
 CALLS = ("typed/_calls", "typed/codec/call_codec", "typed/codec/_shapes", "typed/codec/_checksum")
 SYSTEM = ("group/system/_callers", "group/system/_keystore")
 PORT = ("remote/server/_resp_parser", "remote/server/port")
+CLIENT = ("remote/client/*", "remote/rpc/cluster_identity", "remote/rpc/replies", "remote/rpc/rpcs")
 BACKUPS = ("group/backups/backup_format", "offline/backups/restore", "group/system/[acgkp]*", "kv/snapshot_format")
 NETWORK = tuple(
     f"native/network/_{name}"
@@ -147,5 +148,11 @@ TARGETS = {
         "connections", (*CORE, *NETWORK, *ENGINE, "group/tasks/peers"), app_seeds.peers, 2048,
         ("native/protocol/_codec.pyx:rows_check", " or row.address > size - at", ""),
         large=app_seeds.large_peers, nightly=True,
+    ),
+    "replies": Target(
+        "clients", (VALUES[0], "group/calls/_caller", "group/tasks/_lists", *CLIENT), clients.seeds, 512,
+        ("remote/rpc/replies.py:listed", " or len(answer) != count", ""),
+        ("NUM", "*0", "$-1", ":0", "%1", "#f", "-NotRun", "-NotHere", "-NotAvailable", "-OutcomeUnknown", "-Raised"),
+        large=list, nightly=True,
     ),
 }  # fmt: skip
