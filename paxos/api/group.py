@@ -397,16 +397,16 @@ class Group:
     # -- the leader, and the state of the node
 
     async def wait_ready(self, timeout: float | None = None) -> None:
-        """Waits until this node knows a leader that has taken over, and has caught up. Returns at once if the state machine of
-        this node has failed.
+        """Waits until this node knows a leader that has taken over, has caught up, and votes. An observer needs no vote.
+        Returns at once if the state machine of this node has failed.
 
         A stale read then shows all values that the leader had reported as chosen. A typed class must also be recorded, have its
         indexes, and fit the rows. After its start, a node waits for that in all its groups.
 
         :param timeout: the longest time to wait. None: no limit.
         :raises SchemaDiffers: the cluster or the rows of a group refuse the class of this node.
-        :raises NotAvailable: no leader has taken over within ``timeout``, or this node is still behind. The message names the
-            nodes to which this node has no connection. A new cluster waits for all its nodes.
+        :raises NotAvailable: no leader has taken over within ``timeout``, or this node is still behind or has no vote. The
+            message names the nodes to which this node has no connection. A new cluster waits for all its nodes.
         :raises NodeClosed: the node was closed.
         """
         seconds = math.inf if timeout is None else timeout

@@ -147,4 +147,20 @@ ELIGIBILITY: Final = (
         "pass",
         hunt="test node/cluster/test_readiness.py::test_a_stale_read_after_wait_ready_shows_what_the_node_has_missed",
     ),
+    Mutant(
+        "ready-before-it-votes",
+        "89: wait_ready returns before a node with a new disk votes",
+        "node/cluster/readiness.py:_wait",
+        " and not self._awaits_vote(group)",
+        "",
+        hunt="test node/cluster/test_readiness.py::test_a_node_with_a_new_disk_votes_when_it_is_ready",
+    ),
+    Mutant(
+        "ready-before-it-votes-in-named-groups",
+        "89: wait_ready returns before a node with a new disk votes in its named groups",
+        "node/cluster/readiness.py:_catch_up",
+        "(awaits_vote or _is_behind(group, chosen))",
+        "_is_behind(group, chosen)",
+        hunt="test node/cluster/test_readiness.py::test_a_node_with_a_new_disk_votes_when_it_is_ready",
+    ),
 )

@@ -4,6 +4,7 @@ A deployment stops the next node when this one is ready. So a node that has just
 only at the first group, because one broken group must not keep callers away from all others.
 
 ``wait_ready`` also waits until the node has caught up, with a typed class or without. ``/readyz`` has its own limit for the lag.
+Both wait for the vote of the node; see :func:`lacks_vote`.
 
 A *class* is the schema of this node's typed state machines for one *kind* of group. It is ready when the *first group*, which has
 the cluster's metadata, has recorded it (known_classes.py), and the groups can run it (typed/releases/eligibility.py).
@@ -16,10 +17,13 @@ from typing import Final, NamedTuple
 
 from paxos.errors import NotAvailable, SchemaDiffers, kind_title
 from paxos.group.group_runtime import GroupRuntime
+from paxos.group.leader_calls import has_majority
 from paxos.group.leader_work import NO_LEADER_WORK
 from paxos.group.members.leadership import no_leader
+from paxos.group.members.member_table import Members
 from paxos.group.tasks.completion import FOREVER_NS, Completion
 from paxos.group.tasks.runner import Tasks
+from paxos.native.engine.engine_status import EngineStatus
 from paxos.node.cluster.groups import Groups
 from paxos.node.cluster.versions import Versions
 
@@ -27,6 +31,9 @@ from paxos.node.cluster.versions import Versions
 SEARCH_NS: Final = 50_000
 #: A node stops waiting for groups without a leader if none gets one for this many ns. They may have lost their majority.
 ELECTION_NS: Final = 3 * 10**9
+#: The same limit for a group in which this node lacks its vote, and reaches a majority. A node with a new disk learns of the
+#: leader only when the group has admitted it, which may take longer than an election.
+ADMISSION_NS: Final = 60 * 10**9
 #: ``open`` of a lone node waits at most this many ns for the verdict of its groups on a new class.
 OPEN_NS: Final = 60 * 10**9
 #: The first and the longest pause of ``wait_ready``, in seconds.
@@ -47,6 +54,15 @@ def why_group_unready(group: GroupRuntime) -> UnreadyReason | None:
         return None
     name, refusal = f"group {group.name!r}: " if group.name else "", leader_work.refusal
     return UnreadyReason(name + text, refusal and name + refusal)
+
+
+def lacks_vote(status: EngineStatus, members: Members) -> bool:
+    """Returns whether this node should vote in a group, but does not yet. An observer needs no vote.
+
+    A rolling restart stops the next node as soon as this one is ready. The majority then needs the vote of this node.
+    """
+    own = members.get(status.node_id)
+    return not status.votes and (own is None or own.role != "observer")
 
 
 def _known_chosen(group: GroupRuntime) -> int:
@@ -128,6 +144,10 @@ class Readiness:
         serves = not group.state.stopped and group.state.outside is None
         return group is self._first and serves and not self._groups_caught_up
 
+    def _awaits_vote(self, group: GroupRuntime) -> bool:
+        stays = group.state.serves and not self._groups.has_moved(group.id)
+        return stays and lacks_vote(group.engine.status(), group.members.now)
+
     async def _wait(self, group: GroupRuntime) -> None:
         chosen = sys.maxsize
         async for _ in self._tasks.attempts(FOREVER_NS, *PAUSE_SECONDS):
@@ -136,20 +156,20 @@ class Readiness:
             unready = self.why_unready(group)
             if unready is not None and unready.refusal:
                 raise SchemaDiffers(unready.refusal)
-            if unready is None and not _is_behind(group, chosen):
+            if unready is None and not _is_behind(group, chosen) and not self._awaits_vote(group):
                 break
         if self._awaits_groups(group):
             await self._catch_up_groups()
 
     async def _catch_up_groups(self) -> None:
-        """Waits for the named groups of bytes. ``why_unready`` has covered the typed ones."""
+        """Waits for the named groups. ``why_unready`` has covered the typed ones, apart from their votes."""
         async for _ in self._tasks.attempts(FOREVER_NS, *PAUSE_SECONDS):
             if not self._awaits_groups(self._first):
                 return
             if not (self._versions.starting or self._groups.starting):
                 break
         for group in self._groups.snapshot().values():
-            if group is not self._first and group.leader_work is NO_LEADER_WORK:
+            if group is not self._first and (group.leader_work is NO_LEADER_WORK or self._awaits_vote(group)):
                 had_leader = group.leadership.settled
                 await self._catch_up(group)
                 if group.leadership.settled and not had_leader:
@@ -157,26 +177,30 @@ class Readiness:
         self._groups_caught_up = True
 
     async def _catch_up(self, group: GroupRuntime) -> None:
-        """Gives up if the group hangs, or if the calls have waited ELECTION_NS for a leader."""
+        """Gives up if the group hangs, or if the calls have waited too long for a leader."""
         chosen, checked_at = sys.maxsize, self._tasks.now()
         async for _ in self._tasks.attempts(FOREVER_NS, *PAUSE_SECONDS):
-            now = self._tasks.now()
+            now, awaits_vote = self._tasks.now(), self._awaits_vote(group)
             if group.leadership.settled:
                 chosen = min(chosen, _known_chosen(group))
             else:
                 self._leaderless_ns += now - max(checked_at, self._counted_until)
                 self._counted_until = now
-                if self._leaderless_ns >= ELECTION_NS:
+                if self._leaderless_ns >= (ADMISSION_NS if awaits_vote and has_majority(group) else ELECTION_NS):
                     return
             checked_at = now
-            if group.state.hangs or not _is_behind(group, chosen):
+            if group.state.hangs or not (awaits_vote or _is_behind(group, chosen)):
                 return
 
     def late(self, group: GroupRuntime, timeout: float) -> NotAvailable:
         """Returns the error of ``wait_ready`` after its timeout."""
         if not group.leadership.settled:
             return no_leader(timeout, group.engine.node)
-        unready = self.why_unready(group) or UnreadyReason("this node is catching up")
+        awaited = self._groups.snapshot().values() if self._awaits_groups(group) else [group]
+        text = "this node is catching up"
+        if (voteless := next(filter(self._awaits_vote, awaited), None)) is not None:
+            text += ", and has no vote yet" + (f" in the group {voteless.name!r}" if voteless.name else "")
+        unready = self.why_unready(group) or UnreadyReason(text)
         return NotAvailable(f"not ready within {timeout} s: {unready.text}")
 
     def is_opening(self) -> bool:

@@ -9,6 +9,7 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from paxos.errors import NodeClosed
+from paxos.node.cluster.readiness import lacks_vote
 from paxos.node.node_runtime import RUNTIMES, NodeRuntime
 from paxos.node.status.node_statistics import GroupSnapshot, NodeSnapshot, take_snapshot
 from paxos.node.status.survey import MAX_LAG_INSTANCES
@@ -135,8 +136,6 @@ def _why_not_ready(group: GroupSnapshot) -> str:
         return "this node knows no leader" + (f", and has no connection to the nodes {down}" if down else "")
     if group.lag > MAX_LAG_INSTANCES or group.needs_checkpoint:
         return f"this node is catching up: it is {group.lag} instances behind"
-    # A rolling restart stops the next node as soon as this one is ready. The majority then needs the vote of this node.
-    own = group.members.get(status.node_id)
-    if not status.votes and (own is None or own.role != "observer"):
+    if lacks_vote(status, group.members):
         return "this node has no vote yet"
     return ""

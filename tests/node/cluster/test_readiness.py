@@ -1,4 +1,4 @@
-"""After ``wait_ready``, a node has caught up, also with a state machine of bytes (rule 89)."""
+"""After ``wait_ready``, a node has caught up and votes, also with a state machine of bytes (rule 89)."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 import paxos
+from paxos.recipes import Counter
 from paxos.testing import Link, SimCluster
 from paxos.testing.simbackground import hang_while
 
@@ -122,4 +123,68 @@ def test_a_group_without_a_majority_does_not_keep_its_node_from_being_ready(time
         await node.wait_ready(timeout)
 
     with SimCluster(Tally, kinds={"tally": Tally}, seed=1) as sim:
+        sim.run(main())
+
+
+async def with_new_disk(sim: SimCluster, node: int) -> paxos.Node:
+    await sim.crash(node)
+    sim.cluster.wipe(sim.cluster.replicas[node - 1])
+    return await sim.start(node)
+
+
+@pytest.mark.parametrize("cls", [Tally, Counter])
+@pytest.mark.parametrize("way", ["first group", "client", "named group", "all groups", "slow elections"])
+def test_a_node_with_a_new_disk_votes_when_it_is_ready(cls: Any, way: str) -> None:
+    async def main() -> None:
+        names = [f"g{number}" for number in range(0 if way == "first group" else 1 if way == "named group" else 6)]
+        for name in names:
+            await sim.node(1).create_group(name, kind="any", timeout=60)
+        await asyncio.sleep(2)
+        for id_ in 1, 2, 3:
+            node = await with_new_disk(sim, id_)
+            groups = [node.group(name) for name in names]
+            if way == "named group":
+                await groups[0].wait_ready(120)
+            else:
+                await (await sim.connect(id_, timeout=60) if way == "client" else node).wait_ready(120)
+                groups.append(node)
+            assert all(group.status().result().votes for group in groups)
+            await node.wait_ready(120)
+
+    options: dict[str, Any] = {"election_timeout": 5} if way == "slow elections" else {}
+    with SimCluster(cls, kinds={"any": cls}, seed=1, links=Link(round_trip=0.02), **options) as sim:
+        sim.run(main())
+
+
+def test_a_group_that_can_never_admit_a_new_disk_does_not_keep_its_node_from_being_ready() -> None:
+    async def main() -> None:
+        await sim.node(1).create_group("tenant", kind="tally", voters=[2, 3])
+        await asyncio.sleep(2)
+        node = await with_new_disk(sim, 3)
+        with pytest.raises(paxos.NotAvailable, match="has no vote yet in the group 'tenant'"):
+            await node.wait_ready(20)
+        await node.wait_ready(60)
+
+    with SimCluster(Tally, kinds={"tally": Tally}, seed=1) as sim:
+        sim.run(main())
+
+
+class ThreeOfFour(SimCluster):
+    def _below(self, nodes: int, options: Any) -> Any:
+        direct, drifts, below = super()._below(nodes, options)
+        return direct, drifts, below | {"first": 3}
+
+
+@pytest.mark.parametrize("cls", [Tally, Counter])
+@pytest.mark.parametrize("observer", [False, True])
+def test_an_added_node_votes_when_it_is_ready_unless_it_is_an_observer(cls: Any, observer: bool) -> None:
+    async def main() -> None:
+        await sim.node(1).create_group("tenant", kind="any")
+        await sim.node(1).admin.add(4, "node4:7000", observer=observer)
+        await sim.node(4).wait_ready(10)
+        for group in sim.node(4), sim.node(4).group("tenant"):
+            assert (await group.status()).votes != observer
+            await group.wait_ready(1)
+
+    with ThreeOfFour(cls, kinds={"any": cls}, nodes=4, seed=1) as sim:
         sim.run(main())
