@@ -7,6 +7,8 @@ The printer is outside the cluster and cannot know which node is the leader. It 
 that it was given, and refuses a page under a lower one. The version is a fencing token. So a leader that was paused,
 and does not know yet that another node is the leader now, can print nothing any more. Here the printer is a file with a
 lock; it could as well be a database or a device.
+
+A version repeats if you restore one backup twice. The token of paxos.recipes.run_on_leader rises even then, so prefer it.
 """
 
 from __future__ import annotations

@@ -18,8 +18,8 @@ class Leader:
     """A leader, and the version of its leadership.
 
     ``version`` counts how often a leader has taken over since the cluster was bootstrapped. It is the same number on all
-    nodes and is never used twice. So it can serve as a fencing token: a service that has seen a higher version refuses
-    requests with a lower one.
+    nodes, and belongs to one leader of this group. But a version repeats after a second restore of one backup, and in a new
+    group with the same name. For a fencing token that always rises, take that of :func:`paxos.recipes.run_on_leader`.
     """
 
     node_id: int

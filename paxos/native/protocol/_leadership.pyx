@@ -2,7 +2,7 @@
 """Leadership: which node took over last, the lease of the leader, and how a leader hands over to another node.
 
 **Shared state (rule 27).** Each new leader proposes a value that announces the take-over. When such a value is
-chosen, the version of the leadership rises by one. So all nodes agree on the version, and the version can serve as a
+chosen, the version of the leadership rises by one. So all nodes agree on the version, and it is a part of the leader's
 fencing token. The length of leases is also set by a chosen value. Checkpoints and the beginning of the log contain the
 version and the length. They also contain the number `leader_as_of`: all take-overs at instances below it are already
 counted. So no take-over is counted twice.

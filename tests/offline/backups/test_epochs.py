@@ -62,8 +62,10 @@ def use(node: paxos.SyncNode) -> list[tuple[list[int], list[int]]]:
         assert token is not None
         job = group.execute(Queue.put("q", 0), machine=2, timeout=LIMIT)
         group.execute(Dict.set("k", 0), machine=3, timeout=LIMIT)
+        leads = run_on_leader(group, lambda token, stop: token, lease=0.3)
+        assert leads is not None
         assert group.status().epoch == epochs[-1]
-        found.append((epochs, [token, job, group.read(Dict.page(""), machine=3, timeout=LIMIT).newest]))
+        found.append((epochs, [token, job, leads, group.read(Dict.page(""), machine=3, timeout=LIMIT).newest]))
     return found
 
 
