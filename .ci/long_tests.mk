@@ -28,7 +28,7 @@
 ## the others.
 
 MARKED = $(PYTEST) $(1) -m "$(2)$(if $(PART), and $(PART))" $(ARGS)
-PROGRAMS = .dev .peers .programs-light .programs-pydantic .programs-s3 $(if $(findstring not nightly,$(PART)),,.programs-heavy)
+PROGRAMS = .dev .peers .programs-light .programs-pydantic .programs-s3 .programs-uwsgi $(if $(findstring not nightly,$(PART)),,.programs-heavy)
 
 .PHONY: test-long test-programs mutants mutant-sample measure-tests simulate model-check model-check-changes \
     search-schedules faults fuzz simulate-log simulate-leases corrupt-bytes sanitizers coverage test-django test-pages \

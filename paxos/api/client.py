@@ -27,9 +27,22 @@ from paxos.remote.client.link import Call, ClientLink
 from paxos.remote.client.link_thread import LinkThread
 from paxos.remote.client.remote import RemoteNode
 from paxos.remote.client.routes import Routes
-from paxos.remote.rpc.addresses import give_up
 from paxos.remote.rpc.cluster_identity import ClusterIdentity
 from paxos.remote.rpc.user_credentials import File, UserCredentials
+
+_links: weakref.WeakSet[ClientLink | LinkThread] = weakref.WeakSet()
+
+
+def _release_sockets() -> None:
+    """Lets a node notice the end of the parent, even if a forked child never uses its clients.
+
+    Nothing else depends on this hook, because a fork in C does not run it. Each use of a client checks for a fork.
+    """
+    for link in list(_links):
+        link.leave_if_forked()
+
+
+os.register_at_fork(after_in_child=_release_sockets)
 
 
 class _InLoop:
@@ -39,13 +52,17 @@ class _InLoop:
         self._link = link
         self.begin: Callable[..., None] = link.begin
         self.post: Callable[..., None] = link.post
+        _links.add(link)
 
     def __del__(self, at_exit: Callable[[], bool] = sys.is_finalizing) -> None:
-        if not at_exit() and not self._link.closed:  # at the exit, the globals of modules may be gone
+        # At the exit, the globals of modules may be gone.
+        if not (at_exit() or self._link.leave_if_forked() or self._link.closed):
             with contextlib.suppress(RuntimeError):  # the loop is closed, so asyncio closes the sockets
                 self._link.loop.call_soon_threadsafe(self._link.when_idle, self._link.end)
 
     def post_from_threads(self) -> Callable[..., None]:
+        self._link.refuse_fork()
+
         def post(begin: Callable[..., None], done: Completion, /, *arguments: object) -> None:
             try:
                 self._link.loop.call_soon_threadsafe(self._link.post, begin, done, *arguments)
@@ -71,12 +88,13 @@ class Client(FirstGroup):
 
     If only other nodes hold a group, the client learns their addresses, calls them directly, and follows the group's moves.
 
-    A client belongs to the event loop that has connected it. If the program drops the client and its groups, the connection
-    ends after the last call.
+    A client belongs to the process and the event loop that have connected it. In a forked child process, :meth:`close` does
+    nothing, and each other call raises :exc:`NodeClosed`. If the program drops the client and its groups, the connection ends
+    after the last call.
     """
 
     def __init__(self, link: ClientLink) -> None:
-        super().__init__(RemoteNode(_InLoop(link)), LoopWaiter(link.loop))
+        super().__init__(RemoteNode(_InLoop(link)), LoopWaiter(link.loop, link.refuse_fork))
         self._link = link
 
     async def close(self) -> None:
@@ -137,20 +155,6 @@ def connect(
     return Opening(connected())
 
 
-_threads: weakref.WeakSet[_ClientThread] = weakref.WeakSet()
-# The link threads of the parent process. A forked child keeps them here, so that their finalizers do not run.
-_inherited: list[object] = []
-
-
-def _after_fork() -> None:
-    """Lets clients connect again in a forked child process, because threads do not survive a fork."""
-    for thread in list(_threads):
-        thread.forked()
-
-
-os.register_at_fork(after_in_child=_after_fork)
-
-
 class _ClientThread:
     """The thread and the link of a :class:`SyncClient`. In a forked child process, the next call makes new ones.
 
@@ -164,10 +168,9 @@ class _ClientThread:
         self._credentials = credentials
         self._timeout = timeout
         self._cluster_identity = ClusterIdentity()  # a forked child stays in the cluster of its parent
-        self._locks: dict[str, threading.Lock] = {}  # with `setdefault`, racing threads share one lock
+        self._locks: dict[int, threading.Lock] = {}  # by process. With `setdefault`, racing threads share one lock
         self._closed = False
-        self._make()
-        _threads.add(self)
+        self._own()
 
     def __del__(self, at_exit: Callable[[], bool] = sys.is_finalizing) -> None:
         if not at_exit() and self._made is not None:
@@ -175,33 +178,34 @@ class _ClientThread:
 
     def _lock(self) -> threading.Lock:
         """Returns the lock for ``_made``. It is created lazily, because a gunicorn worker loads gevent only after the fork."""
-        return self._locks.setdefault("made", threading.Lock())
+        return self._locks.setdefault(os.getpid(), threading.Lock())
 
-    def _make(self) -> LinkThread:
+    def _own(self) -> LinkThread:
+        """Returns the link thread of this process, and makes it if necessary. A new link has a new caller id."""
+        if (made := self._made) is not None and not made.forked:
+            return made
         with self._lock():
             if self._closed:
                 raise NodeClosed("this client was closed")
-            if self._made is None:
+            if self._made is None or self._made.leave_if_forked():
                 self._made = LinkThread(
                     _linked(self._addresses, self._timeout, self._cluster_identity, self._credentials)
                 )
+                _links.add(self._made)
             return self._made
 
-    def forked(self) -> None:
-        self._locks.clear()
-        made, self._made = self._made, None
-        if made is not None:
-            _inherited.append(made)
-            give_up(made.link.sockets() + made.direct.sockets())
-
     def begin(self, call: Call) -> None:
-        made = self._made or self._make()
+        made = self._own()
         is_blocking_read = type(call.completion) is ThreadAnswer and call.name == "READ"
         if not (is_blocking_read and (direct := made.direct.of(call.group)) and direct.begin(call)):
             made.begin(call)
 
     def post(self, begin: Callable[..., None], done: Completion, /, *arguments: Any) -> None:
-        made = self._made or self._make()
+        try:
+            made = self._own()
+        except NodeClosed as error:  # as after a `close` during this call
+            complete_with(done, error)
+            return
         if type(done) is ThreadAnswer:  # this thread would block anyway, so try to send from it directly
             if (
                 begin is writes.execute
@@ -214,11 +218,12 @@ class _ClientThread:
         made.post(begin, done, *arguments)
 
     def post_from_threads(self) -> Callable[..., None]:
-        return (self._made or self._make()).post  # this `post` takes no lock, so a finalizer may call it
+        return self._own().post  # this `post` takes no lock, so a finalizer may call it
 
     def refuse_own_thread(self) -> None:
         """Raises RuntimeError on the thread of the link."""
-        if (made := self._made) is not None and threading.current_thread() is made.thread:
+        # After a fork in C, `threading` may take a new thread for the parent's thread that had the same id.
+        if (made := self._made) is not None and threading.current_thread() is made.thread and not made.forked:
             raise RuntimeError("a call in a callback would wait for its own thread for ever. Make it on another thread")
 
     def close(self) -> None:
@@ -232,8 +237,8 @@ class SyncClient(SyncFirstGroup):
     """Uses a node of another process, for programs with threads. :func:`connect_sync` returns it.
 
     It has the methods of :class:`Client`, but they wait for their result; see :class:`SyncGroup`. In a forked child process,
-    the client connects again by itself. It also works under gevent. If the program drops the client and its groups, the
-    thread and the connection end after the last call.
+    the client and its handles connect again by themselves, but callbacks and subscriptions stay with the parent. It also works
+    under gevent. If the program drops the client and its groups, the thread and the connection end after the last call.
     """
 
     def __init__(self, thread: _ClientThread) -> None:
@@ -259,7 +264,7 @@ class SyncClient(SyncFirstGroup):
 
 def stay_at_node(client: SyncClient) -> None:
     """Keeps a new client from following groups to other nodes, until the next fork."""
-    client._thread._make().link.follow_groups(None)
+    client._thread._own().link.follow_groups(None)
 
 
 def connect_sync(

@@ -121,7 +121,6 @@ os.register_at_fork(after_in_child=_after_fork)
 class AnyNode:
     """Owns the engine and the runtime of a node."""
 
-    _forked = False  # True in a forked child of the process that runs the node
     _server: Server | None = None  # serves other processes
     _metrics: MetricsServer | None = None
 
@@ -129,14 +128,13 @@ class AnyNode:
         self._engine = engine
         self._runtime = runtime
         self._local = local
-        if isinstance(engine, Engine):  # a simulated node has no threads and no descriptors, so it survives a fork
+        if isinstance(engine, Engine):  # a simulated node survives a fork
             RUNTIMES.add(self, runtime)
 
     def _leave_to_parent(self) -> None:
-        """Makes each later call raise NodeClosed, because this process is a forked child."""
+        """Keeps a forked child from using or freeing the engine and the runtime."""
         _inherited.append((self._engine, self._server, self._local.leave_to_parent()))
         self._engine = self._runtime = ELSEWHERE
-        self._forked = True
 
     def _serves_on(self) -> bool:
         """Begins the stop if necessary. Returns whether ``close`` must still wait before it refuses calls."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import os
 from collections.abc import Callable
 from types import TracebackType
 from typing import Any, Final, Self
@@ -19,6 +18,7 @@ from paxos.api.waiting import GRACE_SECONDS, STUCK, Waiter, blocking
 from paxos.errors import ConfigError, NodeClosed, NotAvailable, VersionRefused
 from paxos.group.events.cursors import cursor_text
 from paxos.group.events.feed import Entry, Feed
+from paxos.group.tasks._forks import ProcessBound
 from paxos.group.tasks.completion import NOBODY, nanoseconds
 from paxos.group.tasks.runner import Future, run_call
 from paxos.logger import logger
@@ -102,7 +102,7 @@ class _AnySubscription:
         if machine is not None and not (isinstance(machine, type) and getattr(machine, "commands_of", None)):
             machine = machine_id(machine)
         self._calls, self._waiter = calls, waiter
-        self._process = os.getpid()
+        self._process = ProcessBound()
         self._last_cursor: str | None = None
         self._feed = Feed(topic_bytes(prefix), machine, after, timeout)
         waiter.check()
@@ -112,11 +112,15 @@ class _AnySubscription:
         with contextlib.suppress(AttributeError):  # the constructor has refused an argument
             self._feed.close()
 
+    def _own_feed(self) -> Feed:
+        """Returns the feed. Raises NodeClosed in a forked child, where even the buffered events are those of the parent."""
+        if self._process.forked:
+            raise NodeClosed("this subscription belongs to the parent process. Subscribe again, after its cursor")
+        return self._feed
+
     async def _change(self, seconds: float, *, for_start: bool = False) -> None:
         """Waits at most ``seconds`` for an event or for the feed to start. May return early. Raises the error of the source."""
-        feed = self._feed
-        if self._process != os.getpid():
-            raise NodeClosed("this subscription belongs to the parent process. Subscribe again, after its cursor")
+        feed = self._own_feed()
         done = self._waiter.expect_within(seconds)
         feed.waiters.append(done)  # register before checking the feed, so that no wake-up is lost
         try:
@@ -168,7 +172,7 @@ class _AnySubscription:
         Call ``get(0)`` until it returns None, and then this method. ``call`` may run at once, or on a thread of the library. It
         must not block. Its exceptions are logged.
         """
-        feed = self._feed
+        feed = self._own_feed()
         change: Future[None] = Future()
         run_call(_call_after(change, call), NOBODY)
         feed.waiters.append(change)  # register before checking the feed, so that no wake-up is lost
@@ -181,7 +185,8 @@ class _AnySubscription:
         if not feed.closed:
             self._last_cursor = feed.cursor()
             feed.close()
-            feed.wake()
+            if not self._process.forked:  # the waiters are those of the parent
+                feed.wake()
 
 
 class Subscription(_AnySubscription):
@@ -197,7 +202,7 @@ class Subscription(_AnySubscription):
 
         For the errors, see :meth:`Group.events`.
         """
-        feed = self._feed
+        feed = self._own_feed()
         left = math.inf if timeout is None else nanoseconds(timeout) / 1e9
         until = self._waiter.now() + left
         while not feed.closed:
@@ -214,7 +219,7 @@ class Subscription(_AnySubscription):
         return self
 
     async def __anext__(self) -> Event:
-        feed = self._feed
+        feed = self._own_feed()
         while not feed.closed:
             if feed.entries and (entry := feed.take()) is not None:
                 return self._event(entry)

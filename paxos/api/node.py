@@ -20,7 +20,7 @@ from paxos.group.tasks.greenlets import refuse_greenlets
 from paxos.logger import logs_as
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.network._engine import Engine
-from paxos.node.calls.local_group import Applying, LocalNode
+from paxos.node.calls.local_group import Applying, LocalNode, SimulatedApplying
 from paxos.node.closing import SETTLE_STEP_SECONDS
 from paxos.node.cluster.kinds import Kinds
 from paxos.node.joining import Sockets
@@ -90,9 +90,10 @@ class Node(FirstGroup, AnyNode):
     """
 
     def __init__(self, engine: Process, runtime: NodeRuntime, loop: asyncio.AbstractEventLoop) -> None:
-        local = LocalNode(runtime, Applying(threading.current_thread(), has_callers=True))
+        cls = Applying if isinstance(engine, Engine) else SimulatedApplying
+        local = LocalNode(runtime, cls(threading.current_thread(), has_callers=True))
         AnyNode.__init__(self, engine, runtime, local)
-        FirstGroup.__init__(self, local, LoopWaiter(loop))
+        FirstGroup.__init__(self, local, LoopWaiter(loop, local.refuse_fork))
         self._loop = loop
         self._closing: asyncio.Task[None] | None = None
         loop.add_reader(engine.fileno(), self._drain)
@@ -100,14 +101,14 @@ class Node(FirstGroup, AnyNode):
 
     def _every_second(self) -> None:
         """Runs the node's periodic work once a second."""
-        if not self._forked and not self._runtime.first.closed:
+        if not self._local.process.forked and not self._runtime.first.closed:
             self._loop.call_later(1, self._every_second)
             if not self._runtime.behind:  # else `_drain` has its turn anyway
                 self._runtime.drain()
             self._runtime.do_regular_work()
 
     def _drain(self) -> None:
-        if self._forked:  # a forked child may continue to run the event loop
+        if self._local.process.forked:  # a forked child may continue to run the event loop
             return
         if self._runtime.drain() > 2:  # the number of groups that have applied values on the fast path
             # Tasks of several groups will wake in the next loop iteration. Batch their new proposals into one log write.
@@ -225,7 +226,7 @@ class Node(FirstGroup, AnyNode):
         With the option ``stop_delay``, the node keeps accepting calls until that delay ends, and answers the calls in flight. If
         you cancel this method meanwhile, the node closes at once.
         """
-        if self._forked:
+        if self._local.process.forked:
             return
         try:
             while self._serves_on():

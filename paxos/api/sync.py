@@ -36,7 +36,7 @@ _open: Final[set[SyncNode]] = set()
 def close_at_exit() -> None:
     """Closes all open nodes, so that their leaders hand over."""
     for node in [*_open]:
-        if not node._forked:
+        if not node._local.process.forked:
             node._close(_EXIT_WAIT_SECONDS)
 
 
@@ -136,7 +136,7 @@ class SyncNode(SyncFirstGroup, AnyNode):
             longer, the node closes without waiting for it, and logs the instance that is being applied. The method
             still runs in its thread, so do not use this state machine again.
         """
-        if self._forked:
+        if self._local.process.forked:
             return
         self._local.refuse_own_thread()
         try:

@@ -71,9 +71,9 @@ class Waiter(Protocol):
 class LoopWaiter:
     """Lets the tasks of one event loop wait. The calls must end on the thread of this loop."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, refuse_fork: Callable[[], None]) -> None:
         self._loop = loop
-        futures = FutureMaker(loop)
+        futures = FutureMaker(loop, refuse_fork)
         self.expect: Callable[..., Any] = futures
         self.expect_awaited: Callable[..., Any] = futures.for_task
 

@@ -32,6 +32,7 @@ from paxos.group.calls.slow_calls import SlowCalls
 from paxos.group.checkpoints.scrub import Scrub
 from paxos.group.group_runtime import REST, GroupRuntime
 from paxos.group.life_cycle.group_state import node_closed
+from paxos.group.tasks._forks import ProcessBound
 from paxos.group.tasks.runner import Tasks
 from paxos.native.engine.engine_events import EngineEvent, ReadAnswer
 from paxos.node.checkpoints.checkpoint_scheduler import CheckpointScheduler
@@ -78,15 +79,15 @@ class _Registry:
     """
 
     def __init__(self) -> None:
-        self._runtimes: WeakKeyDictionary[object, ref[NodeRuntime]] = WeakKeyDictionary()
+        self._runtimes: WeakKeyDictionary[object, tuple[ref[NodeRuntime], ProcessBound]] = WeakKeyDictionary()
 
     def add(self, node: object, runtime: NodeRuntime) -> None:
-        self._runtimes[node] = ref(runtime)
+        self._runtimes[node] = ref(runtime), ProcessBound()
 
     def get(self, node: object) -> NodeRuntime | None:
         """Returns the runtime of a node. Returns None for all other objects, and for a node of the parent process."""
         found = self._runtimes.get(node) if isinstance(node, Hashable) and node in self._runtimes else None
-        return None if found is None else found()
+        return None if found is None or found[1].forked else found[0]()
 
     def take_all(self) -> list[object]:
         """Forgets all nodes, and returns them."""

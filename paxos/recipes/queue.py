@@ -175,9 +175,13 @@ class _JobBlock(Generic[T]):
         self._used = True
         job = await self._worker.take(math.inf)
         assert job is not None
-        self._job = job
+        self._job, self._process = job, os.getpid()
         self._worker.begin(job, self)
         return job
+
+    async def _exit(self, error: BaseException | None) -> None:
+        if self._process == os.getpid():  # after a fork in the block, the job belongs to the parent
+            await self._worker.end(self._job, error, stopped=not isinstance(error, Exception))
 
 
 class AsyncJobBlock(_JobBlock[T]):
@@ -189,18 +193,16 @@ class AsyncJobBlock(_JobBlock[T]):
     async def __aexit__(
         self, error_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._worker.end(self._job, error, stopped=not isinstance(error, Exception))
+        await self._exit(error)
 
 
 class SyncJobBlock(_JobBlock[T]):
     """The result of :meth:`SyncQueue.job`."""
 
     def __enter__(self) -> Job[T]:
-        self._process = os.getpid()
         return finish(self._enter())
 
     def __exit__(
         self, error_type: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if self._process == os.getpid():  # after a fork in the block, the job belongs to the parent
-            finish(self._worker.end(self._job, error, stopped=not isinstance(error, Exception)))
+        finish(self._exit(error))

@@ -12,7 +12,11 @@ from nodes import book
 
 PROGRAM = """
 import asyncio, os, sys, threading, time
+if sys.argv[3] == "no hooks":  # as in a fork in C
+    register = os.register_at_fork
+    os.register_at_fork = lambda **hooks: "paxos" in sys._getframe(1).f_globals["__name__"] or register(**hooks)
 import paxos, paxos.recipes
+from paxos.metrics import Health
 
 class Machine(paxos.StateMachine):
     def apply(self, instance, value):
@@ -54,6 +58,7 @@ def ended(call):
         result.send(None)
 
 def child(node, leaders, handles=()):
+    assert "parent" in Health.of(node).reason
     made = calls(node)
     public = {name for name in dir(node) + dir(node.admin) if name[0] != "_"} - {"open", "close", "admin", "in_process"}
     assert public == set(made), public ^ set(made)
@@ -98,6 +103,7 @@ def threads():
             node.close()
             with node:
                 pass
+            paxos._at_exit()
         leaders_of = [leaders]
         forked(run)
         assert node.propose(b"b", timeout=30) == b"b"
@@ -123,8 +129,9 @@ print("fine")
 
 
 @pytest.mark.long
-def test_in_a_forked_child_every_method_but_close_raises(tmp_path: Path) -> None:
+@pytest.mark.parametrize("fork", ["os.fork", "no hooks"])
+def test_in_a_forked_child_every_method_but_close_raises(fork: str, tmp_path: Path) -> None:
     """The node of the parent continues."""
-    run = [sys.executable, "-W", "ignore", "-c", PROGRAM, str(tmp_path / "1"), book(1)[1]]
+    run = [sys.executable, "-W", "ignore", "-c", PROGRAM, str(tmp_path / "1"), book(1)[1], fork]
     done = subprocess.run(run, capture_output=True, text=True, timeout=120, check=False)
     assert (done.returncode, done.stdout) == (0, "fine\n"), done.stdout + done.stderr

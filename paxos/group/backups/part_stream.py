@@ -9,7 +9,8 @@ from concurrent.futures import Future
 
 from typing_extensions import Buffer
 
-from paxos.errors import PaxosError
+from paxos.errors import NodeClosed, PaxosError
+from paxos.group.tasks._forks import ProcessBound
 
 
 class PartStream(io.RawIOBase):
@@ -20,6 +21,7 @@ class PartStream(io.RawIOBase):
         self._stop: Future[None] = Future()
         self._rest: memoryview | None = memoryview(b"")  # None after the last part
         self._reading = threading.Lock()
+        self._process = ProcessBound()
 
     def _fetch(self) -> bytes:
         """Returns the next part, or no bytes after the last one."""
@@ -31,6 +33,8 @@ class PartStream(io.RawIOBase):
 
     def readinto(self, buffer: Buffer, /) -> int:
         """Fills the buffer, and returns the number of bytes. Returns a smaller number only at the end."""
+        if self._process.forked:
+            raise NodeClosed("this backup belongs to the parent process. Begin another one after the fork")
         self._refuse_own_thread()
         target, at = memoryview(buffer).cast("B"), 0
         try:

@@ -1,9 +1,10 @@
 import asyncio
-from collections.abc import Coroutine, Generator, Sequence
+from collections.abc import Callable, Coroutine, Generator, Sequence
 from typing import Any, Generic, TypeVar, final
 
 from typing_extensions import disjoint_base
 
+from paxos.group.tasks._forks import ProcessBound
 from paxos.group.tasks.completion import Completion
 from paxos.native.engine._wakeups import TaskFuture
 
@@ -25,12 +26,12 @@ def pending(future: asyncio.Future[_T]) -> Pending[_T]:
     """Wraps ``future`` as the return value of a public method that is not an ``async def``."""
 
 @final
-class FutureMaker:
+class FutureMaker(ProcessBound):
     """Makes the futures for the calls in one event loop. It is the method ``expect`` of :class:`paxos.api.waiting.Waiter`."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None: ...
+    def __init__(self, loop: asyncio.AbstractEventLoop, refuse_fork: Callable[[], None]) -> None: ...
     def __call__(self, timeout: float, late: object = None, /) -> asyncio.Future[Any]:
-        """Raises RuntimeError if the loop is foreign to the caller."""
+        """Raises RuntimeError if the loop is foreign to the caller. In a forked child, first calls ``refuse_fork``."""
 
     def for_task(self, timeout: float, /) -> TaskFuture:
         """The same, for a future that only the calling coroutine awaits."""

@@ -9,10 +9,10 @@ future, and the rest of the library never sees the proxy.
 cimport cython
 from cpython.object cimport PyObject, PyObject_Call, PyTypeObject
 from cpython.ref cimport Py_DECREF
+from paxos.group.tasks._forks cimport ProcessBound
 from paxos.native.engine._wakeups cimport complete, new_task_future
 
 import asyncio
-import os
 from types import GenericAlias
 
 from paxos.errors import PaxosError
@@ -115,15 +115,15 @@ cpdef Pending pending(future):
 
 
 @cython.final
-cdef class FutureMaker:
+cdef class FutureMaker(ProcessBound):
     """See the stub _pending.pyi."""
 
-    cdef object loop, process
+    cdef object loop, refuse_fork
     cdef dict keywords          # None: the loop makes its futures itself
     cdef bint names_thread
 
-    def __init__(self, loop):
-        self.loop, self.process = loop, os.getpid()
+    def __init__(self, loop, refuse_fork):
+        self.loop, self.refuse_fork = loop, refuse_fork
         self.names_thread = hasattr(loop, "_thread_id")
         if type(loop).create_future is asyncio.BaseEventLoop.create_future:
             self.keywords = {"loop": loop}
@@ -137,12 +137,14 @@ cdef class FutureMaker:
         return new_task_future(self.loop)
 
     cdef int check(self, timeout) except -1:
+        if self.is_forked():
+            self.refuse_fork()
         if type(timeout) is not float:
             nanoseconds(timeout)    # a wrong timeout must fail before the call begins
         # Getting the running loop costs a system call in Python 3.11, so check the thread id that asyncio loops record.
         thread = self.loop._thread_id if self.names_thread else None
         if thread is None or <unsigned long>thread != PyThread_get_thread_ident():
-            if is_foreign(self.loop) and os.getpid() == self.process:       # a forked child gets a clearer error later
+            if is_foreign(self.loop):
                 raise RuntimeError(
                     "this node or client belongs to another event loop, so the call has done nothing. Await it in an `async def` "
                     "function, and give that to asyncio.run_coroutine_threadsafe(). Or use a SyncNode or a SyncClient"

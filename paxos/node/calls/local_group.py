@@ -23,6 +23,7 @@ from paxos.group.members.member_table import ChangeKind, Members, MembershipChan
 from paxos.group.members.placement import GroupMove
 from paxos.group.system.records import EVENT_LOG_BYTES, EventLimit, KeyLimit, Lifetime, Quota, Record, ResetTime, Resume
 from paxos.group.system.skip_list import value_id
+from paxos.group.tasks._forks import ProcessBound
 from paxos.group.tasks.completion import Completion, Then, ThenEach, complete, complete_with, nanoseconds
 from paxos.group.tasks.subscriptions import ENDED, NextChange
 from paxos.machine._calls import Query, encoded_by_method
@@ -59,14 +60,16 @@ ELSEWHERE: Final[Any] = _Elsewhere()
 
 
 @dataclass(slots=True)
-class Applying:
+class Applying(ProcessBound):
     """Where a node applies values. All its handles share this object."""
 
     thread: threading.Thread
     has_callers: bool
     """Whether the calls begin on that thread, as with asyncio."""
-    forked: bool = False
-    """Whether that thread is in the parent of this process. A handle must then use no part of the node."""
+
+
+class SimulatedApplying(Applying):
+    forked = False  # a simulated node has no threads and no descriptors, so it survives a fork
 
 
 class LocalGroup:
@@ -109,6 +112,11 @@ class LocalGroup:
     def rpcs(self) -> Self:
         return self
 
+    def refuse_fork(self) -> None:
+        """Raises NodeClosed in a forked child. The fast paths rely on the caller's waiter to have checked this."""
+        if self._applying.forked:
+            raise NodeClosed(_FORKED)
+
     def _found(self) -> GroupRuntime | None:
         """Returns the group that was found last. Raises NodeClosed in a forked child."""
         if self._applying.forked:
@@ -127,7 +135,7 @@ class LocalGroup:
             if group.id == reference.id:
                 self._last = group
                 self._reference = reference = None
-        if reference is None or self._applying.forked:
+        if reference is None:
             begin(self.group, done, timeout)
         else:
             self._runtime.lookups.call(reference, done, timeout, begin)
@@ -158,7 +166,7 @@ class LocalGroup:
         if (reference := self._reference) is not None:
             again = LocalGroup._execute, self, value, key, machine
             attempt = self._runtime.lookups.first_attempt(reference, self._last, done, timeout, again)
-        if attempt is None or self._applying.forked:
+        if attempt is None:
             self._call(done, timeout, partial(self._execute, value, key, machine))
             return
         proposals = self._last.proposals
@@ -209,7 +217,7 @@ class LocalGroup:
         self._call(done, timeout, begin)
 
     def propose(self, done: Completion, value: _Value, timeout: float, machine: int | None) -> None:
-        if self._reference is not None or self._applying.forked:
+        if self._reference is not None:
             self._call(done, timeout, partial(_propose, value, machine))
             return
         proposals = self._last.proposals
@@ -245,7 +253,7 @@ class LocalGroup:
             again = LocalGroup._read, self, queries, single, consistency, max_staleness, machine, with_cursor
             lookups = self._runtime.lookups
             attempt = None if consistency == "stale" else lookups.first_attempt(reference, group, done, timeout, again)
-        if attempt is not None and group.state.serves and not (with_cursor or self._applying.forked):
+        if attempt is not None and group.state.serves and not with_cursor:
             into = group.proposals.choice.only if machine is None else machine
             if type(into) is int:
                 at_once = self._applying.has_callers and not group.applier.applying
@@ -427,15 +435,17 @@ class LocalNode(LocalGroup):
 
     def __init__(self, runtime: NodeRuntime, applying: Applying) -> None:
         super().__init__(runtime, applying, runtime.first, None)
+        self.process: ProcessBound = applying
 
     def leave_to_parent(self) -> object:
-        """Makes later calls in this forked child raise NodeClosed. Returns the inherited runtime, which must not be freed."""
-        inherited, self._applying.forked = self._runtime, True
+        """Call this in a forked child. Returns the inherited runtime, which must not be freed."""
+        inherited = self._runtime
         self._runtime = self._last = ELSEWHERE
         return inherited
 
     def named(self, name: str, id_: int = 0) -> LocalGroup:
         """Returns the backend of a group. With ``id_``, its calls never reach another group with the same name."""
+        self.refuse_fork()
         reference = self._runtime.lookups.reference(name, id_)
         group = reference.group or cast("GroupRuntime", Absent(self._runtime.groups, reference))
         return LocalGroup(self._runtime, self._applying, group, reference)
@@ -451,6 +461,7 @@ class LocalNode(LocalGroup):
         self._runtime.cluster.create_group(made, name, kind, voters, timeout)
 
     def groups(self, done: Completion, timeout: float) -> None:
+        self.refuse_fork()
         _answer_at_once(done, [info for info in self._runtime.groups.infos() if not info.restoring], timeout)
 
     def drop_group(self, done: Completion, timeout: float, *, name: str, force: bool) -> None:
@@ -521,7 +532,7 @@ class LocalNode(LocalGroup):
     def open_backup(self, partial: bool, timeout: float) -> BackupStream:
         from paxos.node.backups.backup_stream import BackupStream  # lazy: many nodes never make a backup
 
-        self._runtime.engine.ensure_process()
+        self.refuse_fork()
         return BackupStream(self._runtime.groups, partial, timeout, self._applying.thread)
 
     def open_values(self, group: str, first: int, end: int) -> BackupStream:

@@ -6,6 +6,7 @@ from typing import Any, TypeAlias, final
 
 from typing_extensions import disjoint_base
 
+from paxos.group.tasks._forks import ProcessBound
 from paxos.group.tasks.completion import Completion
 
 __test__: dict[str, str]
@@ -40,14 +41,17 @@ class CallList:
     def set_result(self, results: list[object], /) -> None: ...
 
 @final
-class RequestCollector:
+class RequestCollector(ProcessBound):
     """The requests of one link that still take calls. Use it in the event loop only."""
 
     def __init__(self, link: object, loop: asyncio.AbstractEventLoop) -> None: ...
     @property
     def is_empty(self) -> bool: ...
     def check_loop(self) -> None:
-        """Raises RuntimeError unless the caller runs in the loop of the link, or between two runs of that loop."""
+        """Raises RuntimeError unless the caller runs in the loop of the link, or between two runs of that loop.
+
+        Raises NodeClosed in a forked child.
+        """
 
     def post(self, begin: Callable[..., None], completion: Completion, /, *arguments: object) -> None:
         """Calls ``begin(link, completion, *arguments)``. Raises RuntimeError outside the loop.

@@ -7,6 +7,7 @@ is sent at once. A *form* decodes a result, ``owner`` is the typed class of a ca
 """
 cimport cython
 from paxos.group.calls._caller cimport deliver
+from paxos.group.tasks._forks cimport ProcessBound
 
 import asyncio
 
@@ -76,7 +77,7 @@ cdef class CallList:
 
 
 @cython.final
-cdef class RequestCollector:
+cdef class RequestCollector(ProcessBound):
     """See the stub _collector.pyi."""
 
     cdef object link, loop
@@ -94,6 +95,8 @@ cdef class RequestCollector:
         return not self.senders
 
     cpdef check_loop(self):
+        if self.is_forked():
+            self.link.refuse_fork()
         if running_loop() is not self.loop and is_foreign(self.loop):
             raise RuntimeError(
                 "this client belongs to another event loop, so nothing was sent. Call paxos.connect() in each loop, or "

@@ -138,9 +138,6 @@ def _start(
         except Exception as error:
             complete_with(done, error.with_traceback(None))
 
-    try:
-        post(lambda link, _: run_call(watch(link), outcome), outcome)
-    except NodeClosed as error:
-        outcome.set_exception(error)
+    post(lambda link, _: run_call(watch(link), outcome), outcome)
     run_call(report(), stopped)
     return partial(complete, stopped, None)

@@ -83,7 +83,7 @@ class FetchedBackup(PartStream):
     def close(self) -> None:
         """Ends the backup. The node may then remove the checkpoint that was being read."""
         complete(self._stop, None)
-        if not self.closed and self._args == ("NEXT",):
+        if not self.closed and self._args == ("NEXT",) and not self._process.forked:
             self._post(_end_all, NOBODY, self._own)
         super().close()
 

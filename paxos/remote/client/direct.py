@@ -15,7 +15,6 @@ had made that attempt itself. So the rules for retries and failover exist only t
 
 from __future__ import annotations
 
-import os
 import select
 import socket
 import ssl
@@ -150,7 +149,7 @@ class Direct:
     """
 
     def __init__(self, link: ClientLink, resume: Callable[..., None]) -> None:
-        self._link, self._resume, self._pid = link, resume, os.getpid()
+        self._link, self._resume = link, resume
         # A thread claims the connection with `pop`, not a lock: Ctrl-C could leave a lock held. A lost connection is replaced.
         self._idle: list[_DirectConnection] = []
         # A weak reference to the newest connection, whether it is connecting, idle or in use.
@@ -174,7 +173,6 @@ class Direct:
         if (other := self._others.get(wire.node_id)) is None:
             other = self._others.setdefault(wire.node_id, Direct(self._link, self._resume))
         other._routed_wire = wire
-        other._pid = self._pid
         return other
 
     def _claim_connection(self, group: TargetGroup, size: int) -> _DirectConnection | None:
@@ -183,8 +181,6 @@ class Direct:
             return None
         # Only the link binds a new handle to the id of its group (rule 41).
         if group.wire_name and "\0" not in group.wire_name:
-            return None
-        if os.getpid() != self._pid:  # a server that is written in C may fork without telling Python
             return None
         try:
             conn = self._idle.pop()

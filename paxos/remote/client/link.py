@@ -22,6 +22,9 @@ hold the client's count of moves, and so identify a cluster.
 
 **A handle stays with its group** (rule 41). A *handle* is the user's object for a group, and has a :class:`TargetGroup`. A new
 one knows only the name. The first result *binds* it to the group's id, so it never reaches a later group of the same name.
+
+**A link stays in its process.** A forked child has a copy of its sockets and of its caller id. If the child used them, the group
+would take its writes for retries of the parent's. So the child neither sends nor receives; see ``leave_if_forked``.
 """
 
 from __future__ import annotations
@@ -63,7 +66,7 @@ from paxos.logger import logger
 from paxos.machine.calls import WITHHELD_MARK
 from paxos.remote.client._collector import RequestCollector
 from paxos.remote.rpc._packing import packed, time_limits
-from paxos.remote.rpc.addresses import parse_endpoint
+from paxos.remote.rpc.addresses import give_up, parse_endpoint
 from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity, no_node, node_tag
 from paxos.remote.rpc.replies import VERSION, Limits, Raised, decode_error, next_reply
 from paxos.remote.rpc.rpcs import RPCS, Place
@@ -91,6 +94,11 @@ _MOST_NAMES: Final = 10_000  # the maximum number of group names that a link cac
 _SLOW_NETWORK: Final = "has not answered in time, but data was still on its way. A slow network needs a longer timeout="
 _SILENT: Final = "no answer"
 _NO_TLS: Final = "this port needs TLS: give connect() tls_ca="
+
+_FORKED: Final = (
+    "this process is a forked child, but the client belongs to the parent process, so nothing was sent. Call paxos.connect() "
+    "after the fork, in a new event loop. Or use paxos.connect_sync(), which connects again by itself"
+)
 
 #: An argument of a call.
 Arg = str | bytes | int | float
@@ -354,6 +362,7 @@ class ClientLink:
         self._dialling: asyncio.Task[None] | None = None
         self._check_is_scheduled = False  # whether `_end_late_calls` will be called
         self.closed = False
+        self._left_to_parent = False
         #: None until a node has said that a group is elsewhere.
         self.routes: Router | None = None
         self._new_routes: Callable[[ClientLink, bool], Router] | None = None
@@ -362,6 +371,18 @@ class ClientLink:
         """Lets this link follow groups to other nodes, unless ``new_routes`` is None. Returns the link."""
         self._new_routes = new_routes
         return self
+
+    def leave_if_forked(self) -> bool:
+        """Returns whether this process is a forked child. If so, closes the link, but leaves the parent's connections open."""
+        if self.collector.forked and not self._left_to_parent:
+            self.closed = self._left_to_parent = True
+            give_up(self.sockets())
+        return self._left_to_parent
+
+    def refuse_fork(self) -> None:
+        """Raises NodeClosed in a forked child."""
+        if self.leave_if_forked():
+            raise NodeClosed(_FORKED)
 
     # -- calls
 
@@ -515,6 +536,7 @@ class ClientLink:
 
     def _end_late_calls(self) -> None:
         """Ends calls after their time limit. A call that was sent gets a little more time, for the answer of the node."""
+        self.leave_if_forked()  # a child may run the inherited loop, and must not unregister the parent's sockets there
         now = self.loop.time()
         for call in [call for call in self._waiting if now >= call.until]:
             del self._waiting[call]
@@ -564,7 +586,7 @@ class ClientLink:
     def opened(self, wire: Wire) -> None:
         """Called when a connection has opened."""
         self._wires[wire] = None
-        if self.closed:
+        if self.leave_if_forked() or self.closed:
             wire.end()
 
     def check_identity(self, wire: Wire, node: Identity) -> None:
@@ -780,6 +802,8 @@ class ClientLink:
 
     async def close(self) -> None:
         """Like ``end``, and waits until the sockets are closed. Raises RuntimeError in another loop."""
+        if self.leave_if_forked():
+            return
         self.collector.check_loop()
         self.end()
         if self._dialling is not None:
@@ -967,10 +991,12 @@ class Wire(asyncio.BufferedProtocol):
 
     def _flush(self) -> None:
         out, self._out = self._out, []
-        if self.open:
+        if self.open and not self.link.leave_if_forked():
             self.transport.write(b"".join(out))
 
     def get_buffer(self, sizehint: int) -> memoryview:
+        if self.link.collector.forked:  # a child that runs the inherited loop must not take the parent's answers
+            self.link.leave_if_forked()
         return self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:

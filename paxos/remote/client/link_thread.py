@@ -9,10 +9,15 @@ from contextlib import suppress
 from typing import Any
 
 from paxos.errors import NodeClosed, OutcomeUnknown
+from paxos.group.tasks._forks import ProcessBound
 from paxos.group.tasks.completion import Completion, complete_with
 from paxos.group.tasks.loop_thread import LoopThread
 from paxos.remote.client.direct import Direct
 from paxos.remote.client.link import Call, ClientLink
+from paxos.remote.rpc.addresses import give_up
+
+# The link threads of the parent process. A forked child keeps them here, so that their finalizers do not run.
+_inherited: set[LinkThread] = set()
 
 
 async def _end_tasks() -> None:
@@ -22,7 +27,7 @@ async def _end_tasks() -> None:
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
-class LinkThread:
+class LinkThread(ProcessBound):
     """Runs the link that ``connecting`` returns. Its methods may be called on any thread, even during ``close``."""
 
     def __init__(self, connecting: Coroutine[Any, Any, ClientLink]) -> None:
@@ -83,8 +88,17 @@ class LinkThread:
                 completion, doubt = self._posted.popleft()[2:]
                 complete_with(completion, (OutcomeUnknown if doubt else NodeClosed)("this client was closed"))
 
+    def leave_if_forked(self) -> bool:
+        """Returns whether this process is a forked child, which lacks the thread. If so, releases the inherited sockets."""
+        if self.link.leave_if_forked() and self not in _inherited:
+            _inherited.add(self)
+            give_up(self.direct.sockets())
+        return self.forked
+
     def close(self) -> None:
         """Ends all calls, the connections and the thread. Call this once, and not on the link's thread."""
+        if self.leave_if_forked():
+            return
         self._closed = True
         self._runner.run(self.link.close())
         self.direct.close()
@@ -93,6 +107,8 @@ class LinkThread:
 
     def release(self) -> None:
         """Lets the connections and the thread end after the last call. Never waits, so a finalizer may call this."""
+        if self.leave_if_forked():
+            return
         loop = self.link.loop
 
         def end() -> None:

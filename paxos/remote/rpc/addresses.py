@@ -60,6 +60,6 @@ def give_up(sockets: Iterable[Any]) -> None:
     """
     null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
     for sock in sockets:
-        if sock.fileno() >= 0:
+        if sock is not None and sock.fileno() >= 0:  # a simulated connection has no socket
             os.dup2(null, sock.fileno(), inheritable=False)
     os.close(null)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import os
 from collections.abc import Callable, Generator
 from concurrent.futures import Future
 from typing import Any
@@ -172,6 +171,6 @@ def test_a_subscription_checks_its_arguments_its_thread_and_its_process(monkeypa
             source.events(**wrong)
     events = source.events(prefix="ä" * 4096, timeout=1e-9)
     assert source.check.call_count == source.attempts == 1
-    monkeypatch.setattr("paxos.api.events.os", Mock(getpid=os.getppid))
+    monkeypatch.setattr(events, "_process", Mock(forked=True))
     with pytest.raises(paxos.NodeClosed, match="parent process"):
         events.get(0)

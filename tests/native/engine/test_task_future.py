@@ -30,7 +30,7 @@ def loop(request: pytest.FixtureRequest) -> Iterator[Loop]:
 @pytest.fixture(params=["for_task", "__call__"])
 def new_future(request: pytest.FixtureRequest, loop: Loop) -> Callable[[], Any]:
     """Each test also runs with plain futures, so asyncio itself confirms what it expects."""
-    return lambda: getattr(FutureMaker(loop), request.param)(1.0)
+    return lambda: getattr(FutureMaker(loop, lambda: None), request.param)(1.0)
 
 
 def run_once(loop: Loop) -> None:

@@ -138,7 +138,7 @@ def test_the_calls_of_threads_share_a_request(keys: bool, tmp_path: Path, sent: 
     at = f"unix:{tmp_path}/s"
     node = paxos.SyncNode.open(tmp_path / "1", node_id=1, cluster=book(1), state_machine=Till, serve=at, mirror=False)
     with node, paxos.connect_sync(at) as client, ThreadPoolExecutor(8) as pool:
-        thread, busy, go = client._thread._make(), threading.Event(), threading.Event()
+        thread, busy, go = client._thread._own(), threading.Event(), threading.Event()
         thread.link.loop.call_soon_threadsafe(lambda: (busy.set(), go.wait(DEADLINE)))
         assert busy.wait(DEADLINE)
         results = pool.map(lambda key: client.execute(Till.add(1), key=key if keys else None), "abcdefgh")

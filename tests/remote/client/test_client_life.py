@@ -132,8 +132,8 @@ def test_a_forked_child_cannot_use_the_connection_of_its_parent(tmp_path: Path) 
     def is_refused(client: paxos.Client) -> bool:
         try:
             client.propose(b"a")
-        except RuntimeError as error:
-            return "belongs to another event loop" in str(error)
+        except paxos.NodeClosed as error:
+            return "belongs to the parent process" in str(error)
         return False
 
     async def main() -> None:

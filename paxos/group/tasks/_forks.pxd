@@ -1,0 +1,3 @@
+cdef class ProcessBound:
+    cdef size_t generation
+    cdef bint is_forked(self) noexcept
