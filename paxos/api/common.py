@@ -12,7 +12,7 @@ from paxos.config import Options
 from paxos.errors import IF_NO_MEMBER
 from paxos.group.system.shared_folders import shared_folders
 from paxos.native.network._engine import Engine
-from paxos.node.calls.local_group import ELSEWHERE, LocalNode
+from paxos.node.calls.local_group import LocalNode
 from paxos.node.node_runtime import RUNTIMES, NodeRuntime
 from paxos.node.stopping import STOPS, Stop
 from paxos.syscalls import show_in_top
@@ -102,16 +102,14 @@ _inherited: list[object] = []
 
 
 def _after_fork() -> None:
-    """Runs in a forked child: disables the nodes inherited from the parent process.
+    """Runs in a forked child: releases the sockets of the inherited nodes. Their calls check for a fork themselves.
 
     Other threads of the parent may have held locks when it forked. In the child nobody releases these locks. So the
     child must neither use nor delete the old objects.
     """
-    nodes = [node for node in RUNTIMES.take_all() if isinstance(node, AnyNode)]
-    for node in nodes:
-        node._leave_to_parent()
-    for node in nodes:
-        if node._server is not None:
+    for node in RUNTIMES.take_all():
+        _inherited.append(node)
+        if isinstance(node, AnyNode) and node._server is not None:
             node._server.after_fork()
 
 
@@ -130,11 +128,6 @@ class AnyNode:
         self._local = local
         if isinstance(engine, Engine):  # a simulated node survives a fork
             RUNTIMES.add(self, runtime)
-
-    def _leave_to_parent(self) -> None:
-        """Keeps a forked child from using or freeing the engine and the runtime."""
-        _inherited.append((self._engine, self._server, self._local.leave_to_parent()))
-        self._engine = self._runtime = ELSEWHERE
 
     def _serves_on(self) -> bool:
         """Begins the stop if necessary. Returns whether ``close`` must still wait before it refuses calls."""

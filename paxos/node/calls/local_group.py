@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn, Self, cast
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, cast
 
 from paxos.config import CATCH_UP_SECONDS
 from paxos.errors import ConfigError, NodeClosed, NotAvailable, PaxosError, UnknownGroup, no_cluster_advice
@@ -47,16 +47,6 @@ _FORKED: Final = (
     "this process is a forked child, but the node runs in the parent process, which opened it. Open a node after the fork, "
     "with its own id and data directory, for example in the post_fork hook of gunicorn"
 )
-
-
-class _Elsewhere:
-    """Takes the place of the group and the engine of a node in a forked child process. Each use raises NodeClosed."""
-
-    def __getattr__(self, name: str) -> NoReturn:
-        raise NodeClosed(_FORKED)
-
-
-ELSEWHERE: Final[Any] = _Elsewhere()
 
 
 @dataclass(slots=True)
@@ -436,12 +426,6 @@ class LocalNode(LocalGroup):
     def __init__(self, runtime: NodeRuntime, applying: Applying) -> None:
         super().__init__(runtime, applying, runtime.first, None)
         self.process: ProcessBound = applying
-
-    def leave_to_parent(self) -> object:
-        """Call this in a forked child. Returns the inherited runtime, which must not be freed."""
-        inherited = self._runtime
-        self._runtime = self._last = ELSEWHERE
-        return inherited
 
     def named(self, name: str, id_: int = 0) -> LocalGroup:
         """Returns the backend of a group. With ``id_``, its calls never reach another group with the same name."""
