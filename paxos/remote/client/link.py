@@ -362,7 +362,6 @@ class ClientLink:
         self._dialling: asyncio.Task[None] | None = None
         self._check_is_scheduled = False  # whether `_end_late_calls` will be called
         self.closed = False
-        self._left_to_parent = False
         #: None until a node has said that a group is elsewhere.
         self.routes: Router | None = None
         self._new_routes: Callable[[ClientLink, bool], Router] | None = None
@@ -374,10 +373,10 @@ class ClientLink:
 
     def leave_if_forked(self) -> bool:
         """Returns whether this process is a forked child. If so, closes the link, but leaves the parent's connections open."""
-        if self.collector.forked and not self._left_to_parent:
-            self.closed = self._left_to_parent = True
+        if self.collector.forked and not self.closed:
+            self.closed = True
             give_up(self.sockets())
-        return self._left_to_parent
+        return self.collector.forked
 
     def refuse_fork(self) -> None:
         """Raises NodeClosed in a forked child."""
