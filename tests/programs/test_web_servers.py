@@ -31,11 +31,13 @@ address, loop = os.environ["ADDRESS"], asyncio.new_event_loop()
 client = paxos.connect_sync(address, timeout=60)
 visits = Counter.on(client, "visits")
 visits.add(0)
-in_loop = loop.run_until_complete(paxos.connect(address, timeout=60).__aenter__())
+in_loop = loop.run_until_complete(paxos.connect(address.replace("localhost", "127.0.0.1"), timeout=60).__aenter__())
 loop.run_until_complete(in_loop.execute(Counter.add("visits", 0)))
 db = paxos.sql.connect(address, "shop", isolation_level=None, check_same_thread=False, timeout=60)
 db.execute("create table visits (process)")
 cursor = db.cursor()
+if os.environ["SERVER"] != "uWSGI":  # the guide says that this needs the hooks
+    db.submit(lambda db: None).result()
 
 def application(request, start):
     try:
@@ -56,6 +58,7 @@ SERVERS = {
     ],
     "gunicorn": ["-m", "gunicorn", "--preload", "--workers=2", "--max-requests=2", "--bind={}", "visits:application"],
 }  # fmt: skip
+SERVERS["uWSGI with hooks"] = [*SERVERS["uWSGI"], "--py-call-uwsgi-fork-hooks"]
 REQUESTS = 6
 
 
@@ -69,7 +72,7 @@ def test_each_worker_connects_again_and_loses_no_write(name: str, tmp_path: Path
 
     uwsgi = Path(sys.prefix, "programs", "uwsgi")
     assert uwsgi.is_dir(), "`make test-programs` installs the packages of this test"
-    serve, http, log = f"unix:{tmp_path}/socket", f"127.0.0.1:{free_port()}", tmp_path / "log"
+    serve, http, log = f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}", tmp_path / "log"
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     (tmp_path / "visits.py").write_text(SITE)
     kinds = {"sql": paxos.sql.Database}
@@ -81,7 +84,9 @@ def test_each_worker_connects_again_and_loses_no_write(name: str, tmp_path: Path
     ):
         node.create_group("shop", kind="sql", timeout=DEADLINE)
         command = [sys.executable, *[word.format(http) for word in SERVERS[name]]]
-        env = environment(uwsgi, tmp_path, ADDRESS=serve)
+        env = environment(
+            uwsgi, tmp_path, SERVER=name, ADDRESS=serve.replace("127.0.0.1", "localhost")
+        )  # asyncio resolves a name on a thread
         server = subprocess.Popen(command, cwd=tmp_path, env=env, stdout=output, stderr=output, process_group=0)
         try:
             answers = [wait_until(visit, "the server answers") for _ in range(REQUESTS)]

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
-from typing import Any
+from typing import Any, ParamSpec, TypeVar
 
 from paxos.errors import NodeClosed, OutcomeUnknown
 from paxos.group.tasks._forks import ProcessBound
@@ -15,6 +16,10 @@ from paxos.group.tasks.loop_thread import LoopThread
 from paxos.remote.client.direct import Direct
 from paxos.remote.client.link import Call, ClientLink
 from paxos.remote.rpc.addresses import give_up
+from paxos.syscalls import name_thread
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 # The link threads of the parent process. A forked child keeps them here, so that their finalizers do not run.
 _inherited: set[LinkThread] = set()
@@ -27,11 +32,22 @@ async def _end_tasks() -> None:
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
+class _Resolver(ThreadPoolExecutor):
+    """Resolves host names, and keeps no idle thread. After a fork in C, Python would wait for that thread at the child's exit."""
+
+    def submit(self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        pool = ThreadPoolExecutor(1, "paxos-resolve", initializer=name_thread)
+        future = pool.submit(call, *args, **kwargs)
+        pool.shutdown(wait=False)
+        return future
+
+
 class LinkThread(ProcessBound):
     """Runs the link that ``connecting`` returns. Its methods may be called on any thread, even during ``close``."""
 
     def __init__(self, connecting: Coroutine[Any, Any, ClientLink]) -> None:
         self._runner = LoopThread("paxos-client")
+        self._runner.loop.set_default_executor(_Resolver())
         self.thread = self._runner.thread
         try:
             self.link = self._runner.run(connecting)
