@@ -16,7 +16,7 @@ from paxos.group.system import caller_table
 from paxos.group.tasks.retry import Retry
 from paxos.remote.client.link import Call, ReportedLimits
 from paxos.remote.rpc.replies import NAME, Limits
-from paxos.remote.rpc.rpcs import BAD_REPLY
+from paxos.remote.rpc import rpcs
 
 # The first attempt times out after this many seconds without progress, so a hung node leaves time to try the others. After an
 # attempt that has taken long, the next attempt gets twice as much time.
@@ -68,9 +68,9 @@ cdef class AttemptState:
         try:
             limits = read_limits(reply[0] if type(reply) is list else None)
         except (struct.error, TypeError, LookupError) as error:
-            raise OutcomeUnknown(f"{BAD_REPLY}: {error_repr(error)}") from None
+            raise OutcomeUnknown(f"{rpcs.BAD_REPLY}: {error_repr(error)}") from None
         if not limits.values or not limits.advised_values:
-            raise OutcomeUnknown(f"{BAD_REPLY}: its limits allow no value")
+            raise OutcomeUnknown(f"{rpcs.BAD_REPLY}: its limits allow no value")
         reported = ReportedLimits(limits, self._begun, self.link.cluster_identity.moves if self.moves is None else self.moves)
         self.group.reported = reported
         return reported
