@@ -479,6 +479,42 @@ def test_any_live_member_leads_a_node_to_the_new_ones(priority: int, alarms: lis
         assert not alarms
 
 
+def test_a_node_that_catches_up_slowly_from_a_known_member_raises_no_alarm(alarms: list[Alarm]) -> None:
+    """Nodes 1 and 3 are a majority of the old members, so node 1 waits for the log. The unknown leader dials it meanwhile."""
+    own = {3: {"priority": 0}}
+    with closing(Cluster(lambda *_: Registers(), nodes=4, first=3, seed=7, own=own, on_alarm=alarms.append)) as cluster:
+        one, two, three, four = cluster.replicas
+        replace_while_away(cluster, (2, 4))
+        for old in (one, two):
+            cluster.crash(old)
+        alarms.clear()
+        cluster.world.heal()
+        cluster.world.picky({frames.LEARNED: 1.0})
+        assert one.start()
+        cluster.run(20)
+        assert members_of(one).ids == (1, 2, 3)
+        cluster.world.picky({})
+        assert cluster.run_until(lambda: cluster.level([one, three, four]), 20)
+        assert not alarms
+
+
+def test_a_node_sends_no_members_whose_values_it_lacks() -> None:
+    """Node 3 would lose its vote until it has those values. But it may be needed to choose them again."""
+    with closing(Cluster(lambda *_: Registers(), nodes=4, first=3, seed=7)) as cluster:
+        one, two, three, four = cluster.replicas
+        write(cluster, b"first")
+        cluster.crash(three)
+        cluster.world.picky({frames.LEARNED: 1.0})
+        ask(cluster, ChangeKind.ADD, 4)
+        assert cluster.run_until(lambda: four.status().membership_version > 0, 20)
+        for old in (one, two):
+            cluster.crash(old)
+        cluster.world.configured = [1, 2, 3, 4]
+        assert three.start()
+        cluster.run(10)
+        assert (four.status().chosen, three.status().votes) == (0, True)
+
+
 def test_a_node_that_hears_of_nobody_raises_the_alarm_after_a_minute(cluster: Cluster, alarms: list[Alarm]) -> None:
     """Nobody dials a node that was removed while it was away. But the members may also just be down."""
     alone, *others = cluster.replicas

@@ -292,6 +292,8 @@ def test_a_node_without_an_address_is_not_dialled_where_it_says(c: Engines) -> N
     c.start(3)
     c.running[1].add_address(3, f"{three[0]}:{three[1]}")
     c.until(lambda: connected(c))
+    change(c, address_of(3, "elsewhere"), 1, 2)  # the new address counts like one in cluster=
+    c.until(lambda: f"This node has found it at {three[0]}:{three[1]}" in c.logs(1))
 
 
 def test_a_copy_that_names_its_own_address_is_not_dialled(c: Engines) -> None:
@@ -460,6 +462,50 @@ def test_members_from_a_node_that_has_dialled_are_ignored(c: Engines) -> None:
     c.until(has_alarm)
     assert "An unknown node 9 says that it has newer members" in c.logs(1)
     assert c.running[1].group(0).status().membership_version == 0
+
+
+def next_type(s: socket.socket) -> int | None:
+    """Reads one frame, and returns its type. Returns None at the end of the connection."""
+    if not (head := s.recv(16, socket.MSG_WAITALL)):
+        return None
+    s.recv(int.from_bytes(head[4:8], "little") - len(head), socket.MSG_WAITALL)
+    return head[13]
+
+
+def test_a_non_member_in_cluster_is_asked_only_while_no_leader_is_known(c: Engines) -> None:
+    """Rule 30. Node 9 knows no newer members yet, so node 1 asks again. It sends nothing but HELLOs."""
+    c.start()
+    c.wait_leader()
+    c.stop()
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        listening.settimeout(PATIENCE_SECONDS)
+        three, c.addresses = c.addresses, c.addresses | {9: listening.getsockname()}
+        c.start(1)
+        s, _ = listening.accept()
+        with s:
+            s.settimeout(PATIENCE_SECONDS)
+            assert next_type(s) == HELLO
+            s.sendall(hello(c, sender=9, inc=(1, 2)))
+            assert [next_type(s), next_type(s)] == [HELLO, HELLO]
+            assert c.running[1].group(0).status().peers == {2: False, 3: False}
+            c.addresses = three
+            c.start(2, 3)
+            c.wait_leader()
+            while (sent := next_type(s)) is not None:
+                assert sent == HELLO
+
+
+def test_each_hello_with_older_members_gets_the_newer_ones(c: Engines) -> None:
+    """Rule 30. Node 2 may have ignored the first answer, because it still hoped for a leader."""
+    c.start()
+    change(c, address_of(3, f"127.0.0.1:{c.addresses[3][1]}"))
+    c.wait_level()
+    own = incarnation(c, 2)
+    c.stop(2)
+    with connect(c) as s:
+        s.sendall(hello(c, inc=own) * 2 + hello(c, inc=own, config=1) + bytes(64))
+        assert [next_type(s) for _ in range(3)] == [HELLO, MEMBERS, MEMBERS]
+        assert until_closed(s) == b""
 
 
 def test_a_removed_node_gets_the_members_with_the_refusal(c: Engines) -> None:
