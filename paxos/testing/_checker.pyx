@@ -600,9 +600,10 @@ cdef void apply_membership_change(SafetyChecker *c, uint64_t instance, const Val
             voters |= bit(row.node - 1)
             others = others or (l.named and (l.inc_hi != row.inc_hi or l.inc_lo != row.inc_lo))
             # After a node has lost its log, its new incarnation may join as a learner first. Then the membership
-            # already contains the new incarnation when the node becomes a voter.
+            # already contains the new incarnation when the node becomes a voter. A late change may also name a lost one.
             if l.named and (l.inc_hi != row.inc_hi or l.inc_lo != row.inc_lo) or (
-                    l.lost and l.since == 0 and (l.gone_hi != row.inc_hi or l.gone_lo != row.inc_lo)):
+                    l.lost and l.since == 0 and (l.gone_hi != row.inc_hi or l.gone_lo != row.inc_lo)
+                    and c.main.ledgers[row.node - 1].own_lo == row.inc_lo):
                 l.since = instance + c.alpha
         l.named = True
         # A node that was removed has no incarnation in its row. It may still vote until it learns of the removal.
