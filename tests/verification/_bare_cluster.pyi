@@ -14,6 +14,8 @@ class Node:
     """Whether its records wait for the move ``sync``."""
     checkpoint: int
     """The instances below this one are in its newest checkpoint."""
+    superseded: bool
+    """Whether it runs on, although a newer incarnation of its node has started."""
     leads: bool
     stands: bool
     established: bool
@@ -48,13 +50,19 @@ class Node:
     reading: bool
     requests: int
     """The number of requests that it could answer with the move ``propose_write_set``."""
+    proposals: int
+    """The number of its writes and requests since its start."""
+    reads: int
+    """The number of its reads since its start."""
+    queues: bool
+    """Whether it leads, and has a chunk that waits for an instance."""
     unsynced_records: int
     forwarded_to: tuple[int, int] | None
     """The ballot to which it has forwarded its oldest open chunk."""
     admitted_since_forward: bool
     """Whether a change has admitted it after it has forwarded that chunk."""
     def knows(self, other: Node) -> bool:
-        """Whether its membership has the present incarnation of another node."""
+        """Whether its membership has this incarnation of another node."""
 
     def admitted_above(self, other: Node) -> bool:
         """Whether its membership has admitted another node by a change that this other node does not know."""
@@ -66,7 +74,10 @@ class BareCluster:
     chunk fills the queue of a leader. The ``slow_clocks`` are as slow as rule 21 allows, and all others as fast.
     """
 
-    nodes: tuple[Node, ...]
+    nodes: list[Node]
+    """The present incarnation of each node. Moves and frames reach only these."""
+    absent: list[Node]
+    """The other incarnations that run, at most one for each node. Their clocks go on, and their leases count."""
     steps: int
     violation: str | None
     """The first broken rule. After it, no frame arrives."""
@@ -91,6 +102,9 @@ class BareCluster:
     def is_deposed(self, n: Node) -> bool:
         """Whether higher promises leave a leader no quorum for its next instance."""
 
+    def has_lost(self, n: Node, instance: int) -> bool:
+        """Whether the node has voted for another value than the chosen one, and does not know it yet."""
+
     def recent_states(self) -> int:
         """A mask of the rare states that were reached since the last call."""
 
@@ -105,13 +119,14 @@ class BareCluster:
         portion: int = ...,
         skip: int = 0,
         twice: bool = False,
+        backwards: bool = False,
     ) -> None:
         """Delivers the frames among some nodes, the oldest first, until they are quiet. All other frames stay in flight.
 
         The talk ends early after so many ``frames``, or when the first node has learned so many ``instances``. The types in
         ``lose``, such as "accept,learn", are lost. So is the frame with the number ``skip``. With ``shield``, so is each frame
         that would depose a leader. With ``twice``, each frame arrives twice. A node that is asked for chosen values sends at
-        most ``portion``.
+        most ``portion``. With ``backwards``, the newest frame always arrives first.
         """
 
     def drop(self) -> None:
@@ -122,6 +137,9 @@ class BareCluster:
 
     def connect(self, node: int, peers: str, *, lost: bool = False) -> None:
         """Tells a node that its connections to some peers are new, or ``lost``. It then repeats what they may have missed."""
+
+    def swap(self, node: int) -> None:
+        """If two incarnations of the node run, the absent one becomes the present one."""
 
     def fetch(self, node: int, source: int, *, instances: int = ...) -> None:
         """The node gets chosen values from another one, as if it had asked."""
@@ -150,10 +168,10 @@ class BareCluster:
 
     def read(self, node: int) -> None: ...
     def change(self, node: int, voters: str, *, observers: str = "", learners: str = "") -> None:
-        """Asks a leader for these members, each with its present incarnation. All others are removed."""
+        """Asks a leader for these members, each other node with its newest incarnation. All others are removed."""
 
     def join(self, node: int, leader: int) -> None:
-        """The present incarnation of a node asks a leader for the place of the old one."""
+        """The newest incarnation of a node asks a leader for the place of the old one."""
 
     def tell(self, node: int, source: int) -> None:
         """The node gets the membership of another one."""
@@ -175,8 +193,11 @@ class BareCluster:
     def crash(self, node: int, *, keep: int = 0) -> None:
         """The node restarts from its durable records, and ``keep`` more. Its log has lost all that a checkpoint replaces."""
 
-    def wipe(self, node: int) -> None:
-        """The node loses its disk, and starts as a new incarnation."""
+    def wipe(self, node: int, *, runs_on: bool = False) -> None:
+        """The node starts as a new incarnation, on an empty disk.
+
+        With ``runs_on``, the incarnation before it runs on elsewhere if the log names it: see ``swap``. All older ones end.
+        """
 
     def checkpoint(self, node: int, *, hold: int = 0) -> None:
         """The node makes a checkpoint, and gives up its log but for the last ``hold`` instances."""

@@ -2,12 +2,15 @@
 """Bare cores with a disk and a network in memory. Nothing happens by itself: each public method is one move of a schedule.
 
 The safety checker checks each durable record, each frame, each chosen value, each lease and each restart. This module
-adds only what callers see, because it stands in for them: the outcomes of their proposals, and the indexes of their reads.
+adds what callers see, because it stands in for them: the outcomes of their proposals, and the indexes of their reads.
+It also checks what later steps rely on: the votes and voters in the memory of a node, its notices, and the grants of a lease.
+So a fault shows at once, and the search need not find the way to its consequences.
 
 A move that is not possible does nothing. So any part of a schedule can be played, and a failure can shrink.
 _bare_cluster.pyi describes the moves.
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdlib cimport free
 from libc.string cimport memcpy, memset
 
 from paxos._core cimport (
@@ -15,7 +18,7 @@ from paxos._core cimport (
     replica_lease, replica_members, replica_new, replica_peer, replica_pump, replica_read, replica_receive, replica_replace,
     replica_restore, replica_restore_base, replica_seal, replica_start, replica_submit, replica_tick, replica_transfer,
 )
-from paxos.native.protocol._codec cimport out_clear, value_head
+from paxos.native.protocol._codec cimport crc32c, out_clear, value_head
 from paxos.native.protocol._leadership cimport leadership_lease
 from paxos.native.protocol._links cimport LinkState
 from paxos.native.protocol._membership cimport (
@@ -27,20 +30,22 @@ from paxos.native.protocol._replica cimport (
 )
 from paxos.native.protocol._sleep cimport sleep_end
 from paxos.native.protocol._types cimport (
-    ALPHA, Ballot, BootstrapHead, ChunkHead, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_LEADERSHIP,
+    ALPHA, Accept, Ballot, BootstrapHead, ChunkHead, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_INSTALLED, EFFECT_LEADERSHIP,
     EFFECT_LOG, EFFECT_READ, EFFECT_READ_INDEX, EFFECT_REQUEST, EFFECT_SEND, EFFECT_SETTLED, Effect, FRAME_ACCEPT,
     FRAME_ACCEPTED, FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_LEARN,
     FRAME_LEARNED, FRAME_PREPARE, FRAME_PREVOTE_REPLY, FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX,
-    FRAME_READ_INDEX_REPLY, FRAME_REJECT, FRAME_TRANSFER, Frame, Learned, MEMBER_LEARNER, MEMBER_OBSERVER, MEMBER_VOTER,
-    Member, Membership, NO_ROW, PrevoteReply, RECEIPT_KIND, RECORD_ACCEPT, RECORD_BASE, RECORD_BOOTSTRAP,
+    FRAME_READ_INDEX_REPLY, FRAME_REJECT, FRAME_TRANSFER, Frame, Heartbeat, Learned, MEMBER_LEARNER, MEMBER_OBSERVER,
+    MEMBER_VOTER, Member, Membership, NO_ROW, PrevoteReply, RECEIPT_KIND, RECORD_ACCEPT, RECORD_BASE, RECORD_BOOTSTRAP,
     RECORD_IDENTITY, RECORD_LEARN, REQUEST_ID, Receipt, Record, RecordIdentity, SETTLE_UNKNOWN, VALUE_BATCH,
     VALUE_CHANGE, Value, ValueHead, WRITE_SETS_ID, ballot_compare, bit, incarnation_tag_of, is_quorum, value_new,
     voters_at,
 )
 from paxos.testing cimport _world
+from paxos.testing._array cimport array_reach
 from paxos.testing._checker cimport (
-    SafetyChecker, checker_chosen, checker_found, checker_free, checker_init, checker_installed, checker_leadership,
-    checker_lease, checker_lost, checker_of, checker_record, checker_replica, checker_sent, checker_sent_under_lease,
+    Ledger, SafetyChecker, Tally, Vote, checker_chosen, checker_found, checker_free, checker_init, checker_installed,
+    checker_leadership, checker_lease, checker_lost, checker_of, checker_record, checker_replica, checker_sent,
+    checker_sent_under_lease, checker_voters,
 )
 from verification._rare_states cimport rare_effect, rare_frame, rare_recent, rare_start
 
@@ -86,10 +91,15 @@ cdef inline tuple _chunk_name(const ChunkHead *head):
     return head.origin, head.incarnation_tag, head.restart_count, head.seq
 
 
+cdef inline uint32_t _fingerprint(const Value *value) noexcept:
+    """The checksum by which the checker knows the value of a vote."""
+    return crc32c(value.kind, value.data, value.size)
+
+
 cdef class Letter:
     """One frame from one node to another."""
     cdef Node sender
-    cdef Node receiver
+    cdef uint32_t receiver          # an id, because the frame reaches the incarnation that is present when it arrives
     cdef bytes data
     cdef uint64_t after             # the record of the sender that it waits for
 
@@ -118,9 +128,12 @@ cdef class Node:
     cdef int64_t lease_until
     cdef readonly uint64_t checkpoint
     cdef Membership checkpoint_members
+    cdef readonly bint superseded   # a newer incarnation of the node has started
+    cdef Ledger ledger              # if `superseded`: what the checker knows of its disk
 
     def __dealloc__(self):
         replica_free(self.core)
+        free(self.ledger.votes)
 
     cdef inline uint64_t incarnation(self):
         return self.id + 100 * self.losses
@@ -225,6 +238,18 @@ cdef class Node:
         return len(self.receipts)
 
     @property
+    def proposals(self):
+        return self.core.pending_end - 1
+
+    @property
+    def reads(self):
+        return len(self.floors)
+
+    @property
+    def queues(self):
+        return self.core.queue_head != NULL
+
+    @property
     def unsynced_records(self):
         return len(self.unsynced)
 
@@ -261,7 +286,9 @@ cdef class Node:
 
 
 cdef class BareCluster:
-    cdef readonly tuple nodes
+    cdef readonly list nodes
+    cdef readonly list absent
+    cdef list running               # the present and the absent incarnations
     cdef readonly uint64_t steps
     cdef SafetyChecker main
     cdef SafetyChecker *checker     # that of the group
@@ -293,7 +320,8 @@ cdef class BareCluster:
             self.links[i].round_trip = 2 * MS if far else 0
         self.now, self.portion = 1000 * MS, MOST_FRAMES
         self.wire, self.sent, self.chosen_chunks, self.refused_chunks = [], [], set(), set()
-        self.nodes = tuple([Node() for i in range(nodes)])
+        self.nodes, self.absent = [Node() for i in range(nodes)], []
+        self.running = self.nodes.copy()
         for i, n in enumerate(self.nodes):
             n.id, n.disk = i + 1, []
             n.drift = 0 if not slow_clocks else -1 if slow & bit(i) else 1
@@ -326,7 +354,7 @@ cdef class BareCluster:
     def holds_lease(self, Node n):
         return self._clock(n) < n.lease_until
 
-    def is_bound(self, Node n):
+    cpdef bint is_bound(self, Node n):
         return self._clock(n) < n.core.grant_until or n.core.granting != 0
 
     def is_deposed(self, Node n):
@@ -337,6 +365,12 @@ cdef class BareCluster:
                 willing |= bit(row)
         return not is_quorum(m, n.core.chosen, willing)
 
+    def has_lost(self, Node n, uint64_t instance):
+        cdef const Slot *s = slot_of(n.core, instance)
+        if s == NULL or s.value == NULL or instance >= self.checker.chosen_count:
+            return False
+        return _fingerprint(s.value) != _fingerprint(self.checker.chosen[instance].value)
+
     def recent_states(self):
         return rare_recent()
 
@@ -346,6 +380,35 @@ cdef class BareCluster:
         if not 0 < id <= len(self.nodes):
             raise ValueError(f"there is no node {id}")
         return <Node>self.nodes[id - 1]
+
+    cdef Node _absent(self, uint32_t id):
+        """Returns the other incarnation of a node, or None if only one runs."""
+        cdef Node n
+        for n in self.absent:
+            if n.id == id:
+                return n
+        return None
+
+    cdef Node _newest(self, uint32_t id):
+        cdef Node n = self._node(id)
+        return self._absent(id) if n.superseded else n
+
+    cdef _exchange(self, Node n):
+        """The checker knows only the newest disk of each node. Call this before and after it checks a superseded incarnation."""
+        cdef Ledger *l = &self.checker.ledgers[n.id - 1]
+        cdef Ledger *own = &self.main.ledgers[n.id - 1]
+        cdef Ledger *old = &n.ledger
+        if not n.superseded:
+            return
+        l.promised, old.promised = old.promised, l.promised
+        l.prepared, old.prepared = old.prepared, l.prepared
+        l.prepared_run, old.prepared_run = old.prepared_run, l.prepared_run
+        l.at, old.at = old.at, l.at
+        l.ahead, old.ahead = old.ahead, l.ahead
+        l.votes, old.votes = old.votes, l.votes
+        l.vote_count, old.vote_count = old.vote_count, l.vote_count
+        own.own_hi, old.own_hi = old.own_hi, own.own_hi
+        own.own_lo, old.own_lo = old.own_lo, own.own_lo
 
     cdef inline int64_t _clock(self, Node n):
         return self.now + n.drift * (self.now // DRIFT_DIVISOR)
@@ -382,7 +445,9 @@ cdef class BareCluster:
         out_clear(&n.core.out)
         if result != 0:
             checker_found(self.checker, "a node cannot restore its own log (rule 14)", n.id - 1, n.core.chosen)
+        self._exchange(n)
         checker_replica(self.checker, n.id - 1, n.core)
+        self._exchange(n)
         rare_start(n.core)
         if base is None and self.options.group != 0:
             replica_base_again(n.core, self._clock(n))
@@ -391,13 +456,19 @@ cdef class BareCluster:
 
     cdef _finish(self, Node n):
         """Ends a step as a round of the engine does: it executes the effects, pumps, and writes the log."""
+        cdef Node each
         while not self.main.failed:
             self._execute(n)
             replica_pump(n.core, self._clock(n))
             self._execute(n)
             if n.slow or not n.unsynced:
-                return
+                break
             self._sync(n, len(n.unsynced))
+        self._check_votes(n)
+        self._check_voters(n)
+        for each in self.running:
+            if self._clock(each) < each.lease_until:
+                self._check_grants(each)
 
     cdef _sync(self, Node n, uint32_t count):
         cdef uint64_t durable = n.core.durable + count
@@ -414,17 +485,33 @@ cdef class BareCluster:
 
     cdef _persist(self, Node n, uint32_t count):
         cdef Written w
+        cdef Ledger *l = &self.checker.ledgers[n.id - 1]
+        self._exchange(n)
         for w in n.unsynced[:count]:
             checker_record(self.checker, n.id - 1, False, &w.head, <const uint8_t *><const char *>w.body)
             n.disk.append(w)
+        self._exchange(n)
         del n.unsynced[:count]
+        # The promises of a superseded incarnation count until its successor votes (rule 8).
+        if n.superseded and ballot_compare(&n.ledger.promised, &l.promised_before) > 0:
+            l.promised_before = n.ledger.promised
 
     cdef _send(self, Letter letter):
         cdef Node n = letter.sender
-        checker_sent(&self.main, n.id - 1, n.starts + 1000 * n.losses, <const uint8_t *>letter.frame(),
-                     len(letter.data), NULL)
+        cdef Ledger *l = &self.checker.ledgers[n.id - 1]
+        cdef const Frame *frame = letter.frame()
+        cdef bint lost = l.lost
+        l.lost = lost and not n.superseded      # a superseded incarnation still has its log, so it need not wait with its votes
+        self._exchange(n)
+        checker_sent(&self.main, n.id - 1, n.starts + 1000 * n.losses, <const uint8_t *>frame, len(letter.data), NULL)
+        self._exchange(n)
+        l.lost = lost
         if self._clock(n) < n.lease_until:
-            checker_sent_under_lease(self.checker, n.id - 1, n.core.chosen, letter.frame())
+            checker_sent_under_lease(self.checker, n.id - 1, n.core.chosen, frame)
+        if frame.type == FRAME_ACCEPT:
+            self._check_notice(n, <const Ballot *>(frame + 1), (<const Accept *>(frame + 1)).own_from, frame.chosen)
+        elif frame.type == FRAME_HEARTBEAT:
+            self._check_notice(n, <const Ballot *>(frame + 1), (<const Heartbeat *>(frame + 1)).own_from, frame.chosen)
         self.wire.append(letter)
         self.sent.append(letter)
 
@@ -442,10 +529,67 @@ cdef class BareCluster:
             self._effect(n, r.out.effects[i])
             i += 1
         out_clear(&r.out)
-        for each in self.nodes:
+        for each in self.running:
             if self._clock(each) < each.lease_until:
                 checker_lease(self.checker, each.id - 1, each.core.chosen, leased)
                 leased = True
+
+    cdef _check_grants(self, Node holder):
+        """While a node holds a lease, the voters that are free must be too few to elect another leader."""
+        cdef const Membership *m = &holder.core.members
+        cdef uint32_t row, free_rows = 0
+        cdef Node n
+        for n in self.running:
+            row = membership_index(m, n.id)
+            if n is not holder and row != NO_ROW and m.members[row].inc_lo == n.incarnation() and not self.is_bound(n):
+                free_rows |= bit(row)
+        if is_quorum(m, holder.core.chosen, free_rows):
+            checker_found(self.checker, "a node holds a lease, but a majority is free to elect another leader (rule 21)",
+                          holder.id - 1, holder.core.chosen)
+
+    cdef _check_notice(self, Node n, const Ballot *ballot, uint64_t first, uint64_t end):
+        """A notice says that the votes under its ballot are for the chosen values, at the instances from `first` to `end` - 1."""
+        cdef const Tally *t
+        cdef uint64_t i
+        for i in range(first, min(end, self.checker.chosen_count, self.checker.tally_count)):
+            t = self.checker.tallies[i]
+            while t != NULL:
+                if ballot_compare(&t.ballot, ballot) == 0 and t.crc != _fingerprint(self.checker.chosen[i].value):
+                    checker_found(self.checker, "a notice covers a vote for a value that was not chosen (rule 5)", n.id - 1, i)
+                t = t.next
+
+    cdef _check_votes(self, Node n):
+        """A node must hold its durable promise, and each durable vote above its watermark. The next Prepare may ask for them."""
+        cdef const Ledger *l = &n.ledger if n.superseded else &self.checker.ledgers[n.id - 1]
+        cdef const Slot *s
+        cdef uint64_t i
+        cdef int order
+        if ballot_compare(&n.core.promised, &l.promised) < 0:
+            checker_found(self.checker, "a node has forgotten a durable promise (rule 1)", n.id - 1, n.core.chosen)
+        for i in range(n.core.chosen, l.vote_count):
+            if l.votes[i].ballot.round == 0:
+                continue
+            s = slot_of(n.core, i)
+            order = -1 if s == NULL or s.value == NULL else ballot_compare(&s.ballot, &l.votes[i].ballot)
+            if order < 0 or (order == 0 and _fingerprint(s.value) != l.votes[i].crc):
+                checker_found(self.checker, "a node has forgotten a durable vote (rules 4 and 15)", n.id - 1, i)
+
+    cdef _check_voters(self, Node n):
+        """A node must know the voters of its next alpha instances, unless its table is from above its watermark."""
+        cdef const Membership *m = &n.core.members
+        cdef uint32_t row, voters
+        cdef uint64_t i
+        if n.core.chosen < m.as_of or self.checker.changes < self.first.version:    # a named group begins with its first record
+            return
+        if m.version > self.checker.changes:
+            checker_found(self.checker, "a node has a membership that was not chosen (rule 7)", n.id - 1, n.core.chosen)
+        for i in range(n.core.chosen, n.core.chosen + self.checker.alpha):
+            voters = 0
+            for row in range(m.count):
+                if voters_at(m, i) & bit(row) and m.members[row].node != 0:
+                    voters |= bit(m.members[row].node - 1)
+            if voters != checker_voters(self.checker, i):
+                checker_found(self.checker, "a node has other voters than the chosen ones (rule 7)", n.id - 1, i)
 
     cdef _effect(self, Node n, Effect e):
         cdef Replica *r = n.core
@@ -457,7 +601,10 @@ cdef class BareCluster:
         elif e.type == EFFECT_CHOSEN:
             if e.instance == self.checker.chosen_count and e.value.kind == VALUE_BATCH:
                 self._note_chunks(index, e.instance, e.value)
+            self._check_successes(n, e.instance)
+            self._exchange(n)
             checker_chosen(self.checker, index, r, e.instance, <uint32_t>e.after, e.value)
+            self._exchange(n)
         elif e.type == EFFECT_READ:
             self._serve(n, e.peers, e.instance, min(e.end, e.instance + self.portion))
         elif e.type == EFFECT_SETTLED and e.code != SETTLE_UNKNOWN:
@@ -472,9 +619,13 @@ cdef class BareCluster:
         elif e.type == EFFECT_REQUEST:
             n.receipts.append(_receipt(e.value, e.end))
         elif e.type == EFFECT_INSTALLED:
+            self._exchange(n)
             checker_installed(self.checker, index, e.instance, <uint32_t>e.after)
+            self._exchange(n)
         elif e.type == EFFECT_LEADERSHIP:
+            self._exchange(n)
             checker_leadership(self.checker, index, e.code, e.instance, e.end)
+            self._exchange(n)
         elif e.type == EFFECT_DIVERGED:
             checker_found(self.checker, "a node finds that its values differ from those of another (rule 19)",
                           index, e.instance)
@@ -486,7 +637,7 @@ cdef class BareCluster:
         for row in range(n.core.members.count):
             if e.peers & bit(row) and n.core.members.members[row].node != 0:
                 letter = Letter.__new__(Letter)
-                letter.sender, letter.receiver = n, self._node(n.core.members.members[row].node)
+                letter.sender, letter.receiver = n, n.core.members.members[row].node
                 letter.data, letter.after = data, e.after
                 if e.after <= n.core.durable:
                     self._send(letter)
@@ -499,7 +650,8 @@ cdef class BareCluster:
         cdef uint64_t i
         cdef const Value *value
         cdef ValueHead head
-        if not n.core.first_instance <= first < end <= n.core.chosen:
+        # After a violation, the checker may lack values that the node takes for chosen.
+        if self.main.failed or not n.core.first_instance <= first < end <= n.core.chosen:
             return
         for i in range(first, end):
             size += sizeof(ValueHead) + self.checker.chosen[i].value.size
@@ -527,6 +679,15 @@ cdef class BareCluster:
                 checker_found(self.checker, "a proposal was chosen after it was refused (rule 18)", index, instance)
             self.chosen_chunks.add(name)
 
+    cdef _check_successes(self, Node n, uint64_t instance):
+        """The callers of the chunks that a node has found in this instance get a result. So these chunks must be chosen."""
+        cdef const Replica *r = n.core
+        cdef uint64_t i
+        for i in range(r.pending_capacity):
+            if r.pending[i].chosen == instance + 1:
+                if (n.id, incarnation_tag_of(r.inc_lo), r.restart_count, r.pending[i].seq) not in self.chosen_chunks:
+                    checker_found(self.checker, "a proposal was taken for chosen, but is not (rule 6)", n.id - 1, instance)
+
     cdef _receive(self, Node n, const Frame *frame):
         if not self.main.failed:
             rare_frame(n.core, self._clock(n), frame)
@@ -546,27 +707,38 @@ cdef class BareCluster:
     # ---- moves of the network
 
     def talk(self, str nodes, *, uint32_t frames=MOST_FRAMES, uint32_t instances=MOST_FRAMES, str lose="", bint shield=False,
-             uint32_t portion=MOST_FRAMES, int skip=0, bint twice=False):
+             uint32_t portion=MOST_FRAMES, int skip=0, bint twice=False, bint backwards=False):
         cdef uint32_t among = _mask(nodes, len(self.nodes))
         cdef uint64_t lost = _types(lose)
         cdef Node first = self._node(int(nodes[0]))
         cdef uint64_t goal = first.core.chosen + instances
-        cdef Py_ssize_t at = 0
         cdef Letter letter
+        cdef Node receiver
         self.portion = portion
-        while at < len(self.wire) and frames != 0 and first.core.chosen < goal and not self.main.failed:
-            letter = self.wire[at]
-            if not among & bit(letter.sender.id - 1) or not among & bit(letter.receiver.id - 1):
-                at += 1
-                continue
-            del self.wire[at]
+        while frames != 0 and first.core.chosen < goal and not self.main.failed:
+            letter = self._take_letter(among, backwards)
+            if letter is None:
+                break
+            receiver = self._node(letter.receiver)
             skip -= 1
-            if skip == 0 or lost >> letter.frame().type & 1 or (shield and _deposes(letter.receiver.core, letter.frame())):
+            if skip == 0 or lost >> letter.frame().type & 1 or (shield and _deposes(receiver.core, letter.frame())):
                 continue
             frames -= 1
             for _ in range(1 + twice):
-                self._receive(letter.receiver, letter.frame())
+                self._receive(receiver, letter.frame())
         self.portion = MOST_FRAMES
+
+    cdef Letter _take_letter(self, uint32_t among, bint newest):
+        """Takes the oldest or the newest letter between two of these nodes from the wire. Returns None if there is none."""
+        cdef Py_ssize_t i, at, count = len(self.wire)
+        cdef Letter letter
+        for i in range(count):
+            at = count - 1 - i if newest else i
+            letter = self.wire[at]
+            if among & bit(letter.sender.id - 1) and among & bit(letter.receiver - 1):
+                del self.wire[at]
+                return letter
+        return None
 
     def drop(self):
         self.wire.clear()
@@ -575,7 +747,7 @@ cdef class BareCluster:
         cdef Node n = self._node(node)
         cdef uint8_t type = FRAMES[frame]
         cdef Letter letter
-        cdef list letters = [letter for letter in self.sent if letter.receiver is n and letter.frame().type == type]
+        cdef list letters = [letter for letter in self.sent if letter.receiver == node and letter.frame().type == type]
         if letters and age != 0:
             letters = [letters[len(letters) - 1 - (age - 1) % len(letters)]]
         for letter in letters:
@@ -589,6 +761,12 @@ cdef class BareCluster:
             if row != NO_ROW and row != n.core.self:
                 replica_peer(n.core, self._clock(n), row, not lost)
                 self._finish(n)
+
+    def swap(self, uint32_t node):
+        cdef Node present = self._node(node), other = self._absent(node)
+        if other is not None:
+            self.absent[self.absent.index(other)] = present
+            self.nodes[node - 1] = other
 
     def fetch(self, uint32_t node, uint32_t source, *, uint32_t instances=MOST_FRAMES):
         cdef Node n = self._node(node), other = self._node(source)
@@ -612,7 +790,7 @@ cdef class BareCluster:
     cdef _pass(self, int64_t time):
         cdef Node n
         self.now += 1000
-        for n in self.nodes:
+        for n in self.running:
             if n.core.granting != 0:
                 self._finish(n)     # a real node reads its clock again at once, and its grant counts from then on
         self.now += time
@@ -670,6 +848,7 @@ cdef class BareCluster:
     def change(self, uint32_t node, str voters, *, str observers="", str learners=""):
         cdef Node n = self._node(node), each
         cdef Membership next = n.core.members
+        cdef uint64_t incarnation
         cdef uint32_t row, role, members = _mask(voters + observers + learners, len(self.nodes))
         for each in self.nodes:
             row = membership_index(&next, each.id)
@@ -681,14 +860,15 @@ cdef class BareCluster:
                 row = _free_row(&n.core.members, &next)
                 next.count = max(next.count, row + 1)
             role = MEMBER_VOTER if str(each.id) in voters else MEMBER_LEARNER if str(each.id) in learners else MEMBER_OBSERVER
-            next.members[row] = Member(each.id, role, each.incarnation(), each.incarnation())
+            incarnation = n.incarnation() if each is n else self._newest(each.id).incarnation()
+            next.members[row] = Member(each.id, role, incarnation, incarnation)
         membership_derive(&next)
         replica_change(n.core, self._clock(n), &next)
         self._finish(n)
 
     def join(self, uint32_t node, uint32_t leader):
         cdef Node n = self._node(leader)
-        cdef uint64_t incarnation = self._node(node).incarnation()
+        cdef uint64_t incarnation = self._newest(node).incarnation()
         replica_replace(n.core, self._clock(n), node, incarnation, incarnation)
         self._finish(n)
 
@@ -739,18 +919,35 @@ cdef class BareCluster:
         self._persist(n, min(keep, len(n.unsynced)))
         self._start(n)
 
-    def wipe(self, uint32_t node):
-        cdef Node n = self._node(node)
-        checker_lost(&self.main, n.id - 1, n.incarnation(), n.incarnation())
-        n.disk, n.starts, n.checkpoint = [], 0, 0
-        n.losses += 1
+    def wipe(self, uint32_t node, *, bint runs_on=False):
+        cdef Node old = self._newest(node), n = Node(), each
+        self.absent[:] = [each for each in self.absent if each.id != node]
+        # Only a member may run on. If a later change admitted it, the checker would take it for the newest incarnation.
+        if runs_on and self.checker.ledgers[node - 1].inc_lo == old.incarnation():
+            self._supersede(old)
+        checker_lost(&self.main, node - 1, old.incarnation(), old.incarnation())
+        n.id, n.drift, n.losses, n.disk = node, old.drift, old.losses + 1, []
+        self.nodes[node - 1] = n
+        self.running = self.nodes + self.absent
         self._identify(n, False)
         self._start(n)
+
+    cdef _supersede(self, Node n):
+        """Lets an incarnation run on, with a copy of what the checker knows of its disk."""
+        cdef const Ledger *l = &self.checker.ledgers[n.id - 1]
+        n.ledger = l[0]
+        n.ledger.own_hi = n.ledger.own_lo = n.incarnation()
+        n.ledger.votes, n.ledger.vote_count = NULL, 0
+        for i in range(l.vote_count):
+            n.ledger.votes = <Vote *>array_reach(n.ledger.votes, &n.ledger.vote_count, i, sizeof(Vote))
+            n.ledger.votes[i] = l.votes[i]
+        n.superseded = True
+        self.absent.append(n)
 
     def checkpoint(self, uint32_t node, *, uint32_t hold=0):
         cdef Node n = self._node(node)
         cdef Replica *r = n.core
-        if r.chosen < r.members.as_of or r.chosen <= hold:
+        if self.main.failed or r.chosen < r.members.as_of or r.chosen <= hold:
             return
         n.checkpoint, n.checkpoint_members = r.chosen, r.members
         replica_base(r, self._clock(n), r.chosen - hold, self.checker.chosen[r.chosen - hold - 1].chain)

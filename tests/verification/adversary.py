@@ -28,28 +28,47 @@ FOR_FOLLOWERS: Final = "prepare", "accept", "heartbeat", "index", "refusal", "tr
 
 #: In an endgame, a leader that lags learns at most so many instances.
 SLOW_INSTANCES: Final = 8
+#: An episode makes at most so many calls of one kind in a row. They fill the largest window and the queue behind it.
+MOST_CALLS: Final = 8
 
 #: The episodes, with their weights. Each is a method of Adversary.
 ALWAYS: Final[dict[str, float]] = {"elect": 2, "work": 4, "fetch": 2, "write": 1}
 EXTRAS: Final[dict[str, float]] = {
     "change": 3, "tell": 1, "wipe": 1, "checkpoint": 1, "crash": 1, "stall": 1, "repeat": 2, "tick": 1, "rest": 0.5,
     "resign": 1, "hand_over": 1, "lease": 1, "read": 1, "request": 3, "forward_again": 1, "leave_and_return": 1,
-    "rotate": 3, "split": 2, "elect_straggler": 1,
+    "rotate": 3, "split": 2, "elect_straggler": 1, "overrule": 2, "flood": 2, "call_again": 2, "replace": 2, "swap": 1,
 }  # fmt: skip
 #: For each subject: the episodes of all its rounds, and those of every other one.
 SUBJECTS: Final[dict[str, tuple[dict[str, float], tuple[str, ...]]]] = {
-    "elections": ({"elect": 5, "write": 3, "repeat": 2}, ("rotate", "crash", "stall", "checkpoint")),
+    "elections": ({"elect": 5, "write": 3, "repeat": 2}, ("rotate", "crash", "stall", "checkpoint", "overrule")),
     "changes": ({"change": 4, "elect": 3, "fetch": 3}, ("rotate", "elect_straggler", "wipe", "tell")),
     "rivals": ({"split": 3, "rotate": 6, "change": 1, "work": 1}, ("elect_straggler",)),
     "calls": ({"write": 3, "forward_again": 3}, ("change", "leave_and_return", "request", "resign", "repeat", "crash")),
     "reads": ({"read": 3}, ("change", "repeat", "crash", "wipe")),
     "idleness": ({"rest": 4}, ("change", "wipe", "read", "lease", "repeat")),
     "leases": ({"lease": 3}, ("change", "hand_over", "crash", "tick", "wipe")),
+    "lost votes": ({"overrule": 4, "elect": 3, "write": 2}, ("crash", "checkpoint", "change", "repeat")),
+    "restarts": ({"call_again": 4, "flood": 2, "write": 2}, ("read", "request", "resign", "repeat", "forward_again")),
+    "incarnations": ({"replace": 3, "elect": 3, "swap": 1, "lease": 1}, ("read", "request", "stall", "change")),
+}
+#: The faults of these subjects need the longest ways, so they get twice as many rounds.
+DEEP_SUBJECTS: Final = "rivals", "calls", "incarnations"
+#: The numbers of nodes and of first voters that a cluster is drawn from.
+USUAL_SIZES: Final = (3, 3, 4, 5, 5, 6), (1, 2, 3, 3, 4, 5, 5)
+SIZES: Final[dict[str, tuple[Sequence[int], Sequence[int]]]] = {
+    "changes": ((3, 4, 5, 5, 6, 6), (1, 1, 2, 3, 3, 5)),
+    "rivals": ((3, 4, 5, 5, 6, 6), (1, 1, 2, 3, 3, 5)),
+    "lost votes": ((3, 5, 5, 5, 6), (3, 5, 5, 5)),  # among five, a majority can miss a leader and one of its followers
+    "incarnations": ((3, 3, 3, 4, 5), (3, 3, 3, 4, 5)),  # in a small cluster, a majority depends on the one node
 }
 
 
 def _text(ids: Iterable[int | str]) -> str:
     return "".join(sorted(map(str, ids)))
+
+
+def _misleading(node: Node) -> Sequence[str]:
+    return FOR_LEADERS if node.leads else FOR_CANDIDATES if node.stands else FOR_FOLLOWERS
 
 
 @dataclass(frozen=True)
@@ -66,7 +85,7 @@ class Tactics:
     story: Sequence[str]
     """The sets of voters that the changes go through. Empty: any."""
     shield: float
-    """The share of the talks that lose all frames which would depose a leader. The next five fields are shares, too."""
+    """The share of the talks that lose all frames which would depose a leader. The next six fields are shares, too."""
     cut: float
     """Talks that end early."""
     minority: float
@@ -77,6 +96,8 @@ class Tactics:
     """Talks that lose one frame, or one type of frames."""
     twice: float
     """Talks in which each frame arrives twice."""
+    backwards: float
+    """Talks in which the newest frame arrives first."""
     lost: str
     """The types of frames that most talks lose."""
     spare_rounds: int
@@ -91,7 +112,7 @@ class Plot(NamedTuple):
 
 
 def draw_tactics(dice: Random, plot: Plot | None = None) -> Tactics:
-    subject, story = plot or (dice.choice(list(SUBJECTS)), ())
+    subject, story = plot or (dice.choice([*SUBJECTS, *DEEP_SUBJECTS]), ())
     extras = {name: weight for name, weight in EXTRAS.items() if dice.random() < 0.15}
     usual, frequent = SUBJECTS[subject]
     weights = ALWAYS | extras | {name: EXTRAS[name] for name in frequent if dice.random() < 0.5} | usual
@@ -107,6 +128,7 @@ def draw_tactics(dice: Random, plot: Plot | None = None) -> Tactics:
         catching_up=dice.choice([0.3, 0.7]),
         gaps=dice.choice([0, 0.1, 0.4]),
         twice=dice.choice([0, 0, 0.1, 0.6]),
+        backwards=dice.choice([0, 0.1, 0.1, 0.6]),
         lost=dice.choice(["", "learn", "heartbeat,learn", dice.choice(["heartbeat", "learned", "refusal", "reject"])]),
         spare_rounds=dice.choice([5] * 9 + [2**32 - 2]),
     )
@@ -114,13 +136,14 @@ def draw_tactics(dice: Random, plot: Plot | None = None) -> Tactics:
 
 def _draw_cluster(dice: Random, story: Sequence[str], subject: str) -> Move:
     """Draws the first line of a schedule. Alpha is small, so that several changes fit into a short run."""
-    grows = subject in ("changes", "rivals")
-    nodes = 3 if story else dice.choice([3, 4, 5, 5, 6, 6] if grows else [3, 3, 4, 5, 5, 6])
-    voters = min(nodes, dice.choice([1, 1, 2, 3, 3, 5] if grows else [1, 2, 3, 3, 4, 5, 5]))
+    node_counts, voter_counts = SIZES.get(subject, USUAL_SIZES)
+    nodes = 3 if story else dice.choice(node_counts)
+    voters = min(nodes, dice.choice(voter_counts))
     options: dict[str, Any] = {"nodes": nodes, "voters": story[0] if story else _text(range(1, voters + 1))}
     options |= {"alpha": dice.choice([1, 2, 2, 3, 4, 6, 6]), "window": dice.choice([1, 2, 8, 8])}
     options |= {name: True for name in ("named", "far", "small_queue") if dice.random() < 0.25}
     options |= {"named": True} if subject == "idleness" else {}  # the first group never sleeps
+    options |= {"small_queue": True} if subject == "restarts" and dice.random() < 0.7 else {}
     if dice.random() < 0.5:
         options["slow_clocks"] = _text(dice.sample(range(1, nodes + 1), nodes // 2))
     return Move("cluster", (), options)
@@ -141,9 +164,12 @@ class Adversary:
     def episode(self) -> None:
         """Plays one more episode."""
         episode = self._dice.choices(self._episodes, self._weights)[0]
+        lacks_leases = "lease" in self._tactics.weights and not any(node.has_leases for node in self._nodes)
         # A leader that still asks the new voters does not hinder their election.
         if all(node.extending or self.cluster.is_deposed(node) for node in self._leaders()) and self._chance(0.6):
             episode = self._elect
+        elif lacks_leases and self._chance(0.5):  # leases matter only for what follows them, so they come early
+            episode = self._lease
         episode()
         if self._chance(0.6):
             self._move("drop")
@@ -151,14 +177,20 @@ class Adversary:
 
     def endgame(self) -> None:
         """Tries to turn a hidden fault into a violation. The moves are no beginning for other runs, so they may be many."""
+        if self._chance(0.15):
+            self._restore_from_disks()
+            return
         for node in self._nodes:
-            for frame in FOR_LEADERS if node.leads else FOR_CANDIDATES if node.stands else ():
-                self._move("repeat", node.id, frame)
+            if node.leads or node.stands or node.forwarded_to or node.reading:
+                self._repeat_all(node)
+        if self.cluster.absent:
+            self._ask_both_incarnations()
         for node in self._leaders():
+            if self.cluster.holds_lease(node) and self._chance(0.3):
+                self._revive_candidates()
             if self.cluster.holds_lease(node):
                 self._outvote(node)
-            if not self.cluster.is_deposed(node):
-                self._advance_slowly(node)
+            self._advance_slowly(node)
         leader = self._leader()
         for node in self._nodes:
             if node.forwarded_to:
@@ -167,6 +199,44 @@ class Adversary:
         for _ in range(2):
             self._talk_calmly(leader, set(leader.members))
             self._move("propose_write_set", leader.id)
+
+    def _repeat_all(self, node: Node) -> None:
+        """All old frames that could mislead a node arrive again."""
+        for frame in _misleading(node):
+            self._move("repeat", node.id, frame)
+
+    def _ask_both_incarnations(self) -> None:
+        """The two incarnations of a node have made different promises. So each leader that lags hears from both."""
+        for _ in range(2):
+            informed = max(self._nodes, key=lambda node: node.chosen)
+            for node in list(self.cluster.absent):
+                self._move("swap", node.id)
+                if not node.leads and self._chance(0.7):
+                    self._catch_up(node, informed)
+            for node in self._leaders():
+                if node.chosen < self.cluster.chosen:
+                    self._ask_for_read(node)
+
+    def _restore_from_disks(self) -> None:
+        """The nodes that lag install a checkpoint, and all restart. The checks then show what either step has lost."""
+        source = self._ahead()
+        self._move("checkpoint", source.id)
+        for node in self._nodes:
+            if node.chosen < source.chosen:
+                self._move("install", node.id, source.id)
+        # The holder of a lease comes last, because its lease must outlast the restarts of the others.
+        for node in sorted(self._nodes, key=self.cluster.holds_lease):
+            self._move("crash", node.id)
+
+    def _revive_candidates(self) -> None:
+        """Old requests to take over arrive, and each candidate asks again. No such request may end a lease of today."""
+        for node in self._nodes:
+            self._move("repeat", node.id, "transfer")
+            if node.stands:
+                others = {str(each.id) for each in self._nodes if not each.leads}
+                for digit in sorted(others):
+                    self._move("repeat", int(digit), "prepare")
+                self._move("talk", str(node.id) + _text(others - {str(node.id)}))
 
     def _outvote(self, holder: Node) -> None:
         """The voters whose grants end first elect a rival of a lease holder, as early as they can."""
@@ -180,11 +250,14 @@ class Adversary:
             self._talk_calmly(hearers[0], {str(node.id) for node in hearers})
 
     def _advance_slowly(self, leader: Node) -> None:
-        """A leader that lags learns one instance after the other. It is asked for a read at each of them."""
-        fetches = self._chance(0.5)
+        """A leader that lags learns one instance after the other. At each, it sends its notice and is asked for a read."""
+        fetches = self._chance(0.5) or self.cluster.is_deposed(leader)
         for _ in range(min(self.cluster.chosen - leader.chosen, SLOW_INSTANCES)):
             if fetches:
                 self._catch_up(leader, max(self._nodes, key=lambda node: node.chosen), 1)
+                behind = _text(node.id for node in self._nodes if node.chosen < leader.chosen)
+                self._move("connect", leader.id, behind or str(leader.id))
+                self._move("talk", f"{leader.id}{behind}", lose="learn,learned", shield=True)
             else:
                 behind = _text(node.id for node in self._nodes if node.chosen <= leader.chosen)
                 self._move("connect", leader.id, behind)
@@ -225,9 +298,16 @@ class Adversary:
         """Returns a node that probably knows more than others."""
         return max(self._dice.sample(self._nodes, 3), key=lambda node: node.chosen)
 
+    def _meet_known_incarnations(self, node: Node) -> None:
+        """A node mostly reaches the incarnations that its table names."""
+        for other in list(self.cluster.absent):
+            if other.id != node.id and node.knows(other) and self._chance(0.8):
+                self._move("swap", other.id)
+
     def _majority(self, node: Node, voters: str) -> set[str]:
         """Returns a bare majority of some voters. It avoids other leaders, and voters that would refuse the node."""
         highest = node.ballot if node.leads or node.stands else node.promised
+        self._meet_known_incarnations(node)
 
         def rank(digit: str) -> tuple[bool, bool, float]:
             other = self._nodes[int(digit) - 1]
@@ -268,6 +348,7 @@ class Adversary:
             lose=dice.choice(list(FRAMES)) if self._chance(tactics.gaps) else tactics.lost if self._chance(0.9) else "",
             skip=dice.randint(1, 8) if self._chance(tactics.gaps) else 0,
             twice=self._chance(tactics.twice),
+            backwards=self._chance(tactics.backwards),
             shield=self._chance(tactics.shield),
             portion=dice.randint(1, 3) if self._chance(0.15) else 0,
         )
@@ -279,10 +360,16 @@ class Adversary:
         """A leader that lacks a chosen value must confirm no read. So each such leader is asked for one."""
         for node in self._leaders():
             if node.chosen < self.cluster.chosen and self._chance(0.1 if self.cluster.is_deposed(node) else 0.8):
-                self._move("read", node.id)
-                self._move("talk", str(node.id) + _text(each.id for each in self._nodes), lose=NEWS, shield=True)
-                if self._chance(0.3):
-                    self._move("repeat", node.id, "reply")
+                self._ask_for_read(node)
+
+    def _ask_for_read(self, leader: Node) -> None:
+        self._move("read", leader.id)
+        for _ in range(1 + leader.has_leases):  # a node grants a lease only after its promise is durable
+            self._move("talk", str(leader.id) + _text(each.id for each in self._nodes), lose=NEWS, shield=True)
+            if leader.has_leases:
+                self._move("connect", leader.id, leader.members)
+        if self._chance(0.3):
+            self._move("repeat", leader.id, "reply")
 
     # -- episodes of leaders
 
@@ -326,6 +413,52 @@ class Adversary:
         informed = self._any((each for each in self._nodes if each.chosen > node.chosen and each.open_votes), ahead)
         self._move("talk", f"{node.id}{informed.id}", lose="learn")
         self._move("talk", str(node.id) + _text(each.id for each in hearers), lose="accept,learn")
+
+    def _overrule(self) -> None:
+        """The open values of a leader reach a minority. The other voters then elect a rival, which knows nothing of them."""
+        leader = self._leader()
+        if not leader.open:
+            self._move("write", leader.id)
+        others = [digit for digit in leader.voters if digit != str(leader.id)]
+        self._dice.shuffle(others)
+        others.sort(key=lambda digit: not self._nodes[int(digit) - 1].open_votes)  # those without open votes last
+        ignorant = others[-(len(leader.voters) // 2 + 1) :]
+        if not ignorant:
+            return
+        if (minority := _text(set(others) - set(ignorant))) and self._chance(0.7):
+            self._move("connect", leader.id, minority)
+            self._talk_calmly(leader, set(minority))
+        self._move("drop")
+        self._elect_among(ignorant)
+
+    def _elect_among(self, voters: Sequence[str]) -> None:
+        """Some voters wait until they are free, and elect one of them with the highest ballot."""
+        rival = self._nodes[int(self._dice.choice(voters)) - 1]
+        self._meet_known_incarnations(rival)
+        nodes = [self._nodes[int(digit) - 1] for digit in voters]
+        for node in nodes if self._chance(0.7) else ():
+            self._catch_up(node, max(nodes, key=lambda each: each.chosen))
+        for node in nodes:
+            if self.cluster.is_bound(node):
+                self._move("outwait", node.id)
+        if rival.leads:
+            self._move("resign", rival.id)
+        self._move("stand", rival.id, above=max(each.promised[0] for each in self._nodes))
+        if self._chance(0.5):
+            self._talk(rival, set(voters))
+            return
+        # The rival fills its window before any vote arrives. So the order of the votes decides how far it gets.
+        hearers = str(rival.id) + _text(set(voters) - {str(rival.id)})
+        self._move("talk", hearers, lose="accept", shield=True)
+        self._fill(rival)
+        self._move("connect", rival.id, hearers)
+        self._move("talk", hearers, lose="heartbeat", shield=True, backwards=self._chance(0.5))
+
+    def _fill(self, leader: Node) -> None:
+        """A leader gets writes until one of them must wait."""
+        for _ in range(MOST_CALLS):
+            if leader.leads and not leader.queues:
+                self._move("write", leader.id)
 
     def _catch_up(self, node: Node, source: Node, instances: int = 0) -> None:
         if node.chosen < source.chosen:
@@ -378,11 +511,11 @@ class Adversary:
         self._move("connect", node.id, str(to.id))
         self._talk_calmly(node, hearers)
         self._move("transfer", node.id, to.id)
-        if self._chance(0.25):  # the request is so late that the leader goes on
+        if self._chance(0.4):  # the request is so late that the leader goes on, or wins another election
             self._move("drop")
             self._move("wait", 310)
             self._move("tick", node.id)
-            self._talk_calmly(node, hearers)
+            self._talk_calmly(node, hearers if self._chance(0.5) else set(node.members) - {str(to.id)})
             self._move("repeat", to.id, "transfer")
         self._talk(node, hearers)
 
@@ -460,6 +593,9 @@ class Adversary:
             self._propose("request")
             return
         self._move("propose_write_set", node.id, skip=int(self._chance(0.2)))
+        if self._chance(0.3):  # its ballot ends while the write set is open
+            self._move("resign", node.id)
+            self._move("stand", node.id)
         self._talk(node, self._hearers(node))
 
     def _read(self) -> None:
@@ -469,6 +605,37 @@ class Adversary:
             self._move("repeat", node.id, "reply" if node.leads else "index")
         else:
             self._call("read", node)
+
+    def _flood(self) -> None:
+        """A leader gets more writes than it may propose, and then the call of another node."""
+        node = self._caller()
+        leader = self._leader_of(node)
+        self._fill(leader)
+        self._move(self._dice.choice(["write", "request"]), node.id)
+        self._move("talk", f"{node.id}{leader.id}", lose=self._dice.choice(["accept", "accept,refusal"]), shield=True)
+
+    def _call_again(self) -> None:
+        """A node starts again, and its new calls get the numbers of its old ones. Then the old frames arrive."""
+        node = self._any((each for each in self._nodes if not each.leads and each.proposals + each.reads), self._node())
+        leader, proposals, reads = self._leader_of(node), node.proposals, node.reads
+        others = set(leader.members) - {str(node.id)}
+        self._move("connect", leader.id, leader.members)
+        self._talk_calmly(leader, others)
+        if self._chance(0.5):
+            self._move("crash", node.id)
+        else:
+            self._move("wipe", node.id, runs_on=self._chance(0.5))
+            self._admit_newest(leader)
+            self._talk_calmly(leader, others)
+            node = self._nodes[node.id - 1]
+            self._catch_up(node, leader)
+        self._move("connect", leader.id, str(node.id))
+        self._talk_calmly(leader, {str(node.id)})
+        for move in ["write"] * min(proposals, MOST_CALLS) + ["read"] * min(reads, MOST_CALLS):
+            self._move(move, node.id)
+        if self._chance(0.7):
+            self._move("talk", f"{node.id}{leader.id}", lose="accept,heartbeat,refusal,index", shield=True)
+        self._repeat_all(node if self._chance(0.7) else leader)
 
     def _forward_again(self) -> None:
         node = self._any((each for each in self._nodes if each.forwarded_to), self._node())
@@ -525,15 +692,42 @@ class Adversary:
             (each for each in self._nodes if str(each.id) in leader.members and not leader.knows(each)), None
         )
         if node is None:
-            self._move("wipe", self._node().id)
+            self._move("wipe", self._node().id, runs_on=self._chance(0.3))
             return
         if self._chance(0.5):
             self._move("wait", 610)  # the old incarnation must have been silent
             self._move("join", node.id, leader.id)
         else:
-            observers = set(leader.members) - set(leader.newest_voters)
-            self._move("change", leader.id, leader.newest_voters, observers=_text(observers))
+            self._admit_newest(leader)
         self._talk(leader, self._hearers(leader))
+
+    def _admit_newest(self, leader: Node) -> None:
+        observers = set(leader.members) - set(leader.newest_voters)
+        self._move("change", leader.id, leader.newest_voters, observers=_text(observers))
+
+    def _replace(self) -> None:
+        """A leader admits a new incarnation of a node, while the old one runs on. Often only the leader learns of it.
+
+        Then the other voters may elect a rival, with the old incarnation.
+        """
+        leader = self._leader()
+        node = self._any((each for each in self._nodes if each is not leader and leader.knows(each)), self._node())
+        self._move("wipe", node.id, runs_on=True)
+        self._admit_newest(leader)
+        hearers = self._hearers(leader)
+        if self._chance(0.5):
+            self._move("talk", str(leader.id) + _text(hearers - {str(leader.id)}), instances=1, shield=True)
+            self._move("drop")
+        else:
+            self._talk(leader, hearers)
+        if (others := sorted(set(leader.voters) - {str(leader.id)})) and self._chance(0.5):
+            self._move("swap", node.id)
+            self._elect_among(others)
+
+    def _swap(self) -> None:
+        node = self._any(self.cluster.absent, self._node())
+        self._move("swap", node.id)
+        self._talk(node, self._hearers(node))
 
     def _tell(self) -> None:
         node = self._node()
@@ -554,7 +748,7 @@ class Adversary:
     def _repeat(self) -> None:
         node = self._any((each for each in self._nodes if each.leads or each.stands or self._chance(0.3)), self._node())
         for _ in range(self._dice.randint(1, 3)):
-            frame = self._dice.choice(FOR_LEADERS if node.leads else FOR_CANDIDATES if node.stands else FOR_FOLLOWERS)
+            frame = self._dice.choice(_misleading(node))
             self._move("repeat", node.id, frame, age=self._dice.choice([0, 0, 0, 1, 2, 3]))
         self._talk(node, self._hearers(node))
 

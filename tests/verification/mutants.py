@@ -37,6 +37,7 @@ from verification.mutants_reads import READING
 from verification.mutants_requests import REQUESTS
 from verification.mutants_running import RUNNING
 from verification.mutants_schema import SCHEMA
+from verification.mutants_searched import SEARCH
 from verification.mutants_seeds import SEEDS
 from verification.mutants_segments import SEGMENTS
 from verification.mutants_skips import SKIPS
@@ -764,6 +765,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *GROUPS,
     *CAMPAIGN,
     *INVARIANTS,
+    *SEARCH,
 )
 
 #: CI hunts these whenever one of their files has changed. The others have the marker ``nightly``.

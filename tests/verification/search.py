@@ -154,6 +154,30 @@ def _votes(cluster: BareCluster) -> Iterator[Hashable]:
         yield instance < cluster.chosen, split[-3:], len(ballots) > 1, any(node.stands for node in cluster.nodes)
 
 
+def _lost_votes(cluster: BareCluster) -> Iterator[Hashable]:
+    """The votes for values that were not chosen, and whether the leaders that have asked for them still lead."""
+    for node in cluster.nodes:
+        for instance, _, ballot in node.open_votes:
+            if cluster.has_lost(node, instance):
+                leader = cluster.nodes[ballot[1] - 1]
+                yield (
+                    leader is node, leader.leads and leader.ballot == ballot, leader.taking_over, min(leader.open, 3),
+                    leader.chosen > instance, node.chosen == instance, node.promised == ballot,
+                )  # fmt: skip
+
+
+def _incarnations(cluster: BareCluster) -> Iterator[Hashable]:
+    """Which of the two incarnations of a node can vote, and how the leaders stand to them."""
+    for absent in cluster.absent:
+        old, new = sorted((absent, cluster.nodes[absent.id - 1]), key=lambda node: not node.superseded)
+        leaders = tuple(
+            (node.knows(old), node.knows(new), node.established, node.changing, node.has_leases, node.chosen < cluster.chosen,
+             old.promised > node.ballot)
+            for node in _leaders(cluster)
+        )  # fmt: skip
+        yield old.votes, old.leads, new.votes, leaders
+
+
 def _rare(cluster: BareCluster) -> Iterator[Hashable]:
     """The rare states of the last episode."""
     mask, leaders = cluster.recent_states(), _leaders(cluster)
@@ -173,6 +197,9 @@ VIEWS: Final[dict[str, Sequence[Look]]] = {
     "reads": (_rivals, _reads),
     "idleness": (_sleepers,),
     "leases": (_rivals, _leases),
+    "lost votes": (_votes, _lost_votes),
+    "restarts": (_calls, _reads),
+    "incarnations": (_incarnations,),
 }
 
 

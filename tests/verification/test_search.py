@@ -11,6 +11,7 @@ import pytest
 
 from sources import TOP
 from verification import _rare_states
+from verification._bare_cluster import BareCluster
 from verification.adversary import Adversary, draw_tactics
 from verification.hunt import CAUGHT
 from verification.mutants import MUTANTS
@@ -104,6 +105,48 @@ SCHEDULES = {
         talk 32
         fetch 3 4
     """,
+    "take-over-notice-covers-a-fetched-value": """
+        cluster nodes=5 voters=12345
+        stand 1
+        talk 12345
+        write 1
+        drop                        # only node 1 has accepted the value
+        stand 2
+        talk 213 lose=accept
+        drop
+        connect 2 1
+        talk 21                     # node 1 accepts it again, under the ballot of node 2
+        drop
+        stand 3
+        talk 345 instances=1        # a rival chooses another value
+        drop
+        fetch 2 3 instances=1       # node 2 leads on, because this instance is below its take-over
+        connect 2 1
+        talk 21 lose=learn
+    """,
+    "wiped-node-grants-a-lease-below-its-change": """
+        cluster nodes=3 voters=123
+        stand 1
+        talk 123
+        lease 1 200
+        talk 123
+        wipe 3 runs_on
+        change 1 123
+        talk 12 instances=1         # only node 1 knows that the change is chosen
+        drop
+        swap 3
+        fetch 3 2
+        outwait 2
+        outwait 3
+        stand 2
+        talk 23 backwards           # the old incarnation votes for the take-over before node 2 learns of the change
+        swap 3
+        fetch 3 2
+        connect 1 3
+        talk 13 lose=accept,learn,prepare
+        connect 1 3
+        talk 13 lose=accept,learn,prepare
+    """,
 }
 
 
@@ -178,6 +221,45 @@ def test_a_node_that_leaves_and_returns_gets_its_call_taken_once(
 def test_a_leader_takes_no_new_call_for_an_old_one(before: str) -> None:
     schedule = f"cluster; stand 1; talk 123; {before}; connect 1 3; talk 123; write 3; talk 123"
     assert play(parse(schedule.replace(";", "\n"))).nodes[2].forwarded_to is None
+
+
+@pytest.mark.parametrize("cluster", ["cluster", "cluster named"])
+def test_an_old_incarnation_runs_on_and_votes_until_it_is_replaced(cluster: str) -> None:
+    def after(moves: str) -> BareCluster:
+        played = play(parse(f"{cluster}; stand 1; talk 123; wipe 3 runs_on; {moves}".replace(";", "\n")))
+        assert played.violation is None
+        return played
+
+    assert after("write 1; talk 13").chosen == 1
+    assert after("swap 3; write 1; talk 13").chosen == 2
+    assert after("swap 3; crash 3; stand 3; talk 23").nodes[2].established
+    replaced = "change 1 123; talk 12; fetch 3 1; connect 1 3; talk 123"
+    chosen = after(replaced).chosen
+    assert after(f"{replaced}; write 1; talk 13").chosen == chosen + 1
+    assert after(f"{replaced}; swap 3; write 1; talk 13").chosen == chosen
+
+
+def test_a_late_change_may_name_an_incarnation_that_was_lost_two_disks_ago() -> None:
+    """The promise of that incarnation still counts. The checker must not take it for a new one, which has promised nothing."""
+    schedule = """
+        cluster nodes=4 voters=123
+        stand 1
+        talk 13                     # node 1 wins with the promise of node 3
+        talk 12
+        change 1 1234
+        wipe 3
+        wipe 3
+        talk 12
+    """
+    cluster = play(parse(schedule))
+    assert cluster.violation is None
+    assert cluster.nodes[0].voters == "1234"
+
+
+def test_frames_can_arrive_in_the_reverse_order() -> None:
+    schedule = "cluster\nstand 1\ntalk 123\nwrite 1\nwrite 1\ntalk 12 frames=1"
+    votes = [play(parse(schedule + order)).nodes[1].open_votes for order in ("", " backwards")]
+    assert [[instance for instance, _, _ in each] for each in votes] == [[1], [2]]
 
 
 # ---- the search ----
@@ -277,13 +359,12 @@ def test_a_wrong_schedule_is_refused(text: str, why: str) -> None:
 OTHER_SUBJECTS = {"liveness", "repair", "9", "22", "29", "30", "31", "32", "78"}
 #: The other mutants of the core that the search does not find, by the reason. Their own hunts catch them.
 REASONS = {
-    "it takes more than 100,000 runs": (
-        "far-take-over-passes-over-voters", "lease-granted-without-a-promise", "report-counted-twice",
+    "it may take more than 100,000 runs": (
+        "far-take-over-passes-over-voters", "lease-granted-without-a-promise", "receipt-of-another-origin",
         "votes-by-a-table-from-the-future",
     ),
     "the generated scopes find it, because they count the answers that confirm a read": (
-        "read-confirmed-by-old-voters-alone", "read-confirmed-by-who-is-not-in-force", "read-confirmed-without-a-vote",
-        "read-of-before-confirmed-by-who-votes-now",
+        "read-confirmed-by-old-voters-alone", "read-confirmed-without-a-vote", "read-of-before-confirmed-by-who-votes-now",
     ),
     "it costs only progress or memory": (
         "a-group-falls-idle-before-its-change-is-in-force", "leaver-gone-before-its-change-is-in-force",
@@ -295,7 +376,6 @@ REASONS = {
         "log-begins-above-the-watermark", "read-confirmed-under-another-ballot", "recovered-versions-begin-anew",
         "second-value-under-one-ballot", "vote-restored-below-the-watermark",
     ),
-    "it needs open requests of two incarnations of one node": ("receipt-of-another-origin",),
 }  # fmt: skip
 NOT_FOUND = {name for names in REASONS.values() for name in names}
 SEARCHED = [
