@@ -21,7 +21,7 @@ from paxos.native.protocol._types cimport Change, Hello, Member, Membership, NO_
 cdef enum:
     SECOND = 1000000000
     CLAIMED_SECONDS = 5             # the alarm follows after an unknown node has claimed newer members for so long
-    ISOLATED_SECONDS = 60           # or after so long a search, if no member answers. They are more likely down than replaced
+    ISOLATED_SECONDS = 30           # or after so long a search, if no member answers. They are more likely down than replaced
 
 
 cdef void members_join(Host *h, const Frame *frame) noexcept nogil:

@@ -66,9 +66,13 @@ cdef bint _other_run_is_alive(Host *h, const Start *next) noexcept nogil:
     cdef uint32_t member_index = membership_index(&h.bootstrap.members, next.node), at = 0
     while at < s.count and s.entries[at].node != next.node:
         at += 1
-    # There is no rival if the known run is the sender itself, has not sent the last HELLO, or has lost its connection.
-    if (r == NULL or member_index == NO_ROW or at == s.count or s.entries[at].number == next.number
-            or s.greeted[at] == 0 or s.greeted[at] != s.entries[at].number or r.down & bit(member_index)):
+    if r == NULL or member_index == NO_ROW or at == s.count or s.entries[at].number == next.number:
+        return False
+    # The process that this node has dialled is the member. If it has died silently, the refusal makes this node dial again.
+    if s.met[at].number != next.number and h.link.connected(h.link.context) & bit(member_index):
+        return True
+    # There is no rival if the known run has not sent the last HELLO, or has lost its connection.
+    if s.greeted[at] == 0 or s.greeted[at] != s.entries[at].number or r.down & bit(member_index):
         return False
     if s.entries[at].inc_hi == next.inc_hi and s.entries[at].inc_lo == next.inc_lo:
         return r.last_contact[member_index] != 0 and h.now - r.last_contact[member_index] < h.options.election_max

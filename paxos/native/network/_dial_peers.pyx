@@ -92,8 +92,9 @@ cdef void dial_failed(Net *net, uint32_t index, const char *why) noexcept nogil:
     if p.claimed[0] and strcmp(p.claimed, p.endpoints[ENDPOINT_MEMBERS].text) and strcmp(
             p.claimed, p.endpoints[ENDPOINT_CLUSTER].text):
         length = strlen(text)
-        snprintf(text + length, sizeof(text) - length, ". A process with its data says that it is at %s. If you have moved "
-                 "the node there: paxos member move %u %s", p.claimed, p.node, p.claimed)
+        snprintf(text + length, sizeof(text) - length, ". A process with its data says that it is at %s. It may run on a "
+                 "copy of the data directory; then stop it. Only if you have moved the node there: paxos member move %u %s",
+                 p.claimed, p.node, p.claimed)
     queues_log(net.queues, 30, text)
 
 

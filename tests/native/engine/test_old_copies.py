@@ -297,6 +297,18 @@ def test_a_copy_without_a_cluster_takes_no_connections_of_its_node(cluster: Clus
         cluster.run(0.05)
 
 
+def test_a_copy_with_more_starts_takes_no_connections_of_its_node(cluster: Cluster) -> None:
+    """The copy looks like the next run of its node. Two followers send each other nothing that would show the node alive."""
+    node = follower(cluster)
+    cluster.run(1.0)
+    assert cluster.clone([node.id], together=False)
+    cluster.run(2.0)
+    others = [other for other in cluster.replicas if other is not node]
+    for _ in range(100):
+        cluster.run(0.05)
+        assert all(node.status().peers[other.id] for other in others)
+
+
 def test_a_copy_of_an_earlier_incarnation_takes_no_connections_of_its_node(cluster: Cluster) -> None:
     node = follower(cluster)
     assert cluster.clone([node.id], together=False)
@@ -515,12 +527,12 @@ def test_a_node_sends_no_members_whose_values_it_lacks() -> None:
         assert (four.status().chosen, three.status().votes) == (0, True)
 
 
-def test_a_node_that_hears_of_nobody_raises_the_alarm_after_a_minute(cluster: Cluster, alarms: list[Alarm]) -> None:
+def test_a_node_that_hears_of_nobody_raises_the_alarm_later(cluster: Cluster, alarms: list[Alarm]) -> None:
     """Nobody dials a node that was removed while it was away. But the members may also just be down."""
     alone, *others = cluster.replicas
     for other in others:
         cluster.crash(other)
-    cluster.run(55)
+    cluster.run(25)
     assert not alarms
     cluster.run(120)
     assert [(alarm.node_id, alarm.kind) for alarm in alarms] == [(1, "no-live-member")]

@@ -308,7 +308,7 @@ def test_a_copy_that_names_its_own_address_is_not_dialled(c: Engines) -> None:
         s.sendall(hello(c, inc=own, address=claimed.encode()))
         assert s.recv(ANSWER_BYTES, socket.MSG_WAITALL)[13] == HELLO
         c.until(lambda: f"node 2 at 127.0.0.1:{c.addresses[2][1]} cannot be reached" in c.logs(1))
-        assert f"If you have moved the node there: paxos member move 2 {claimed}" in c.logs(1)
+        assert f"Only if you have moved the node there: paxos member move 2 {claimed}" in c.logs(1)
         with pytest.raises(BlockingIOError):
             elsewhere.accept()
 
