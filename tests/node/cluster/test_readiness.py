@@ -188,3 +188,17 @@ def test_an_added_node_votes_when_it_is_ready_unless_it_is_an_observer(cls: Any,
 
     with ThreeOfFour(cls, kinds={"any": cls}, nodes=4, seed=1) as sim:
         sim.run(main())
+
+
+def test_a_node_needs_no_vote_in_a_group_that_has_moved_away() -> None:
+    async def main() -> None:
+        await sim.node(1).create_group("tenant", kind="tally", voters=[1, 2, 3])
+        handle = sim.node(3).group("tenant")
+        await handle.wait_ready(10)
+        await sim.node(1).admin.set_voters("tenant", [1, 2])
+        await sim.node(3).wait_ready(1)
+        await sim.crash(3)
+        await (await sim.start(3)).wait_ready(5)
+
+    with SimCluster(Tally, kinds={"tally": Tally}, seed=1) as sim:
+        sim.run(main())

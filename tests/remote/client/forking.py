@@ -7,6 +7,7 @@ import gc
 import os
 import select
 import signal
+import stat
 import sys
 import threading
 import traceback
@@ -102,6 +103,21 @@ def threads_end() -> None:
     assert events.get(0) is not None
     assert backup.read()
     assert (client.execute(ADD), held[0].execute(ADD), wire.open) == (1, 2, True)
+
+
+def child_releases() -> None:
+    """A child keeps no socket of its parent. Without hooks, that holds once it has dropped the client."""
+    held = [paxos.connect_sync(ADDRESS, timeout=DEADLINE)]
+    descriptor = held[0]._thread._made.link.wire.transport.get_extra_info("socket").fileno()
+
+    def work() -> None:
+        if FORK == "no hooks":
+            held.clear()
+            gc.collect()
+        assert not stat.S_ISSOCK(os.fstat(descriptor).st_mode)
+
+    in_child(work)
+    assert held[0].execute(ADD) == 1
 
 
 def loop_refuses() -> None:

@@ -15,7 +15,7 @@ from paxos.recipes import Counter, Dict, Queue
 
 @pytest.mark.processes
 @pytest.mark.parametrize("fork", ["no hooks", pytest.param("os.fork", marks=pytest.mark.long)])
-@pytest.mark.parametrize("program", ["threads", "threads_end", "loop_refuses", "loop_runs_on"])
+@pytest.mark.parametrize("program", ["threads", "threads_end", "child_releases", "loop_refuses", "loop_runs_on"])
 def test_a_child_and_its_parent_do_not_share_a_client(program: str, fork: str, tmp_path: Path) -> None:
     serve, machines = f"unix:{tmp_path}/socket", {0: Counter, 1: Dict, 2: Queue}
     with paxos.SyncNode.open(

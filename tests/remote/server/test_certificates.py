@@ -378,6 +378,19 @@ def test_clients_and_nodes_share_no_authority(
     assert (tmp_path / "data").exists() != shared
 
 
+@pytest.mark.parametrize("protection", ["secret", "tls"])
+def test_a_side_without_an_authority_shares_none(tmp_path: Path, protection: str) -> None:
+    root = make("root")
+    folder = put(tmp_path / "node", [make("node", root)], [root])
+    options: dict[str, Any] = {"tls": folder, "access": Access(tls=folder)}
+    if protection == "secret":
+        options = {"secret": bytes(range(32)), "access": Access(tls=folder, client_ca=folder / "ca.crt")}
+    paxos.SyncNode.open(
+        tmp_path / "data", node_id=1, cluster=book(1), state_machine=KvStateMachine, mirror=False,
+        serve=f"127.0.0.1:{free_port()}", **options,
+    ).close()  # fmt: skip
+
+
 @pytest.mark.parametrize(("command", "table"), [("run", "redis"), ("doctor", "redis"), ("doctor", "access")])
 def test_the_commands_refuse_a_shared_authority(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, command: str, table: str
