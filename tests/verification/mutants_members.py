@@ -43,6 +43,14 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         hunt="test native/network/test_resolver.py::test_members_from_a_node_that_has_dialled_are_ignored",
     ),
     Mutant(
+        "believes-a-removed-node",
+        "30: a node takes a table that still has a member whose removal it knows",
+        "native/protocol/_bootstrap.pyx:bootstrap_newer",
+        "if not membership_descends(&f.members, m):",
+        "if False:",
+        hunt="test native/engine/test_old_copies.py::test_a_copy_at_the_address_of_a_removed_node_is_not_believed",
+    ),
+    Mutant(
         "dials-a-copy",
         "29: a node without an address of a member dials the one in its HELLO",
         "native/network/_host.pyx:receive",

@@ -429,6 +429,35 @@ def test_a_node_that_is_cut_off_takes_nothing_from_copies_that_are_ahead(alarms:
         assert is_over(late, "no-live-member")
 
 
+def test_a_copy_at_the_address_of_a_removed_node_is_not_believed() -> None:
+    """Rule 30. Node 1 still has the removed node 3 in cluster=, and so dials its copy, whose members are newer."""
+    with closing(Cluster(lambda node, before: Registers(), nodes=5, first=3, seed=7)) as cluster:
+        one, two, three = cluster.replicas[:3]
+        write(cluster, b"first")
+        assert cluster.clone([2, 3], together=True)
+        copies = list(cluster.copies.values())
+        cluster.cut(copies, cluster.replicas)
+        change(cluster, ChangeKind.REMOVE, 3)
+        cluster.run(3)
+        for kind, node, address in (
+            (ChangeKind.ADD, 4, "a:1"),
+            (ChangeKind.MOVE, 4, "b:1"),
+            (ChangeKind.ADD, 5, "c:1"),
+        ):
+            request = MembershipChange.checked(kind, node, 0, address)
+            copies[0].runtime.cluster.changes.request(done := Callback(failed=raise_it), request, 20)
+            assert cluster.run_until(done.done, 20)
+        own = members_of(one)
+        assert own.ids == (1, 2)
+        assert members_of(copies[1]).version > own.version
+        for gone in (two, three):
+            cluster.crash(gone)
+        cluster.world.addresses(one.index, {3: copies[1].index})
+        cluster.world.heal()
+        cluster.run(20)
+        assert members_of(one) == own
+
+
 def members_of(replica: SimReplica) -> Members:
     assert replica.group is not None
     return replica.group.members.now

@@ -425,7 +425,7 @@ def test_only_a_newer_table_of_members_proves_a_removal(c: Engines, newer: int) 
     change(c, address_of(1, f"127.0.0.1:{c.addresses[1][1]}"))
     cluster_token = int(c.running[3].group(0).status().cluster_token, 16)
     c.stop(1, 2)
-    table = membership([row(1), row(2), bytes(40)], 1 + newer)
+    table = membership([row(1, since=1000), row(2, since=1000), bytes(40)], 1 + newer)
     bootstrap = struct.pack("<QQII", cluster_token >> 64, cluster_token & (2**64 - 1), 64, 0)
     answer = answering(to=3, token=cluster_token, state=2) + frame(MEMBERS, bootstrap + table) + frame(REFUSE, bytes(8))
     with socket.create_server(c.addresses[2]) as listening:
@@ -450,7 +450,7 @@ def test_members_from_a_node_that_has_dialled_are_ignored(c: Engines) -> None:
     own, token = incarnation(c, 2), int(c.running[1].group(0).status().cluster_token, 16)
     c.stop(2, 3)
     bootstrap = struct.pack("<QQII", token >> 64, token & (2**64 - 1), 64, 0)
-    table = bootstrap + membership([row(1), row(2), row(9)], 5)
+    table = bootstrap + membership([row(node, since=1000) for node in (1, 2, 9)], 5)
 
     def has_alarm() -> bool:
         for sender, inc in ((2, own), (9, (1, 2))):
