@@ -60,7 +60,8 @@ CERTIFICATE = "tls.crt"
 KEY = "tls.key"
 #: Matches PEM, several lines, a line of an ACL file, and at least 32 bytes in hexadecimal or base64.
 _CONTENT_OF_KEY_FILE: Final = re.compile(
-    r"""-----BEGIN|\n|^user .* [>#]|^[0-9a-fA-Fx\s'"]{64,}$|^(?!/)(?=.*[A-Z])(?=.*\d)[A-Za-z0-9+/=]{43,}$"""
+    r"""-----BEGIN|\n|^user .* [>#]|^[0-9a-fA-Fx\s'"]{64,}$"""
+    r"|^(?=.*[A-Z])(?=.*\d)((?!/)[A-Za-z0-9+/]{43,}|[A-Za-z0-9+/]{43,}=+|[A-Za-z0-9_=-]{43,})$"
 )
 
 

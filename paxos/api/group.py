@@ -401,7 +401,8 @@ class Group:
         Returns at once if the state machine of this node has failed.
 
         A stale read then shows all values that the leader had reported as chosen. A typed class must also be recorded, have its
-        indexes, and fit the rows. After its start, a node waits for that in all its groups.
+        indexes, and fit the rows. After its start, a node waits for that in all its groups. It gives up on a named group that
+        gets no leader, after a minute at most.
 
         :param timeout: the longest time to wait. None: no limit.
         :raises SchemaDiffers: the cluster or the rows of a group refuse the class of this node.

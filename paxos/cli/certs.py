@@ -64,6 +64,10 @@ def command(
         for holder in holders:
             made = of_clients.issue_for_client(holder, days, authority)
             click.echo(f"{made}: {valid}. Copy it to the client, and name its files with tls_ca, tls_cert and tls_key")
+        if authority.new and not ids:
+            click.echo(
+                "No node has a certificate from this folder yet. If theirs come from elsewhere, tls_ca is that authority"
+            )
 
 
 def _authority(folder: Path, cluster: str | None) -> Authority:

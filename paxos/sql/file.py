@@ -203,7 +203,7 @@ class DatabaseFile(Pages):
     @staticmethod
     def refuse_inherited() -> None:
         raise sqlite3.ProgrammingError(
-            "this transaction began before a fork, so it belongs to the parent. Roll it back"
+            "this transaction or query began before a fork, so it belongs to the parent. Close its cursors, and roll it back"
         )
 
     def refuse_plain_main(self) -> None:

@@ -35,6 +35,8 @@ KEYS = {
     PEM: PASSWORD,
     PEM.replace("\n", "\\n"): PASSWORD,
     BODY: PASSWORD,
+    f"/{BODY}=": PASSWORD,
+    BODY.replace("/", "_").replace("+", "-"): PASSWORD,
     base64.b64encode(PEM.encode()).decode(): "LS0tLS1CRUdJTi",
     "5e" * 32 + "\n": "5e5e",
     "5e" * 32 + " " + "7a" * 32: "5e5e",

@@ -54,7 +54,8 @@ _CAUSES: Final = {
     ),
     107: (
         "it runs, but only its own connections get through",
-        "Check its address, its bind= and the firewall. If it has moved: `paxos member move`",
+        "Check its address, its bind= and the firewall. If it has moved: `paxos member move`. Without a majority, first "
+        "restart the other nodes with a corrected cluster=",
     ),
     108: ("it is refused, because it runs on an old copy of its data directory", "Ask it, and follow its alarm"),
     109: ("its certificate or its authority has expired", _RENEW),
