@@ -44,10 +44,10 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "believes-a-removed-node",
-        "30: a node takes a table that still has a member whose removal it knows",
-        "native/protocol/_bootstrap.pyx:bootstrap_newer",
-        "if not membership_descends(&f.members, m):",
-        "if False:",
+        "30: a node takes a table from the address of a node whose removal it knows",
+        "native/engine/_member_gossip.pyx:members_told",
+        " or not _may_be_member(h, frame.sender):",
+        ":",
         hunt="test native/engine/test_old_copies.py::test_a_copy_at_the_address_of_a_removed_node_is_not_believed",
     ),
     Mutant(

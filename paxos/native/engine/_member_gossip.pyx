@@ -6,7 +6,7 @@ process that runs on a copied or restored data directory (_old_copies). The memb
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t
 from libc.stdio cimport snprintf
-from libc.string cimport memcpy
+from libc.string cimport memcmp, memcpy
 
 from paxos._core cimport replica_change, replica_members, replica_replace
 from paxos.native.engine._effects cimport execute_effects
@@ -109,10 +109,26 @@ cdef size_t members_answer(const Host *h, const Frame *hello, uint8_t *out) noex
     return bootstrap_members(&h.bootstrap, out)
 
 
+cdef bint _may_be_member(const Host *h, uint32_t node) noexcept nogil:
+    """False for a removed node. cluster= may still name it, and its machine may run a copy by now."""
+    cdef const Value *former = h.former_members
+    cdef uint32_t i
+    if membership_index(&h.bootstrap.members, node) != NO_ROW:
+        return True
+    if former == NULL:
+        return False
+    for i in range(former.size // sizeof(node)):
+        if memcmp(former.data + i * sizeof(node), &node, sizeof(node)) == 0:
+            return False
+    return True
+
+
 cdef void members_told(Host *h, const Frame *frame) noexcept nogil:
     cdef Membership members
     cdef HostedGroup *g = h.groups[0]     # the sender's membership is that of the first group
-    if g.replica == NULL or not bootstrap_newer(&h.bootstrap, frame, h.seeks_since != 0, &members):
+    if g.replica == NULL or not _may_be_member(h, frame.sender):
+        return
+    if not bootstrap_newer(&h.bootstrap, frame, h.seeks_since != 0, &members):
         return
     if h.seeks_since:
         h.seeks_since, h.claimed_since = h.now, 0       # this node knows a live member, so no alarm is due

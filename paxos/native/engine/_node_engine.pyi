@@ -8,7 +8,7 @@ latest round. Unless their description says otherwise, these methods raise the e
 for a dropped group.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NoReturn, final
 
 from typing_extensions import disjoint_base
@@ -101,6 +101,8 @@ class NodeEngine:
 
         The node gives up the leadership. Then the node neither votes nor answers other nodes.
         """
+    def set_former_members(self, nodes: Iterable[int]) -> None:
+        """Names the ids that have been members. Until the first call, the node takes a table only from a member (rule 30)."""
     def set_wall_clock(self, offset: int) -> None:
         """Says that the wall clock shows ``now() + offset``, in ns. From the first call on, each new batch gets a timestamp."""
 

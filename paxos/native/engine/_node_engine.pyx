@@ -18,11 +18,11 @@ from paxos.native.engine._ids cimport Ids
 from paxos.native.engine._meter cimport Meter, histogram_read
 from paxos.native.engine._queues cimport (
     GroupQueue, GroupStatus, ORDER_ABSTAIN, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT,
-    ORDER_CORRUPT_SEGMENT, ORDER_DELIVER, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS,
-    ORDER_OFFER, ORDER_PATIENT, ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_STOP_VOTING, ORDER_TIMESTAMPS,
-    ORDER_TRANSFER, ORDER_TRIM_LOG, ORDER_WALL, REASON_COUNT, Status, clock_now, queues_add, queues_alive, queues_disk_full,
-    queues_forget, queues_gather, queues_group, queues_leased, queues_members, queues_membership, queues_order, queues_poke,
-    queues_note_turn, queues_remove, queues_share_lease, queues_status,
+    ORDER_CORRUPT_SEGMENT, ORDER_DELIVER, ORDER_FORMER_MEMBERS, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL,
+    ORDER_LEASE, ORDER_MEMBERS, ORDER_OFFER, ORDER_PATIENT, ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ,
+    ORDER_STOP_VOTING, ORDER_TIMESTAMPS, ORDER_TRANSFER, ORDER_TRIM_LOG, ORDER_WALL, REASON_COUNT, Status, clock_now,
+    queues_add, queues_alive, queues_disk_full, queues_forget, queues_gather, queues_group, queues_leased, queues_members,
+    queues_membership, queues_order, queues_poke, queues_note_turn, queues_remove, queues_share_lease, queues_status,
 )
 from paxos.native.protocol._bootstrap cimport STATE_BOOTSTRAPPED, STATE_EMPTY, bootstrap_init
 from paxos.native.log._log_format cimport SEGMENT_FOR_ANY_BYTES, SEGMENT_MAX_BYTES, SEGMENT_MIN_BYTES, RecordRef
@@ -458,6 +458,11 @@ cdef class NodeEngine:
     def stop_voting(self):
         if not self.stopped:
             queues_order(&self.host.queues, 0, ORDER_STOP_VOTING, 0, 0, 0, NULL)
+
+    def set_former_members(self, nodes not None):
+        if not self.stopped:
+            ids = b"".join([node.to_bytes(4, "little") for node in nodes])
+            queues_order(&self.host.queues, 0, ORDER_FORMER_MEMBERS, 0, 0, 0, value_of(ids))
 
     def set_wall_clock(self, int64_t offset):
         if not self.stopped:

@@ -15,10 +15,11 @@ from paxos.native.engine._groups cimport group_stand, groups_drop, groups_stop_v
 from paxos.native.engine._member_gossip cimport members_change
 from paxos.native.engine._prune cimport prune_base, prune_install
 from paxos.native.engine._queues cimport (
-    EVENT_CHAIN, Event, ORDER_ADDRESS, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT, ORDER_CORRUPT_SEGMENT,
-    ORDER_DELIVER, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL, ORDER_LEASE, ORDER_MEMBERS, ORDER_PATIENT,
-    ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_TIMESTAMPS, ORDER_STEP_LOG, ORDER_STOP_VOTING,
-    ORDER_TRANSFER, ORDER_ABSTAIN, ORDER_OFFER, ORDER_WALL, ORDER_TRIM_LOG, Order, queues_event, queues_orders,
+    EVENT_CHAIN, Event, ORDER_ADDRESS, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT,
+    ORDER_CORRUPT_SEGMENT, ORDER_DELIVER, ORDER_FORMER_MEMBERS, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL,
+    ORDER_LEASE, ORDER_MEMBERS, ORDER_PATIENT, ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_TIMESTAMPS,
+    ORDER_STEP_LOG, ORDER_STOP_VOTING, ORDER_TRANSFER, ORDER_ABSTAIN, ORDER_OFFER, ORDER_WALL, ORDER_TRIM_LOG, Order,
+    queues_event, queues_orders,
 )
 from paxos.native.engine._stalls cimport stalls_host_is_free
 from paxos.native.engine._state cimport PEER_BACKLOG_BYTES, HostedGroup, group_of
@@ -30,7 +31,9 @@ from paxos.native.protocol._leadership cimport leadership_best
 from paxos.native.protocol._links cimport LANE_BULK
 from paxos.native.protocol._membership cimport membership_index, membership_read
 from paxos.native.protocol._replica cimport Replica, Slot, slot_of
-from paxos.native.protocol._types cimport FRAME_PEER_MESSAGE, NO_ROW, PIECE_MIN_BYTES, Frame, Membership, Value, bit, value_unref
+from paxos.native.protocol._types cimport (
+    FRAME_PEER_MESSAGE, NO_ROW, PIECE_MIN_BYTES, Frame, Membership, Value, bit, value_ref, value_unref,
+)
 
 cdef enum:
     PRIORITY_BITS = 10              # the option is at most 1000. The higher bits have the rank
@@ -110,6 +113,9 @@ cdef bint _for_node(Host *h, const Order *o) noexcept nogil:
             send_peer_message(h, o.group, o.node, o.value)
     elif o.type == ORDER_ADDRESS:
         h.link.address(h.link.context, o.node, <const char *>o.value.data)
+    elif o.type == ORDER_FORMER_MEMBERS:
+        value_unref(h.former_members)
+        h.former_members = value_ref(<Value *>o.value)
     elif o.type == ORDER_CORRUPT_SEGMENT:
         h.corrupt_segment = max(h.corrupt_segment, o.instance)
         h.pruning = h.pruning or h.group_count > 1

@@ -105,6 +105,7 @@ cdef enum OrderType:
     ORDER_PATIENT = 22              # node: HostedGroup.patient
     ORDER_OFFER = 23                # the answer to EVENT_LEADER_BUSY
     ORDER_ADDRESS = 24              # the member `node`, which had no address, has one now. value: HOST:PORT, ended by 0
+    ORDER_FORMER_MEMBERS = 25       # value: Host.former_members
 
 cdef struct Order:
     int type

@@ -837,6 +837,8 @@ cdef void host_free(Host *h) noexcept nogil:
     cdef size_t n
     groups_free(h)
     backlog_free(h)
+    value_unref(h.former_members)
+    h.former_members = NULL
     held_free(&h.bootstrap_held)
     out_free(&h.bootstrap.out)
     for n in range(h.waiting_count):

@@ -228,6 +228,7 @@ cdef struct Host:
     uint64_t starts_segment         # the newest RECORD_STARTS is in this segment or a newer one; 0: there is none
     uint64_t hold                   # the log keeps this many instances below a checkpoint for other nodes
     uint64_t budget                 # bytes; a log above this size keeps no instances for other nodes
+    Value *former_members           # the ids that have been members, as uint32_t. NULL: Python has not read them from the log yet
     int64_t seeks_since             # time since which this node has sought newer members in vain; 0: it seeks none
     int64_t seek_due                # time at which to ask for newer members again
     int64_t claimed_since           # time when an unknown node first claimed newer members during that search; 0: none has

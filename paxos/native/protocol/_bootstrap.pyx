@@ -25,7 +25,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy, memset
 
 from paxos.native.protocol._membership cimport (
-    membership_descends, membership_first, membership_left, membership_index, membership_read, membership_size, membership_write,
+    membership_first, membership_left, membership_index, membership_read, membership_size, membership_write,
 )
 from paxos.native.protocol._codec cimport common_version, crc32c, out_effect, out_head
 from paxos.native.protocol._types cimport (
@@ -130,8 +130,6 @@ cdef bint bootstrap_newer(const Bootstrap *f, const Frame *frame, bint seeks, Me
             or membership_read(m, body + sizeof(BootstrapHead),
                                frame.length - sizeof(Frame) - sizeof(BootstrapHead)) != 0):
         return False
-    if not membership_descends(&f.members, m):
-        return False                    # copies have chosen it. One may run at the address of a removed node in cluster=
     self = membership_index(m, f.node)
     if f.was_member and (self == NO_ROW or m.members[self].inc_hi != f.inc_hi or m.members[self].inc_lo != f.inc_lo):
         return m.version > f.members.version or membership_left(&f.members, m, f.node)

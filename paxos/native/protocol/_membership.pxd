@@ -31,8 +31,6 @@ cdef void membership_advance(Replica *r) noexcept nogil
 # Whether `node` is leaving in the table `old`, and has left in `m`. Both tables have the same version, because completing a
 # change does not raise the version.
 cdef bint membership_left(const Membership *old, const Membership *m, uint32_t node) noexcept nogil
-# Whether each member of `m` is in `old`, or was added later. Otherwise `m` keeps a member that `old` has removed.
-cdef bint membership_descends(const Membership *old, const Membership *m) noexcept nogil
 # Replaces the present membership by `m` if `m` is newer. `m` comes from a RECORD_BASE or from another node.
 cdef void membership_install(Replica *r, const Membership *m) noexcept nogil
 # Whether this leader also leads at the next instance. Otherwise the leader must not confirm reads or hold a lease. To

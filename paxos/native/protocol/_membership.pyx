@@ -40,7 +40,7 @@ from libc.string cimport memcpy, memset, strcmp, strlen
 from paxos.native.protocol._codec cimport members_check, out_effect, rows_check
 from paxos.native.protocol._replica cimport ROLE_LEADER, Replica, Slot, invariant, slot_of
 from paxos.native.protocol._types cimport (
-    ALPHA, Change, EFFECT_LEADERSHIP, EFFECT_MEMBERSHIP, Effect, MEMBER_LEAVING, MEMBER_VOTER, Member,
+    Change, EFFECT_LEADERSHIP, EFFECT_MEMBERSHIP, Effect, MEMBER_LEAVING, MEMBER_VOTER, Member,
     Membership, MembershipHead, MembershipRow, NO_ROW, VALUE_CHANGE, VERSION_MAX, Value, bit, is_majority, value_new, voters_at,
 )
 
@@ -293,18 +293,6 @@ cdef bint membership_left(const Membership *old, const Membership *m, uint32_t n
     cdef uint32_t member_index = membership_index(old, node)
     return (m.version == old.version and member_index != NO_ROW and old.members[member_index].role == MEMBER_LEAVING
             and membership_index(m, node) == NO_ROW)
-
-
-cdef bint membership_descends(const Membership *old, const Membership *m) noexcept nogil:
-    cdef const Member *member
-    cdef uint32_t i
-    for i in range(m.count):
-        member = &m.members[i]
-        # A change at instance c sets `since` to c + alpha, and `old` has all changes below its `as_of`.
-        if (member.node != 0 and m.since[i] < old.as_of + (old.alpha or ALPHA)
-                and not membership_has(old, member.node, member.inc_hi, member.inc_lo)):
-            return False
-    return True
 
 
 cdef void membership_install(Replica *r, const Membership *m) noexcept nogil:

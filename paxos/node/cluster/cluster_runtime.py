@@ -115,6 +115,7 @@ class ClusterRuntime:
         self._reporting: Task | None = None
         # The table may list dropped groups until this node has applied all instances below this one.
         self._stale_table_below = 0
+        self._former_members: set[int] = set()  # as the engine knows them
 
     def start(self) -> None:
         """Starts the first group, and with it the engine."""
@@ -167,6 +168,7 @@ class ClusterRuntime:
         The groups ``active`` have had events since the last call.
         """
         self.steps.refresh_stale_members()
+        self._report_former_members()
         self._groups.free_moved()
         self._drops.follow_table()  # a group may have started since the last events of the first group
         self.versions.tend()
@@ -178,6 +180,16 @@ class ClusterRuntime:
         if self._table.rows or self._table.leaving or self._first.members.now.leaving:
             for node in self.steps.reconcile(active):
                 self.changes.remove_as_leader(node)
+
+    def _report_former_members(self) -> None:
+        """Tells the engine which ids are or were members, once this node has replayed as much of its log as it can (rule 30)."""
+        first = self._first
+        is_replaying = first.applier.table_applied + 1 < first.recovery.chosen_at_start
+        if is_replaying and first.state.serves and not first.state.needs_checkpoint:
+            return
+        if new := {*self._table.removed, *first.members.now.ids} - self._former_members:
+            self._former_members |= new
+            first.engine.node.set_former_members(self._former_members)
 
     # -- the kinds of this node
 

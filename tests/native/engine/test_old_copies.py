@@ -429,7 +429,8 @@ def test_a_node_that_is_cut_off_takes_nothing_from_copies_that_are_ahead(alarms:
         assert is_over(late, "no-live-member")
 
 
-def test_a_copy_at_the_address_of_a_removed_node_is_not_believed() -> None:
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_copy_at_the_address_of_a_removed_node_is_not_believed(restarts: bool) -> None:
     """Rule 30. Node 1 still has the removed node 3 in cluster=, and so dials its copy, whose members are newer."""
     with closing(Cluster(lambda node, before: Registers(), nodes=5, first=3, seed=7)) as cluster:
         one, two, three = cluster.replicas[:3]
@@ -452,6 +453,9 @@ def test_a_copy_at_the_address_of_a_removed_node_is_not_believed() -> None:
         assert members_of(copies[1]).version > own.version
         for gone in (two, three):
             cluster.crash(gone)
+        if restarts:
+            cluster.crash(one)
+            assert one.start()
         cluster.world.addresses(one.index, {3: copies[1].index})
         cluster.world.heal()
         cluster.run(20)

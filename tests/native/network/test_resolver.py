@@ -425,7 +425,7 @@ def test_only_a_newer_table_of_members_proves_a_removal(c: Engines, newer: int) 
     change(c, address_of(1, f"127.0.0.1:{c.addresses[1][1]}"))
     cluster_token = int(c.running[3].group(0).status().cluster_token, 16)
     c.stop(1, 2)
-    table = membership([row(1, since=1000), row(2, since=1000), bytes(40)], 1 + newer)
+    table = membership([row(1), row(2), bytes(40)], 1 + newer)
     bootstrap = struct.pack("<QQII", cluster_token >> 64, cluster_token & (2**64 - 1), 64, 0)
     answer = answering(to=3, token=cluster_token, state=2) + frame(MEMBERS, bootstrap + table) + frame(REFUSE, bytes(8))
     with socket.create_server(c.addresses[2]) as listening:
@@ -450,7 +450,7 @@ def test_members_from_a_node_that_has_dialled_are_ignored(c: Engines) -> None:
     own, token = incarnation(c, 2), int(c.running[1].group(0).status().cluster_token, 16)
     c.stop(2, 3)
     bootstrap = struct.pack("<QQII", token >> 64, token & (2**64 - 1), 64, 0)
-    table = bootstrap + membership([row(node, since=1000) for node in (1, 2, 9)], 5)
+    table = bootstrap + membership([row(1), row(2), row(9)], 5)
 
     def has_alarm() -> bool:
         for sender, inc in ((2, own), (9, (1, 2))):
@@ -493,6 +493,33 @@ def test_a_non_member_in_cluster_is_asked_only_while_no_leader_is_known(c: Engin
             c.wait_leader()
             while (sent := next_type(s)) is not None:
                 assert sent == HELLO
+
+
+def test_a_non_member_is_believed_only_if_its_id_is_known_to_be_new(c: Engines) -> None:
+    """Rule 30. The engine has not been told the former members yet; then node 9 is one of them; then it is not."""
+    c.start()
+    c.wait_leader()
+    token = int(c.running[1].group(0).status().cluster_token, 16)
+    c.stop()
+    bootstrap = struct.pack("<QQII", token >> 64, token & (2**64 - 1), 64, 0)
+    table = frame(MEMBERS, bootstrap + membership([row(9)], 5), sender=9)
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        listening.settimeout(PATIENCE_SECONDS)
+        c.addresses = c.addresses | {9: listening.getsockname()}
+        c.start(1)
+        s, _ = listening.accept()
+        with s:
+            s.settimeout(PATIENCE_SECONDS)
+            assert next_type(s) == HELLO
+            s.sendall(hello(c, sender=9, inc=(1, 2)))
+            for former in [2, 9], [2, 8]:
+                s.sendall(table)
+                assert next_type(s) == HELLO
+                assert not c.running[1].group(0).status().replaced
+                c.running[1].set_former_members(former)
+            assert next_type(s) == HELLO
+            s.sendall(table)
+            c.until(lambda: c.running[1].group(0).status().replaced)
 
 
 def test_each_hello_with_older_members_gets_the_newer_ones(c: Engines) -> None:
