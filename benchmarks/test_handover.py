@@ -1,4 +1,4 @@
-"""How long writes stop when a leader hands over, when it closes, and when it is killed.
+"""How long writes stop when a leader hands over, when it closes, when it is killed, and when it falls silent.
 
 For a handover and a close, the figure is the longest time between two acknowledged writes of a steady load at all
 nodes. It is measured from just before the change until all nodes know the new leader. For a killed leader, it is the
@@ -10,9 +10,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import signal
 import statistics
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,7 @@ import pytest
 import paxos
 from harness.report import Report
 from paxos.cli.demo import APP, Load
+from paxos.cli.demo_app import Shop
 from paxos.cli.demo_processes import NodeProcess, free_ports, write_settings
 
 pytestmark = pytest.mark.long
@@ -127,24 +129,26 @@ def test_hand_over(report: Report, tmp_path: Path, tiny: bool, how: str) -> None
     assert failed == 0
 
 
-def test_killed(report: Report, tmp_path: Path, tiny: bool) -> None:
-    """The leader's process is killed (``kill -9``) several times, under the load of ``paxos demo``."""
-    file = write_settings(tmp_path, 3, f'state_machine = "{APP}"')
-    nodes = {i: NodeProcess(file, i) for i in (1, 2, 3)}
+async def _agreed(nodes: dict[int, NodeProcess]) -> int:
+    """Waits until all nodes run, know the same leader, and have nearly the same watermark. Returns the leader."""
 
     async def info(node: NodeProcess) -> paxos.NodeStatus:
         async with paxos.connect(node.address, timeout=60) as client:
             return await client.status(timeout=60)
 
-    async def agreed() -> int:
-        """Waits until all nodes run, know the same leader, and have nearly the same watermark. Returns the leader."""
-        while True:
-            found = [await info(node) for node in nodes.values()]
-            leaders = {status.leader_id for status in found}
-            applied = [status.applied for status in found]
-            if len(leaders) == 1 and leaders != {0} and max(applied) - min(applied) < 1000:
-                return leaders.pop()
-            await asyncio.sleep(0.05)
+    while True:
+        found = [await info(node) for node in nodes.values()]
+        leaders = {status.leader_id for status in found}
+        applied = [status.applied for status in found]
+        if len(leaders) == 1 and leaders != {0} and max(applied) - min(applied) < 1000:
+            return leaders.pop()
+        await asyncio.sleep(0.05)
+
+
+def test_killed(report: Report, tmp_path: Path, tiny: bool) -> None:
+    """The leader's process is killed (``kill -9``) several times, under the load of ``paxos demo``."""
+    file = write_settings(tmp_path, 3, f'state_machine = "{APP}"')
+    nodes = {i: NodeProcess(file, i) for i in (1, 2, 3)}
 
     async def main() -> list[float]:
         pauses = []
@@ -152,11 +156,11 @@ def test_killed(report: Report, tmp_path: Path, tiny: bool) -> None:
         for node in nodes.values():
             node.start(detached=False)
         try:
-            leader = await agreed()
+            leader = await _agreed(nodes)
             load.start()
             for _ in range(2 if tiny else 20):
                 await asyncio.sleep(0.1 if tiny else 1.0)
-                leader = await agreed()
+                leader = await _agreed(nodes)
                 killed = time.monotonic()
                 nodes[leader].kill()
                 while (resumed := load.first_after(killed)) is None:
@@ -171,3 +175,47 @@ def test_killed(report: Report, tmp_path: Path, tiny: bool) -> None:
 
     pauses = asyncio.run(main())
     report.times("pauses of writes", pauses, _figures(pauses, "pause"))
+
+
+def test_silent(report: Report, tmp_path: Path, tiny: bool) -> None:
+    """The leader's process is stopped (SIGSTOP), so no connection breaks. Each call has a client that knows all nodes."""
+    file = write_settings(tmp_path, 3, f'state_machine = "{APP}"')
+    nodes = {i: NodeProcess(file, i) for i in (1, 2, 3)}
+    calls: dict[str, Callable[[paxos.Client], Awaitable[object]]] = {
+        "write": lambda client: client.execute(Shop.order("tea")),
+        "read": lambda client: client.read(Shop.counts(["tea"]), timeout=30),
+    }
+    seconds: dict[str, list[float]] = {
+        f"{call} at {node}": [] for node in ("the leader", "a follower") for call in calls
+    }
+
+    async def timed(name: str, client: paxos.Client) -> None:
+        begun = time.monotonic()
+        await calls[name.split()[0]](client)
+        seconds[name].append(time.monotonic() - begun)
+
+    async def stop_leader() -> None:
+        leader = await _agreed(nodes)
+        process = nodes[leader].process
+        assert process is not None
+        leader_first = [nodes[i].address for i in sorted(nodes, key=lambda i: i != leader)]
+        async with contextlib.AsyncExitStack() as stack:
+            clients = {}
+            for name in seconds:
+                addresses = leader_first if name.endswith("leader") else leader_first[::-1]
+                clients[name] = await stack.enter_async_context(paxos.connect(addresses, timeout=60))
+                await calls["write"](clients[name])
+            process.send_signal(signal.SIGSTOP)
+            await asyncio.gather(*itertools.starmap(timed, clients.items()))
+            process.send_signal(signal.SIGCONT)
+
+    for node in nodes.values():
+        node.start(detached=False)
+    try:
+        for _ in range(1 if tiny else 20):
+            asyncio.run(stop_leader())
+    finally:
+        for node in nodes.values():
+            node.kill()
+    figures = {key: figure for name, times in seconds.items() for key, figure in _figures(times, name).items()}
+    report.times("failover", seconds["read at the leader"], figures)

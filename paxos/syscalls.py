@@ -111,6 +111,14 @@ def keep_alive(sock: socket.socket, silent: int, every: int, times: int) -> None
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, times)
 
 
+def limit_retransmission(sock: socket.socket, seconds: int) -> None:
+    """Ends a TCP connection whose sent bytes stay unacknowledged for so long. Keepalive covers only idle connections."""
+    if sys.platform == "darwin":
+        sock.setsockopt(socket.IPPROTO_TCP, 0x80, seconds)  # TCP_RXT_CONNDROPTIME
+    else:
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 1000 * seconds)
+
+
 def defer_accept(listening: socket.socket, seconds: int) -> None:
     """Asks the kernel to defer accepting a connection until the client sends data, where supported."""
     if not PORTABLE:

@@ -70,7 +70,8 @@ class Admin(_Admin):
     first group. The other methods concern all groups, and raise ConfigError in a named group's ``admin``. At a client, "this
     node" is the node that the client uses. So a client with several addresses raises ConfigError for the calls that concern one
     node: :meth:`checkpoint`, :meth:`skip`, :meth:`transfer`, :meth:`resign`, :meth:`transfer_all` and :meth:`set_lease`. If the
-    connection of a client breaks, a call that changes something raises OutcomeUnknown. All timeouts are in seconds.
+    connection of a client breaks, a call that changes something raises OutcomeUnknown; only :meth:`drop_data` is repeated. All
+    timeouts are in seconds.
     """
 
     # -- one group

@@ -485,7 +485,7 @@ class FirstGroup(Group):
         self, name: str, *, kind: str, voters: Sequence[int] | None = None, timeout: float = 10.0
     ) -> Group:
         """Creates a group, and returns it. If the group already exists with this kind, this method just returns it.
-        If the cluster is not bootstrapped yet, this method waits until it is.
+        If the cluster is not bootstrapped yet, this method waits until it is. It retries after the loss of a node.
 
         The group has its own values, state machine and leader. All groups share the log, the connections and the thread
         of their node, so a group costs little.
@@ -510,6 +510,7 @@ class FirstGroup(Group):
 
         After this call, the group answers only stale reads, even at nodes that are cut off. To guarantee this, the drop needs a
         majority of the nodes of the group. After a drop has begun, the cluster finishes it by itself, even if this call fails.
+        The call retries after the loss of a node, and never drops a later group with the same name.
 
         :param force: don't wait for the group's nodes, because they are gone for good. If they are only cut off, they may
             still answer reads, and acknowledge writes that are lost, while a new group has the name.
@@ -517,7 +518,7 @@ class FirstGroup(Group):
         :raises OutcomeUnknown, NotAvailable: the group may still exist. Call this method again.
         """
         done = self._expect(timeout)
-        self._calls.rpcs.drop_group(done, timeout, name=name, force=bool(force))
+        self._calls.drop_group(done, timeout, name=name, force=bool(force))
         await done
 
     def groups(self, *, timeout: float = 5.0) -> Pending[list[GroupInfo]]:

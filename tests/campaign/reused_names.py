@@ -11,7 +11,7 @@ import itertools
 import random
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from paxos.api.client import Client
@@ -54,6 +54,10 @@ class _Name:
     """A drop that has returned has ended all groups up to this epoch."""
     life: object = None
     """A new object from the return of a create until the next drop begins. None: the group may not exist."""
+    creates: int = 0
+    """The calls of ``create_group`` that have begun."""
+    ids: set[int] = field(default_factory=set)
+    """The groups that the name has had."""
 
 
 @dataclass(slots=True)
@@ -80,6 +84,7 @@ class ReusedNames:
         self._names = (_Name(f"again{number}") for number in itertools.count())
         self._name = next(self._names)
         self._handles: list[_Handle] = []
+        self._operator: Client | None = None
 
     async def run(self) -> None:
         """Runs until the faults end, and then until all drops have ended. Raises Violation."""
@@ -111,21 +116,41 @@ class ReusedNames:
     async def _operate(self) -> None:
         while await self._pause(0.1):
             name, node = self._name, self._sim.node(self._dice.choice(self._running()))
+            self._count_groups(name)
+            name.creates += 1
             try:
                 voters = self._voters(node)
-                await node.create_group(name.name, kind=WITNESS, voters=voters, timeout=1)
+                await (await self._at(node)).create_group(name.name, kind=WITNESS, voters=voters, timeout=3)
             except PaxosError:
                 continue
+            self._count_groups(name)
             name.life = object()
             if await self._pause(1):
                 await self._drop(name, voters)
+
+    async def _at(self, node: Node) -> Node | Client:
+        """Returns the node, or a client whose requests may arrive long after it has repeated them."""
+        if self._dice.random() < 0.5:
+            return node
+        self._operator = self._operator or await self._sim.connect(breaks=0.2, timeout=0.5)
+        return self._operator
+
+    def _count_groups(self, name: _Name) -> None:
+        """Rule 92: a late attempt makes no second group."""
+        name.ids |= {row.id for row in self._sim.cluster.rows().values() if row.name == name.name}
+        if len(name.ids) > name.creates:
+            raise Violation(
+                f"{name.creates} calls of create_group({name.name!r}) have made the groups {sorted(name.ids)}"
+            )
 
     async def _drop(self, name: _Name, voters: tuple[int, ...] | None) -> None:
         caller = self._dice.choice(self._running())
         cut = self._dice.random() < 0.4 and self._cut_off(caller, voters)
         name.life, seen = None, name.newest
         try:
-            await self._sim.node(caller).drop_group(name.name, timeout=self._dice.choice([0.01, 2, 2]))
+            await (await self._at(self._sim.node(caller))).drop_group(
+                name.name, timeout=self._dice.choice([0.01, 3, 3])
+            )
         except PaxosError:
             self._name = next(self._names)  # this drop may come late, and would then end a later group with this name
             self._hits["drops left to the cluster"] += 1

@@ -195,7 +195,7 @@ CASES = {
     "leader": Case(lambda c: c.leader(), [_LEADER]),
     "leaders": Case(lambda c: _first(c.leaders()), [_LEADER]),
     "status": Case(lambda c: c.status(), [b"{}"]),
-    "create_group": Case(lambda c: c.create_group("g", kind="k"), [b"7"]),
+    "create_group": Case(lambda c: c.create_group("g", kind="k"), [b'{"group":7,"since":0}']),
     "backup": Case(_backup, [[1, 2], b"part", b""]),
 }  # fmt: skip
 

@@ -17,6 +17,7 @@ import pytest
 
 from paxos.remote.client.link import ClientLink, TargetGroup
 from paxos.remote.client.remote import RemoteGroup
+from paxos.remote.client.silence import PROBE_ID
 from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity
 from paxos.remote.rpc.replies import encode
 from paxos.remote.rpc.user_credentials import UserCredentials
@@ -56,6 +57,8 @@ class Socket:
     def __init__(self, net: Net, node: str, wire: asyncio.BufferedProtocol) -> None:
         self.net, self.node, self._wire = net, node, wire
         self.open, self.writes = True, 0
+        #: When the client has asked for a sign of life.
+        self.probes: list[float] = []
 
     def write(self, data: bytes) -> None:
         assert self.open
@@ -63,7 +66,11 @@ class Socket:
         (reader := hiredis.Reader()).feed(data)
         for _, number, group, name, timeout, *args in iter(reader.gets, False):
             greeting = self.net.nodes[self.node]
-            if name != b"HELLO" or greeting is None:
+            if int(number) == PROBE_ID:
+                self.probes.append(round(self.net.time() - START_SECONDS, 3))
+                if self.node not in self.net.silent:
+                    self.reply([PROBE_ID, None])
+            elif name != b"HELLO" or greeting is None:
                 seconds = round(float(timeout.split()[0]), 3)
                 self.net.sent.append(Sent(self, int(number), group, name.decode(), seconds, args))
             else:
@@ -98,6 +105,8 @@ class Net(asyncio.BaseEventLoop):
         self.nodes: dict[str, object] = {}
         #: The node and the millisecond of each attempt to connect.
         self.dialled: list[tuple[str, int]] = []
+        #: The nodes that give no sign of life.
+        self.silent = ""
         #: The seconds that it takes to make a connection.
         self.handshake = 0.0
         self.sockets: list[Socket] = []
@@ -173,6 +182,9 @@ class Net(asyncio.BaseEventLoop):
 def net(monkeypatch: pytest.MonkeyPatch) -> Iterator[Net]:
     monkeypatch.setattr(
         "paxos.remote.client.link.keep_alive", lambda socket, *times: setattr(socket, "keep_alive", times)
+    )
+    monkeypatch.setattr(
+        "paxos.remote.client.link.limit_retransmission", lambda socket, limit: setattr(socket, "limit", limit)
     )
     made = Net()
     try:

@@ -220,8 +220,8 @@ CLIENTS: Final[tuple[Mutant, ...]] = (
         "client-repeats-a-proposal",
         "39: a client sends a proposal again after its connection has broken",
         "remote/client/link.py:_fail_or_resend",
-        "if call.changes or self.closed",
-        "if self.closed",
+        "not call.changes and ",
+        "",
         hunt="clients",
     ),
     Mutant(

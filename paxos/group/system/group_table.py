@@ -251,6 +251,15 @@ class GroupTable:
         """
         return 0 < group <= self.newest and group not in self.rows
 
+    def may_revive(self, name: str, since: int) -> bool:
+        """Returns whether a request for this group may be a late attempt of a call whose group was dropped since (rule 92).
+
+        The name was free when ``since`` was the newest id. So the group of that call would have had a higher id.
+        """
+        if name in self.names or len(self.rows) == self.newest:  # the second test only saves time
+            return False
+        return any(id_ not in self.rows for id_ in range(since + 1, self.next_id))
+
     def outdated(self, dropped: int) -> bool:
         """Returns whether the table lags behind the point at which all groups with ids up to ``dropped`` had been dropped."""
         return self.newest < dropped or (self.newest == dropped and bool(self.rows))
@@ -264,7 +273,7 @@ class GroupTable:
             case r.EndRestore():
                 return self._end_restore(record.group, record.keep)
             case r.BeginDrop():
-                return self._begin_drop(record.name)
+                return self._begin_drop(record.name, record.group)
             case r.DropGroup():
                 return self._drop(record.name, record.group)
             case r.KnownKinds():
@@ -304,6 +313,8 @@ class GroupTable:
                 return GroupAnswer(there)
             return GroupAnswer(refusal=f"it exists already, with the kind {there.kind!r}")
         voters = tuple(sorted(record.members))
+        if record.since is not None and self.may_revive(name, record.since):
+            return GroupAnswer(refusal="a group was dropped meanwhile", missing=tuple(node for node, _ in voters))
         if not voters or not all(re.fullmatch("[0-9a-f]{32}", incarnation) for _, incarnation in voters):
             return GroupAnswer(refusal=f"the members {voters} are not valid")
         try:
@@ -351,9 +362,9 @@ class GroupTable:
         row = self.rows[group]
         return self._set_placement(replace(row, restoring=False)) if keep else self._drop(row.name, group)
 
-    def _begin_drop(self, name: str) -> GroupAnswer:
+    def _begin_drop(self, name: str, group: int) -> GroupAnswer:
         row = self.find(name)
-        if row is None:
+        if row is None or group not in (0, row.id):
             return GroupAnswer(refusal=f"there is no group {name!r}")
         if row.restoring:  # no call has reached the group, so it needs no tombstone
             return self._drop(name, row.id)

@@ -493,6 +493,8 @@ class CreateGroup(TableRecord, frozen=True):
     """The node that has proposed the record. 0: a tool re-creates the group, and ignores the owner's quota."""
     owner: str = ""
     pinned: bool = False
+    since: _Unsigned32 | None = None
+    """The record makes no group once one with a higher id has been dropped (rule 92). None: the record is never repeated."""
 
 
 class RestoreGroup(CreateGroup, frozen=True):
@@ -514,6 +516,8 @@ class BeginDrop(TableRecord, frozen=True):
     """Marks a group as being dropped; see :mod:`paxos.node.cluster.drops`."""
 
     name: str
+    group: int = 0
+    """The id of the group. 0: any group with this name."""
 
 
 class DropGroup(TableRecord, frozen=True):

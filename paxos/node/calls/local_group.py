@@ -448,8 +448,8 @@ class LocalNode(LocalGroup):
         self.refuse_fork()
         _answer_at_once(done, [info for info in self._runtime.groups.infos() if not info.restoring], timeout)
 
-    def drop_group(self, done: Completion, timeout: float, *, name: str, force: bool) -> None:
-        self._runtime.cluster.drop_group(done, name, timeout, force)
+    def drop_group(self, done: Completion, timeout: float, *, name: str, force: bool, group: int = 0) -> None:
+        self._runtime.cluster.drop_group(done, name, timeout, force, group)
 
     def members(self, done: Completion, timeout: float) -> None:
         _answer_at_once(done, self.group.members.present(), timeout)

@@ -11,6 +11,7 @@ work on to the parts in this folder. The module itself has two jobs:
   voters do not all know its kind.
 - It runs the program's calls ``create_group``, ``set_voters`` and ``drop_group``. A call builds its record from this node's
   state, which may be stale. The table checks the record when it applies it. ``create_group`` retries after a temporary refusal.
+  It and ``drop_group`` also outlive a change of the leader (rule 92).
 """
 
 from __future__ import annotations
@@ -38,11 +39,13 @@ from paxos.group.members.own_membership import OwnMembership
 from paxos.group.members.wait_reasons import group_waits_for
 from paxos.group.system.group_names import checked_name
 from paxos.group.system.group_table import GroupAnswer, GroupRow, Site
-from paxos.group.system.records import EMPTY, CreateGroup, KnownKinds, RestoreGroup, SetVoters
+from paxos.group.system.records import CreateGroup, KnownKinds, RestoreGroup, SetVoters
 from paxos.group.tasks.completion import Completion, nanoseconds
+from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Task, Tasks
 from paxos.group.tasks.subscriptions import Subscriptions
 from paxos.machine.context import epoch_at
+from paxos.node.cluster.commits import catch_up, commit
 from paxos.node.cluster.drops import Drops
 from paxos.node.cluster.group_restorer import STRIDE_INSTANCES, GroupRestorer
 from paxos.node.cluster.groups import Groups
@@ -222,10 +225,12 @@ class ClusterRuntime:
         voters: Iterable[int] | None,
         timeout: float,
         owner: str = "",
+        since: int | None = None,
     ) -> None:
         """Makes a group. ``completion`` gets its row after this node has applied the record.
 
-        Waits until the cluster is bootstrapped, and until all nodes know the kind.
+        Waits until the cluster is bootstrapped, and until all nodes know the kind. The attempt of a client names ``since``,
+        because it may come late (rule 92). If it may revive a dropped group, ``completion`` gets a newer ``since`` instead.
         """
         checked_name("group", name)
         if kind not in self.kinds:
@@ -234,13 +239,21 @@ class ClusterRuntime:
             )
         wanted, deadline = voter_ids(voters), self._tasks.now() + nanoseconds(timeout)
         self.steps.expect_groups()
-        self._tasks.start(self._create(name, kind, wanted, deadline, owner), completion)
+        self._tasks.start(self._create(name, kind, wanted, deadline, owner, given_since=since), completion)
 
-    def drop_group(self, completion: Completion, name: str, timeout: float, force: bool = False) -> None:
-        """Drops a group on all nodes; see :mod:`paxos.node.cluster.drops`."""
+    def drop_group(self, completion: Completion, name: str, timeout: float, force: bool = False, id_: int = 0) -> None:
+        """Drops a group on all nodes; see :mod:`paxos.node.cluster.drops`. ``id_`` 0: the group that has the name now."""
         checked_name("group", name)
         deadline = self._tasks.now() + nanoseconds(timeout)
-        self._tasks.start(self._drop(name, force, deadline), completion)
+        self._tasks.start(self._drop(name, id_, force, deadline), completion)
+
+    async def find_group(self, name: str, deadline: int) -> GroupRow:
+        """Returns the group that has a name now. Raises UnknownGroup. Use it on the applying thread."""
+        checked_name("group", name)
+        await catch_up(self._first, self._tasks, deadline)
+        if (row := self._table.find(name)) is None:
+            raise UnknownGroup(f"there is no group {name!r}")
+        return row
 
     def set_voters(self, completion: Completion, name: str, voters: Iterable[int] | None, timeout: float) -> None:
         """Changes the voters of a group. None: all cluster voters. ``completion`` gets the group once the change is complete."""
@@ -252,9 +265,7 @@ class ClusterRuntime:
     async def _set_voters(self, name: str, voters: list[int] | None, deadline: int) -> GroupInfo:
         first = self._first
         with _about_group(name):
-            await first.proposals.commit(EMPTY, deadline)  # afterwards this node knows the newest members and groups
-            if (row := self._table.find(name)) is None:
-                raise UnknownGroup(f"there is no group {name!r}")
+            row = await self.find_group(name, deadline)
             if row.id in self._table.dropping:
                 raise ChangeRefused(f"group {name!r}: it is being dropped")
             staying = staying_voters(first.members.present(), dict.fromkeys(self._table.leaving.copy(), 0))
@@ -266,7 +277,7 @@ class ClusterRuntime:
             if voters is not None and set(voters) < set(row.voters):
                 answers = await self.locator.ask(row.voters, row.id, min(deadline, self._tasks.now() + ASK_AGAIN_NS))
                 check_survivors(name, row.voters, voters, answers)
-            answer = await self._commit(SetVoters(row.id, voters).encode(), deadline)
+            answer: GroupAnswer = await first.proposals.commit(SetVoters(row.id, voters).encode(), deadline)
             if answer.group is None:
                 raise ChangeRefused(f"group {name!r}: {answer.refusal}")
             asked = answer.group
@@ -293,7 +304,8 @@ class ClusterRuntime:
         owner: str,
         start: int = 0,
         least_epoch: int = 0,
-    ) -> GroupRow | None:
+        given_since: int | None = None,
+    ) -> GroupRow | int | None:
         """Chooses the voters of a new group and proposes it. Tries again until the deadline while the cluster is not ready.
 
         A restore from a backup passes ``start``. The group then waits for its initial checkpoint, which has that instance.
@@ -302,12 +314,17 @@ class ClusterRuntime:
         make = partial(RestoreGroup, start=start) if start else CreateGroup
         repeat_until = deadline - min(LAST_ATTEMPT_NS, (deadline - self._tasks.now()) // 2)
         pinned = voters is not None or self.placer.needs_all_nodes(kind)
+        retry, since = Retry(deadline / 1e9), given_since or 0
         with _about_group(name), ExitStack() as reservation:
             last_error: PaxosError
             async for _ in self._tasks.attempts(deadline, first=0.02):
                 if not first.members.present().voters:
                     last_error = self._not_bootstrapped()
                     continue
+                if table.may_revive(name, since):
+                    since = table.newest
+                    if given_since is not None:
+                        return since  # only the client knows whether its call has ended
                 seen = first.applier.table_applied  # lets the table refuse voters that were chosen from a stale state
                 leader_unreported = table.newest == 0 and first.leadership.leader_id not in table.kinds
                 asked = self._first_voters(name, voters)
@@ -343,14 +360,15 @@ class ClusterRuntime:
                         creator=first.node_id,
                         owner=owner,
                         pinned=pinned,
+                        since=None if start else since,
                     )
-                    answer = await self._commit(record.encode(), deadline)
+                    answer: GroupAnswer = await commit(first, self._tasks, record.encode(), retry, repeatable=not start)
                     if not answer.refusal:
                         return answer.group
                     last_error = ChangeRefused(f"group {name!r}: {answer.refusal}")
                     if not answer.missing or self._tasks.now() > repeat_until:
                         break
-            raise last_error
+            raise retry.for_caller(last_error)
 
     def _check_first_of_kind(self, name: str, kind: str) -> PaxosError | None:
         """Returns why a kind cannot get its first group yet, or None. A kind with groups but no class takes bytes (rule 84)."""
@@ -371,16 +389,13 @@ class ClusterRuntime:
         own = self._wall()
         if abs(own - self._first.agreed.times.wall) <= CLOCKS_AGREE_NS:
             return own
-        await self._first.proposals.commit(EMPTY, deadline)
+        await catch_up(self._first, self._tasks, deadline)
         return self._first.agreed.times.wall
 
-    async def _drop(self, name: str, force: bool, deadline: int) -> None:
+    async def _drop(self, name: str, id_: int, force: bool, deadline: int) -> None:
         with _about_group(name):
-            await self._drops.drop(name, force, deadline)
-
-    async def _commit(self, record: bytes, deadline: int) -> GroupAnswer:
-        answer: GroupAnswer = await self._first.proposals.commit(record, deadline)
-        return answer
+            id_ = id_ or (await self.find_group(name, deadline)).id
+            await self._drops.drop(name, id_, force, deadline)
 
     def _not_bootstrapped(self) -> NotAvailable:
         down = [node for node, connected in self._first.engine.node.peers().items() if not connected]

@@ -15,12 +15,14 @@ from __future__ import annotations
 import contextlib
 from typing import Final
 
-from paxos.errors import OutcomeUnknown, PaxosError, UnknownGroup
+from paxos.errors import OutcomeUnknown, PaxosError
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.group_table import GroupAnswer, GroupRow
 from paxos.group.system.records import BeginDrop, DropGroup, Tombstone
+from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Future, Signal, Tasks
 from paxos.logger import logger
+from paxos.node.cluster.commits import commit
 from paxos.node.cluster.groups import Groups
 
 #: The time limit of one attempt to get a record chosen, and the pause between two attempts, in seconds.
@@ -51,12 +53,12 @@ class Drops:
                 self._finishing.add(id_)
                 self._tasks.start(self._finish(id_))
 
-    async def drop(self, name: str, force: bool, deadline: int) -> None:
-        """Begins a drop, and waits until the name is free. ``deadline`` is a time of the engine in ns."""
-        record = DropGroup(name) if force else BeginDrop(name)
-        answer: GroupAnswer = await self._first.proposals.commit(record.encode(), deadline)
+    async def drop(self, name: str, id_: int, force: bool, deadline: int) -> None:
+        """Begins a drop, and waits until the group with this id is gone. ``deadline`` is a time of the engine in ns."""
+        record = (DropGroup if force else BeginDrop)(name, id_).encode()
+        answer: GroupAnswer = await commit(self._first, self._tasks, record, Retry(deadline / 1e9), repeatable=True)
         if (row := answer.group) is None:
-            raise UnknownGroup(answer.refusal)
+            return  # an earlier attempt or another caller has dropped it
         if force:
             logger.warning("group %r was dropped by force: %s", name, RISK)
         try:

@@ -24,9 +24,11 @@ from paxos.group.system.kind_classes import KindClasses
 from paxos.group.system.records import Drop, DropNames
 from paxos.group.system.replication import Replication
 from paxos.group.tasks.messages import AskUnused
+from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Future, Tasks
 from paxos.machine.statemachine import StateMachine, extension_of
 from paxos.native.engine._node_engine import GroupEngine
+from paxos.node.cluster.commits import commit
 from paxos.status import Leader, UnusedData
 
 # -- what typed/ offers
@@ -206,8 +208,8 @@ class ClusterHost:
         await done
 
     async def commit(self, record: bytes, timeout: float) -> None:
-        """Proposes a record in the first group, and waits until it is applied here. Raises PaxosError."""
-        await self._first.proposals.commit(record, self.peers.deadline(timeout))
+        """Proposes a record that may be repeated in the first group, and waits until it is applied here. Raises PaxosError."""
+        await commit(self._first, self.tasks, record, Retry(self.peers.deadline(timeout) / 1e9), repeatable=True)
 
     def groups_of(self, kind: str) -> dict[int, str]:
         """Returns the names of all groups of a kind, by their ids."""

@@ -68,7 +68,7 @@ class GroupRestorer:
         groups: Groups,
         tasks: Tasks,
         kinds: tuple[str, ...],
-        create: Callable[..., Awaitable[GroupRow | None]],
+        create: Callable[..., Awaitable[GroupRow | int | None]],
         stride: int,
     ) -> None:
         self._groups, self._first, self._table = groups, groups.first, groups.table
@@ -138,7 +138,7 @@ class GroupRestorer:
 
         async def create() -> GroupRow:
             row = await self._create(name, kind, voters, deadline, "", start, epoch)
-            assert row is not None
+            assert isinstance(row, GroupRow)
             restore.group = row.id
             return row
 

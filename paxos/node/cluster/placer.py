@@ -22,15 +22,16 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from paxos.errors import ChangeRefused, ConfigError, OutcomeUnknown, Overloaded, UnknownGroup
+from paxos.errors import ChangeRefused, ConfigError, OutcomeUnknown, UnknownGroup
 from paxos.group.members.member_table import node_names
 from paxos.group.members.placement import GroupMove, Movable, RebalancePlan, tolerated_losses
 from paxos.group.members.wait_reasons import group_waits_for
 from paxos.group.system.group_table import GroupAnswer, GroupRow, Site
-from paxos.group.system.records import EMPTY, SetReplicas, SetVoters
+from paxos.group.system.records import SetReplicas, SetVoters
 from paxos.group.tasks.messages import Hosting
 from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Tasks
+from paxos.node.cluster.commits import catch_up, commit
 from paxos.node.cluster.groups import Groups
 from paxos.node.cluster.locator import FAILED, Locator
 from paxos.node.cluster.versions import Versions
@@ -95,17 +96,11 @@ class Placer:
         return [node for node in self._first.members.present().ids if node != self._first.node_id and not up.get(node)]
 
     async def _commit(self, record: bytes, deadline: int) -> Any:
-        """Proposes a record, and waits out an overload, because an overloaded cluster is the one that must grow."""
-        retry = Retry(deadline / 1e9)
-        while True:
-            try:
-                return await self._first.proposals.commit(record, deadline)
-            except Overloaded as error:
-                await self._tasks.sleep(retry.after(error, self._tasks.now() / 1e9))
+        return await commit(self._first, self._tasks, record, Retry(deadline / 1e9), repeatable=False)
 
     async def set_replicas(self, replicas: int, deadline: int) -> None:
         """Records the number of voters for new groups."""
-        await self._commit(EMPTY, deadline)  # afterwards this node knows the newest members
+        await catch_up(self._first, self._tasks, deadline)
         self._check_replicas(replicas)
         await self._commit(SetReplicas(replicas).encode(), deadline)
 
@@ -129,7 +124,7 @@ class Placer:
 
     async def _settled_voters(self, deadline: int) -> frozenset[int]:
         """Returns the voters of the cluster, as soon as no node joins or leaves."""
-        await self._commit(EMPTY, deadline)
+        await catch_up(self._first, self._tasks, deadline)
         connected_by = self._tasks.now() + CONNECTING_NS
         async for _ in self._tasks.attempts(deadline, first=0.02):
             members = self._first.members.present()

@@ -62,7 +62,7 @@ cdef class AttemptState:
                     break
         cdef double left = max(until - now, 0), timeout = min(left, self._length)
         self._begun, self._cut_short = now, until < last
-        return Call(reply, self.group, name, timeout, args, changes, self.moves, left - timeout, self.mixed and changes)
+        return Call(reply, self.group, name, timeout, args, changes, self.moves, left - timeout, self.mixed and changes, True)
 
     cpdef _note_limits(self, reply):
         try:

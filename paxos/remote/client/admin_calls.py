@@ -4,18 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from functools import partial
+from types import NoneType
 from typing import Any, Final
 
 from paxos.alarm import ends_process
-from paxos.errors import ConfigError, NodeClosed, NotAvailable, Overloaded, PaxosError, UnknownGroup
+from paxos.errors import ConfigError, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, UnknownGroup
 from paxos.group.members.member_table import Members
-from paxos.group.tasks.completion import NOBODY, Completion, Then, complete, complete_with
+from paxos.group.tasks.completion import NOBODY, Completion, Then, complete, complete_with, nanoseconds
+from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Future, run_call
 from paxos.group.tasks.subscriptions import ENDED
 from paxos.logger import logger
 from paxos.remote.client.link import Call, ClientLink, TargetGroup
 from paxos.remote.rpc.rights import FOR_PROGRAMS
-from paxos.remote.rpc.rpcs import RPCS, RpcEffect
+from paxos.remote.rpc.rpcs import RPCS, Created, RpcEffect
 from paxos.status import Leader
 
 #: ``post(begin, done, *arguments)`` calls ``begin(link, done, *arguments)`` in the event loop of a link.
@@ -35,14 +37,73 @@ def ask(link: ClientLink, done: Completion, group: TargetGroup, name: str, timeo
             f"this call concerns one node, but the client may use any of {link.addresses}. Nothing was sent. Connect "
             "another client with only the address of the node that you mean"
         )
-    # If the client moves to another cluster, an operator's call must not follow, even if it was not sent yet (rule 47).
-    moves = link.cluster_identity.moves if rpc.right not in FOR_PROGRAMS else None
-    changes = rpc.effect is not RpcEffect.NONE
+    if rpc.effect is RpcEffect.REPEATABLE:
+        run_call(_Steps(link, group, name, timeout).ask(name, arguments), done)
+        return
+    moves, changes = _moves_for(link, name), rpc.effect is not RpcEffect.NONE
     describes_node = name == "STATUS" and not group.wire_name and len(link.addresses) == 1
     done, pinned = Then(done, rpc.decode), rpc.effect is RpcEffect.NODE or describes_node
     link.begin(
         Call(done, group, name, timeout, (arguments,), changes, moves=moves, hold_seconds=rpc.hold, pinned=pinned)
     )
+
+
+def _moves_for(link: ClientLink, name: str) -> int | None:
+    """If the client moves to another cluster, an operator's call must not follow, even if it was not sent yet (rule 47)."""
+    return None if RPCS[name].right in FOR_PROGRAMS else link.cluster_identity.moves
+
+
+class _Steps:
+    """The requests of one change that is safe to repeat. They share a deadline, and all go to one cluster (rule 92)."""
+
+    def __init__(self, link: ClientLink, group: TargetGroup, name: str, timeout: float) -> None:
+        self._link, self._group, self._moves = link, group, _moves_for(link, name)
+        self._retry = Retry(link.loop.time() + nanoseconds(timeout) / 1e9)
+
+    async def ask(self, name: str, arguments: bytes) -> Any:
+        """Sends ``RPCS[name]`` until its outcome is known, and returns its result."""
+        link, rpc = self._link, RPCS[name]
+        while True:
+            reply: Future[bytes] = Future()
+            left, changes = max(self._retry.until - link.loop.time(), 0), rpc.effect is not RpcEffect.NONE
+            call = Call(reply, self._group, name, left, (arguments,), changes, self._moves, is_repeated=True)
+            link.begin(call)
+            try:
+                return rpc.decode(await reply)
+            except PaxosError as error:
+                # An unexpected error at the node has the cause PaxosError. The next attempt would meet the same fault.
+                may_pass = isinstance(error, OutcomeUnknown) and type(error.__cause__) in (NoneType, ConnectionError)
+                is_final = not may_pass or link.closed or call.moves != link.cluster_identity.moves
+                pause = self._retry.after(error, link.loop.time(), final=is_final)
+            finally:
+                self._moves = call.moves
+            await link.pause(pause)
+
+
+def create_group(
+    link: ClientLink, done: Completion, first: TargetGroup, timeout: float, name: str, kind: str, voters: list[int] | None
+) -> None:  # fmt: skip
+    """Begins a call of ``create_group``. Its result is the id of the group."""
+
+    async def create() -> int:
+        steps, created = _Steps(link, first, "CREATEGROUP", timeout), Created(0, 0)
+        while not created.group:
+            arguments: dict[str, object] = {"name": name, "kind": kind, "voters": voters, "since": created.since}
+            created = await steps.ask("CREATEGROUP", RPCS["CREATEGROUP"].encode(arguments))
+        return created.group
+
+    run_call(create(), done)
+
+
+def drop_group(link: ClientLink, done: Completion, first: TargetGroup, timeout: float, name: str, force: bool) -> None:
+    """Begins a call of ``drop_group``. Each attempt names the id, so none drops a later group with the same name."""
+
+    async def drop() -> None:
+        steps = _Steps(link, first, "DROPGROUP", timeout)
+        id_ = await steps.ask("FINDGROUP", RPCS["FINDGROUP"].encode({"name": name}))
+        await steps.ask("DROPGROUP", RPCS["DROPGROUP"].encode({"name": name, "force": force, "group": id_}))
+
+    run_call(drop(), done)
 
 
 class Watch:

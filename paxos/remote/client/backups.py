@@ -10,7 +10,7 @@ from typing import Any
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
 from paxos.group.backups.part_stream import PartStream
 from paxos.group.tasks.completion import NOBODY, Completion, ThreadFuture, complete
-from paxos.remote.client.link import Call, ClientLink, TargetGroup
+from paxos.remote.client.link import Arg, Call, ClientLink, TargetGroup
 from paxos.remote.rpc.replies import listed
 
 
@@ -67,18 +67,13 @@ class FetchedBackup(PartStream):
         elif not (self._own[0].connected or link.closed):
             raise NotAvailable("the connection to the node has ended")
         # Only the first call may go to another node. `hold_seconds` is infinite, because a checkpoint may take very long.
-        tried = len(link.addresses) if args == ("NEXT",) else 0
-        call = Call(
-            part,
-            TargetGroup(),
-            "BACKUP",
-            self._timeout,
-            (self._timeout, *args),
-            True,
-            failed_tries=tried,
-            hold_seconds=math.inf,
+        own, is_next = self._own[0], args == ("NEXT",)
+        if is_next:
+            own.keep_node()
+        words: tuple[Arg, ...] = self._timeout, *args
+        own.begin(
+            Call(part, TargetGroup(), "BACKUP", self._timeout, words, False, stays=is_next, hold_seconds=math.inf)
         )
-        self._own[0].begin(call)
 
     def close(self) -> None:
         """Ends the backup. The node may then remove the checkpoint that was being read."""

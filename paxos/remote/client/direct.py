@@ -10,7 +10,8 @@ connection to the node that its link uses. :mod:`paxos.api.client` offers each s
 
 **Why this is safe** (rule 39). The direct connection leads to the same node of the same cluster as the link's connection. It
 makes only the first attempt of a call, and handles only success. Every other outcome goes to the link, which continues as if it
-had made that attempt itself. So the rules for retries and failover exist only there.
+had made that attempt itself. So the rules for retries and failover exist only there. If the node falls silent under a query, the
+link gets the call, too, and the first answer counts.
 """
 
 from __future__ import annotations
@@ -33,7 +34,18 @@ from paxos.errors import PaxosError, error_repr
 from paxos.group.tasks.completion import NOBODY, Completion
 from paxos.logger import logger
 from paxos.remote.client._lone_calls import LoneRead
-from paxos.remote.client.link import GRACE_SECONDS, KEEPALIVE, Arg, Call, ClientLink, DirectAttempt, TargetGroup, Wire
+from paxos.remote.client.link import (
+    GRACE_SECONDS,
+    KEEPALIVE,
+    STILL_SILENT,
+    Arg,
+    Call,
+    ClientLink,
+    DirectAttempt,
+    TargetGroup,
+    Wire,
+)
+from paxos.remote.client.silence import PROBE_ID, Silence
 from paxos.remote.client.writes import LoneWrite
 from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import Identity
@@ -47,7 +59,10 @@ SHARED_SECONDS: Final = 0.05
 _DIAL_SECONDS: Final = 2.0  # the timeout of each step of connecting, and the pause between attempts, in seconds
 _POLL_MS: Final = 50  # while a call waits: ms between checks for a closed link or a timeout
 
+_SIGN_OF_LIFE: Final = [PROBE_ID, None]
+
 _Form = Callable[[Any], object] | None
+_HandOver = Callable[[Call, "_DirectConnection", float, object], None]
 
 
 class _DirectConnection:
@@ -60,6 +75,7 @@ class _DirectConnection:
         self._number = 0  # the number of the newest call
         self._last_request: object = None  # the fields of the last request
         self._last_packed = b""  # its bytes
+        self._silence = Silence()
         self.poller = select.poll()
         self.socket = socket.socket(wire.transport.get_extra_info("socket").family)
         #: The size limit for a value. Within this limit, a request fits the empty buffer of the socket, so sending never waits.
@@ -98,8 +114,8 @@ class _DirectConnection:
             raise PaxosError(f"{name} has failed: {outcome!r}")
         return outcome
 
-    def exchange(self, call: Call) -> Any:
-        """Makes a call, and returns its outcome as in :class:`DirectAttempt`."""
+    def exchange(self, call: Call, hand_over: _HandOver | None = None) -> Any:
+        """Makes a call, and returns its outcome as in :class:`DirectAttempt`. Calls ``hand_over`` if the node falls silent."""
         # SQL repeats one read constantly, so reuse its bytes. Reusing its number is safe: a lost reply ends the connection.
         request = call.arguments, call.name, call.group.wire_name, call.timeout
         if call.changes or request != self._last_request:
@@ -124,11 +140,18 @@ class _DirectConnection:
                     while (reply := next_reply(parser)) is not False:
                         if type(reply) is list and len(reply) > 1 and reply[0] == number:
                             return reply[1]
-                        if type(reply) is not int:
+                        if type(reply) is not int and reply != _SIGN_OF_LIFE:
                             return ConnectionError(f"the node has sent {error_repr(reply):.200}")
                         if reply == number:  # the write has stalled; see `Wire` for the kinds of replies
                             extension = 0.0
                     received_at = monotonic()
+                elif hand_over and self._silence.lasts(
+                    received_at, monotonic(), self.wire.round_trip, self.socket.send
+                ):
+                    hand_over(call, self, begun, STILL_SILENT)
+                    hand_over = None
+                if call.has_copy and call.completion.done():
+                    return ConnectionError("another node has answered")
                 if link.closed or link.cluster_identity.moves != self.moves:
                     return ConnectionError("the client was closed, or has gone on in another cluster")
                 # As in `Wire.is_late`, each byte from the node restarts the timeout, up to the end of the extension.
@@ -234,10 +257,10 @@ class Direct:
             self._shared_until = 0.0
             self._release_connection(conn)
 
-    def _exchange(self, conn: _DirectConnection, call: Call) -> Any:
+    def _exchange(self, conn: _DirectConnection, call: Call, hand_over: _HandOver | None = None) -> Any:
         """Makes a call on a claimed connection, and returns its outcome. Then the connection is released, or closed."""
         try:
-            outcome = conn.exchange(call)
+            outcome = conn.exchange(call, hand_over)
         except BaseException:
             conn.socket.close()  # a part of the reply may be lost
             raise
@@ -253,16 +276,17 @@ class Direct:
         if type(call.timeout) not in (int, float) or (conn := self._claim_connection(call.group, len(query))) is None:
             return False
         begun = monotonic()
-        outcome = self._exchange(conn, call)
+        outcome = self._exchange(conn, call, self._hand_over)
         if call.forms and (refusal := call.refusal_in(outcome)) is not None:
             outcome = refusal
         if isinstance(outcome, Exception):
-            self._resume(
-                call, self._link.resume, call, DirectAttempt(conn.wire, conn.moves, monotonic() - begun, outcome)
-            )
+            self._hand_over(call, conn, begun, outcome)
         else:
             call.completion.set_result(outcome)
         return True
+
+    def _hand_over(self, call: Call, conn: _DirectConnection, begun: float, outcome: object) -> None:
+        self._resume(call, self._link.resume, call, DirectAttempt(conn.wire, conn.moves, monotonic() - begun, outcome))
 
     def read(
         self, done: Completion, group: TargetGroup, query: bytes, form: Callable[[Any], object], owner: type,

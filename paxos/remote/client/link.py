@@ -15,6 +15,9 @@ one event loop.
 **Why a retry is safe.** The link resends a call only if it was certainly not executed, or if it changes nothing. Retries after an
 unknown outcome need duplicate detection, and are the job of :mod:`paxos.remote.client.write_attempts`.
 
+**A silent node** (:mod:`paxos.remote.client.silence`) counts as a broken wire, but only for the calls that the link or their
+owner repeats. The other calls keep the wire until their timeout.
+
 **The client stays in its cluster** (rule 47). Each node reports its cluster before any result, and the link rejects nodes of
 other clusters. The exception is a *move*: the client goes on in a cluster that was restored or recovered from its own. That
 cluster may lack acknowledged writes, so a call that was sent before a move is never resent after it. The fields named ``moves``
@@ -35,7 +38,6 @@ import math
 import os
 import socket
 import ssl
-import sys
 from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
@@ -60,11 +62,12 @@ from paxos.errors import (
 )
 from paxos.group.calls._caller import Numbers
 from paxos.group.calls.deadlines import Deadlines, not_run_in_time
-from paxos.group.tasks.completion import Completion, complete, complete_raised, complete_with
-from paxos.group.tasks.runner import Future
+from paxos.group.tasks.completion import NOBODY, Completion, complete, complete_raised, complete_with
+from paxos.group.tasks.runner import Future, run_call
 from paxos.logger import logger
 from paxos.machine.calls import WITHHELD_MARK
 from paxos.remote.client._collector import RequestCollector
+from paxos.remote.client.silence import SILENT_SECONDS, LateAnswer, Silence
 from paxos.remote.rpc._packing import packed, time_limits
 from paxos.remote.rpc.addresses import give_up, parse_endpoint
 from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity, no_node, node_tag
@@ -73,7 +76,7 @@ from paxos.remote.rpc.rpcs import RPCS, Place
 from paxos.remote.rpc.tls_contexts import NEEDS_TLS, reason_of
 from paxos.remote.rpc.user_credentials import UserCredentials
 from paxos.status import id_of
-from paxos.syscalls import keep_alive
+from paxos.syscalls import keep_alive, limit_retransmission
 
 #: A call waits this many seconds beyond its timeout for the node's answer, because the node knows the outcome best.
 GRACE_SECONDS: Final = 0.5
@@ -85,6 +88,10 @@ _FIRST_PAUSE_SECONDS: Final = 0.02
 _LONGEST_PAUSE_SECONDS: Final = 0.5
 #: TCP keepalive settings. A call may have no timeout, so TCP must detect a dead machine. This takes 10 + 3 * 5 seconds.
 KEEPALIVE: Final = 10, 5, 3
+#: The same limit for a silent node. Its probe is not acknowledged, so keepalive would not begin.
+_RETRANSMIT_SECONDS: Final = 25
+#: A read that has lost more connections than there are nodes pauses before each further attempt.
+_RESEND_PAUSE_SECONDS: Final = 0.25
 #: Flow control: large writes wait at the client while a connection has so many bytes of them in flight. At twice as many, the
 #: node would stop reading, and small urgent calls such as the renewal of a lease could not pass (rule 91). The groups that have
 #: large writes in flight get equal parts of the window.
@@ -119,7 +126,13 @@ class DirectAttempt(NamedTuple):
     moves: int
     seconds: float
     outcome: object
-    """The answer of the node, or ConnectionError, or TimeoutError. The argument of the last says whether data was arriving."""
+    """The answer of the node, or ConnectionError, or TimeoutError. The argument of the last says whether data was arriving.
+
+    ``STILL_SILENT``: the call is a query, and its thread goes on waiting for a silent node.
+    """
+
+
+STILL_SILENT: Final = object()
 
 
 @dataclass(slots=True, eq=False)
@@ -205,7 +218,7 @@ class KnownGroups:
 
 
 class Call(msgspec.Struct, eq=False):
-    """One RPC, with its options and its progress. Compiled code passes the fields up to ``mixed`` by position."""
+    """One RPC, with its options and its progress. Compiled code passes the fields up to ``is_repeated`` by position."""
 
     completion: Completion  # receives the result or the error
     group: TargetGroup
@@ -218,8 +231,11 @@ class Call(msgspec.Struct, eq=False):
     extension: float = 0.0
     # Whether this is a batch of writes with different deadlines. A node without a leader or capacity must refuse it at once.
     mixed: bool = False
+    is_repeated: bool = False  # whether the owner of this write repeats it after an unknown outcome
     until: float = 0.0  # the deadline on the clock of the loop; `begin` sets it
-    failed_tries: int = 0  # on how many connections the call has failed. A high initial value forbids a failover
+    failed_tries: int = 0  # on how many connections the call has failed
+    stays: bool = False  # whether the call concerns one connection, and so never fails over
+    has_copy: bool = False  # of a query: whether it also waits at a silent node
     hold_seconds: float = 0.0  # for how long a node may keep the call beyond its deadline
     is_long_poll: bool = False  # whether the call waits for a change; such a call does not keep a dropped client alive
     refused: bool = False  # whether the last node has answered that it cannot serve the call
@@ -273,6 +289,12 @@ class Call(msgspec.Struct, eq=False):
         if isinstance(error, VersionRefused):
             return self.name == "READ"  # each node answers with its own class, but only the leader runs commands
         return isinstance(error, DiskFull | NodeClosed | NotAvailable) and not self.mixed
+
+    def may_leave_silent_node(self, now: float) -> bool:
+        """Returns whether the call is safe to repeat, and gains from that."""
+        if self.name == "READ":  # a slow query silences each node that it reaches, so it moves only once
+            return not self.has_copy and now < self.until
+        return (self.is_repeated or not self.changes) and not self.stays
 
     def refuse(self, error: PaxosError) -> None:
         """Ends a call that no node can serve."""
@@ -440,7 +462,7 @@ class ClientLink:
         reply = self.loop.create_future()
         until = self.loop.time() + _DIAL_SECONDS
         args = (rpc.encode({"name": name}),)
-        call = Call(reply, TargetGroup(), "LOCATE", _DIAL_SECONDS, args, False, until=until, failed_tries=sys.maxsize)
+        call = Call(reply, TargetGroup(), "LOCATE", _DIAL_SECONDS, args, False, until=until, stays=True)
         wire.send(call, _DIAL_SECONDS)
         if not self._check_is_scheduled:
             self._schedule_timeout_check()
@@ -456,10 +478,16 @@ class ClientLink:
 
     def resume(self, call: Call, sent: DirectAttempt) -> None:
         """Takes over a call that was sent on the direct connection, as if this link had sent it."""
+        if call.has_copy:
+            return  # this link has the call already
         call.until, call.moves = self.loop.time() + call.timeout - sent.seconds, sent.moves
         if not self._check_is_scheduled:
             self._schedule_timeout_check()
-        if isinstance(sent.outcome, TimeoutError):
+        if sent.outcome is STILL_SILENT:
+            if self._has_other_nodes():
+                call.has_copy = self._may_leave(call, sent.wire)
+                self._leave_silent(sent.wire, [call] if call.has_copy else [])
+        elif isinstance(sent.outcome, TimeoutError):
             self._end_late(sent.wire, call, *sent.outcome.args)
         elif isinstance(sent.outcome, ConnectionError):
             self._fail_or_resend(sent.wire, [call], str(sent.outcome))
@@ -507,6 +535,11 @@ class ClientLink:
         self._separate_links = [each for each in self._separate_links if not each.closed] + [link]
         return link
 
+    def keep_node(self) -> None:
+        """Forgets the other addresses, so that the link does not leave its present node when that is busy for long."""
+        if self.wire is not None:
+            self.addresses, self._next = [self.wire.address], 0
+
     @property
     def connected(self) -> bool:
         """Whether a new call is sent at once."""
@@ -544,6 +577,8 @@ class ClientLink:
         if self.routes:
             self.routes.end_late(now)
         for wire in list(self._wires):
+            if wire.is_silent(now, self._has_other_nodes):
+                self._leave_silent(wire, self._take_repeatable(wire))
             late = [number for number, call in wire.calls.items() if now > call.until and wire.is_late(call, now)]
             for number in late:
                 self._end_late(wire, wire.pop(number), was_receiving=now < wire.progress_at + GRACE_SECONDS)
@@ -563,15 +598,41 @@ class ClientLink:
         """Ends a call that was sent and has no answer in time. ``was_receiving``: data was still on its way."""
         error_type = OutcomeUnknown if call.changes else NotAvailable
         self._retire(wire)  # the machine may be dead. This comes first, because the completion may retry at once
-        if self.routes:
-            silent_since = self.loop.time() - max(call.timeout, _DIAL_SECONDS)
-            if wire.received_at < silent_since:
-                # A whole zone may be gone. Connect anew to each silent node, or each of them would cost a call its timeout.
-                for other in self.wires().values():
-                    if other.received_at < silent_since:
-                        self._retire(other)
+        self._retire_quiet_wires(wire, max(call.timeout, _DIAL_SECONDS))
         why = _SLOW_NETWORK if was_receiving else f"has not answered within {call.timeout:g} s"
         call.end(error_type(f"the node at {wire.address} {why}"))
+
+    # -- silent nodes
+
+    def _has_other_nodes(self) -> bool:
+        return len(self._dial_targets()) > 1
+
+    def _may_leave(self, call: Call, wire: Wire) -> bool:
+        return call.may_leave_silent_node(self.loop.time()) and self._avoid_node(call, wire) > 1
+
+    def _take_repeatable(self, wire: Wire) -> list[Call]:
+        """Removes the calls that can go on at another node from a silent wire. A query also stays, because it may be slow."""
+        calls = {number: wire.pop(number) for number, call in list(wire.calls.items()) if self._may_leave(call, wire)}
+        for number, call in calls.items():
+            if call.name == "READ":
+                call.has_copy = True
+                wire.calls[number] = msgspec.structs.replace(call, completion=LateAnswer(call.completion), stays=True)
+        return list(calls.values())
+
+    def _leave_silent(self, wire: Wire, calls: list[Call]) -> None:
+        """Fails ``calls`` over. New calls go to another node."""
+        if not wire.retired:
+            self._retire_quiet_wires(wire, SILENT_SECONDS)
+        wire.limit_retransmission()
+        self._fail_or_resend(wire, calls, "it has fallen silent")
+
+    def _retire_quiet_wires(self, failed: Wire, seconds: float) -> None:
+        """A whole zone may be gone. Connects anew to each node that is as quiet, or each of them would delay a call."""
+        silent_since = self.loop.time() - seconds
+        if self.routes and failed.received_at < silent_since:
+            for other in self.wires().values():
+                if other.received_at < silent_since:
+                    self._retire(other)
 
     def all_reasons(self) -> str:
         """Says for each address why there is no connection."""
@@ -636,8 +697,9 @@ class ClientLink:
         is_redirect = group_is_elsewhere and is_routed
         if not node_is_closing and not is_redirect:
             call.failed_tries += 1
-        may_resend = not self.closed and call.follows is None
-        if may_resend and call.failed_tries < nodes and self.loop.time() < call.until:
+        if node_is_closing:
+            self._renew_time(call)
+        if self._may_resend(call) and call.failed_tries < nodes and self.loop.time() < call.until:
             self._send_when_connected(call)
         else:
             call.refused = not node_is_closing
@@ -656,13 +718,31 @@ class ClientLink:
         for call in calls:
             call.failed_tries += 1
             nodes = self._avoid_node(call, wire)
-            if call.changes or self.closed or call.follows or call.failed_tries > nodes:
+            may_resend = not call.changes and self._may_resend(call)
+            if may_resend and call.failed_tries <= nodes:
+                self._renew_time(call)
+                self._send_when_connected(call)
+            elif may_resend and self.loop.time() + _RESEND_PAUSE_SECONDS < call.until:
+                run_call(self._resend_after_pause(call), NOBODY)
+            else:
                 error_type = OutcomeUnknown if call.changes else NotAvailable
                 error = error_type(f"the connection to the node at {wire.address} has ended during the call: {why}")
                 error.__cause__ = ConnectionError(why)
                 call.end(error)
-            else:
-                self._send_when_connected(call)
+
+    def _may_resend(self, call: Call) -> bool:
+        return not (self.closed or call.follows or call.stays)
+
+    def _renew_time(self, call: Call) -> None:
+        """If a node may keep a call beyond its timeout, that timeout is for each step. So the next node gets all of it."""
+        if call.hold_seconds:
+            call.until = self.loop.time() + call.timeout
+
+    async def _resend_after_pause(self, call: Call) -> None:
+        await self.pause(_RESEND_PAUSE_SECONDS)
+        if not call.completion.done():
+            call.timeout = max(call.until - self.loop.time(), 0)
+            self.begin(call)
 
     def _retire(self, wire: Wire) -> None:
         """Takes a connection out of use. New calls go to the next node, and the calls in flight still get their results."""
@@ -780,8 +860,9 @@ class ClientLink:
     async def _greet(self, wire: Wire, name: str, *args: Arg) -> object:
         """Makes a call on a new connection. Each call has its own time limit, because the node may be far away."""
         reply: asyncio.Future[object] = self.loop.create_future()
-        # `until` stays 0, so the call is not retried at another node. `hold_seconds` exempts it from `_end_late_calls`.
-        wire.send(Call(reply, TargetGroup(), name, _DIAL_SECONDS, args, True, hold_seconds=math.inf), _DIAL_SECONDS)
+        # `hold_seconds` exempts the call from `_end_late_calls`.
+        call = Call(reply, TargetGroup(), name, _DIAL_SECONDS, args, True, stays=True, hold_seconds=math.inf)
+        wire.send(call, _DIAL_SECONDS)
         async with asyncio.timeout(self._step_seconds() + wire.round_trip):
             return await reply
 
@@ -865,6 +946,8 @@ class Wire(asyncio.BufferedProtocol):
         self.result_at = -math.inf  # the time of the last result of a call that follows another one
         self.progress_at = -math.inf  # the time of the last sign of life, or of the last part of an incomplete reply
         self.received_at = -math.inf  # the time of the last byte
+        self._busy_since = math.inf  # when `is_silent` first saw calls in flight
+        self._silence = Silence()
         self.round_trip = 0.0  # in seconds, as measured while connecting
         self.open = False
         self.cluster: str | None = None  # the node's cluster token. None: not reported yet; empty: not bootstrapped yet
@@ -900,6 +983,20 @@ class Wire(asyncio.BufferedProtocol):
         else:  # each byte from the node restarts the timeout, up to the end of the extension
             until = min(self.received_at + call.timeout, call.until + call.extension)
         return now >= max(until, call.until) + call.hold_seconds + GRACE_SECONDS + self.round_trip
+
+    def is_silent(self, now: float, has_other_nodes: Callable[[], bool]) -> bool:
+        """Call this regularly. A client with nowhere else to go asks for no sign of life, and keeps waiting."""
+        self._busy_since = min(self._busy_since, now) if self.calls else math.inf
+        heard_at = max(self.received_at, self._busy_since)
+        if now < heard_at + SILENT_SECONDS or not self.open or self.cluster is None or not has_other_nodes():
+            return False
+        return self._silence.lasts(heard_at, now, self.round_trip, self.transport.write)
+
+    def limit_retransmission(self) -> None:
+        """Lets TCP end this connection if the machine is dead. The calls that stay on it may have no timeout."""
+        sock = self.transport.get_extra_info("socket")
+        if self.open and sock is not None and not self.address.startswith("unix:"):
+            limit_retransmission(sock, _RETRANSMIT_SECONDS)
 
     def send(self, call: Call, timeout: float) -> None:
         """Sends a call with this timeout, or queues it if the window is full. Ends a call that must not go to this node."""

@@ -30,7 +30,7 @@ from paxos.machine.calls import BUILT_IN_MARK, NOT_AS_BYTES, Command, method_for
 from paxos.machine.choice import class_names, machine_id
 from paxos.machine.statemachine import check_consistency
 from paxos.remote.client import writes
-from paxos.remote.client.admin_calls import Watch, ask
+from paxos.remote.client.admin_calls import Watch, ask, create_group, drop_group
 from paxos.remote.client.backups import FetchedBackup
 from paxos.remote.client.events import subscribe
 from paxos.remote.client.link import Call, TargetGroup
@@ -296,7 +296,10 @@ class RemoteNode(RemoteGroup):
             target.bind(id_)
             return RemoteGroup(self._connection, target)
 
-        self.rpcs.create_group(Then(done, made), timeout, name=name, kind=kind, voters=voter_ids(voters))
+        self._post(create_group, Then(done, made), self._target, timeout, name, kind, voter_ids(voters))
+
+    def drop_group(self, done: Completion, timeout: float, *, name: str, force: bool) -> None:
+        self._post(drop_group, done, self._target, timeout, name, force)
 
     # -- the calls of `admin`
 

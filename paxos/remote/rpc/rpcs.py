@@ -11,7 +11,7 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Any, Final, Literal
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 
@@ -51,6 +51,8 @@ class RpcEffect(enum.Enum):
 
     NONE = enum.auto()
     """The call changes nothing, so the client may repeat it at any node."""
+    REPEATABLE = enum.auto()
+    """The client repeats the call at any node, because a late attempt cannot undo a later call (rule 92)."""
     CLUSTER = enum.auto()
     """The call has the same effect at every node. The client tries the next node only after a refusal."""
     NODE = enum.auto()
@@ -133,6 +135,13 @@ class Place(msgspec.Struct, frozen=True):
     everywhere: bool = False
 
 
+class Created(msgspec.Struct, frozen=True):
+    """The result of CREATEGROUP. If ``group`` is 0, the call has made none, and the client must send it again with ``since``."""
+
+    group: int
+    since: int
+
+
 def _watch(method: str, scope: Scope, value: Any) -> Rpc:
     """Returns a call that answers as soon as a value is not in the list ``known``, or after ``HOLD_SECONDS``."""
     return Rpc(method, ANY_USER, scope, RpcEffect.NONE, {"known": list[value]}, value, HOLD_SECONDS)
@@ -152,6 +161,8 @@ _CHANGE: Final = {
     "give_up": list[str],
 }
 _VOTERS: Final = list[int] | None
+_ID: Final = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
+_CREATE: Final = {"name": str, "kind": str, "voters": _VOTERS, "since": _ID}
 _PLAN: Final = {"replicas": int | None, "unpin": list[str]}
 _MOVES: Final = {"replicas": int, "moves": list[GroupMove]}
 
@@ -165,10 +176,11 @@ RPCS: Final[dict[str, Rpc]] = {
     "NEXTLEADER": _watch("leaders", _GROUP, Leader | None),
     "NEXTMEMBERS": _watch("memberships", _NODE, Members),
     "NEXTGROUPS": _watch("group_changes", _NODE, int),
-    "CREATEGROUP": Rpc(
-        "create_group", CREATE, _NODE, RpcEffect.CLUSTER, {"name": str, "kind": str, "voters": _VOTERS}, int
+    "CREATEGROUP": Rpc("create_group", CREATE, _NODE, RpcEffect.REPEATABLE, _CREATE, Created),
+    "FINDGROUP": Rpc("find_group", b"PAXOS.DROP", _NODE, RpcEffect.NONE, {"name": str}, int),
+    "DROPGROUP": Rpc(
+        "drop_group", b"PAXOS.DROP", _NODE, RpcEffect.REPEATABLE, {"name": str, "force": bool, "group": _ID}
     ),
-    "DROPGROUP": Rpc("drop_group", b"PAXOS.DROP", _NODE, RpcEffect.CLUSTER, {"name": str, "force": bool}),
     "CHANGEMEMBERS": Rpc("change_members", b"PAXOS.MEMBER", _NODE, RpcEffect.CLUSTER, _CHANGE, Members),
     "SETVOTERS": Rpc(
         "set_voters", b"PAXOS.MEMBER", _NODE, RpcEffect.CLUSTER, {"name": str, "voters": _VOTERS}, GroupInfo
@@ -178,7 +190,7 @@ RPCS: Final[dict[str, Rpc]] = {
     "MOVEGROUPS": Rpc("move_groups", b"PAXOS.MEMBER", _NODE, RpcEffect.CLUSTER, _MOVES, list[int]),
     "UPGRADE": Rpc("upgrade", b"PAXOS.UPGRADE", _NODE, RpcEffect.CLUSTER, {"kind": str | None}, int, math.inf),
     "UNUSEDDATA": Rpc("unused_data", b"PAXOS.DROPDATA", _NODE, RpcEffect.NONE, {}, list[UnusedData], math.inf),
-    "DROPDATA": Rpc("drop_data", b"PAXOS.DROPDATA", _NODE, RpcEffect.CLUSTER, {"tickets": list[bytes]}),
+    "DROPDATA": Rpc("drop_data", b"PAXOS.DROPDATA", _NODE, RpcEffect.REPEATABLE, {"tickets": list[bytes]}),
     "TABLESLEFT": Rpc("tables_left", b"PAXOS.DROPDATA", _NODE, RpcEffect.NONE, {}, dict[str, int], math.inf),
     "SETEVENTLIMIT": Rpc("set_event_limit", b"PAXOS.EVENTLIMIT", _GROUP, RpcEffect.CLUSTER, {"size": int}),
     "SETQUOTA": Rpc("set_quota", b"PAXOS.QUOTA", _GROUP, RpcEffect.CLUSTER, {"size": int}),

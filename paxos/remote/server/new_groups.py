@@ -12,13 +12,20 @@ from concurrent.futures import Future
 from typing import Any, Final
 
 from paxos.errors import ChangeRefused, Overloaded
+from paxos.group.system.group_table import GroupRow
 from paxos.group.tasks.completion import Completion, complete, complete_with
 from paxos.node.node_runtime import NodeRuntime
+from paxos.remote.rpc.rpcs import RPCS, Created
 from paxos.remote.server.budgets import Share, budgets_of
 
 #: After creating a group, a user yields to others for _PAUSE_FACTOR times the call's duration, but at most
 #: _LONGEST_PAUSE_SECONDS.
 _PAUSE_FACTOR, _LONGEST_PAUSE_SECONDS = 3, 0.1
+
+
+def created(outcome: GroupRow | int) -> Created:
+    """Returns the result of CREATEGROUP, for an outcome of ``ClusterRuntime.create_group``."""
+    return Created(0, outcome) if isinstance(outcome, int) else Created(outcome.id, 0)
 
 
 class NewGroups:
@@ -29,9 +36,9 @@ class NewGroups:
         self._locks: Final[defaultdict[str, asyncio.Lock]] = defaultdict(asyncio.Lock)
 
     async def create(
-        self, done: Completion, share: Share, timeout: float, name: str, kind: str, voters: list[int] | None
+        self, done: Completion, share: Share, timeout: float, name: str, kind: str, voters: list[int] | None, since: int
     ) -> None:
-        """Creates a group. Completes ``done`` with the group's id, or with the error."""
+        """Creates a group. Completes ``done`` with the reply to CREATEGROUP, or with the error."""
         loop, owner, lock = asyncio.get_running_loop(), share.name, self._locks[share.name]
         first, table, deadline = self._runtime.first, self._runtime.groups.table, loop.time() + timeout
         try:
@@ -55,12 +62,12 @@ class NewGroups:
                 if table.find(name) is None and (why := table.why_full(owner)):
                     raise ChangeRefused(f"group {name!r}: {why}")
             left = max(deadline - loop.time(), 0.001)
-            self._runtime.cluster.create_group(step := Future(), name, kind, voters, left, owner)
+            self._runtime.cluster.create_group(step := Future(), name, kind, voters, left, owner, since)
             made = asyncio.wrap_future(step)
             while not (made.done() or done.done()):  # the creation may wait for ever for a node that lacks the kind
                 await asyncio.wait([made], timeout=_LONGEST_PAUSE_SECONDS)
             if not made.cancel():
-                complete(done, b"%d" % made.result().id)
+                complete(done, RPCS["CREATEGROUP"].encode_result(created(made.result())))
         except Exception as error:
             complete_with(done, error)
         finally:

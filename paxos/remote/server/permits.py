@@ -28,7 +28,7 @@ _SHARED: Final = frozenset(
 )
 #: As in the ACLs of Redis, the right ``~pattern`` admits a user to the groups whose names match. ``~*`` admits to all.
 #: These calls concern only the group in their argument ``name``. Any other call about the whole node needs the right ``~*``.
-_BY_ARGUMENT: Final = frozenset({"CREATEGROUP", "DROPGROUP", "SETVOTERS", "LOCATE"})
+_BY_ARGUMENT: Final = frozenset({"CREATEGROUP", "FINDGROUP", "DROPGROUP", "SETVOTERS", "LOCATE"})
 
 
 def lacking_group(user: User, call: str, group: str, arguments: dict[str, Any]) -> str | None:

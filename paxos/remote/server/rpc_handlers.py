@@ -17,6 +17,7 @@ from paxos.node.calls.local_group import LocalGroup, LocalNode
 from paxos.node.node_runtime import RUNTIMES
 from paxos.node.status.overview import Problem, take_overview
 from paxos.remote.rpc.rpcs import HOLD_SECONDS, Place, Rpc, Scope
+from paxos.remote.server.new_groups import created
 from paxos.remote.server.permits import shown_to
 from paxos.remote.server.users import User
 
@@ -48,7 +49,14 @@ class _Encoding(Then):
 
 
 def _create_group(calls: LocalNode, done: Completion, **arguments: Any) -> None:
-    calls.create_group(Then(done, lambda made: made.id), **arguments)
+    calls.runtime.cluster.create_group(Then(done, created), **arguments)
+
+
+def _find_group(calls: LocalNode, done: Completion, name: str, timeout: float) -> None:
+    tasks = calls.runtime.tasks
+    tasks.start(
+        calls.runtime.cluster.find_group(name, tasks.now() + nanoseconds(timeout)), Then(done, lambda row: row.id)
+    )
 
 
 def _watch(method: str, calls: LocalGroup, done: Completion, known: list[object], timeout: float) -> None:
@@ -127,6 +135,7 @@ def _restore_step(step: str, calls: LocalNode, done: Completion, timeout: float,
 #: Handlers for the methods that the backend lacks, or that take different arguments in the backend.
 _HANDLERS: Final[dict[str, Callable[..., None]]] = {
     "create_group": _create_group,
+    "find_group": _find_group,
     "locate": _locate,
     "catch_up": _catch_up,
     "next_failure": _next_failure,

@@ -163,6 +163,23 @@ def test_a_late_proposal_of_hosts_does_not_undo_the_choice_of_an_operator() -> N
     assert [(each.hosts, each.wanted) for each in copy_of(table).rows.values()] == [((2,), 1)]
 
 
+def test_a_late_record_neither_revives_a_dropped_group_nor_drops_a_new_one() -> None:
+    """Rule 92. The node that proposes a record may not know the drop yet, so the table decides."""
+    table = table_with("ledger")
+
+    def create(name: str, since: int) -> int | None:
+        row = table.change(10, CreateGroup(name, "ledger", MEMBERS, True, since=since)).group
+        return row and row.id
+
+    assert [create("a", 0), create("b", 0), create("c", 0)] == [1, 2, 3]
+    table.change(10, DropGroup("b", 2))
+    assert [create("a", 0), create("b", 0), create("b", 1), create("b", 2)] == [1, None, None, 4]
+    table.change(10, BeginDrop("b", 2))
+    assert not table.dropping
+    table.change(10, DropGroup("b", 4))
+    assert [create("b", 3), create("b", 4)] == [None, 5]
+
+
 def test_names_ids_and_epochs_follow_a_model_through_any_creates_drops_and_restarts() -> None:
     """Rules 41 and 43. The clocks of the callers are wrong, groups end in any order, and records come late."""
     for seed in range(20):

@@ -45,13 +45,13 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.Skip(1, 2, "0000abcd"), tagged('{"type":"Skip","instance":1,"index":2,"checksum":"0000abcd"}')),
     (r.CreateGroup("a", "k", [(1, "ab")], True, 4), tagged(
         '{"type":"CreateGroup","name":"a","kind":"k","members":[[1,"ab"]],"everywhere":true,"seen":4,"wanted":0,'
-        '"epoch":0,"first_epoch":null,"creator":0,"owner":"","pinned":false}')),
+        '"epoch":0,"first_epoch":null,"creator":0,"owner":"","pinned":false,"since":null}')),
     (r.RestoreGroup("a", "k", [(1, "ab")], True, start=9), tagged(
         '{"type":"RestoreGroup","name":"a","kind":"k","members":[[1,"ab"]],"everywhere":true,"seen":null,"wanted":0,'
-        '"epoch":0,"first_epoch":null,"creator":0,"owner":"","pinned":false,"start":9,"restoring":true}')),
+        '"epoch":0,"first_epoch":null,"creator":0,"owner":"","pinned":false,"since":null,"start":9,"restoring":true}')),
     (r.EndRestore(7, True), tagged('{"type":"EndRestore","group":7,"keep":true}')),
     (r.DropGroup("a", 7), tagged('{"type":"DropGroup","name":"a","group":7}')),
-    (r.BeginDrop("a"), tagged('{"type":"BeginDrop","name":"a"}')),
+    (r.BeginDrop("a", 2), tagged('{"type":"BeginDrop","name":"a","group":2}')),
     (r.NewEpoch(7), tagged('{"type":"NewEpoch","least":7}')),
     (r.NewEpoch(7, "ab"), tagged('{"type":"NewEpoch","least":7,"parent":"ab"}')),
     (r.Tombstone(7), tagged('{"type":"Tombstone","group":7}')),

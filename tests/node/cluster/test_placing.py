@@ -18,6 +18,7 @@ from paxos.config import NodeOptions
 from paxos.group.calls.proposals import Proposals
 from paxos.group.members.placement import MOVES_AT_ONCE
 from paxos.group.system.group_table import GroupTable
+from paxos.group.tasks.completion import NOBODY
 from paxos.kv.machine import KvStateMachine
 from paxos.node.cluster.kinds import Kinds
 from paxos.node.status.overview import take_overview
@@ -232,8 +233,8 @@ async def test_pinned_groups_stay_until_they_are_unpinned(sim: Zoned) -> None:
 async def test_a_plan_does_not_call_a_group_pinned_that_is_being_dropped(sim: Zoned) -> None:
     await sim.make(1)
     await sim.node(1).create_group("mine", kind="account", voters=[1, 2, 3])
-    planning = sim.admin._ask(sim.admin._node.rpcs.plan_moves, 5, replicas=3, unpin=[])
-    _, plan = await asyncio.gather(sim.node(1).drop_group("t0"), planning)
+    sim.node(1)._runtime.cluster.drop_group(NOBODY, "t0", 5, id_=1)  # with the id, its record goes out at once
+    plan = await sim.admin._ask(sim.admin._node.rpcs.plan_moves, 5, replicas=3, unpin=[])
     assert (plan.moves, plan.pinned) == ([], ["mine"])
 
 

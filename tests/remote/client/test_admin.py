@@ -32,7 +32,6 @@ pytestmark = pytest.mark.usefixtures("patient_clients")
 
 MEMBERS = paxos.Members(3, (), False)
 CHANGES: list[Callable[[paxos.Client], Any]] = [
-    lambda client: client.drop_group("a"),
     lambda client: client.admin.remove(3),
     lambda client: client.admin.set_voters("a", [1]),
     lambda client: client.admin.upgrade(),
@@ -79,7 +78,7 @@ def opened(path: Path) -> paxos.SyncNode:
 @story
 async def test_a_change_goes_to_the_next_node_only_after_a_refusal(tmp_path: Path) -> None:
     async with Fake(tmp_path / "1", hang_up) as one, Fake(tmp_path / "2", says(paxos.ChangeRefused())) as two:
-        for change in [*CHANGES, lambda client: client.create_group("a", kind="k")]:
+        for change in CHANGES:
             for one.answer, error in (
                 (hang_up, paxos.OutcomeUnknown),
                 (says(paxos.NotAvailable()), paxos.ChangeRefused),
@@ -126,7 +125,7 @@ async def test_a_group_that_is_made_after_a_move_works_there(tmp_path: Path) -> 
     async with Fake(tmp_path / "1", hang_up) as node, paxos.connect(node.address) as client:
         with pytest.raises(paxos.OutcomeUnknown):
             await client.propose(b"ends the connection")
-        node.answer, node.cluster = says(7), msgspec.json.encode(Identity("new", 1, ("a",)))
+        node.answer, node.cluster = says(rpcs.Created(7, 0)), msgspec.json.encode(Identity("new", 1, ("a",)))
         group = await client.create_group("shop", kind="k")
         node.answer = lambda words: encode(words[2])
         assert await group.propose(b"a") == b"shop\x007"
@@ -254,7 +253,7 @@ def test_a_node_answers_a_watch_without_news_and_refuses_forged_arguments(
         for name in rpcs.RPCS:
             for forged in (b"", b"[]", b'{"timeout":1}', b'{"known":' + b"[" * 100_000):
                 assert str(call("", name, forged)).startswith("ConfigError"), name
-        assert "must name none" in str(call("a", "DROPGROUP", b'{"name":"a","force":true}'))
+        assert "must name none" in str(call("a", "DROPGROUP", b'{"name":"a","force":true,"group":1}'))
         change = b'{"kind":"ADD","node_id":-1,"other":0,"address":"a:1","give_up":[]}'
         assert "node id -1" in str(call("", "CHANGEMEMBERS", change))
 
@@ -293,7 +292,12 @@ async def test_a_backup_ends_with_its_connection_its_task_and_its_client(tmp_pat
 def test_the_page_on_the_protocol_has_each_rpc() -> None:
     page = (TOP / "docs/internals/client-protocol.md").read_text().replace("`", "")
     rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in page.splitlines() if line.startswith("|")][2:]
-    where = {rpcs.RpcEffect.NONE: "again", rpcs.RpcEffect.CLUSTER: "any", rpcs.RpcEffect.NODE: "one"}
+    where = {
+        rpcs.RpcEffect.NONE: "again",
+        rpcs.RpcEffect.REPEATABLE: "again",
+        rpcs.RpcEffect.CLUSTER: "any",
+        rpcs.RpcEffect.NODE: "one",
+    }
     assert [(name, fields, right.upper().encode() or ANY_USER, node) for name, fields, _, right, node in rows] == [
         (name, ", ".join(rpc.arguments), rpc.right, where[rpc.effect]) for name, rpc in rpcs.RPCS.items()
     ]

@@ -358,9 +358,10 @@ async def test_a_read_is_repeated_at_the_next_node(tmp_path: Path) -> None:
     ):
         assert await client.read(b"a") == b"done"
     async with Fake(tmp_path / "3", hang_up) as third, paxos.connect(third.address) as client:
-        with pytest.raises(paxos.NotAvailable, match="has ended"):
-            await client.read(b"a", timeout=DEADLINE)
-        assert third.calls.count(b"READ") == 2
+        reading = client.read(b"a", timeout=DEADLINE)
+        await until(lambda: third.calls.count(b"READ") > 2, "the read is repeated")
+        third.answer = done
+        assert await reading == b"done"
 
 
 @pytest.mark.parametrize("error", [b"NodeClosed", b"NotAvailable"])

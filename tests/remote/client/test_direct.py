@@ -21,7 +21,7 @@ from nodes import DEADLINE, book
 from paxos.group.tasks.loop_thread import LoopThread
 from paxos.machine.calls import WITHHELD_MARK
 from paxos.recipes import Counter
-from paxos.remote.client import _attempts, direct
+from paxos.remote.client import _attempts, direct, silence
 from paxos.remote.rpc.replies import NAME, encode
 from ports import free_port
 from tests.support.two_releases import modules
@@ -128,6 +128,37 @@ def test_a_lost_attempt_leaves_doubt_and_a_refusal_leaves_none(pair: Pair) -> No
         pair.client.execute(b"w")
     with pytest.raises(paxos.OutcomeUnknown):
         pair.client.execute(b"w")
+
+
+@pytest.mark.parametrize("first", ["the silent node", "the next node"])
+def test_a_read_goes_to_the_next_node_too_and_the_first_answer_counts(
+    pair: Pair, first: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def answer_late() -> None:
+        for transport in pair.nodes[0].transports:
+            transport.write(b"*2\r\n:%b\r\n%b" % (pair.seen[0][1], encode(b"slow")))
+
+    monkeypatch.setattr(silence, "SILENT_SECONDS", 0.05)
+    pair.script = [
+        None,
+        None,
+        answer_late if first == "the silent node" else encode(b"moved"),
+    ]  # the second is the probe
+    assert pair.client.read(b"q", timeout=DEADLINE) == (b"slow" if first == "the silent node" else b"moved")
+    assert [words[3] for words in pair.seen[:3]] == [b"READ", b"PING", b"READ"]
+    assert pair.nodes[1].calls.count(b"READ") == 1
+
+
+def test_a_sign_of_life_keeps_a_read_on_the_line(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    def answer_all() -> None:
+        for transport in pair.nodes[0].transports:
+            transport.write(encode([silence.PROBE_ID, None]) + encode([int(pair.seen[0][1]), b"slow"]))
+
+    pair.script = [None, answer_all]
+    monkeypatch.setattr(pair.line.wire, "round_trip", DEADLINE)
+    monkeypatch.setattr(silence, "SILENT_SECONDS", 0.05)
+    assert pair.client.read(b"q", timeout=DEADLINE) == b"slow"
+    assert (pair.nodes[1].calls, pair.line.socket.fileno() >= 0) == ([], True)
 
 
 @pytest.mark.parametrize("fault", [b"", b"?\r\n", CLOSED])

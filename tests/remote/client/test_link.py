@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import ssl
 from concurrent.futures import Future
 from typing import Any
@@ -19,6 +20,7 @@ from paxos.remote.client.link import Call, ClientLink, TargetGroup
 from paxos.remote.client.link_thread import LinkThread
 from paxos.remote.client.remote import RemoteNode
 from paxos.remote.rpc.cluster_identity import Identity
+from paxos.remote.rpc.replies import Raised
 from scripted_nodes import DOWN, FIRST, RESTORED, Net, outcome
 
 
@@ -154,7 +156,6 @@ def test_a_link_that_reaches_no_node_is_closed(net: Net) -> None:
         ("abc", NotAvailable, True, "abc", NotAvailable),
         ("a", NotAvailable, True, "a", NotAvailable),
         ("a", NodeClosed, True, "aaaaa", NodeClosed),
-        ("abc", None, False, "abca", NotAvailable),
         ("abc", None, True, "a", OutcomeUnknown),
         ("abc", PaxosError, False, "a", NotAvailable),
         ("abc", PaxosError, True, "a", OutcomeUnknown),
@@ -173,6 +174,101 @@ def test_the_nodes_that_get_a_call_after_a_fault(
         sent.answer(fault("the reason")) if fault else sent.socket.abort(OSError("the reason"))
     assert (net.requests(), outcome(done), "the reason" in str(done.exception())) == ([], error, True)
     assert net.link.connected == sent.socket.open == (fault is not None and asked == "a")
+
+
+def test_a_read_is_repeated_until_its_timeout_with_pauses_after_a_round(net: Net) -> None:
+    done = begin(net.connect("ab"), 1.1)
+    for node, pause in ("a", 0), ("b", 0), ("a", 0), ("b", 0.25), ("a", 0.25), ("b", 0.25), ("a", 0.25):
+        (sent := net.request(pause)).socket.abort(OSError("the reason"))
+        assert sent.socket.node == node
+        net.advance()
+    assert (sent.timeout, outcome(done), "the reason" in str(done.exception())) == (0.1, NotAvailable, True)
+
+
+@pytest.mark.parametrize("fault", [None, NodeClosed])
+def test_a_call_whose_timeout_is_for_each_step_gets_all_of_it_at_the_next_node(net: Net, fault: type | None) -> None:
+    begin(net.connect("ab"), 2, hold_seconds=math.inf)
+    (sent,) = net.requests(60)
+    sent.answer(fault("closed")) if fault else sent.socket.abort()
+    assert net.request().timeout == 2
+
+
+# -- silent nodes
+
+
+def query(link: ClientLink, timeout: float = 9.0) -> Future[Any]:
+    link.begin(Call(done := Future(), TargetGroup(), "READ", timeout, (), False))
+    return done
+
+
+def test_a_node_that_gives_signs_of_life_keeps_its_calls_and_an_idle_one_is_not_asked(net: Net) -> None:
+    done = begin(link := net.connect("ab"))
+    (sent,) = net.requests(4.5)
+    sent.answer(b"ok")
+    net.advance(10)
+    begin(link)
+    net.request()
+    net.advance(0.9)
+    assert (outcome(done), len(net.sockets), [round(at) for at in sent.socket.probes]) == (b"ok", 1, [1, 2, 3, 4])
+
+
+def test_silence_moves_only_the_calls_that_are_safe_to_repeat(net: Net) -> None:
+    link, net.silent = net.connect("ab"), "a"
+    read, repeated = begin(link), begin(link, changes=True, is_repeated=True)
+    once, stays = begin(link, changes=True), begin(link, stays=True)
+    *_, sent_once, _ = net.requests(2)
+    assert not any(each.done() for each in (read, repeated, once, stays))
+    (moved,) = net.requests(0.15)
+    moved.answer(b"moved")
+    assert (moved.socket.node, len(sent_once.socket.probes), sent_once.socket.limit) == ("b", 1, 25)
+    assert [*map(outcome, (read, repeated, once, stays))] == [b"moved", OutcomeUnknown, "waits", "waits"]
+    sent_once.answer(b"late")
+    assert (outcome(once), net.requests(8), outcome(stays)) == (b"late", [], NotAvailable)
+    assert not sent_once.socket.open
+
+
+def test_a_far_node_gets_a_round_trip_more(net: Net) -> None:
+    link, net.silent, net.handshake = net.connect("ab"), "a", 0.3
+    begin(link)
+    net.advance(0.31)
+    link.wire.round_trip = 0.5
+    assert len(net.requests(2.4)) == len(net.sockets) == 1
+    assert net.requests(0.6)[0].socket.node == "b"
+
+
+def test_a_client_with_nowhere_else_to_go_keeps_waiting(net: Net) -> None:
+    done, net.silent = query(net.connect("a")), "a"
+    (sent,) = net.requests(8)
+    sent.answer(b"slow")
+    assert (outcome(done), sent.socket.probes, net.link.connected) == (b"slow", [], True)
+
+
+@pytest.mark.parametrize("first", ["a", "b"])
+@pytest.mark.parametrize("answer", [b"slow", Raised.of(KeyError("slow"))], ids=["result", "exception"])
+def test_a_slow_query_reaches_two_nodes_and_the_first_answer_counts(net: Net, first: str, answer: object) -> None:
+    done, net.silent = query(net.connect("abc")), "abc"
+    sent = {each.socket.node: each for each in net.requests(8)}
+    assert [*sent] == ["a", "b"]
+    sent.pop(first).answer(answer)
+    sent.popitem()[1].answer(b"later")
+    assert outcome(done) == (answer if answer == b"slow" else KeyError)
+
+
+@pytest.mark.parametrize("fault", [None, NotAvailable, NodeClosed])
+def test_a_fault_of_the_silent_node_leaves_the_query_at_the_next_one(net: Net, fault: type | None) -> None:
+    done, net.silent = query(net.connect("abc")), "a"
+    left, moved = net.requests(3)
+    left.answer(fault("gone")) if fault else left.socket.abort()
+    assert (net.requests(1), outcome(done)) == ([], "waits")
+    moved.answer(b"ok")
+    assert outcome(done) == b"ok"
+
+
+def test_a_query_without_time_left_waits_for_the_answer_of_its_node(net: Net) -> None:
+    done, net.silent = query(net.connect("ab"), 2), "a"
+    (sent,) = net.requests(2.4)
+    sent.answer(b"slow")
+    assert outcome(done) == b"slow"
 
 
 def test_calls_with_other_limits_outlive_the_one_that_leaves_a_silent_node(net: Net) -> None:

@@ -79,7 +79,7 @@ def test_calls_count_until_the_node_lets_go_of_them(site: Site, monkeypatch: pyt
 
 def test_groups_that_nobody_waits_for_do_not_hold_up_their_user(site: Site) -> None:
     site.open(2).wait_ready(DEADLINE)
-    wanted = [json.dumps({"name": kind, "kind": kind, "voters": None}) for kind in ("new", "old")]
+    wanted = [json.dumps({"name": kind, "kind": kind, "voters": None, "since": 0}) for kind in ("new", "old")]
     site.leave("a", *[("", "CREATEGROUP", each) for each in wanted])
     with paxos.connect_sync(site.at, user="a", password="a") as client:
         client.create_group("wanted", kind="old", timeout=DEADLINE)

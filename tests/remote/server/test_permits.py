@@ -40,7 +40,7 @@ ARGUMENTS = {
     "known": [], "name": "rival", "kind": "dict", "voters": None, "force": False, "node_id": 1, "other": 0,
     "address": "", "give_up": [], "drop": [], "size": 1, "keys": 1, "seconds": 1, "instance": 1, "index": 0, "checksum": "",
     "retry": False, "before": 0, "replicas": 0, "unpin": [], "moves": [], "tickets": [],
-    "every_group": True, "ticket": "", "start": 0, "epoch": 0, "data": "", "entry": 0, "piece": 0, "group": 0,
+    "every_group": True, "ticket": "", "start": 0, "epoch": 0, "data": "", "entry": 0, "piece": 0, "group": 0, "since": 0,
 }  # fmt: skip
 
 
