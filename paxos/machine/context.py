@@ -43,7 +43,7 @@ class Context:
     dates."""
     steady: float
     """The steady time, in seconds since about the creation of the group. Between any two instances it advances no more than
-    real time did. It stands still while all nodes are down. Use it for leases, time limits and ``wake_at``."""
+    real time did. It stands still while the group has no leader. Use it for leases, time limits and ``wake_at``."""
     version: int
     """For a state machine of bytes: the version in force, one of its ``versions``. In ``restore`` it is the version of the
     snapshot. Without a node it is the newest version that the class knows. In a :class:`Replicated`, it is always 1."""

@@ -83,6 +83,22 @@ AGREED: Final[tuple[Mutant, ...]] = (
         hunt="files",
     ),
     Mutant(
+        "outage-ends-typed-leases",
+        "45: the steady time of a typed group counts the time without a leader",
+        "typed/write_sets/write_set_maker.py:follow_leader",
+        "if not had_leader:",
+        "if False:",
+        hunt="test group/system/test_time.py::test_an_outage_ends_no_lease",
+    ),
+    Mutant(
+        "outage-ends-leases-of-bytes",
+        "45: the steady time of a group of bytes counts the time without a leader",
+        "native/engine/_effects.pyx:_note_leader",
+        "if not g.knows_leader:",
+        "if False:",
+        hunt="test group/system/test_time.py::test_an_outage_ends_no_lease",
+    ),
+    Mutant(
         "new-leader-keeps-its-measurement",
         "45: a timer never fires while the nodes restart one after the other",
         "node/cluster/timestamps.py:_seconds_until_needed",

@@ -126,6 +126,14 @@ cdef inline void _note_learned(Host *h, HostedGroup *g, uint64_t end) noexcept n
     g.learned_at = clock_now(&h.queues.clock)       # h.now may predate the frame that reported the chosen value
 
 
+cdef inline void _note_leader(Host *h, HostedGroup *g, uint32_t leader) noexcept nogil:
+    """Leaves the time without a leader out of the steady time, because nobody could renew a lease in it (rule 45)."""
+    cdef int64_t now = clock_now(&h.queues.clock)
+    if not g.knows_leader:
+        g.learned_at += now - max(g.leader_changed_at, g.learned_at)
+    g.knows_leader, g.leader_changed_at = leader != 0, now
+
+
 cdef void execute_effects(Host *h, Outbox *out, HostedGroup *g) noexcept nogil:
     cdef size_t i
     cdef Effect *e
@@ -197,6 +205,8 @@ cdef void execute_effects(Host *h, Outbox *out, HostedGroup *g) noexcept nogil:
             event.a = e.code
         elif e.type == EFFECT_LEADER:
             queue_leader_event(h, group, e.code, e.instance, e.end != 0)
+            if g != NULL:
+                _note_leader(h, g, e.code)
         elif e.type == EFFECT_DIVERGED:
             event = queues_event(&h.queues, EVENT_DIVERGED, group)
             event.instance = e.instance

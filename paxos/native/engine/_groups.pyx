@@ -108,6 +108,7 @@ cdef bint group_stamp(Host *h, HostedGroup *g) noexcept nogil:
         r.stamp.version = g.version
         # Each group gives this clock a different id, because the id seeds the random numbers of the group's state machines.
         r.stamp.clock = r.inc_lo + (<uint64_t>h.options.node << 32) + r.restart_count + g.id * 0x9E3779B97F4A7C15ULL
+        r.stamp.clock += r.ballot.round * 0xD1B54A32D192ED03ULL     # so a leader that returns measures from `learned_at`, too
         r.stamp.clock |= <uint64_t>1 << 63
         r.stamp.reading = clock_now(&h.queues.clock)    # h.now may be older than the proposals in the queue
         r.stamp.learned = g.learned

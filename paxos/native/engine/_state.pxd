@@ -79,7 +79,9 @@ cdef struct HostedGroup:
     bint timestamps_wait                # true while new batches wait, because Python does not know yet which version they need
     uint32_t version                # the version of the rules that is written into each timestamp; 0: none
     uint64_t learned                # as in Stamp. Only a batch advances it, so no steady time is lost in an election
-    int64_t learned_at
+    int64_t learned_at              # ... plus the time without a leader since then (rule 45)
+    int64_t leader_changed_at
+    bint knows_leader
     # see _busy
     bint busy
     uint32_t period                 # the newest period in which the group was busy; see Host.period

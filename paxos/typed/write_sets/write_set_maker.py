@@ -78,6 +78,7 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
         self._background = host.tasks.background
         self._running = applier.machines.running
         self._ballot = 0, 0
+        self._ballot_changed_at = 0
         self._keeps_since: int | None = None
         self._watches_idle = self._has_run_calls = False
         self._sorted_at = 0
@@ -115,6 +116,10 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
     def follow_leader(self, leader: int, round_: int) -> None:
         """Forgets all requests if the ballot has changed. The engine has then passed them on to the next leader."""
         if self._ballot != (leader, round_):
+            now, had_leader = self._engine.now(), self._ballot[0] != 0
+            if not had_leader:  # nobody could renew a lease, so the steady time leaves this time out (rule 45)
+                self._since += now - max(self._ballot_changed_at, self._since)
+            self._ballot_changed_at = now
             self._ballot, self._keeps_since = (leader, round_), None
             self.inbox.clear()
             self.drop_branch()

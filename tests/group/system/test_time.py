@@ -70,6 +70,13 @@ class TimerOfBytes(paxos.StateMachine):
         self.at, self.rings = None, self.rings + 1
 
 
+class RemoteTimerOfBytes(TimerOfBytes):
+    """Its results can go to a client."""
+
+    def read(self, query: object) -> Any:
+        return [self.rings]
+
+
 class Now(paxos.StateMachine):
     """Takes the fast path. No inspection of its code could show that it reads the time."""
 
@@ -279,6 +286,72 @@ def test_frequent_elections_do_not_stop_the_steady_time(sim_cluster: Any, restar
                 break
         assert late
         assert 12 <= now - begun < latest
+
+    world.run(story())
+
+
+async def ring_after(group: paxos.Group, machine: type, seconds: float) -> None:
+    await group.execute(Timer.note(seconds) if machine is Timer else b"%f" % seconds, timeout=30)
+
+
+async def has_rung(group: paxos.Group, machine: type) -> bool:
+    *_, rings = await group.read(Timer.state() if machine is Timer else b"", timeout=30)
+    return bool(rings)
+
+
+@pytest.mark.parametrize("machine", [Timer, RemoteTimerOfBytes])
+@pytest.mark.parametrize("named", [False, True], ids=["first", "named"])
+@pytest.mark.parametrize("outage", ["followers die", "leader and follower die", "split", "last node restarts"])
+def test_an_outage_ends_no_lease(sim_cluster: Any, machine: type, named: bool, outage: str) -> None:
+    """The time before each outage still counts, and so does the time after it."""
+    world = sim_cluster(machine, kinds={"timer": machine}, on_alarm=lambda alarm: None)
+
+    async def story() -> None:
+        client = await world.connect()
+        group = await client.create_group("g", kind="timer") if named else client
+        await ring_after(group, machine, 20)
+        for _ in range(2):
+            leader = (await group.leader()).node_id
+            first, second = (node for node in (1, 2, 3) if node != leader)
+            down = {"split": [], "leader and follower die": [leader, first]}.get(outage, [first, second])
+            await world.sleep(3)
+            if down:  # a crash may lose the time since the last write
+                await group.execute(Timer.note() if machine is Timer else b"-")
+            if outage == "last node restarts":
+                down.append(leader)
+            world.partition([1], [2], [3])
+            for node in down:
+                await world.crash(node)
+            if len(down) == 3:
+                await world.start(down.pop())
+            await world.sleep(25)
+            world.heal()
+            for node in down:
+                await world.start(node)
+            await has_rung(group, machine)
+            await world.sleep(1)
+            assert not await has_rung(group, machine)
+        await world.sleep(13)
+        assert await has_rung(group, machine)
+
+    world.run(story())
+
+
+@pytest.mark.parametrize("machine", [Timer, RemoteTimerOfBytes])
+def test_a_lease_ends_while_leaders_die_every_few_seconds(sim_cluster: Any, machine: type) -> None:
+    world = sim_cluster(machine)
+
+    async def story() -> None:
+        client, begun = await world.connect(), world.now
+        await ring_after(client, machine, 10)
+        while not await has_rung(client, machine):
+            assert world.now < begun + 20
+            leader = (await client.leader()).node_id
+            await world.crash(leader)
+            await world.sleep(1.5)
+            await world.start(leader)
+            await world.sleep(0.5)
+        assert world.now >= begun + 10
 
     world.run(story())
 
