@@ -241,7 +241,8 @@ class Task:
             if completion is not None:
                 complete(completion, result)
         elif completion is not None and not completion.done():
-            complete_with(completion, error)
+            # The frames of a traceback may refer to their error, which would be a cycle of references.
+            complete_with(completion, error.with_traceback(None) if isinstance(error, PaxosError) else error)
         elif not ends_process(error) and not (tasks.closed and isinstance(error, PaxosError)):
             tasks.report(error)
 

@@ -210,7 +210,7 @@ class _Taking:
                 except NodeClosed:
                     raise group.state.gone() from None  # perhaps only the group has ended
                 except Exception as error:  # snapshot() may raise any exception
-                    why = error if isinstance(error, PaxosError) else error_repr(error)
+                    why = str(error) if isinstance(error, PaxosError) else error_repr(error)
                     raise PaxosError(f"a backup needs a checkpoint of {group_title(group.name)}: {why}") from error
                 finally:
                     self.awaited = None
@@ -244,4 +244,7 @@ class _Taking:
         if self._stop.done():
             future.cancel()
             raise PaxosError("the backup was given up")
-        return future.result()
+        try:
+            return future.result()
+        finally:
+            del future  # its error refers to this frame, which would be a cycle of references

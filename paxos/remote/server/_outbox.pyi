@@ -37,18 +37,18 @@ class ReplyOutbox:
         transport: asyncio.Transport,
         writer: asyncio.Transport | Tunnel,
         account: Account,
-        after_flush: Callable[[bool], None],
+        after_flush: Callable[[], None],
     ) -> None:
         """``is_on_one_thread``: all calls end in ``loop``. ``todo`` has the calls that wait to start.
 
-        ``after_flush`` learns whether the transport was still open.
+        ``after_flush`` is called after each flush to an open transport.
         """
 
     def charge(self, args: list[bytes]) -> int:
         """Begins a call. Returns its cost in bytes."""
 
-    def exhaust(self, budget: int) -> None:
-        """Adds to ``held`` for good."""
+    def close(self, budget: int) -> None:
+        """Lets go of the connection, and adds to ``held`` for good. Later flushes report the calls that are left behind."""
 
     def answer(self, data: bytes, cost: int) -> None:
         """Ends a call that was charged ``cost`` bytes, and sends its reply. May be called on any thread.

@@ -38,7 +38,8 @@ cdef class ReplyOutbox:
             self.asked += cost
         return cost
 
-    def exhaust(self, Py_ssize_t budget):
+    def close(self, Py_ssize_t budget):
+        self.after_flush = None
         with self.lock:
             self.held += budget
 
@@ -63,8 +64,11 @@ cdef class ReplyOutbox:
         with self.lock:
             self.flushes_soon = False
             replies, self.replies = self.replies, replies
+        after_flush = self.after_flush
+        if after_flush is None:
+            return self.account.report_left_behind(self.asked)
         if self.transport.is_closing():
-            return self.after_flush(False)
+            return
         cdef bytes data = b"".join(replies)
         replies = None                  # frees large replies before the transport copies them
         if data:
@@ -73,4 +77,4 @@ cdef class ReplyOutbox:
         with self.lock:
             self.held += buffered - self.buffered - len(data)
             self.buffered = buffered
-        self.after_flush(True)
+        after_flush()

@@ -109,7 +109,10 @@ class BackupSender:
             if (progress := stream.progress()) is not None:
                 return list(progress)
         self._part, self._replied_at = None, now()
-        return part.result()
+        try:
+            return part.result()
+        finally:
+            del part  # its error refers to this frame, which would be a cycle of references
 
     def _stop_timer(self) -> None:
         if self._idle is not None:

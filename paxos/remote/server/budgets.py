@@ -426,6 +426,7 @@ class Account:
 
     def close(self) -> None:
         """Releases everything that is charged to this connection. Idempotent."""
+        self._take_commands, self._drop = lambda: None, lambda why: None  # ends the cycle of references
         self.share.waiting_for_time.pop(self, None)
         self.share.waiting_for_bytes.pop(self, None)
         self.assign_user(NOBODY)

@@ -148,6 +148,7 @@ class Channels:
     def close(self) -> None:
         """Ends all channels, because the connection has ended."""
         self._closed = True
+        self._on_growth = lambda: None  # ends the cycle of references
         self.end_all()
 
     def end_all(self) -> None:

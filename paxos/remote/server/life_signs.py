@@ -68,6 +68,7 @@ class LifeSigns:
     def close(self) -> None:
         """Stops polling the attempts when the connection ends, because ``done`` would then take them off the user's budget."""
         self._attempts = {}
+        self._send = lambda number: None  # ends the cycle of references
 
     def _tick(self) -> None:
         now = self._loop.time()

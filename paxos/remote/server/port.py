@@ -121,6 +121,8 @@ class PortConnection(asyncio.BaseProtocol, ABC):
         self._clients.connections.discard(self)
         self._clients.handshakes.discard(self)
         self._limit_unauthenticated(NOBODY, 0)  # the account is closed, so this ends the limits and their timer
+        for name in "_read_ready_cb", "_write_ready":  # a transport of asyncio refers to itself, even after its end
+            getattr(self.transport, "__dict__", {}).pop(name, None)
 
     def data_received(self, data: bytes, from_worker: bool = False) -> None:
         """Passes bytes on to ``_receive``. ``from_worker``: the TLS handshake worker has already processed them."""

@@ -64,14 +64,14 @@ def _watch(method: str, calls: LocalGroup, done: Completion, known: list[object]
     if method == "group_changes" and group.state.outside is not None:
         raise NotAvailable(f"{group.state.outside}, so it learns of no new group: ask another node")
     first: Future[object] = Future()  # two threads may race to answer
-    stop = getattr(calls, method)()(first, last)
+    stops = [getattr(calls, method)()(first, last)]
 
-    def answer(_: object) -> None:
-        stop()
-        if first.result() is ENDED:  # the error tells the client whether to retry at another node
+    def answer(ended: Future[object]) -> None:
+        stops.pop()()  # a future keeps its callbacks, so this one must let go of all that refers to `first`
+        if ended.result() is ENDED:  # the error tells the client whether to retry at another node
             complete_with(done, group.state.gone())
         else:
-            complete(done, first.result())
+            complete(done, ended.result())
 
     if not first.done():
         calls.runtime.tasks.background.later(HOLD_SECONDS, partial(complete, first, last))

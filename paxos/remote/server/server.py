@@ -212,7 +212,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
         self._todo.clear()
         self.account.report_left_behind(self.outbox.asked)
         super().connection_lost(exc)
-        self.outbox.exhaust(_RESULT_BYTES)  # so that calls in flight build no more replies
+        self.outbox.close(_RESULT_BYTES)  # so that calls in flight build no more replies
 
     def resume_writing(self) -> None:
         self.server.loop.call_soon(self.outbox.flush)  # not directly: the transport is still in its write callback
@@ -556,12 +556,8 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             self._todo.append(args)
         self.outbox.answer(b"", cost)
 
-    def _after_flush(self, is_open: bool) -> None:
+    def _after_flush(self) -> None:
         """The outbox calls this after it has written replies. That may have freed capacity for the calls that wait."""
-        if not is_open:
-            if self.gone:
-                self.account.report_left_behind(self.outbox.asked)
-            return
         if self.account.charged_bytes or self.outbox.buffered or self._todo:
             self._report_bytes()
         if self._todo or not self._reading:
