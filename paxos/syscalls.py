@@ -211,6 +211,11 @@ def name_thread() -> None:
         file.write(threading.current_thread().name.encode())
 
 
+def process_name() -> str:
+    """Returns the id and the host of this process, for people. Do not cache it, because a fork changes it."""
+    return f"process {os.getpid()} on {ascii(os.uname().nodename)[1:-1]:.64}"
+
+
 def show_in_top(thread: _T) -> _T:
     """Makes a new thread call :func:`name_thread` first. Python does this by itself only from 3.14 on.
 

@@ -19,7 +19,7 @@ async def begin(node: paxos.Node, count: int) -> None:
     """Starts watches of different keys. Each waits for one change."""
     for number in range(count):
         watch = Dict.on(node).watch(f"{number}/")
-        while await watch.get(0) is not None:  # the present values
+        while (await anext(watch)).kind != "loaded":
             pass
         _waiting.append(asyncio.create_task(_next_value(watch)))
 

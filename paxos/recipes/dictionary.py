@@ -10,7 +10,8 @@ import base64
 import math
 import zlib
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from itertools import takewhile
 from typing import Annotated, Any, ClassVar, Final, Generic, Literal, Self, TypeAlias, cast, overload
 
 import msgspec
@@ -41,19 +42,21 @@ PAGE_BYTES: Final = 256 << 10
 #: The maximum number of expired keys that one call of ``wake`` removes.
 EXPIRED_KEYS_AT_ONCE: Final = 20
 _TOPIC: Final = "dict/"
+_NO_KEY: Final = "_"  # in a cursor; no key has this text in Base64
 
 Key: TypeAlias = Annotated[str, msgspec.Meta(max_length=1000)]
 
 
 @dataclass(frozen=True)
 class Change(Generic[V]):
-    """A change of one key, as reported by a watch."""
+    """A change of one key, as reported by a watch, or the mark after the present values."""
 
     key: str
     value: V | None
     """The new value. None: the key is gone."""
-    kind: Literal["present", "set", "deleted", "expired"]
-    """The kind of the change. ``"present"``: the key had this value when the watch began."""
+    kind: Literal["present", "loaded", "set", "deleted", "expired"]
+    """``"present"``: the key had this value when the watch began. ``"loaded"``: the present values are complete. This mark
+    comes once, also if there are no values. It concerns no key, so its ``key`` is empty and its ``value`` is None."""
     cursor: str
     """The position after this change, for ``after`` of ``watch``. It is ASCII text, and it works at any node."""
 
@@ -194,6 +197,14 @@ class Dict(Recipe, Generic[V]):
             last = key
         return Page(items, None, self._paxos_newest)
 
+    @query
+    def _paxos_later_page(self, prefix: Key, after: Key, newest: int) -> tuple[Page, int]:
+        """Returns a page, and the number of the newest change for which it has left out a key, or 0."""
+        page = self.page(prefix, after, newest)
+        entries = self._entries.items(prefix=prefix, after=after) if page.newest > newest else ()
+        covered = takewhile(lambda entry: page.last is None or entry[0] <= page.last, entries)
+        return page, max((number for _, (number, _) in covered if number > newest), default=0)
+
     @overload
     @classmethod
     def on(cls, group: Group, *, machine: int | None = None, timeout: float = 5.0) -> AsyncDict[V]: ...
@@ -277,6 +288,8 @@ class AsyncDict(_DictHandle, Generic[V]):
     def watch(self, prefix: str = "", *, after: str | None = None) -> AsyncWatch[V]:
         """Returns a watch. It yields the present value of each key that begins with ``prefix``, and then each change.
 
+        A change of the kind ``"loaded"`` says that the present values are complete. Other changes may come before it.
+
         :param after: continue an earlier watch of this prefix, from any node. Give its ``cursor``, or that of its last change.
         """
         return AsyncWatch(self._machine_class, self._group, self._machine, self._timeout, prefix, after)
@@ -303,22 +316,25 @@ class _Listing:
 
     The first page fixes ``start`` and ``newest``. Later pages leave out keys changed since then, because the events after
     ``start`` report those changes. So no change is delivered twice, and no key goes back to an older value.
+    The listing ends only when the events have brought the keys that were left out.
     """
 
     start: str
     newest: int
-    after: str
+    after: str | None  # None: all pages are read
+    awaited: int = 0  # the number of the newest change that a page has left out; 0: none, or its event has come
 
     def cursor(self) -> str:
-        key = base64.urlsafe_b64encode(self.after.encode("utf-8", "surrogatepass")).decode()
-        text = f"{self.start}.{self.newest}.{key}"
+        key = base64.urlsafe_b64encode((self.after or "").encode("utf-8", "surrogatepass")).decode()
+        text = f"{self.start}.{self.newest}.{self.awaited}.{_NO_KEY if self.after is None else key}"
         return f"{text}.{zlib.crc32(text.encode()):08x}"
 
     @classmethod
     def of(cls, cursor: str) -> _Listing:
         try:
-            start, newest, key, _ = cursor.split(".")
-            found = cls(start, int(newest), base64.urlsafe_b64decode(key).decode("utf-8", "surrogatepass"))
+            start, newest, awaited, key, _ = cursor.split(".")
+            after = None if key == _NO_KEY else base64.urlsafe_b64decode(key).decode("utf-8", "surrogatepass")
+            found = cls(start, int(newest), after, int(awaited))
             if found.cursor() == cursor:
                 return found
         except ValueError:
@@ -345,7 +361,7 @@ class _AnyWatch(_DictHandle, Generic[V]):
         machine_class.page(prefix)  # refuses a bad prefix
         self._prefix = prefix
         self._cursor = after  # the position before the next change
-        # Where the next page of the initial listing begins.
+        # How the initial listing goes on after `_present`. None: it has not begun, or it has ended.
         self._listing = _Listing.of(after) if isinstance(after, str) and "." in after else None
         self._start = after if self._listing is None else self._listing.start
         self._present: deque[Change[V]] = deque()
@@ -359,7 +375,7 @@ class _AnyWatch(_DictHandle, Generic[V]):
 
         It also advances while only other keys change. So the cursor stays usable even if the watched keys rarely change.
         """
-        if self._events is None or self._present or self._listing is not None or self._event is not None:
+        if self._events is None or self._listing is not None or self._event is not None:
             return self._cursor
         return self._events.cursor
 
@@ -375,35 +391,44 @@ class _AnyWatch(_DictHandle, Generic[V]):
         while not self._closed:
             if self._start is None:
                 page, self._start = await self._read_with_cursor(self._machine_class.page(self._prefix))
-                self._take(page, self._start, page.newest)
+                self._take(page, _Listing(self._start, page.newest, page.last))
             elif self._events is None:  # subscribe first, so that a bad cursor fails before any value is returned
                 events = self._subscribe(self._machine_class, _TOPIC + self._prefix, self._start)
                 self._events = await events.__aenter__() if isinstance(events, Subscription) else events
             elif self._present:
                 self._cursor = self._present[0].cursor
                 return self._present.popleft()
-            elif (at := self._listing) is not None:
-                self._take(
-                    await self._read(self._machine_class.page(self._prefix, at.after, at.newest)), at.start, at.newest
+            elif (at := self._listing) is not None and at.after is not None:
+                page, left_out = await self._read(
+                    self._machine_class._paxos_later_page(self._prefix, at.after, at.newest)
                 )
+                self._take(page, replace(at, after=page.last, awaited=max(at.awaited, left_out)))
+            elif at is not None and not at.awaited:
+                self._listing = None
+                return Change("", None, "loaded", at.start)
             elif self._event is None:
-                self._cursor = self._events.cursor
+                self._cursor = self._events.cursor if at is None else at.cursor()
                 self._event = await self._next_event(self._events, max(until - self._runner.now(), 0))
                 if self._event is None:
                     return None
             else:
                 change = await self._change(self._event)
-                self._event = None
+                event, self._event = self._event, None
+                if at is not None:
+                    awaited = at.awaited if event.value.number < at.awaited else 0
+                    self._listing = replace(at, start=event.cursor, awaited=awaited)
+                    self._cursor = self._listing.cursor()
+                    change = change and replace(change, cursor=self._cursor)
                 if change is not None:
                     return change
         self.close()  # the subscription may have begun after the caller's `close`
         return None
 
-    def _take(self, page: Page, start: str, newest: int) -> None:
+    def _take(self, page: Page, then: _Listing) -> None:
         self._present.extend(
-            [Change(key, value, "present", _Listing(start, newest, key).cursor()) for key, value in page.items]
+            [Change(key, value, "present", replace(then, after=key).cursor()) for key, value in page.items]
         )
-        self._listing = None if page.last is None else _Listing(start, newest, page.last)
+        self._listing = then
 
     async def _change(self, event: Event) -> Change[V] | None:
         """Converts an event to a change. None: the value was too large for the event and is gone, so a later event follows."""

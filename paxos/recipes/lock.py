@@ -66,6 +66,8 @@ WITHDRAWAL_SECONDS: Final = 600.0
 FAREWELL_SECONDS: Final = 0.25
 #: The minimum timeout of a command in seconds, even if ``wait`` ends earlier. The first command may need six round trips.
 MIN_TIMEOUT_SECONDS: Final = 4.0
+#: A caller that gives up waits at most this many seconds to learn which process holds the lock.
+HOLDER_QUERY_SECONDS: Final = 1.0
 #: One ``wake`` expires, or requests confirmation from, at most this many claims.
 CLAIMS_AT_ONCE: Final = 50
 
@@ -75,7 +77,7 @@ class LockLost(PaxosError):
 
 
 class LockBusy(PaxosError, TimeoutError):
-    """Others have held a lock for the whole time of ``wait``. The block has not begun."""
+    """Others have held a lock for the whole time of ``wait``. The block has not begun. The text names the holder's process."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,13 +135,17 @@ class Lock(Recipe):
     _withdrawn: Table[bytes, float]
     _withdrawn_by_end: Table[tuple[float, bytes], None]
     _paxos_token: int = 0
+    _paxos_processes: Table[tuple[str, bytes], str]  # who has made each claim; only for people
 
     @command
-    def acquire(self, name: Name, claim: ClaimId, lease: Seconds, wait: bool = False, number: int = 0) -> int | None:
+    def acquire(
+        self, name: Name, claim: ClaimId, lease: Seconds, wait: bool = False, number: int = 0, process: Name = ""
+    ) -> int | None:
         """Takes a lock for ``lease`` seconds from now. Returns its fencing token, or None if another claim holds the lock.
 
         With ``wait``, the claim then joins the queue. You may repeat the call: the claim keeps its token, or its place.
         ``number`` tells these calls apart. The claim's ``Grant`` event carries the number of the last call.
+        ``process`` tells people who has made the claim.
         """
         if claim in self._withdrawn:
             return None
@@ -154,6 +160,8 @@ class Lock(Recipe):
                 lock.waiting, lock.places = lock.waiting + 1, lock.places + 1
                 self._lock_waiters[name, lock.places] = claim
             entry = self._lock_claims[name, claim] = _Entry(lease, self.paxos.steady, lock.places)
+            if process:
+                self._paxos_processes[name, claim] = process
         entry.heard, entry.number, entry.asked, entry.called = self.paxos.steady, number, False, False
         holds = claim == lock.holder
         self._end_at(name, claim, self.paxos.steady + entry.lease if holds else None)
@@ -186,6 +194,11 @@ class Lock(Recipe):
     def holder(self, name: Name) -> int | None:
         """Returns the token that holds a lock, or None if the lock is free."""
         return self._lines[name].token if name in self._lines else None
+
+    @query
+    def _paxos_holder_process(self, name: Name) -> str:
+        """Returns the process that holds a lock. It is empty if the lock is free, or if its holder has named none."""
+        return self._paxos_processes.get((name, self._lines[name].holder), "") if name in self._lines else ""
 
     @query
     def waiting(self, name: Name) -> int:
@@ -241,6 +254,7 @@ class Lock(Recipe):
     def _end_claim(self, name: str, claim: bytes) -> int | None:
         """Removes a claim. If it held the lock, hands the lock on, and returns its token."""
         self._end_at(name, claim, None)
+        self._paxos_processes.pop((name, claim), None)
         entry, lock = self._lock_claims.pop((name, claim)), self._lines[name]
         if claim != lock.holder:
             del self._lock_waiters[name, entry.place]
@@ -425,7 +439,7 @@ class _Claim(Handle):
         try:
             while (token := await self._acquire(until)) is None:
                 if not terms.wait:
-                    raise self._busy()
+                    raise await self._busy()
                 try:
                     grant = None
                     if events is None:
@@ -437,7 +451,7 @@ class _Claim(Handle):
                 except EventsLost:  # retry `acquire`: it returns the present state, and requeues after a restore
                     events, grant = None, Grant(None)
                 if grant is None:
-                    raise self._busy()
+                    raise await self._busy()
                 # The event may be stale. The claim may even have lost that grant, and rejoined the queue.
                 if grant.token is not None and grant.number == self._number and self._is_fresh():
                     token = grant.token
@@ -458,7 +472,7 @@ class _Claim(Handle):
         give_up = now() + self._timeout
         while now() < give_up:
             self._number, self._asked = self._number + 1, now()
-            call = Lock.acquire(terms.name, self._id, terms.lease, terms.wait > 0, self._number)
+            call = Lock.acquire(terms.name, self._id, terms.lease, terms.wait > 0, self._number, self._runner.process())
             self._unsure = True
             try:
                 token = await self._execute(call)
@@ -474,10 +488,17 @@ class _Claim(Handle):
             "Try again, or use a longer lease"
         )
 
-    def _busy(self) -> LockBusy:
-        return LockBusy(
-            f"the lock {self._terms.name!r:.80} did not become free within wait={self._terms.wait!r} seconds"
-        )
+    async def _busy(self) -> LockBusy:
+        terms = self._terms
+        text = f"the lock {terms.name!r:.80} did not become free within wait={terms.wait!r} seconds"
+        ask = Lock._paxos_holder_process(terms.name)
+        try:  # a stale read needs no majority
+            holder = await self._runner.result(
+                self._group.read(ask, consistency="stale", timeout=HOLDER_QUERY_SECONDS, machine=self._machine)
+            )
+        except PaxosError as error:
+            return LockBusy(f"{text}. Its holder is unknown: {error}")
+        return LockBusy(f"{text}. Its holder is {holder}" if holder else text)
 
     async def _renew(self, lock: weakref.ref[object]) -> None:
         lease, now = self._terms.lease, self._now

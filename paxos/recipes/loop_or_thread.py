@@ -18,7 +18,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar, cast
 
 from paxos import Group, SyncGroup
-from paxos.syscalls import monotonic, show_in_top
+from paxos.syscalls import monotonic, process_name, show_in_top
 
 P = ParamSpec("P")
 S = TypeVar("S")
@@ -50,6 +50,9 @@ class Runner(Protocol):
     def new_id(self) -> bytes:
         """Returns 16 random bytes. In a simulation they depend only on the seed."""
 
+    def process(self) -> str:
+        """Returns the id and the host of this process, for people. In a simulation the text is always the same."""
+
     def flag(self) -> Flag: ...
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
         """Runs a coroutine concurrently, in a task or on a daemon thread. It must end by itself, such as when a flag is set."""
@@ -76,6 +79,9 @@ class _InLoop:
     def new_id(self) -> bytes:
         # The simulator's loop has `random_bytes`, so that its runs repeat.
         return cast("bytes", getattr(asyncio.get_running_loop(), "random_bytes", os.urandom)(16))
+
+    def process(self) -> str:
+        return "a simulated process" if hasattr(asyncio.get_running_loop(), "random_bytes") else process_name()
 
     def flag(self) -> Flag:
         return _LoopFlag()
@@ -115,6 +121,9 @@ class _OnThreads:
 
     def new_id(self) -> bytes:
         return os.urandom(16)
+
+    def process(self) -> str:
+        return process_name()
 
     def flag(self) -> Flag:
         return _ThreadFlag()

@@ -20,7 +20,6 @@ import contextlib
 import copy
 import logging
 import math
-import os
 import secrets
 import threading
 from collections.abc import Callable, Container
@@ -45,7 +44,7 @@ from paxos.sql.protocol import (
     read_lock,
     topic,
 )
-from paxos.syscalls import show_in_top
+from paxos.syscalls import process_name, show_in_top
 
 # While others wait, a busy process keeps the write lock for this many times the duration of a hand-over.
 _SLICE_FACTOR: Final = 10
@@ -226,7 +225,7 @@ class WriteLocks:
     def _join_queue(self, timeout: float) -> None:
         begun, site = monotonic(), self._presence.site
         seconds = min(max(_LEASE_SECONDS, self._limit / 30), PART_SECONDS)
-        command = Take(self.owner, seconds, self._limit, _process_name(), site)
+        command = Take(self.owner, seconds, self._limit, process_name(), site)
         self.learn(read_lock(self._shared.group.execute(command.encode(), timeout=timeout)))
         took = monotonic() - begun
         self._fastest_take = min(self._fastest_take or took, took)
@@ -376,7 +375,7 @@ class WriteLocks:
     def holder(self) -> str:
         if self._holds() and self.active is not None:
             age = monotonic() - self._begun_at
-            return f"another connection of this {_process_name()} has had the write lock for {age:.1f} s"
+            return f"another connection of this {process_name()} has had the write lock for {age:.1f} s"
         try:
             text: bytes = self._shared.group.read(Holder().encode(), consistency="stale", timeout=_RELEASE_SECONDS)
             return text.decode()
@@ -425,7 +424,3 @@ class WriteLocks:
         if self._holds() and not self._shared.gone:
             with contextlib.suppress(PaxosError):  # best effort: leaving only saves time if the node stops too
                 self._leave_queue(_RELEASE_SECONDS + self._fastest_take)
-
-
-def _process_name() -> str:
-    return f"process {os.getpid()} on {ascii(os.uname().nodename)[1:-1]:.64}"

@@ -48,6 +48,7 @@ class _Watcher:
     prefix: str
     copy: dict[str, int] = field(default_factory=dict)
     newest: int = 0
+    is_loaded: bool = False
     cursor: str | None = None
 
 
@@ -81,7 +82,7 @@ class Watchers(Scene):
         if self.restless and dice.random() < 0.15:
             each.cursor = None
         if each.cursor is None:
-            each.copy, each.newest = {}, 0
+            each.copy, each.newest, each.is_loaded = {}, 0, False
         async with Board.on(handle, timeout=dice.choice([0.5, 3])).watch(each.prefix, after=each.cursor) as watch:
             try:
                 while not (self.restless and dice.random() < 0.03):
@@ -101,6 +102,11 @@ class Watchers(Scene):
     def _take(self, each: _Watcher, change: Change[Any]) -> None:
         self.hits[f"changes of the kind {change.kind}"] += 1
         each.cursor = change.cursor
+        if each.is_loaded and change.kind in ("present", "loaded"):
+            raise self.violation(f"a watch has got {change} after its present values were complete")
+        if change.kind == "loaded":
+            each.is_loaded = True
+            return
         if change.value is None:
             each.copy.pop(change.key, None)
             return
@@ -121,7 +127,7 @@ class Watchers(Scene):
     async def check(self) -> None:
         async def has_converged(each: _Watcher) -> bool:
             items = await self.surely("a read", lambda handle: Board.on(handle).items(each.prefix))
-            return each.copy == {key: value[0] for key, value in items}
+            return each.is_loaded and each.copy == {key: value[0] for key, value in items}
 
         for each in self._watchers:
             if each.caller in self.served():  # a late request may still change a key, and this key may expire

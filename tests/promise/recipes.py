@@ -145,7 +145,7 @@ def _arguments(draw: random.Random, machine: Any, spread: int) -> dict[str, Call
         "wait": one_of(False, True, True), "number": one_of(0, 1, 2), "for_good": one_of(*[False] * 9, True),
         "ticket": ticket, "visibility": one_of(0.25, 8.0), "attempts": one_of(None, 1, 1, 2), "unsure": flag, "spare": flag,
         "delay": one_of(0, 0, 0, 0.25, 4.0), "error": one_of("", "failed"), "job": near("_paxos_newest_job"),
-        "limit": one_of(1, 1000), "items": flag,
+        "process": one_of("", "process 7 on a"), "limit": one_of(1, 1000), "items": flag,
     }  # fmt: skip
 
 
@@ -196,7 +196,10 @@ def drawn(cls: Any) -> Iterator[tuple[Step, int]]:
         for _ in range(60 + spread):
             steady += draw.choice(pauses)
             (method,) = draw.choices(methods, weights)
-            call = getattr(cls, method.name)(**{name: arguments[name]() for name in method.signature.parameters})
+            given = {name: arguments[name]() for name in method.signature.parameters}
+            if method.name == "_paxos_later_page":  # it takes no None
+                given = {"prefix": given["prefix"], "after": given["after"] or "", "newest": given["newest"] or 0}
+            call = getattr(cls, method.name)(**given)
             is_due = (due := player.machine.wake_at()) is not None and due <= steady and not paused
             yield play("wake" if is_due and draw.random() < 0.5 else call)
 

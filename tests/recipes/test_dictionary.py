@@ -38,6 +38,9 @@ class Settings(Dict[Theme | int]):
     """Has a class of its own."""
 
 
+LOADED = "loaded", "", None
+
+
 async def take(watch: AsyncWatch[Any], count: int) -> list[tuple[str, str, Any]]:
     async with asyncio.timeout(DEADLINE):
         found = [await anext(watch) for _ in range(count)]
@@ -162,7 +165,7 @@ def test_a_dict_works_at_nodes_at_clients_and_in_groups(sim_cluster: Any) -> Non
             await here.set("ui/theme", theme)
             await here.set("uj", 0)
             async with there.watch("ui/") as watch:
-                assert await take(watch, 1) == [("present", "ui/theme", theme)]
+                assert await take(watch, 2) == [("present", "ui/theme", theme), LOADED]
                 assert not await here.compare_and_set("ui/size", 1, 2)
                 assert await here.compare_and_set("ui/size", None, 2, ttl=60)
                 assert await here.touch("ui/size", 3)
@@ -194,7 +197,7 @@ def test_a_dict_and_a_counter_work_with_threads(tmp_path: Path) -> None:
             shared.set(name, theme)
             assert shared.items(name) == [(name, shared.get(name))] == [(name, theme)]
             with shared.watch(name) as watch:
-                assert next(watch).value == theme
+                assert [next(watch).value, next(watch).kind] == [theme, "loaded"]
                 assert shared.compare_and_set(name, theme, 1, ttl=0.1)
                 assert [next(watch).kind, next(watch).kind] == ["set", "expired"]
                 rest = pool.submit(list, watch)
@@ -221,7 +224,7 @@ def test_a_watch_continues_at_any_node_after_any_change(sim_cluster: Any) -> Non
         expected = [(change.kind, change.key, change.value) for change in changes]
         assert expected == [
             *[("present", key, 0) for key in "abc"],
-            *[("set", "a", 1), ("set", "d", 1), ("set", "d", 2), ("deleted", "e", None)],
+            *[("set", "a", 1), ("set", "d", 1), ("set", "d", 2), LOADED, ("deleted", "e", None)],
         ]
         for at, change in enumerate(changes):
             for cursor in (change.cursor, cursors[at]):
@@ -232,13 +235,35 @@ def test_a_watch_continues_at_any_node_after_any_change(sim_cluster: Any) -> Non
     world.run(story())
 
 
+@pytest.mark.usefixtures("small_pieces")
+@pytest.mark.parametrize("changed", ["", "a", "c", "g", "cg", "gc", "dc"])
+def test_a_copy_is_complete_at_its_mark(sim_cluster: Any, changed: str) -> None:
+    """A page leaves out the keys that have changed since the first page. The mark must wait for their events."""
+    world = sim_cluster(Dict, nodes=1)
+
+    async def story() -> None:
+        shared = Dict.on(world.node(1))
+        await world.node(1).execute_many([Dict.set(f"in/{key}", 0) for key in "abcdefg"])
+        watch = shared.watch("in/")
+        keys = {(await anext(watch)).key}
+        await world.node(1).execute_many([Dict.set(key, 1) for key in (*[f"in/{each}" for each in changed], "out")])
+        async with asyncio.timeout(DEADLINE):
+            while (change := await anext(watch)).kind != "loaded":
+                keys.add(change.key)
+        assert keys == {f"in/{key}" for key in "abcdefg"}
+        while (later := await watch.get(1)) is not None:
+            assert later.kind == "set"
+
+    world.run(story())
+
+
 def test_a_watch_reads_large_values_and_never_goes_back(sim_cluster: Any) -> None:
     world = sim_cluster(Dict, nodes=1, max_value=1 << 20)
 
     async def story() -> None:
         shared = Dict.on(world.node(1))
         watch = shared.watch()
-        assert await watch.get(0) is None
+        assert await take(watch, 1) == [LOADED]
         for value in (LARGE, 1, LARGE + b"!"):
             await shared.set("k", value)
         assert await take(watch, 2) == [("set", "k", 1), ("set", "k", LARGE + b"!")]
@@ -257,8 +282,8 @@ def test_a_cancelled_wait_loses_no_change(sim_cluster: Any, at_client: bool, ane
         shared = Dict.on(await world.connect(2) if at_client else world.node(2))
 
         async def use(watch: AsyncWatch[Any], prefix: str, seen: list[Any]) -> None:
-            while len(seen) < 5:
-                if len(seen) == 3:  # with keys, because this part may run twice
+            while len(seen) < 6:
+                if len(seen) == 4:  # with keys, because this part may run twice
                     for key, value in (("a", large), ("b", None)):
                         await shared.compare_and_set(prefix + key, key, value, idempotency_key=prefix + key)
                 seen.append((await anext(watch)).value)
@@ -273,7 +298,7 @@ def test_a_cancelled_wait_loses_no_change(sim_cluster: Any, at_client: bool, ane
                 watch = shared.watch(prefix, after=watch.cursor)
             async with asyncio.timeout(DEADLINE), watch:
                 await use(watch, prefix, seen)
-                assert seen == ["a", "b", "c", large, None]
+                assert seen == ["a", "b", "c", None, large, None]
                 assert await watch.get(0.05) is None
             if not cut.cancelled:
                 assert moment >= 10
@@ -290,11 +315,13 @@ def test_a_late_cursor_is_an_error_but_that_of_a_quiet_watch_advances(sim_cluste
         await shared.set("quiet", 0)
         watch = shared.watch("quiet")
         first = await anext(watch)
+        assert await take(watch, 1) == [LOADED]
         await world.node(1).execute_many([Dict.set("busy", bytes(16_000))] * 300)
         late = shared.watch("quiet", after=first.cursor)
         for _ in "12":
             with pytest.raises(paxos.EventsLost):
                 await anext(late)
+        assert await take(shared.watch("quiet"), 2) == [("present", "quiet", 0), LOADED], "a new watch has a new mark"
         await shared.set("quiet", 1)
         assert await take(shared.watch("quiet", after=watch.cursor), 1) == [("set", "quiet", 1)]
 
@@ -307,7 +334,7 @@ def test_a_watch_at_a_node_that_is_cut_off_moves_or_fails(sim_cluster: Any) -> N
     async def story() -> None:
         await Dict.on(world.node(1)).set("flag", "old")
         stays, moves = Dict.on(world.node(3)).watch(), Dict.on(await world.connect(3, 2), timeout=20).watch()
-        assert await take(stays, 1) == await take(moves, 1) == [("present", "flag", "old")]
+        assert await take(stays, 2) == await take(moves, 2) == [("present", "flag", "old"), LOADED]
         world.partition([1, 2], [3])
         await Dict.on(world.node(1), timeout=20).set("flag", "new")
         assert await take(moves, 1) == [("set", "flag", "new")]
@@ -347,7 +374,7 @@ def test_bad_input_is_named_and_stops_no_node(sim_cluster: Any) -> None:
             deep = [deep]
         odd = {"\U0010ffff" * 1000: deep, "\ud800.": Decimal(1), "": 1 << 14_000}
         watch = shared.watch()
-        assert await watch.get(0) is None
+        assert await take(watch, 1) == [LOADED]
         for key, value in odd.items():
             await shared.set(key, value)
             assert await take(watch, 1) == [("set", key, value)]

@@ -7,13 +7,16 @@ import contextlib
 import contextvars
 import gc
 import math
+import os
 import signal
+import socket
 import threading
 import time
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given, settings
@@ -144,7 +147,7 @@ async def test_a_try_and_a_time_limit(world: SimCluster) -> None:
     async with Lock.on(node, "a", wait=0) as token:
         for wait in 0, 3:
             begun = world.now
-            with pytest.raises(LockBusy, match=f"'a' .* wait={wait} "):
+            with pytest.raises(LockBusy, match=f"'a' .* wait={wait} seconds. Its holder is a simulated process$"):
                 await hold(Lock.on(node, "a", wait=wait))
             assert wait <= world.now - begun < wait + 0.2
             assert await state(node) == (token, 0)
@@ -153,6 +156,28 @@ async def test_a_try_and_a_time_limit(world: SimCluster) -> None:
         waiter = asyncio.create_task(hold(Lock.on(node, "a", wait=3), 5))
         await world.sleep(1)
     await waiter  # the limit is not for the block
+
+
+@simulate(Lock, seeds=1, faults="none")
+async def test_a_busy_lock_names_its_present_holder(world: SimCluster) -> None:
+    at = await follower(world)
+    node = world.node(at)
+    await node.execute_many([Lock.acquire("a", name.encode(), 100, True, process=name) for name in ("one", "two")])
+    await node.execute(Lock.release("a", b"one"))
+    await node.execute(Lock.acquire("a", b"one", 100, True))
+    waiter = asyncio.create_task(hold(Lock.on(node, "a", wait=3)))
+    await world.sleep(1)
+    cut_off(world, at)
+    with pytest.raises(LockBusy, match=r"Its holder is two$"):
+        await waiter
+    world.heal()
+    await node.execute(Lock.release("a", b"two"), timeout=DEADLINE)
+    await node.execute(Lock.acquire("a", b"one", 100, True))
+    with pytest.raises(LockBusy, match=r"seconds$"):  # the name has gone with the first claim
+        await hold(Lock.on(node, "a", wait=0))
+    with patch.object(type(node), "read", side_effect=paxos.AccessDenied("no right")):
+        with pytest.raises(LockBusy, match="Its holder is unknown: no right"):
+            await hold(Lock.on(node, "a", wait=0))
 
 
 @pytest.mark.parametrize(
@@ -602,7 +627,10 @@ def test_threads_take_turns(group: paxos.SyncGroup) -> None:
         with pytest.raises(RuntimeError, match="wait for itself"):
             grant()
         for wait in 0, 0.01:
-            with pytest.raises(LockBusy), Lock.on(group, "a", wait=wait):
+            with (
+                pytest.raises(LockBusy, match=f"process {os.getpid()} on {socket.gethostname()}"),
+                Lock.on(group, "a", wait=wait),
+            ):
                 pytest.fail("the block has begun")
         for count in 1, 2, 3:
             wait_for_waiters(group, count - 1)

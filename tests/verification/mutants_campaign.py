@@ -209,8 +209,8 @@ CAMPAIGN: Final[tuple[Mutant, ...]] = (
         "watch-cursor-passes-present-values",
         "51: a stored cursor leaves out present values",
         "recipes/dictionary.py:_take",
-        "_Listing(start, newest, key)",
-        "_Listing(start, newest, page.items[-1][0])",
+        "after=key",
+        "after=page.items[-1][0]",
     ),
     _watch(
         "copy-keeps-an-expired-key",

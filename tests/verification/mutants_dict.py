@@ -50,10 +50,18 @@ DICT: Final[tuple[Mutant, ...]] = (
     _mutant(
         "dict-page-shows-later-changes",
         "51: a later page shows changes whose events follow",
-        "_next",
-        "at.after, at.newest",
-        "at.after",
+        "_paxos_later_page",
+        "self.page(prefix, after, newest)",
+        "self.page(prefix, after)",
         _CONTINUES,
+    ),
+    _mutant(
+        "dict-loaded-too-early",
+        "51: a watch says that the values are complete before it has the keys that its pages have left out",
+        "_next",
+        "max(at.awaited, left_out)",
+        "left_out",
+        "test_a_copy_is_complete_at_its_mark",
     ),
     _mutant(
         "dict-cursor-skips-pages",
@@ -76,7 +84,8 @@ DICT: Final[tuple[Mutant, ...]] = (
         "51: a watch drops its event before it has read the value",
         "_next",
         "change = await self._change(self._event)",
-        "event, self._event = self._event, None\n                change = await self._change(event)",
+        "event, self._event = self._event, None\n                change = await self._change(event)\n"
+        "                self._event = event",
         _CANCELLED,
     ),
     _mutant(
