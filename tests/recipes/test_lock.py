@@ -175,9 +175,9 @@ async def test_a_busy_lock_names_its_present_holder(world: SimCluster) -> None:
     await node.execute(Lock.acquire("a", b"one", 100, True))
     with pytest.raises(LockBusy, match=r"seconds$"):  # the name has gone with the first claim
         await hold(Lock.on(node, "a", wait=0))
-    with patch.object(type(node), "read", side_effect=paxos.AccessDenied("no right")):
-        with pytest.raises(LockBusy, match="Its holder is unknown: no right"):
-            await hold(Lock.on(node, "a", wait=0))
+    refusing = patch.object(type(node), "read", side_effect=paxos.AccessDenied("no right"))
+    with refusing, pytest.raises(LockBusy, match="Its holder is unknown: no right"):
+        await hold(Lock.on(node, "a", wait=0))
 
 
 @pytest.mark.parametrize(

@@ -109,8 +109,8 @@ def opened(folder: Path, *, tls: bool = False) -> Iterator[Site]:
     at, authority = cluster.pop(2), certificate(folder / "tls")[0] if tls else None
     access = paxos.Access(tls=folder / "tls") if tls else paxos.Access()
     with paxos.SyncNode.open(
-        folder / "data", node_id=1, cluster=cluster, state_machine={0: Dict, 1: Lock, 2: Queue, 3: Failing}, mirror=False, serve=at,
-        access=access, kinds={"dict": Dict, "bytes": Journal},
+        folder / "data", node_id=1, cluster=cluster, state_machine={0: Dict, 1: Lock, 2: Queue, 3: Failing}, mirror=False,
+        serve=at, access=access, kinds={"dict": Dict, "bytes": Journal},
     ) as node:  # fmt: skip
         node.create_group("g", kind="dict", timeout=DEADLINE).wait_ready(DEADLINE)
         node.create_group("b", kind="bytes", timeout=DEADLINE).wait_ready(DEADLINE)
