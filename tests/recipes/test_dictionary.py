@@ -236,7 +236,7 @@ def test_a_watch_continues_at_any_node_after_any_change(sim_cluster: Any) -> Non
 
 
 @pytest.mark.usefixtures("small_pieces")
-@pytest.mark.parametrize("changed", ["", "a", "c", "g", "cg", "gc", "dc"])
+@pytest.mark.parametrize("changed", ["", "a", "c", "d", "g", "cg", "gc", "dc"])
 def test_a_copy_is_complete_at_its_mark(sim_cluster: Any, changed: str) -> None:
     """A page leaves out the keys that have changed since the first page. The mark must wait for their events."""
     world = sim_cluster(Dict, nodes=1)

@@ -356,6 +356,37 @@ def test_a_lease_ends_while_leaders_die_every_few_seconds(sim_cluster: Any, mach
     world.run(story())
 
 
+@simulate(Now, seeds=1, faults="none")
+async def test_a_leader_that_returns_leaves_out_the_outage(world: SimCluster) -> None:
+    for _ in range(20):  # until the election has the same winner
+        await lead(world, 1)
+        _, before = await world.node(1).execute(b"")
+        world.partition([1], [2], [3])
+        await world.sleep(10)
+        world.heal()
+        _, after = await world.node(1).execute(b"", timeout=30)
+        assert after - before < 3
+        if leads(world.node(1)):
+            return
+    pytest.fail("another node has won each election")
+
+
+@simulate(Timer, seeds=1, faults="none")
+async def test_a_restarted_node_counts_the_time_in_which_it_follows(world: SimCluster) -> None:
+    await lead(world, 1)
+    await world.node(1).execute(Timer.note(1000))
+    await world.sleep(30)
+    before = world.machine(1).paxos.steady
+    for node in 2, 3:
+        await world.crash(node)
+        await world.start(node)
+        await world.node(node).wait_ready()
+    await world.sleep(15)
+    await world.crash(1)
+    await world.sleep(3)
+    assert world.machine(2).paxos.steady - before > 15
+
+
 @simulate(Timer, seeds=1, faults="none")
 async def test_a_new_leader_writes_down_how_long_a_timer_has_waited(world: SimCluster) -> None:
     await lead(world, 1)
