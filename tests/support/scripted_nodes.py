@@ -17,7 +17,7 @@ import pytest
 
 from paxos.remote.client.link import ClientLink, TargetGroup
 from paxos.remote.client.remote import RemoteGroup
-from paxos.remote.client.silence import PROBE_ID
+from paxos.remote.client.silence import ALIVE, CUT_OFF, PROBE_ID
 from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity
 from paxos.remote.rpc.replies import encode
 from paxos.remote.rpc.user_credentials import UserCredentials
@@ -69,7 +69,7 @@ class Socket:
             if int(number) == PROBE_ID:
                 self.probes.append(round(self.net.time() - START_SECONDS, 3))
                 if self.node not in self.net.silent:
-                    self.reply([PROBE_ID, None])
+                    self.reply(CUT_OFF if self.node in self.net.cut_off else ALIVE)
             elif name != b"HELLO" or greeting is None:
                 seconds = round(float(timeout.split()[0]), 3)
                 self.net.sent.append(Sent(self, int(number), group, name.decode(), seconds, args))
@@ -105,8 +105,8 @@ class Net(asyncio.BaseEventLoop):
         self.nodes: dict[str, object] = {}
         #: The node and the millisecond of each attempt to connect.
         self.dialled: list[tuple[str, int]] = []
-        #: The nodes that give no sign of life.
-        self.silent = ""
+        #: The nodes that give no sign of life, and those that know no leader.
+        self.silent = self.cut_off = ""
         #: The seconds that it takes to make a connection.
         self.handshake = 0.0
         self.sockets: list[Socket] = []

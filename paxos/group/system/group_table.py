@@ -406,6 +406,8 @@ class GroupTable:
         """Returns a refusal if some of the nodes do not know the kind."""
         if missing := [node for node in nodes if kind not in self.kinds.get(node, ())]:
             refusal = f"the nodes {missing} do not know the kind {kind!r}: add it to their kinds=, and restart them"
+            if not self.kinds.keys() >= set(missing):
+                refusal += ". If they have it already, they must run once to report it"
             return GroupAnswer(refusal=refusal, missing=tuple(missing))
         return None
 

@@ -62,7 +62,9 @@ cdef class AttemptState:
                     break
         cdef double left = max(until - now, 0), timeout = min(left, self._length)
         self._begun, self._cut_short = now, until < last
-        return Call(reply, self.group, name, timeout, args, changes, self.moves, left - timeout, self.mixed and changes, True)
+        # A first attempt soon ends by itself. Until then, its answer may bring a result that is too large for a retry.
+        cdef bint is_long = timeout > FIRST_ATTEMPT_SECONDS
+        return Call(reply, self.group, name, timeout, args, changes, self.moves, left - timeout, self.mixed and changes, is_long)
 
     cpdef _note_limits(self, reply):
         try:

@@ -58,14 +58,14 @@ class _Steps:
 
     def __init__(self, link: ClientLink, group: TargetGroup, name: str, timeout: float) -> None:
         self._link, self._group, self._moves = link, group, _moves_for(link, name)
-        self._retry = Retry(link.loop.time() + nanoseconds(timeout) / 1e9)
+        self.retry = Retry(link.loop.time() + nanoseconds(timeout) / 1e9)
 
     async def ask(self, name: str, arguments: bytes) -> Any:
         """Sends ``RPCS[name]`` until its outcome is known, and returns its result."""
         link, rpc = self._link, RPCS[name]
         while True:
             reply: Future[bytes] = Future()
-            left, changes = max(self._retry.until - link.loop.time(), 0), rpc.effect is not RpcEffect.NONE
+            left, changes = max(self.retry.until - link.loop.time(), 0), rpc.effect is not RpcEffect.NONE
             call = Call(reply, self._group, name, left, (arguments,), changes, self._moves, is_repeated=True)
             link.begin(call)
             try:
@@ -74,7 +74,7 @@ class _Steps:
                 # An unexpected error at the node has the cause PaxosError. The next attempt would meet the same fault.
                 may_pass = isinstance(error, OutcomeUnknown) and type(error.__cause__) in (NoneType, ConnectionError)
                 is_final = not may_pass or link.closed or call.moves != link.cluster_identity.moves
-                pause = self._retry.after(error, link.loop.time(), final=is_final)
+                pause = self.retry.after(error, link.loop.time(), final=is_final)
             finally:
                 self._moves = call.moves
             await link.pause(pause)
@@ -86,11 +86,18 @@ def create_group(
     """Begins a call of ``create_group``. Its result is the id of the group."""
 
     async def create() -> int:
-        steps, created = _Steps(link, first, "CREATEGROUP", timeout), Created(0, 0)
-        while not created.group:
-            arguments: dict[str, object] = {"name": name, "kind": kind, "voters": voters, "since": created.since}
-            created = await steps.ask("CREATEGROUP", RPCS["CREATEGROUP"].encode(arguments))
-        return created.group
+        steps, since = _Steps(link, first, "CREATEGROUP", timeout), 0
+        while True:
+            arguments: dict[str, object] = {"name": name, "kind": kind, "voters": voters, "since": since}
+            created: Created = await steps.ask("CREATEGROUP", RPCS["CREATEGROUP"].encode(arguments))
+            if created.group:
+                return created.group
+            if link.loop.time() >= steps.retry.until:
+                late = NotAvailable(
+                    f"group {name!r} was not made in time, while other groups were made and dropped. Try again"
+                )
+                raise steps.retry.for_caller(late)
+            since = created.since
 
     run_call(create(), done)
 

@@ -37,7 +37,7 @@ from paxos.remote.client._lone_calls import LoneRead
 from paxos.remote.client.link import (
     GRACE_SECONDS,
     KEEPALIVE,
-    STILL_SILENT,
+    STILL_WAITING,
     Arg,
     Call,
     ClientLink,
@@ -45,7 +45,7 @@ from paxos.remote.client.link import (
     TargetGroup,
     Wire,
 )
-from paxos.remote.client.silence import PROBE_ID, Silence
+from paxos.remote.client.silence import ALIVE, CUT_OFF, Silence
 from paxos.remote.client.writes import LoneWrite
 from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import Identity
@@ -58,8 +58,6 @@ WARM_UP_CALLS: Final = 16
 SHARED_SECONDS: Final = 0.05
 _DIAL_SECONDS: Final = 2.0  # the timeout of each step of connecting, and the pause between attempts, in seconds
 _POLL_MS: Final = 50  # while a call waits: ms between checks for a closed link or a timeout
-
-_SIGN_OF_LIFE: Final = [PROBE_ID, None]
 
 _Form = Callable[[Any], object] | None
 _HandOver = Callable[[Call, "_DirectConnection", float, object], None]
@@ -115,7 +113,7 @@ class _DirectConnection:
         return outcome
 
     def exchange(self, call: Call, hand_over: _HandOver | None = None) -> Any:
-        """Makes a call, and returns its outcome as in :class:`DirectAttempt`. Calls ``hand_over`` if the node falls silent."""
+        """Makes a call, and returns its outcome as in :class:`DirectAttempt`. Calls ``hand_over`` if it should leave the node."""
         # SQL repeats one read constantly, so reuse its bytes. Reusing its number is safe: a lost reply ends the connection.
         request = call.arguments, call.name, call.group.wire_name, call.timeout
         if call.changes or request != self._last_request:
@@ -140,7 +138,10 @@ class _DirectConnection:
                     while (reply := next_reply(parser)) is not False:
                         if type(reply) is list and len(reply) > 1 and reply[0] == number:
                             return reply[1]
-                        if type(reply) is not int and reply != _SIGN_OF_LIFE:
+                        if reply == CUT_OFF and hand_over:
+                            hand_over(call, self, begun, STILL_WAITING)
+                            hand_over = None
+                        elif type(reply) is not int and reply not in (ALIVE, CUT_OFF):
                             return ConnectionError(f"the node has sent {error_repr(reply):.200}")
                         if reply == number:  # the write has stalled; see `Wire` for the kinds of replies
                             extension = 0.0
@@ -148,7 +149,7 @@ class _DirectConnection:
                 elif hand_over and self._silence.lasts(
                     received_at, monotonic(), self.wire.round_trip, self.socket.send
                 ):
-                    hand_over(call, self, begun, STILL_SILENT)
+                    hand_over(call, self, begun, STILL_WAITING)
                     hand_over = None
                 if call.has_copy and call.completion.done():
                     return ConnectionError("another node has answered")

@@ -67,7 +67,7 @@ from paxos.group.tasks.runner import Future, run_call
 from paxos.logger import logger
 from paxos.machine.calls import WITHHELD_MARK
 from paxos.remote.client._collector import RequestCollector
-from paxos.remote.client.silence import SILENT_SECONDS, LateAnswer, Silence
+from paxos.remote.client.silence import CUT_OFF, PROBE_ANSWER_BYTES, PROBE_ID, SILENT_SECONDS, LateAnswer, Silence
 from paxos.remote.rpc._packing import packed, time_limits
 from paxos.remote.rpc.addresses import give_up, parse_endpoint
 from paxos.remote.rpc.cluster_identity import ClusterIdentity, Identity, no_node, node_tag
@@ -128,11 +128,11 @@ class DirectAttempt(NamedTuple):
     outcome: object
     """The answer of the node, or ConnectionError, or TimeoutError. The argument of the last says whether data was arriving.
 
-    ``STILL_SILENT``: the call is a query, and its thread goes on waiting for a silent node.
+    ``STILL_WAITING``: the call is a query, and its thread goes on waiting for a node that is silent or cut off.
     """
 
 
-STILL_SILENT: Final = object()
+STILL_WAITING: Final = object()
 
 
 @dataclass(slots=True, eq=False)
@@ -231,7 +231,7 @@ class Call(msgspec.Struct, eq=False):
     extension: float = 0.0
     # Whether this is a batch of writes with different deadlines. A node without a leader or capacity must refuse it at once.
     mixed: bool = False
-    is_repeated: bool = False  # whether the owner of this write repeats it after an unknown outcome
+    is_repeated: bool = False  # whether silence ends this write, so that its owner repeats it at another node
     until: float = 0.0  # the deadline on the clock of the loop; `begin` sets it
     failed_tries: int = 0  # on how many connections the call has failed
     stays: bool = False  # whether the call concerns one connection, and so never fails over
@@ -483,7 +483,7 @@ class ClientLink:
         call.until, call.moves = self.loop.time() + call.timeout - sent.seconds, sent.moves
         if not self._check_is_scheduled:
             self._schedule_timeout_check()
-        if sent.outcome is STILL_SILENT:
+        if sent.outcome is STILL_WAITING:
             if self._has_other_nodes():
                 call.has_copy = self._may_leave(call, sent.wire)
                 self._leave_silent(sent.wire, [call] if call.has_copy else [])
@@ -578,7 +578,7 @@ class ClientLink:
             self.routes.end_late(now)
         for wire in list(self._wires):
             if wire.is_silent(now, self._has_other_nodes):
-                self._leave_silent(wire, self._take_repeatable(wire))
+                self._leave_silent(wire, self._take_repeatable(wire, list(wire.calls)))
             late = [number for number, call in wire.calls.items() if now > call.until and wire.is_late(call, now)]
             for number in late:
                 self._end_late(wire, wire.pop(number), was_receiving=now < wire.progress_at + GRACE_SECONDS)
@@ -610,9 +610,9 @@ class ClientLink:
     def _may_leave(self, call: Call, wire: Wire) -> bool:
         return call.may_leave_silent_node(self.loop.time()) and self._avoid_node(call, wire) > 1
 
-    def _take_repeatable(self, wire: Wire) -> list[Call]:
-        """Removes the calls that can go on at another node from a silent wire. A query also stays, because it may be slow."""
-        calls = {number: wire.pop(number) for number, call in list(wire.calls.items()) if self._may_leave(call, wire)}
+    def _take_repeatable(self, wire: Wire, numbers: list[int]) -> list[Call]:
+        """Removes those of these calls from a wire that can go on at another node. A query also stays, because it may be slow."""
+        calls = {number: wire.pop(number) for number in numbers if self._may_leave(wire.calls[number], wire)}
         for number, call in calls.items():
             if call.name == "READ":
                 call.has_copy = True
@@ -625,6 +625,20 @@ class ClientLink:
             self._retire_quiet_wires(wire, SILENT_SECONDS)
         wire.limit_retransmission()
         self._fail_or_resend(wire, calls, "it has fallen silent")
+
+    def leave_cut_off(self, wire: Wire) -> None:
+        """Called when a node says that it knows no leader. Perhaps no node does, so a call tries each of them only once.
+
+        Long polls stay, because they report the outage. Attempts of ``execute`` stay, because the node can still refuse them.
+        """
+        others = len(self._dial_targets()) - 1
+        numbers = [
+            number
+            for number, call in wire.calls.items()
+            if call.failed_tries < others and not call.is_long_poll and (call.name in RPCS or not call.changes)
+        ]
+        if calls := self._take_repeatable(wire, numbers):
+            self._fail_or_resend(wire, calls, "it knows no leader")
 
     def _retire_quiet_wires(self, failed: Wire, seconds: float) -> None:
         """A whole zone may be gone. Connects anew to each node that is as quiet, or each of them would delay a call."""
@@ -740,6 +754,10 @@ class ClientLink:
 
     async def _resend_after_pause(self, call: Call) -> None:
         await self.pause(_RESEND_PAUSE_SECONDS)
+        self.begin_again(call)
+
+    def begin_again(self, call: Call) -> None:
+        """Begins a call with the time that it has left, unless its owner has cancelled it."""
         if not call.completion.done():
             call.timeout = max(call.until - self.loop.time(), 0)
             self.begin(call)
@@ -945,8 +963,8 @@ class Wire(asyncio.BufferedProtocol):
         self.retired = False  # whether the connection takes no new calls
         self.result_at = -math.inf  # the time of the last result of a call that follows another one
         self.progress_at = -math.inf  # the time of the last sign of life, or of the last part of an incomplete reply
-        self.received_at = -math.inf  # the time of the last byte
-        self._busy_since = math.inf  # when `is_silent` first saw calls in flight
+        self.received_at = -math.inf  # the time of the last byte, apart from the answers to probes
+        self._quiet_since = math.inf  # when `is_silent` first saw calls in flight, or a probe was answered
         self._silence = Silence()
         self.round_trip = 0.0  # in seconds, as measured while connecting
         self.open = False
@@ -986,8 +1004,8 @@ class Wire(asyncio.BufferedProtocol):
 
     def is_silent(self, now: float, has_other_nodes: Callable[[], bool]) -> bool:
         """Call this regularly. A client with nowhere else to go asks for no sign of life, and keeps waiting."""
-        self._busy_since = min(self._busy_since, now) if self.calls else math.inf
-        heard_at = max(self.received_at, self._busy_since)
+        self._quiet_since = min(self._quiet_since, now) if self.calls else math.inf
+        heard_at = max(self.received_at, self._quiet_since)
         if now < heard_at + SILENT_SECONDS or not self.open or self.cluster is None or not has_other_nodes():
             return False
         return self._silence.lasts(heard_at, now, self.round_trip, self.transport.write)
@@ -1097,7 +1115,7 @@ class Wire(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         self._parser.feed(self._buffer, 0, nbytes)
-        self.received_at = self.link.loop.time()
+        earlier, self.received_at = self.received_at, self.link.loop.time()
         while self.open and (reply := next_reply(self._parser)) is not False:
             size = len(reply) if type(reply) is list else 0
             if (size == 2 or (size == 3 and type(reply[2]) is int)) and type(reply[0]) is int:
@@ -1111,6 +1129,12 @@ class Wire(asyncio.BufferedProtocol):
                         self.link.check_identity(self, Identity.of(reply[1]))
                     except PaxosError as error:
                         self.end(str(error))
+                elif reply[0] == PROBE_ID:
+                    self._quiet_since = self.received_at
+                    if nbytes <= PROBE_ANSWER_BYTES:  # it shows no progress of any call, so it must extend no timeout
+                        self.received_at = earlier
+                    if reply == CUT_OFF:
+                        self.link.leave_cut_off(self)
             elif type(reply) is int:
                 if reply == 0:
                     self.progress_at = self.received_at
@@ -1131,15 +1155,18 @@ class Wire(asyncio.BufferedProtocol):
             self.end()
 
     def retire(self) -> None:
-        """Ends the connection after the last answer. The queued writes fail at once."""
+        """Ends the connection after the last answer. The queued writes were never sent, so they go on elsewhere."""
         self.retired = True
         if not self.calls:
             self.end()
         queued, self.queued = self.unsent(), {}
         for call in queued:
-            error = NotAvailable(f"the client has left the node at {self.address} before it could send the value")
-            error.__cause__ = ConnectionError()  # so `execute` tries again
-            call.end(NodeClosed("this client was closed") if self.link.closed else error)
+            if call.extension and not self.link.closed:  # its own timeout may be over, so `execute` makes a new attempt
+                error = NotAvailable(f"the client has left the node at {self.address} before it could send the value")
+                error.__cause__ = ConnectionError()
+                call.end(error)
+            else:
+                self.link.begin_again(call)
 
     def end(self, why: str = "") -> None:
         self.open = False

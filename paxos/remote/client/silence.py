@@ -2,6 +2,8 @@
 
     calls in flight, no byte --SILENT_SECONDS--> send PROBE --SILENT_SECONDS, and a round trip--> silent
 
+The answer to PROBE may also say that the node is *cut off*: it runs, but knows no leader.
+
 Silence proves nothing: a long command also keeps a node from answering. So it moves only calls that are safe to repeat (rule 92).
 """
 
@@ -13,11 +15,14 @@ from typing import Final
 
 from paxos.group.tasks.completion import Completion, complete, complete_raised
 from paxos.remote.rpc._packing import packed
+from paxos.remote.rpc.replies import encode
 
 SILENT_SECONDS: Final = 1.0
-#: Asks for a sign of life. No call has its number, so the answer counts only as bytes.
+#: Asks for a sign of life. No call has its number.
 PROBE_ID: Final = 1 << 62
-PROBE: Final = packed(("CALL", PROBE_ID, "", "PING", SILENT_SECONDS))
+PROBE: Final = packed(("CALL", PROBE_ID, "", "PING", SILENT_SECONDS, "LEADER"))
+ALIVE, CUT_OFF = [PROBE_ID, 1], [PROBE_ID, 0]
+PROBE_ANSWER_BYTES: Final = len(encode(ALIVE))
 
 
 class Silence:

@@ -879,8 +879,11 @@ def _hello(client: _Connection, group: GroupRuntime, reply: Completion, timeout:
     reply.set_result(client.greet())
 
 
-def _ping(client: _Connection, group: GroupRuntime, reply: Completion, timeout: float, tag: bytes = b"") -> None:
-    reply.set_result(node_tag(_identity(client.server).cluster_token, group.node_id) if tag else None)
+def _ping(client: _Connection, group: GroupRuntime, reply: Completion, timeout: float, asks: bytes = b"") -> None:
+    if asks == b"LEADER":  # before the bootstrap, no other node has a leader either
+        reply.set_result(int(group.leadership.now is not None or not group.engine.node.bootstrapped()))
+    else:
+        reply.set_result(node_tag(_identity(client.server).cluster_token, group.node_id) if asks else None)
 
 
 def _auth(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import signal
 import threading
@@ -11,6 +12,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -64,6 +66,10 @@ class Pair:
         if self.script:
             return step() if callable(step := self.script.pop(0)) else step
         return encode(words[-1]) if words[3] == b"READ" else told(words[-1])
+
+    def send(self, node: int, *replies: object) -> None:
+        for transport in self.nodes[node].transports:
+            transport.write(b"".join(map(encode, replies)))
 
     def sign(self, number: bytes) -> None:
         for transport in self.nodes[0].transports:
@@ -130,35 +136,41 @@ def test_a_lost_attempt_leaves_doubt_and_a_refusal_leaves_none(pair: Pair) -> No
         pair.client.execute(b"w")
 
 
-@pytest.mark.parametrize("first", ["the silent node", "the next node"])
+@pytest.mark.parametrize("sign", [None, silence.CUT_OFF])
+@pytest.mark.parametrize("first", [0, 1])
 def test_a_read_goes_to_the_next_node_too_and_the_first_answer_counts(
-    pair: Pair, first: str, monkeypatch: pytest.MonkeyPatch
+    pair: Pair, sign: object, first: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def answer_late() -> None:
-        for transport in pair.nodes[0].transports:
-            transport.write(b"*2\r\n:%b\r\n%b" % (pair.seen[0][1], encode(b"slow")))
-
     monkeypatch.setattr(silence, "SILENT_SECONDS", 0.05)
-    pair.script = [
-        None,
-        None,
-        answer_late if first == "the silent node" else encode(b"moved"),
-    ]  # the second is the probe
-    assert pair.client.read(b"q", timeout=DEADLINE) == (b"slow" if first == "the silent node" else b"moved")
-    assert [words[3] for words in pair.seen[:3]] == [b"READ", b"PING", b"READ"]
+    pair.script = [None, sign and (lambda: pair.send(0, sign)), None]
+    pair.line.poller = Mock(wraps=pair.line.poller)
+    with ThreadPoolExecutor(1) as pool:
+        reading = pool.submit(pair.client.read, b"q", timeout=math.inf)
+        wait_for(lambda: b"READ" in pair.nodes[1].calls)
+        polls = pair.line.poller.poll.call_count
+        wait_for(lambda: pair.line.poller.poll.call_count > polls + 1)
+        number = [int(words[1]) for words in pair.seen if words[3] == b"READ"][first]
+        pair.runner.loop.call_soon_threadsafe(pair.send, first, [number, b"%d" % first])
+        try:
+            assert reading.result(DEADLINE) == b"%d" % first
+        finally:
+            pair.client.close()
+    assert [words[3] for words in pair.seen[:2]] == [b"READ", b"PING"]
     assert pair.nodes[1].calls.count(b"READ") == 1
 
 
 def test_a_sign_of_life_keeps_a_read_on_the_line(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    def answer_all() -> None:
-        for transport in pair.nodes[0].transports:
-            transport.write(encode([silence.PROBE_ID, None]) + encode([int(pair.seen[0][1]), b"slow"]))
-
-    pair.script = [None, answer_all]
+    pair.script = [None, lambda: pair.send(0, silence.ALIVE, [int(pair.seen[0][1]), b"slow"])]
     monkeypatch.setattr(pair.line.wire, "round_trip", DEADLINE)
     monkeypatch.setattr(silence, "SILENT_SECONDS", 0.05)
     assert pair.client.read(b"q", timeout=DEADLINE) == b"slow"
     assert (pair.nodes[1].calls, pair.line.socket.fileno() >= 0) == ([], True)
+
+
+def test_a_line_asks_after_a_silent_second_and_gives_up_after_another() -> None:
+    watch, sent = silence.Silence(), list[bytes]()
+    seen = [(watch.lasts(10, now, 0.5, sent.append), len(sent)) for now in (10.9, 11.2, 12.6, 12.8)]
+    assert seen == [(False, 0), (False, 1), (False, 1), (True, 1)]
 
 
 @pytest.mark.parametrize("fault", [b"", b"?\r\n", CLOSED])

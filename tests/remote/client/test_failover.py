@@ -175,6 +175,77 @@ def test_each_repeatable_call_is_answered_within_three_seconds(fault: str, lost:
         sim.run(main())
 
 
+@pytest.mark.parametrize("leads", [False, True])
+def test_repeatable_calls_leave_a_node_that_is_cut_off_from_the_others(leads: bool) -> None:
+    calls = {name: call for name, call in REPEATED.items() if name != "admin.backup"}
+
+    async def main() -> None:
+        await prepare(sim.node(1))
+        await asyncio.sleep(2)
+        leader = (await sim.node(1).leader()).node_id
+        victim, *others = sorted((1, 2, 3), key=lambda node: (node == leader) != leads)
+        clients = {name: await sim.connect(victim, *others) for name in calls}
+        sim.partition([victim], others)
+        ending = asyncio.gather(*[with_asyncio(calls[name], clients[name]) for name in calls], return_exceptions=True)
+        outcomes = dict(zip(calls, await asyncio.wait_for(ending, 8), strict=True))
+        await check_effects(await sim.connect(others[0]), outcomes, "cut off")
+
+    with SimCluster(Ledger, kinds={"ledger": Ledger}, seed=1) as sim:
+        sim.run(main())
+
+
+@pytest.mark.parametrize("voters", [[2, 3, 4, 5, 6], [2]])
+def test_a_read_leaves_nodes_that_fall_silent_together_unless_they_alone_have_its_group(voters: list[int]) -> None:
+    """The client has idle connections to the nodes 2 and 3. It must not wait for each of them in turn."""
+
+    async def main() -> None:
+        client = await sim.connect(1)
+        for node in 2, 3:
+            await (await client.create_group(f"on {node}", kind="ledger", voters=[node])).read(GET)
+        group = await client.create_group("a", kind="ledger", voters=voters)
+        await group.read(GET)
+        await asyncio.sleep(2)
+        used = client._link.routes.wire_of(group._calls._target)
+        for node in {used.node_id, 3 if used.node_id == 2 else 2}:
+            sim.cluster.world.pause(node - 1, 10 * 10**9)
+        idle = [wire for wire in client._link.wires().values() if wire is not used]
+        reading = group.read(GET, timeout=30)
+        await asyncio.sleep(2.2)
+        assert not any(wire.open for wire in idle)
+        assert [call.stays for call in used.calls.values()] == [len(voters) > 1]
+        assert await asyncio.wait_for(reading, 3 if len(voters) > 1 else 10) == 0
+
+    with SimCluster(Ledger, kinds={"ledger": Ledger}, nodes=7, seed=1) as sim:
+        sim.run(main())
+
+
+def test_a_drop_ends_at_its_timeout_and_succeeds_if_its_group_is_gone() -> None:
+    async def drop(id_: int) -> None:
+        sim.node(1)._runtime.cluster.drop_group(done := sim.loop.create_future(), "old", 3, id_=id_)
+        await asyncio.wait_for(done, 4)
+
+    async def main() -> None:
+        await prepare(sim.node(1))
+        for _ in range(2):
+            await drop(1)
+        for node in 2, 3:
+            await sim.crash(node)
+        with pytest.raises((paxos.NotAvailable, paxos.OutcomeUnknown)):
+            await drop(1)
+
+    with SimCluster(Ledger, kinds={"ledger": Ledger}, seed=1) as sim:
+        sim.run(main())
+
+
+def test_a_create_that_other_drops_keep_overtaking_ends_at_its_timeout(net: Net) -> None:
+    RemoteNode(net.connect()).create_group(done := Future[object](), "a", "kind", None, 2.8)
+    for since in range(3):
+        (sent,) = net.requests(1)
+        assert b'"since":%d' % since in sent.args[0]
+        sent.answer(b'{"group":0,"since":%d}' % (since + 1))
+    assert outcome(done) == paxos.NotAvailable
+
+
 @pytest.mark.parametrize("fault", FAULTS[:2])
 def test_a_plan_is_asked_for_again_and_an_upgrade_is_not(fault: str) -> None:
     """``rebalance`` ends at its plan here, because a member is down. So it has reached another node."""

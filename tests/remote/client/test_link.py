@@ -19,6 +19,7 @@ from paxos.remote.client.backups import FetchedBackup
 from paxos.remote.client.link import Call, ClientLink, TargetGroup
 from paxos.remote.client.link_thread import LinkThread
 from paxos.remote.client.remote import RemoteNode
+from paxos.remote.client.write_attempts import Attempts
 from paxos.remote.rpc.cluster_identity import Identity
 from paxos.remote.rpc.replies import Raised
 from scripted_nodes import DOWN, FIRST, RESTORED, Net, outcome
@@ -225,6 +226,35 @@ def test_silence_moves_only_the_calls_that_are_safe_to_repeat(net: Net) -> None:
     sent_once.answer(b"late")
     assert (outcome(once), net.requests(8), outcome(stays)) == (b"late", [], NotAvailable)
     assert not sent_once.socket.open
+
+
+def test_a_call_tries_each_node_that_is_cut_off_once_and_polls_and_attempts_stay(net: Net) -> None:
+    link, net.cut_off = net.connect("abc"), "abc"
+    begin(link, is_long_poll=True), begin(link, changes=True, is_repeated=True), begin(link, args=("moves",))
+    assert [sent.socket.node for sent in net.requests(8) if sent.args] == [*"abc"]
+    assert [len(socket._wire.calls) for socket in net.sockets] == [2, 0, 1]
+
+
+def test_proposals_that_wait_for_the_window_go_to_the_next_node(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxos.remote.client.link.WRITE_WINDOW_BYTES", 1)
+    link, net.silent = net.connect("ab"), "a"
+    calls = [begin(link, changes=True, args=(bytes(5000),)) for _ in range(2)]
+    stays, moved = net.requests(3)
+    for sent in stays, moved:
+        sent.answer(sent.socket.node.encode())
+    assert ([*map(outcome, calls)], round(moved.timeout)) == ([b"a", b"b"], 7)
+
+
+def test_silence_ends_a_long_attempt_of_execute_but_not_the_first(net: Net) -> None:
+    link, net.silent = net.connect("ab"), "ab"
+    attempts = Attempts(link, TargetGroup(), net.time() + 30, keyed=True)
+    link.begin(attempts.call(first := Future(), "KEYED", (), True, net.time()))
+    (sent,) = net.requests(2.4)
+    sent.answer(b"too large for a retry")
+    attempts._length *= 2
+    link.begin(attempts.call(second := Future(), "KEYED", (), True, net.time()))
+    net.advance(2.2)
+    assert (outcome(first), outcome(second)) == (b"too large for a retry", OutcomeUnknown)
 
 
 def test_a_far_node_gets_a_round_trip_more(net: Net) -> None:
