@@ -211,3 +211,5 @@ class SimEngine(NodeEngine):
     def stop(self) -> None:
         """Asks the node to stop properly. The node stops in its next round."""
     def leave(self) -> None: ...
+    def free_at(self) -> int:
+        """The time of the world at which the Python side ends its slow work, or the present time."""

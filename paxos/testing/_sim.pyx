@@ -446,6 +446,9 @@ cdef class SimEngine(NodeEngine):
             raise
         self.sim = n
 
+    def free_at(self):
+        return max(self.world.w.now, 0 if self.sim == NULL else self.sim.busy_until)
+
     cdef void ask(self, SimNode *n) noexcept:
         """Gets the HELLO of all members that this node can reach, as native_ask does in production.
 

@@ -119,6 +119,7 @@ cdef struct SimNode:                # one process and its machine. World.nodes l
     uint32_t targets[31]            # by node id - 1: index of the process to which the connection leads
     uint32_t accepted               # mask of the processes from which this node accepts frames
     uint32_t rows[31]               # row of each other node in the newest membership that this node knows
+    uint64_t received               # bytes of the frames that have arrived, in a world without links
     Wire *wires                     # by node id - 1: the links from this machine; NULL in a world without links
     int64_t clock_base              # local time = clock_base + (now - clock_since) * (1 + ppm / 1e6)
     int64_t clock_since

@@ -324,7 +324,7 @@ cdef uint32_t link_connected(void *context) noexcept nogil:
 cdef void link_report(void *context, Status *status) noexcept nogil:
     cdef SimNode *n = <SimNode *>context
     cdef uint32_t i
-    status.bytes_received = 0           # counted only in a world with links; includes bytes in flight
+    status.bytes_received = n.received  # a world with links counts on its wires, and includes bytes in flight
     for i in range(n.world.node_count):
         if n.world.nodes[i].wires != NULL:
             status.bytes_received += n.world.nodes[i].wires[n.id - 1].carried
@@ -506,6 +506,8 @@ cdef void arrived(SimNode *n, const Event *e) noexcept nogil:
     cdef int reason, state = TRANSFER_WHOLE
     cdef uint32_t peer = w.nodes[e.other].id - 1
     cdef bint good = frame_check(e.data, e.size, WIRE_VERSION, n.host.options.max_frame, &need) == FRAME_OK
+    if n.wires == NULL:
+        n.received += e.size
     if good and frame.type == FRAME_HELLO:
         reason = round_hello(n.host, frame)
         good = reason == REFUSE_NONE

@@ -57,7 +57,7 @@ class SimBackground:
         self.soon(lambda: done(result, error))
 
     def later(self, seconds: float, call: Callable[[], object]) -> None:
-        self.world.call_at(self.world.now + int(seconds * SECOND), lambda: self.soon(call))
+        self.world.call_at(self.handle.free_at() + int(seconds * SECOND), lambda: self.soon(call))
 
     def watch(self, seconds: float, call: Callable[[], object]) -> Callable[[], object]:
         return lambda: None  # no simulated call blocks
