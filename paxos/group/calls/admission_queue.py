@@ -47,6 +47,10 @@ LINGER_NS: Final = 10**9
 WAIT_SHARE: Final = 0.75
 #: After a new batch, begun calls get at most so many slices in a row.
 DEBT_FACTOR: Final = 8
+#: A new batch with more slices is a *list*. It waits for begun lists, until these have run so many times its own calls.
+LIST_FACTOR: Final = 2
+#: The rest of a list may need so many ns to come back from its client. A leader reads its sockets only between two slices.
+REST_NS: Final = 500_000_000
 
 _NO_PROGRESS: Final = "the calls before this one have got no answer in time; the value was not executed"
 
@@ -89,7 +93,7 @@ def _hopeless(error: PaxosError) -> PaxosError:
 class AdmissionQueue:
     """The waiting chunks of one group. It exists only under load, as ``callers.queue``. ``callers.lock`` protects it.
 
-    ``send`` hands a chunk to the engine, or raises its error.
+    ``send`` hands a chunk to the engine, or raises its error. ``splits``: the leader may run only a part of a batch.
     """
 
     def __init__(
@@ -99,14 +103,17 @@ class AdmissionQueue:
         background: Background,
         tuning: Tuning,
         send: Callable[[Chunk], None],
+        splits: bool,
     ) -> None:
         self._callers = callers
         self._engine = engine
         self._background = background
         self._tuning = tuning
-        self._send = send
+        self._send, self._splits = send, splits
         self._begun: deque[Chunk] = deque()
         self._new: deque[Chunk] = deque()
+        self._lists: deque[Chunk] = deque()
+        self._rest_due_at = self._split_calls = 0  # `_split_calls` have run in split batches since the last list began
         self._calls = self._bytes = 0
         self._credit_of_new = 0  # so many new calls go before the next begun one
         self._longest_wait_ns = self._lingers_until = 0
@@ -127,18 +134,35 @@ class AdmissionQueue:
 
     def add(self, chunk: Chunk) -> None:
         """Sends or queues a chunk, or raises its error. The caller must hold the lock."""
-        if not (self._begun or self._new) and self._has_capacity(chunk):
+        is_list, is_next = self._is_list(chunk), not (self._begun or self._next_queue())
+        if is_list and (self._lists or self._must_wait(chunk)):
+            is_next = False
+        if chunk.priority is Priority.BEGUN:
+            self._rest_due_at = 0
+        if is_next and self._has_capacity(chunk):
+            if is_list:
+                self._split_calls = 0
             self._send(chunk)
             return
         if chunk.priority is Priority.BEGUN:
             self._begun.append(chunk)
         else:
             self._check_new(chunk)
-            self._new.append(chunk)
+            (self._lists if is_list else self._new).append(chunk)
         self._count(chunk, 1)
 
+    def _is_list(self, chunk: Chunk) -> bool:
+        is_long = len(chunk.calls) > LIST_FACTOR * self._callers.batch_calls
+        return is_long and chunk.priority is Priority.NEW and self._splits
+
+    def _must_wait(self, new_list: Chunk) -> bool:
+        """Whether a begun list goes first. Lists that took turns under overload would all end half done."""
+        has_rest = bool(self._begun) or self._engine.now() < self._rest_due_at
+        return has_rest and self._split_calls < LIST_FACTOR * len(new_list.calls)
+
     def _check_new(self, chunk: Chunk) -> None:
-        wait = self._expected_wait(self._calls)
+        passed = 0 if self._is_list(chunk) else sum([len(each.calls) for each in self._lists])
+        wait = self._expected_wait(self._calls - passed, chunk)
         if (error := self._refusal(chunk, wait, chunk.arrived_at)) is not None:
             raise error
         if chunk.priority is Priority.SINGLE_ATTEMPT:
@@ -148,9 +172,11 @@ class AdmissionQueue:
             if len(self._new) >= self._tuning.max_pending or self._bytes >= self._tuning.max_pending_bytes:
                 raise Overloaded(f"{self._calls} writes are waiting already: try again later, or write less at once")
 
-    def _expected_wait(self, ahead: int) -> float:
-        """Returns the ns until a call behind so many queued calls has its answer. 0: not known."""
-        return (self._callers.in_flight + ahead + 1) * self._callers.call_ns * self._slowdown
+    def _expected_wait(self, ahead: int, chunk: Chunk) -> float:
+        """Returns the ns until a call, or a whole list, behind so many queued calls has its answer. 0: not known."""
+        # A list gets a second margin, because a late one wastes all its work.
+        own = len(chunk.calls) / WAIT_SHARE if self._is_list(chunk) else 1
+        return (self._callers.in_flight + ahead + own) * self._callers.call_ns * self._slowdown
 
     def _refusal(self, chunk: Chunk, wait_ns: float, now: int) -> PaxosError | None:
         """Refuses a chunk if it would be late, and some call has really waited for half of this chunk's timeout."""
@@ -181,6 +207,9 @@ class AdmissionQueue:
         not_run = sum([each is AnswerCode.NOT_RUN for each in outcomes])
         self._sample_ns += (calls - not_run) * self._callers.call_ns
         self._answered_at = self._engine.now()
+        if 0 < not_run < calls:
+            self._rest_due_at = self._answered_at + REST_NS
+            self._split_calls += calls - not_run
         if not self._will_advance:
             self._will_advance = True
             self._background.soon(self._after_answers)
@@ -206,9 +235,9 @@ class AdmissionQueue:
         with callers.lock:
             if callers.queue is not self or not self._has_capacity(next(iter(self._next_queue()), None), share=0.5):
                 return
-            if not (self._begun or self._new):
+            if not (self._begun or self._new or self._lists):
                 self._sample_begun_at = 0  # idle time says nothing about the speed
-                if self._engine.now() >= self._lingers_until:
+                if self._engine.now() >= max(self._lingers_until, self._rest_due_at):
                     callers.queue = None
                 return
             callers.gather(True)
@@ -217,6 +246,8 @@ class AdmissionQueue:
                     chunk = waiting.popleft()
                     self._count(chunk, -1)
                     self._charge_turn(chunk)
+                    if waiting is self._lists:
+                        self._split_calls = 0
                     if (error := self._release(chunk)) is not None:
                         failed.append((chunk, error))
             finally:
@@ -225,7 +256,10 @@ class AdmissionQueue:
 
     def _next_queue(self) -> deque[Chunk]:
         """Begun and new calls get equal shares. Otherwise a few long lists would starve all other callers."""
-        return self._new if self._new and (self._credit_of_new > 0 or not self._begun) else self._begun
+        new, lists = self._new, self._lists
+        if lists and not self._must_wait(lists[0]) and not (new and new[0].arrived_at < lists[0].arrived_at):
+            new = lists
+        return new if new and (self._credit_of_new > 0 or not self._begun) else self._begun
 
     def _charge_turn(self, chunk: Chunk) -> None:
         """Updates the credit of the new calls: a begun chunk earns them credit, and a new chunk spends it."""
@@ -260,7 +294,7 @@ class AdmissionQueue:
     def _drop_late(self) -> None:
         now, ahead, failed = self._engine.now(), 0, []
         with self._callers.lock:
-            for waiting in self._begun, self._new:
+            for waiting in self._begun, self._new, self._lists:
                 for _ in range(len(waiting)):
                     chunk = waiting.popleft()
                     if (error := self._reason_to_drop(chunk, ahead, now)) is None:
@@ -281,7 +315,7 @@ class AdmissionQueue:
             return _hopeless(not_run_in_time()) if self._answered_at > chunk.arrived_at else NotAvailable(_NO_PROGRESS)
         if chunk.priority is Priority.BEGUN:
             return None
-        return self._refusal(chunk, self._expected_wait(int(WAIT_SHARE * ahead)), now)
+        return self._refusal(chunk, self._expected_wait(int(WAIT_SHARE * ahead), chunk), now)
 
     def _fail(self, failed: list[tuple[Chunk, PaxosError]]) -> None:
         """Call this without the lock, because a caller may go on at once."""
@@ -292,7 +326,7 @@ class AdmissionQueue:
         """Refuses all chunks."""
         with self._callers.lock:
             self._callers.queue = None
-        self._fail([(chunk, make_error()) for chunk in (*self._begun, *self._new)])
+        self._fail([(chunk, make_error()) for chunk in (*self._begun, *self._new, *self._lists)])
 
 
 def _too_long(wait_ns: float, limit: str) -> Overloaded:

@@ -344,7 +344,9 @@ class Proposals(Callers):
         if self._urgent and any(map(self._is_urgent, chunk.calls)):
             chunk.priority = Priority.BEGUN  # some of its calls are urgent, so the chunk may wait, but is not shed
         if self.queue is None:
-            self.queue = AdmissionQueue(self, self._engine, self.background, self._options.tuning, self._send_queued)
+            self.queue = AdmissionQueue(
+                self, self._engine, self.background, self._options.tuning, self._send_queued, self._CALLS_ARE_REQUESTS
+            )
         self.queue.add(chunk)
 
     def _send_queued(self, chunk: Chunk) -> None:

@@ -8,6 +8,7 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 from unittest import mock
 
 import pytest
@@ -148,6 +149,44 @@ def test_long_lists_take_turns_with_other_calls(method: str) -> None:
     play(story, "node")
 
 
+@pytest.mark.parametrize("how", ["node", "client"])
+@pytest.mark.parametrize("load", [1.5, 4])
+def test_begun_lists_end_before_new_ones_begin_and_single_calls_pass_them(how: str, load: float) -> None:
+    async def one_list(at: Any) -> str:
+        try:
+            await at.execute_many([Workshop.work(-1, 0.04)] * 20, timeout=5)
+        except paxos.PaxosError as error:
+            return type(error).__name__
+        return "result"
+
+    async def story(scene: Scene) -> None:
+        lists, singles = [], []
+        at_leader = await scene.sim.connect(scene.leader)
+        for at in [scene.caller, at_leader] * int(load * 25):
+            lists.append(asyncio.ensure_future(one_list(at)))
+            singles.append(asyncio.ensure_future(scene.call(0, 5, at)))
+            await asyncio.sleep(0.8 / load)
+        steady = Counter((await asyncio.gather(*lists))[len(lists) // 2 :])  # of 20 s
+        assert steady["result"] * 0.8 > 0.8 * 20
+        assert steady["PartialOutcome"] <= 0.2 * steady["result"]
+        assert kinds(await asyncio.gather(*singles)).keys() == {"result"}
+
+    play(story, how)
+
+
+@pytest.mark.parametrize("how", ["node", "client"])
+def test_a_short_list_does_not_wait_for_the_end_of_a_long_one(how: str) -> None:
+    async def story(scene: Scene) -> None:
+        long = asyncio.ensure_future(scene.caller.execute_many([Workshop.work(-1, 0.04)] * 200, timeout=30))
+        await asyncio.sleep(1)
+        for _ in range(2):
+            await scene.caller.execute_many([Workshop.work(-2, 0.04)] * 10, timeout=2.5)
+        assert not long.done()
+        await long
+
+    play(story, how)
+
+
 def test_a_large_value_waits_in_the_queue_only_once() -> None:
     async def story(scene: Scene) -> None:
         scene.proposals.large.above = scene.proposals.large.part_size = 1000
@@ -262,6 +301,16 @@ def test_a_lease_overtakes_what_has_reached_the_leader_before_its_cost_was_known
             assert kinds(await scene.together(110, 0.04)) == {"result": 100, "Overloaded": 10}
 
     play(story, how, max_pending=100)
+
+
+def test_abandon_overtakes_what_has_reached_the_leader_before_its_cost_was_known() -> None:
+    async def story(scene: Scene) -> None:
+        burst = scene.together(100, 0.04)
+        await asyncio.sleep(0.1)
+        assert not (await scene.other.abandon("order", timeout=0.5)).applied
+        await burst
+
+    play(story, "node, propose")
 
 
 @pytest.mark.parametrize("how", ["node", "client"])
@@ -424,6 +473,18 @@ def test_a_node_that_closes_refuses_its_queued_calls() -> None:
         await asyncio.sleep(0.1)
         await scene.other.close()
         assert kinds(await burst)["NodeClosed"] > 200
+
+    play(story, "node")
+
+
+def test_a_node_that_closes_refuses_its_queued_lists() -> None:
+    async def story(scene: Scene) -> None:
+        await scene.flood(0.5, 0.04, 30, 1, scene.other)
+        lists = [scene.other.execute_many([Workshop.work(-1, 0.04)] * 20, timeout=30) for _ in range(20)]
+        ended = asyncio.gather(*lists, return_exceptions=True)
+        await asyncio.sleep(0.1)
+        await scene.other.close()
+        assert Counter(map(type, await ended))[paxos.NodeClosed] > 15
 
     play(story, "node")
 
