@@ -270,7 +270,7 @@ class GroupRuntime:
                 self._wait_for_running_method(notify)
             else:
                 self._finish_batch(notify, only_values)
-                self.guard(self.leader_work.run, until)
+                self.guard(self.leader_work.ask_for_turn)
         except MemoryError as error:
             self.out_of_memory(error)
         except BaseException:
@@ -372,6 +372,8 @@ class GroupRuntime:
         self.guard(notify, self)
         self.guard(self.checkpoints.start_postponed)
         self.handle((), notify, self.engine.now() + TURN_NS)
+        if self.leader_work.inbox:
+            self.engine.poke()  # only a turn of the node runs them
 
     def out_of_memory(self, error: MemoryError) -> None:
         """Fails the group after a MemoryError. Events may have been lost, so the group must not apply later instances."""

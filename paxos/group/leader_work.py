@@ -23,8 +23,8 @@ class LeaderWork:
         """Adds a request to the inbox. False: this node cannot run requests, so the caller must give it back."""
         return False
 
-    def run(self, until: int) -> None:
-        """Works up to the time ``until`` in ns. The group calls this after each of its events."""
+    def ask_for_turn(self) -> None:
+        """Joins the run queue of the node, if requests wait. The group calls this after each of its events."""
 
     def follow_leader(self, leader: int, round_: int) -> None:
         """Takes the ballot of the present leader."""

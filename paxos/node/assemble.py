@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING
 
 from paxos.alarm import Alarms
 from paxos.config import Options, parse_address
+from paxos.group._run_queue import RunQueue
 from paxos.group.applying.applier import Applier
 from paxos.group.applying.deaths import Deaths
 from paxos.group.applying.fetcher import Fetcher
@@ -100,6 +101,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     scheduler = CheckpointScheduler(engine, running, maintenance)
     shutdown_checksums = ShutdownChecksums(engine.group(0).files(), engine.incarnation, background)
     slow = SlowCalls(engine, options.slow_call, alarms, platform.simulated)
+    run_queue = RunQueue(engine.now, background.later, engine.group(0).poke)
     changes = TableChanges()
     table = GroupTable(changes)
     backlog = None
@@ -107,7 +109,9 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         from paxos.node.archive.backlog import Backlog  # lazy: only a node with an archive needs it
 
         backlog = Backlog(table, engine.now)
-    builder = _GroupBuilder(platform, options, kinds, alarms, scheduler, running, shutdown_checksums, slow, backlog)
+    builder = _GroupBuilder(
+        platform, options, kinds, alarms, scheduler, running, shutdown_checksums, slow, run_queue, backlog
+    )
     kinds.learn_all()
     first = running[0] = builder.first(table)
 
@@ -128,7 +132,9 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         return backlog is None or backlog.of(group.id).restorable >= group.engine.chosen()
 
     moves = MovedGroups(engine, table, files, is_archived)
-    groups = Groups(engine, running, table, changes, builder, versions, files, moves, Learners(table, running))
+    groups = Groups(
+        engine, running, table, changes, builder, versions, files, moves, Learners(table, running), run_queue
+    )
     address = platform.addresses.get(engine.node_id)  # a simulated node has none
     zone = options.zone or (parse_address(address)[0].lower() if address else "")  # by default, each host is a zone
     site = Site(zone, options.priority == 0)
@@ -217,10 +223,12 @@ class _GroupBuilder:
         running: Mapping[int, GroupRuntime],
         shutdown_checksums: ShutdownChecksums,
         slow: SlowCalls,
+        run_queue: RunQueue,
         backlog: Backlog | None,
     ) -> None:
         self._backlog = backlog
         self._slow = slow
+        self._run_queue = run_queue
         self._shutdown_checksums = shutdown_checksums
         self._platform = platform
         self._options = options
@@ -228,7 +236,7 @@ class _GroupBuilder:
         self._alarms = alarms
         self._scheduler = scheduler
         self._sizes = StoredSizes()
-        self._busy_leaders = BusyLeaders()
+        self._busy_leaders = BusyLeaders(run_queue)
         files = platform.engine.group(0).files()
         #: Finds poison calls. The call slots outlive a process, and show which calls ran when it died.
         self.deaths = Deaths(files, options.stuck_limit)
@@ -348,7 +356,7 @@ class _GroupBuilder:
             publisher, self._busy_leaders,
         )  # fmt: skip
         if extension is not None:
-            of_node = platform.salt, platform.call_clock(extension), self._kinds.decimal_context
+            of_node = platform.salt, platform.call_clock(extension), self._kinds.decimal_context, self._run_queue
             group.lead_with(extension.new_leader_work(GroupHost(group), engine, applier, proposals, *of_node))
         self._shutdown_checksums.watch(group)
         if self._backlog is not None:

@@ -6,6 +6,7 @@ they share the *applying thread*, which runs their state machines. That thread m
 
     engine.drain_groups --+--> the *fast path*: native code applies chosen values at once, and makes no event
                           `--> all other events --> the queue ``_unhandled`` --> GroupRuntime.handle, group by group
+    then, if that queue is empty --> the ``RunQueue`` runs commands of the typed groups that this node leads
 
 If the time runs out, the rest stays in the queue, and the node *pokes* the engine, which makes its descriptor readable again.
 The node takes no new events until the queue is empty. So each group gets its events in order, and the backlog stays in the
@@ -216,6 +217,14 @@ class NodeRuntime:
             engine.note_turn()
         if unhandled:
             self._handle_in_turn(until, has_applied=bool(applied))
+        if self.groups.queued and not (unhandled or self._ended):
+            try:
+                # The commands get their own time. Else the events of other groups could starve them.
+                if self.groups.run_queue.run(until - now):
+                    self._end_turn_early()
+            except BaseException as error:
+                self._end_turn_early()
+                self.first.guard.report(error, "the work of a leader")
         if now >= self._check_at and not self.first.closed:
             self._check_at = now + CHECK_EVERY_NS
             self.first.guard(self._scheduler.start_if_due)
@@ -323,6 +332,8 @@ class NodeRuntime:
             self._unhandled += late or [(0, None)]  # if no group waits, check the first group
         if not self.behind:
             self._handle_events(self.engine.now() + TURN_NS)
+        if self.groups.queued:
+            self.engine.group(0).poke()  # only `drain` runs commands
         if not self.first.closed:
             for group in [group for group in self.groups.running.values() if group.publisher.feeds]:
                 group.guard(group.publisher.check)

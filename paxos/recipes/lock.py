@@ -508,7 +508,8 @@ class _Claim(Handle):
                 self.user, self._lost = None, True
                 await self._release(lease / 4)
                 return
-            asked, self._timeout = now(), lease / 4
+            asked = now()
+            self._timeout = max(self.sure - asked, 0)  # a second attempt would only wait behind further commands
             try:
                 renewed = await self._execute(Lock.renew(self._terms.name, self.token))
             except PaxosError as error:  # if no attempt succeeds, the claim expires at the time `sure`

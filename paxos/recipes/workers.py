@@ -296,7 +296,9 @@ class Worker(Jobs):
                 _renewed.pop(job.ticket, None)
                 return
             try:
-                holds = await self._runner.result(self._group.execute(extend, timeout=period, machine=self._machine))
+                holds = await self._runner.result(
+                    self._group.execute(extend, timeout=3 * period, machine=self._machine)
+                )
             except TEMPORARY_ERRORS:
                 continue
             except PaxosError:

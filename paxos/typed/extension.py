@@ -5,6 +5,7 @@ from __future__ import annotations
 import decimal
 from collections.abc import Callable
 
+from paxos.group._run_queue import RunQueue
 from paxos.group.applying.applier import Applier
 from paxos.group.calls.proposals import Proposals
 from paxos.native.engine._node_engine import GroupEngine
@@ -32,9 +33,10 @@ def new_leader_work(
     salt: bytes,
     call_clock: CallClock,
     decimal_context: decimal.Context,
+    run_queue: RunQueue,
 ) -> WriteSetMaker:
     for machine in host.agreed.machines.values():
         limit_calls(machine, call_clock)
         use_contexts(machine, CallContexts(decimal_context, host.node_id))
     sender = WriteSetSender(engine, proposals, host.node_id)
-    return WriteSetMaker(host, engine, applier, sender, proposals.unique().encode() + salt)
+    return WriteSetMaker(host, engine, applier, sender, run_queue, proposals.unique().encode() + salt)

@@ -61,7 +61,8 @@ def test_a_slow_command_takes_its_time_and_keeps_its_leader(seconds: float) -> N
         for caller in sim.node(leader), sim.node(follower), await sim.connect(follower):
             began = sim.now
             await caller.execute_many([Tally.add(seconds)] * 2, timeout=30)
-            assert sim.now - began == pytest.approx(2 * seconds, abs=0.02)
+            pauses = 0.1 if seconds > 1 else 0  # of the leader, after each long command
+            assert 2 * seconds <= sim.now - began < 2 * seconds + pauses + 0.02
         assert sim.leader() is sim.node(leader)
 
     with SimCluster(Tally, seed=1) as sim:

@@ -8,6 +8,7 @@ from verification.mutant import Mutant
 
 _SPLIT: Final = "test group/calls/test_split_batches.py::"
 _QUEUE: Final = "test group/calls/test_admission_queue.py::"
+_RUN: Final = "test group/test_run_queue.py::"
 
 OVERLOAD: Final[tuple[Mutant, ...]] = (
     Mutant(
@@ -108,11 +109,11 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "lease-waits-at-the-leader",
-        "91: the renewal of a lock waits behind a burst",
+        "91: abandon waits behind a burst",
         "typed/write_sets/write_set_maker.py:_sort_backlog",
         " or _may_overtake(request, urgent)",
         "",
-        hunt=_QUEUE + "test_a_lease_overtakes_what_has_reached_the_leader_before_its_cost_was_known",
+        hunt=_QUEUE + "test_abandon_overtakes_what_has_reached_the_leader_before_its_cost_was_known",
     ),
     Mutant(
         "lease-waits-in-the-engine",
@@ -137,6 +138,94 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
         "> proposals.max_wait / 2",
         "< 0",
         hunt=_QUEUE + "test_the_leader_returns_a_burst_that_came_before_its_cost_was_known",
+    ),
+    Mutant(
+        "groups-take-equal-turns",
+        "91: a quiet group waits for the turns of all busy ones",
+        "group/_run_queue.pyx:add",
+        "(work.used_ns, self._arrivals, work)",
+        "(0, self._arrivals, work)",
+        hunt=_RUN + "test_many_groups_keep_their_goodput_their_locks_and_a_quiet_tenant",
+    ),
+    Mutant(
+        "idle-group-saves-up",
+        "91: a group that was idle holds the thread",
+        "group/_run_queue.pyx:add",
+        "self._floor_ns - CREDIT_NS",
+        "0",
+        hunt=_RUN + "test_groups_get_equal_time_whatever_their_commands_cost_and_however_long_they_were_idle",
+    ),
+    Mutant(
+        "commands-never-pause",
+        "91: a renewal and its answer wait behind several long commands",
+        "group/_run_queue.pyx:_note_overrun",
+        "self.overrun_ns > LONG_TURN_NS",
+        "False",
+        hunt=_RUN + "test_a_renewal_waits_behind_one_command_at_most",
+    ),
+    Mutant(
+        "lease-waits-for-its-group",
+        "91: a busy tenant loses its lock",
+        "typed/write_sets/write_set_maker.py:run_leases",
+        "if leases:",
+        "if False:",
+        hunt=_RUN + "test_a_renewal_waits_behind_one_command_at_most",
+    ),
+    Mutant(
+        "late-request-begins",
+        "91: the leader runs calls whose answers come too late",
+        "typed/write_sets/write_set_maker.py:_is_too_late",
+        "return True",
+        "return False",
+        hunt=_RUN + "test_the_leader_skips_a_request_whose_answer_might_be_late",
+    ),
+    Mutant(
+        "rest-is-too-late",
+        "91: the leader skips the rest of a begun list",
+        "typed/write_sets/write_set_maker.py:_is_too_late",
+        "first_call.endswith(tail)",
+        "False",
+        hunt=_RUN + "test_the_rest_of_a_list_and_a_lease_are_never_too_late",
+    ),
+    Mutant(
+        "renewal-gives-up-early",
+        "91: a renewal ends while it waits behind a long command",
+        "recipes/lock.py:_renew",
+        "max(self.sure - asked, 0)",
+        "lease / 4",
+        hunt=_RUN + "test_a_renewal_waits_for_as_long_as_its_lock_is_certain",
+    ),
+    Mutant(
+        "busy-node-takes-over",
+        "91: busy nodes hand their groups to each other",
+        "group/members/busy_leaders.py:answer",
+        " and not self._run_queue.waiting",
+        "",
+        hunt=_RUN + "test_a_busy_node_takes_no_group_from_another_busy_one",
+    ),
+    Mutant(
+        "lists-take-turns",
+        "91: under overload, all lists end half done",
+        "group/calls/admission_queue.py:_must_wait",
+        "return has_rest and",
+        "return False and",
+        hunt=_QUEUE + "test_begun_lists_end_before_new_ones_begin_and_single_calls_pass_them",
+    ),
+    Mutant(
+        "long-list-holds-its-node",
+        "91: a short list waits for the end of a long one",
+        "group/calls/admission_queue.py:_must_wait",
+        " and self._split_calls < LIST_FACTOR * len(new_list.calls)",
+        "",
+        hunt=_QUEUE + "test_a_short_list_does_not_wait_for_the_end_of_a_long_one",
+    ),
+    Mutant(
+        "timer-gets-one-page",
+        "88: a timer with short pages starves beside slow calls",
+        "typed/write_sets/_write_set_loop.pyx:_fill",
+        "branch.has_backlog and",
+        "False and",
+        hunt=_SPLIT + "test_a_timer_with_a_backlog_gets_half_of_the_time",
     ),
     Mutant(
         "wait-for-priority-restarts-under-load",

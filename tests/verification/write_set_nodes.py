@@ -15,6 +15,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import paxos
+from paxos.group._run_queue import RunQueue
 from paxos.group.calls.large_values import LargeValueBudget
 from paxos.group.system.caller_table import RESULT_BUDGET_BYTES
 from paxos.group.system.group_table import GroupTable
@@ -228,7 +229,9 @@ class Node:
             watch=bool, transfer_leadership=self.poke,
         )  # fmt: skip
         sender = WriteSetSender(self, self, id_)
-        self.leader_work = WriteSetMaker(host, self, self, sender, self.unique().encode())
+        self.leader_work = WriteSetMaker(
+            host, self, self, sender, RunQueue(self.now, self.later, self.poke), self.unique().encode()
+        )
         self.leader_work.eligibility._row_scan.fit = True  # no release allows less
         self.leader_work._has_run_calls = True  # the checker expects each pause of a timer to last
         self.leader_work.set_classes(_CLASSES, None)

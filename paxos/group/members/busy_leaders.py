@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from paxos.group._run_queue import RunQueue
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine.engine_events import LeaderBusy
 
@@ -21,7 +22,8 @@ DECLINE_NS: Final = 500_000_000
 class BusyLeaders:
     """Remembers which nodes were busy. All groups of a node share it. Use it on the applying thread only."""
 
-    def __init__(self) -> None:
+    def __init__(self, run_queue: RunQueue) -> None:
+        self._run_queue = run_queue
         #: By node: the time until which the balancer gives it no groups.
         self.spared: dict[int, int] = {}
         self._declines_until = 0
@@ -35,5 +37,5 @@ class BusyLeaders:
         self.spare(question.leader, now)
         if now - question.asked_at > PROMPT_NS:
             self._declines_until = now + DECLINE_NS
-        elif is_eligible and now >= self._declines_until:
+        elif is_eligible and now >= self._declines_until and not self._run_queue.waiting:
             engine.offer_takeover()

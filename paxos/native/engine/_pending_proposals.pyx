@@ -315,7 +315,8 @@ cdef object decode_request(Queues *d, const Event *e):
     receipt.round = e.a
     wall_offset = None if <int64_t>e.b == INT64_MIN else <int64_t>e.b
     return GivenRequest(e.group, request.into, values, PyBytes_FromStringAndSize(<const char *>&receipt, sizeof(Receipt)),
-                        e.instance, wall_offset, request.deadline if request.deadline != 0 else INT64_MAX, head.origin)
+                        e.instance, wall_offset, request.deadline if request.deadline != 0 else INT64_MAX, head.origin,
+                        d.last_drain)
 
 
 cdef object to_python(Queues *d, const Event *e):

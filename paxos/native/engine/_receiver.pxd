@@ -61,7 +61,7 @@ cdef class Receiver:
     cdef Timeline timeline
     cdef Tally tally
     cdef CallAccounting accounting
-    cdef object inbox, run_requests
+    cdef object inbox, ask_for_turn
     cdef int64_t begun, ended       # start and end time of applying the newest instance on the general path
     cdef Py_ssize_t values          # the number of its values
 

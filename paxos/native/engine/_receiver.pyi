@@ -127,8 +127,8 @@ class Receiver:
     after_values: _AfterValues | None
     def timed(self, apply: Callable[[int, _R], _T], instance: int, runs: _R, apart: bool = False) -> _T:
         """Returns ``apply(instance, runs)``, and tells the meter how long it took. ``apart``: on another thread."""
-    def give_requests_to(self, inbox: deque[GivenRequest], run: Callable[[int], object]) -> None:
-        """Lets the fast path append requests to ``inbox``, and call ``run`` with the end of the turn while some wait."""
+    def give_requests_to(self, inbox: deque[GivenRequest], ask_for_turn: Callable[[], object]) -> None:
+        """Lets the fast path append requests to ``inbox``, and call ``ask_for_turn`` while some wait."""
     def timed_calls(self, work: Callable[[_R], _T], argument: _R) -> _T:
         """Returns ``work(argument)``, which runs calls at the leader. Tells the meter of slow commands."""
     def raised(

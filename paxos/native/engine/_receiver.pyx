@@ -332,8 +332,8 @@ cdef class Receiver:
         if self.intake is FAST:
             self.intake = GENERAL
 
-    def give_requests_to(self, inbox, run):
-        self.inbox, self.run_requests = inbox, run
+    def give_requests_to(self, inbox, ask_for_turn):
+        self.inbox, self.ask_for_turn = inbox, ask_for_turn
 
     def timed_calls(self, work, argument):
         cdef Meter meter = self.callers.meter
@@ -527,18 +527,6 @@ cdef int _note_moment(Queues *d, const Event *e, item, Receiver receiver) except
     return 0
 
 
-cdef int _run_requests(Queues *d, dict leaders, dict parts, int64_t until) except -1:
-    """Lets leaders make their write sets. The general path does so if a group has other events, or if the turn is over."""
-    cdef list waiting = [group for group in leaders if group not in parts]
-    for group in waiting:
-        parts[group] = []
-    for group in waiting:
-        if clock_now(&d.clock) < until:
-            (<Receiver>leaders[group]).run_requests(until)
-            del parts[group]
-    return 0
-
-
 cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict receivers, dict applied, int64_t until) except -1:
     cdef Event *events
     cdef Event *e
@@ -597,7 +585,8 @@ cdef int receive_events(Queues *d, Py_ssize_t max_values, dict parts, dict recei
             free(events[i].text)
         free(events)
     if leaders is not None:
-        _run_requests(d, leaders, parts, until if problem is None else 0)
+        for receiver in leaders.values():
+            receiver.ask_for_turn()
     if problem is not None:
         raise problem
     return 0

@@ -71,6 +71,8 @@ class GivenRequest(GroupEvent):
     deadline: int
     #: The id of the node that has sent the request.
     origin: int = 0
+    #: The time of ``engine.now()`` at which Python got the request.
+    arrived_at: int = 0
 
 
 class LeaderBusy(GroupEvent):

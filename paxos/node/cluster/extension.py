@@ -15,6 +15,7 @@ import decimal
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Protocol
 
+from paxos.group._run_queue import RunQueue
 from paxos.group.applying.applier import Applier
 from paxos.group.calls.proposals import Proposals
 from paxos.group.group_runtime import GroupRuntime
@@ -46,7 +47,7 @@ class Extension(Protocol):
 
     def new_leader_work(
         self, host: GroupHost, engine: GroupEngine, applier: Applier, proposals: Proposals, salt: bytes, call_clock: Any,
-        decimal_context: decimal.Context,
+        decimal_context: decimal.Context, run_queue: RunQueue,
     ) -> LeaderWork:  # fmt: skip
         """The steps for each write set call ``engine``, ``applier`` and ``proposals`` directly. All others use ``host``."""
 

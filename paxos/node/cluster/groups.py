@@ -25,6 +25,7 @@ from typing import Final, Protocol
 
 from paxos.alarm import ends_process
 from paxos.errors import NotAvailable, NotHere, PaxosError, SchemaDiffers, UnknownGroup, error_repr
+from paxos.group._run_queue import RunQueue
 from paxos.group.applying.applier import TURN_NS, Applier
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.life_cycle.group_state import StateChange, dropped, moved_from
@@ -80,7 +81,9 @@ class Groups:
         files: DroppedFiles,
         moves: MovedGroups,
         learners: Learners,
+        run_queue: RunQueue,
     ) -> None:
+        self.run_queue, self.queued = run_queue, run_queue.waiting  # each turn tests the list, which is cheaper here
         self._engine = engine
         #: The groups that run on this node, by id.
         self.running = running

@@ -53,6 +53,8 @@ class Branch:
     def timers_bytes(self) -> int:
         """The bytes that the open write set had before its first call."""
     @property
+    def has_backlog(self) -> bool: ...
+    @property
     def is_over(self) -> bool:
         """Whether the open write set is the last one. It then takes no further request."""
     @property

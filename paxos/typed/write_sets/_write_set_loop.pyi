@@ -5,6 +5,7 @@ from typing import Final
 
 from typing_extensions import disjoint_base
 
+from paxos.group._run_queue import QueuedWork, RunQueue
 from paxos.group.applying.applier import Applier
 from paxos.group.system.records import Work, WriteSet
 from paxos.native.engine._node_engine import GroupEngine
@@ -19,7 +20,7 @@ WRITE_SET_BYTES: Final[int]
 SLICE_NS: Final[int]
 
 @disjoint_base
-class WriteSetLoop:
+class WriteSetLoop(QueuedWork):
     """The base of ``WriteSetMaker``, which has the methods for rare steps. The ids of the write sets count from ``first_id``."""
 
     inbox: deque[GivenRequest]
@@ -29,10 +30,16 @@ class WriteSetLoop:
     _since: int
     """When the applied time was known to have passed, in ns."""
     _restores: int
+    _timers_until: int
 
     def __init__(
-        self, engine: GroupEngine, applier: Applier, sender: WriteSetSender, eligibility: Eligibility, first_id: int
-    ) -> None: ...
+        self, engine: GroupEngine, applier: Applier, sender: WriteSetSender, eligibility: Eligibility,
+        run_queue: RunQueue, urgent: tuple[bytes, ...], first_id: int,
+    ) -> None: ...  # fmt: skip
+    @property
+    def _run_queue(self) -> RunQueue: ...
+    @property
+    def _urgent(self) -> tuple[bytes, ...]: ...
     @property
     def eligibility(self) -> Eligibility: ...
     @property
@@ -42,8 +49,9 @@ class WriteSetLoop:
     @property
     def _work(self) -> Work:
         """Of the last write set."""
-    def run(self, until: int) -> None:
-        """Makes write sets for the waiting requests, up to the time ``until`` in ns. Call this after each event of the group."""
+    def ask_for_turn(self) -> None: ...
+    def run(self, until: int) -> bool:
+        """Makes write sets for the waiting requests, up to the time ``until`` in ns. Returns whether it could go on."""
     def drop_branch(self) -> None:
         """Forgets the tentative state. Its pending write sets may still turn out valid."""
     def _has_state(self) -> bool: ...

@@ -9,6 +9,7 @@ To *give back* a request is to end it without a write set.
 """
 cimport cython
 from libc.stdint cimport int64_t
+from paxos.group._run_queue cimport RunQueue, QueuedWork
 from paxos.typed.write_sets._branch cimport Branch, PendingWriteSet
 
 import itertools
@@ -29,7 +30,7 @@ SLICE_NS = 50_000_000
 cdef Py_ssize_t PENDING_BYTES = 16 << 20
 
 
-cdef class WriteSetLoop:
+cdef class WriteSetLoop(QueuedWork):
     """See the stub _write_set_loop.pyi."""
 
     cdef readonly object inbox, eligibility, _engine, _applier
@@ -37,11 +38,15 @@ cdef class WriteSetLoop:
     cdef public Branch _branch
     cdef readonly dict _work
     cdef public int64_t slice_ns
+    cdef readonly RunQueue _run_queue
+    cdef readonly tuple _urgent
     cdef object _now, _ids, _state
     cdef int64_t _timers_ns             # how long the timers of the last write set have run
+    cdef public int64_t _timers_until   # a timer with a backlog has the thread until this time, to be even with the calls
     cdef bytes _full_of_timers          # the id of the last write set in which they left no space for a call
 
-    def __init__(self, engine, applier, sender, eligibility, first_id):
+    def __init__(self, engine, applier, sender, eligibility, run_queue, urgent, first_id):
+        self._run_queue, self._urgent = run_queue, urgent
         self._engine, self._applier, self._sender, self.eligibility = engine, applier, sender, eligibility
         self._now, self._ids, self._state = engine.now, itertools.count(first_id), applier.state
         self._since, self._restores = engine.now(), applier.restores
@@ -55,6 +60,12 @@ cdef class WriteSetLoop:
 
     # -- making write sets
 
+    def ask_for_turn(self):
+        if self.inbox:
+            self._run_queue.add(self, bool(self._urgent))
+        elif self._restores != self._applier.restores:
+            self._note_restore()
+
     def run(self, until):
         applier, inbox = self._applier, self.inbox
         if self._restores != applier.restores:
@@ -64,17 +75,17 @@ cdef class WriteSetLoop:
                 self._give_back()
                 self._branch = None
             elif not WriteSetLoop._has_state(self) or self._sender.is_busy or self._is_ahead(inbox[0]):
-                return
+                break
             elif not (self.eligibility.may_run or self._put_schema_step_first()):
                 if self._awaits_takeover():
-                    return
+                    break
                 self._give_back()
             elif not applier.timed_calls(self._make_write_set, self.eligibility.may_run):
-                return
+                break
             elif inbox and self._now() >= until:
                 self._sort_backlog()
-                self._engine.poke()
-                return
+                return True
+        return False
 
     @cython.final
     cdef bint _is_ahead(self, request) except -1:
@@ -115,9 +126,10 @@ cdef class WriteSetLoop:
 
     @cython.final
     cdef _fill(self, Branch branch, list receipts):
-        """Runs timers, and then requests for at least as long. Adds the receipt of each request that it takes."""
+        """Runs timers, and then requests, for equal times on average. Adds the receipt of each request that it takes."""
         cdef int64_t now = self._now(), begun, before, deadline, slice_end, most_ns
         cdef Py_ssize_t calls_before, most_bytes
+        cdef RunQueue queue = self._run_queue
         inbox = self.inbox
         offset = inbox[len(inbox) - 1].wall_offset
         cdef bytes id_ = next(self._ids).to_bytes(WRITE_SET_ID_BYTES, "big")
@@ -127,14 +139,22 @@ cdef class WriteSetLoop:
         if branch.timers_bytes >= FULL_OF_TIMERS_BYTES:
             self._full_of_timers = id_
             return
+        if branch.has_backlog and self._timers_ns and begun + self._timers_ns <= self._timers_until:
+            return
         slice_end = begun + max(self._timers_ns, self.slice_ns)
         now = begun
         while not branch.is_over:
             request = inbox.popleft()
             receipts.append(request.receipt)
             before, calls_before, deadline = now, branch.calls_run, request.deadline
+            # A single group skips nothing. The windows of the nodes keep its queue short, and refuse calls earlier.
+            if queue.waiting and <int64_t>request.arrived_at < queue.busy_at and self._is_too_late(request, now):
+                deadline = now
             branch.run(request.into, request.values, <object>min(deadline, slice_end) if now < deadline else None)
             now = self._now()
+            self._timers_until = now + (now - begun)
+            if now >= slice_end:
+                self._note_split(request, branch.calls_run - calls_before)
             calls, ns = self._work.get(request.origin, (0, 0))
             self._work[request.origin] = calls + (branch.calls_run - calls_before), ns + (now - before)
             if not inbox or self._is_ahead(inbox[0]) or not branch.runs_calls:

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from paxos.alarm import ends_process
 from paxos.errors import NodeClosed, SchemaDiffers
+from paxos.group._run_queue import RunQueue
 from paxos.group.applying.applier import Applier
 from paxos.group.calls.proposals import give_back
 from paxos.group.leader_work import LeaderWork
@@ -46,6 +47,11 @@ KEEP_SECONDS: Final = 2
 KEEP_EVERY_SECONDS: Final = 10
 #: The same failure of a call raises its alarm at most once in this many ns.
 QUIET_NS: Final = 60 * 10**9
+#: At a busy node, an answer may need so many ns, and the time of two commands: its own, and the next one.
+ANSWER_NS: Final = 2 * 10**9
+#: The leader recognises the rests of so many split batches, each by the last bytes of its first call.
+MOST_SPLIT_BATCHES: Final = 16
+TAIL_BYTES: Final = 64
 
 
 def _may_overtake(request: GivenRequest, urgent: tuple[bytes, ...]) -> bool:
@@ -69,11 +75,13 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
     """
 
     def __init__(
-        self, host: GroupHost, engine: GroupEngine, applier: Applier, sender: WriteSetSender, unique: bytes
-    ) -> None:
+        self, host: GroupHost, engine: GroupEngine, applier: Applier, sender: WriteSetSender, run_queue: RunQueue,
+        unique: bytes,
+    ) -> None:  # fmt: skip
         write_sets = write_sets_of(applier.machines.system)
         first_id = int.from_bytes(blake2b(unique, digest_size=WRITE_SET_ID_BYTES - 1).digest())
-        super().__init__(engine, applier, sender, Eligibility(host, write_sets), first_id)
+        urgent = urgent_calls(host.agreed.machines.values())
+        super().__init__(engine, applier, sender, Eligibility(host, write_sets), run_queue, urgent, first_id)
         self._host, self._agreed, self._alarms = host, host.agreed, host.alarms
         self._background = host.tasks.background
         self._running = applier.machines.running
@@ -82,9 +90,10 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
         self._keeps_since: int | None = None
         self._watches_idle = self._has_run_calls = False
         self._sorted_at = 0
+        self._rests: tuple[bytes, ...] = ()
         self._alarmed: dict[str, int] = {}
         write_sets.watchers.append(self._note_applied)
-        applier.give_requests_to(self.inbox, self.run)
+        applier.give_requests_to(self.inbox, self.ask_for_turn)
 
     def take_request(self, request: GivenRequest) -> bool:
         self.inbox.append(request)
@@ -132,6 +141,40 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
 
     # -- the requests that wait
 
+    def run_leases(self, until: int) -> None:
+        """Runs the commands of leases before the turn of this group. No slow command shares their write set."""
+        leases, others = list[GivenRequest](), list[GivenRequest]()
+        for request in self.inbox:
+            is_lease = _may_overtake(request, self._urgent) and not _may_overtake(request, ())
+            (leases if is_lease else others).append(request)
+        if leases:
+            self.inbox.clear()
+            self.inbox.extend(leases)
+            timers_until, self._timers_until = self._timers_until, 0
+            try:
+                if self.run(until):
+                    self.ask_for_turn()
+            finally:
+                self.inbox.extend(others)
+                self._timers_until = timers_until
+
+    def _is_too_late(self, request: GivenRequest, now: int) -> bool:
+        """Whether to skip a request that has waited behind several turns, because its answer might come too late (rule 91)."""
+        needed_ns = min(now - request.arrived_at, ANSWER_NS + 2 * self._run_queue.overrun_ns)
+        if request.deadline - now >= needed_ns or _may_overtake(request, self._urgent):
+            return False
+        first_call = request.values[request.into == CALLS_ID]
+        for at, tail in enumerate(self._rests):
+            if first_call.endswith(tail):
+                self._rests = self._rests[:at] + self._rests[at + 1 :]
+                return False
+        return True
+
+    def _note_split(self, request: GivenRequest, calls_run: int) -> None:
+        """Notes the first call that the slice has left of a batch. The rest begins with it, and is never too late."""
+        if calls_run and (rest := request.values[calls_run + (request.into == CALLS_ID) :]):
+            self._rests = (rest[0][-TAIL_BYTES:], *self._rests)[:MOST_SPLIT_BATCHES]
+
     def _sort_backlog(self) -> None:
         """Lets leases and the library's own requests overtake. Returns a node's excess batches as not run (rule 91).
 
@@ -139,7 +182,7 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
         """
         if (now := self._engine.now()) - self._sorted_at < SLICE_NS:
             return
-        proposals, urgent = self._sender.proposals, urgent_calls(self._agreed.machines.values())
+        proposals, urgent = self._sender.proposals, self._urgent
         costs = {origin: ns / calls for origin, (calls, ns) in self._work.items() if calls and proposals.max_wait}
         first, others, waits = [], [], dict.fromkeys(costs, 0.0)
         for request in self.inbox:

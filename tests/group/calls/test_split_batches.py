@@ -200,18 +200,23 @@ def test_a_retry_gets_a_large_result(how: str) -> None:
     play(story, how)
 
 
-@pytest.mark.parametrize("page_seconds", [0.02, 0.1])
-def test_a_timer_with_a_backlog_gets_half_of_the_time(page_seconds: float) -> None:
+@pytest.mark.parametrize(
+    ("page_seconds", "seconds"), [(0.001, 0.04), (0.001, 0.01), (0.01, 0.04), (0.02, 0.01), (0.1, 0.01)]
+)
+def test_a_timer_with_a_backlog_gets_half_of_the_time(page_seconds: float, seconds: float) -> None:
     async def story(scene: Scene) -> None:
         async def write(client: Any) -> None:
             while scene.sim.machine(scene.at).pages_left:
-                await scene.call(0.01, at=client)
+                await scene.call(seconds, at=client)
 
         clients = [await scene.sim.connect(scene.at) for _ in range(30)]
         await scene.caller.execute(Workshop.purge(int(2 / page_seconds), page_seconds))
         begun, before = scene.sim.now, len(scene.done())
-        await asyncio.gather(*map(write, clients))
+        writers = asyncio.gather(*map(write, clients))
+        while scene.sim.machine(scene.at).pages_left:
+            await asyncio.sleep(0.01)
         assert 0.4 < 2 / (scene.sim.now - begun) < 0.6
-        assert 0.4 < 0.01 * (len(scene.done()) - before) / (scene.sim.now - begun) < 0.6
+        assert 0.4 < seconds * (len(scene.done()) - before) / (scene.sim.now - begun) < 0.6
+        await writers
 
     play(story, "client")
