@@ -26,6 +26,7 @@ from harness.slow_work import PATIENT_SECONDS, RESULT, Backlog, Call, Slow, Slow
 pytestmark = pytest.mark.long
 
 TIMEOUT_SECONDS = 3.0
+FEW_GROUPS = 2
 MACHINES = {"commands": Slow, "bytes": SlowBytes}
 
 each_place = pytest.mark.parametrize("place", ["leader", "follower", "clients"])
@@ -34,7 +35,7 @@ each_work = pytest.mark.parametrize("work", [0.001, 0.04], ids=["1ms", "40ms"])
 
 
 class Cluster:
-    """Three nodes that serve clients. One node leads all named groups. ``stack`` ends the processes."""
+    """Three nodes that serve clients. One node leads all named groups, if they are few. ``stack`` ends the processes."""
 
     def __init__(self, stack: contextlib.ExitStack, folder: Path, machine: type, group_count: int) -> None:
         self._stack = stack
@@ -45,7 +46,7 @@ class Cluster:
         self.leader = self.nodes.members[self.nodes.leader()]
         # The balancer spares only a leader that an operator has chosen. So each group first goes to another node.
         for to in self.nodes.follower(), self.leader.node_id:
-            for group in self.nodes.groups:
+            for group in self.nodes.groups if group_count <= FEW_GROUPS else ():
                 self.nodes.call_at(self.addresses, slow_work.hand_over, group=group, leader=to)
         self._before = self.nodes.counters()
 
@@ -149,6 +150,48 @@ def test_goodput(
         "p50 of results, s": percentile(latencies, 0.5),
     }
     report.times("goodput", [half / max(len(latencies), 1)], figures | outcomes(steady) | cluster.costs(len(in_time)))
+
+
+@pytest.mark.parametrize("times", [2, 10], ids=["2x", "10x"])
+def test_goodput_of_many_groups(
+    report: Report, start: Start, seconds: float, timeout: float, tiny: bool, times: int
+) -> None:
+    """100 groups get commands of 40 ms through clients. A quiet tenant holds a lock, and makes two cheap writes a second.
+
+    Each node leads about a third of the groups, so the capacity is that of three threads.
+    """
+    cluster, work = start(Slow, 2 if tiny else 101), 0.04
+    quiet, *busy = cluster.nodes.groups
+    callers, holder, capacity = cluster.callers("clients"), cluster.client(cluster.leader.node_id, quiet), NODES / work
+    for caller in callers:  # the first call of a node in a group takes longer
+        caller.call(
+            slow_work.offer_to_groups,
+            groups=busy,
+            count=1,
+            seconds=0,
+            call="commands",
+            work=0.0,
+            timeout=PATIENT_SECONDS,
+        )
+    time.sleep(seconds / 2)  # the leaders spread
+    cluster.begin_counting()
+    load = {"call": "commands", "seconds": seconds, "timeout": timeout}
+    holder.begin(slow_work.offer_with_lock, lease=10, group=quiet, count=math.ceil(2 * seconds), work=0.0, **load)
+    for caller in callers:
+        caller.begin(slow_work.offer_to_groups, groups=busy, count=math.ceil(times * seconds / work), work=work, **load)
+    calls = [Call(*call) for caller in callers for call in caller.result()]
+    light, lost = holder.result()
+    half = seconds / 2
+    results = sum(
+        one.outcome == RESULT and one.seconds <= timeout and half <= one.began + one.seconds < seconds for one in calls
+    )
+    figures = {
+        "goodput / capacity": results / half / capacity,
+        "offered / capacity": sum(half <= one.began < seconds for one in calls) / half / capacity,
+        "failed calls of the quiet tenant": sum(Call(*call).outcome != RESULT for call in light),
+        "lost locks": lost,
+    }
+    report.times("goodput of many groups", [half / max(results, 1)], figures | outcomes(calls) | cluster.costs(results))
 
 
 @each_place

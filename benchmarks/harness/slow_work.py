@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, NamedTuple
@@ -101,6 +102,18 @@ async def offer(
     return calls
 
 
+async def offer_to_groups(node: paxos.Node, groups: list[str], count: int, seconds: float, **load: Any) -> list[Call]:
+    """Like :func:`offer`, with an equal part of the calls for each group. The groups begin one after another."""
+    each = math.ceil(count / len(groups))
+
+    async def tenant(number: int, group: str) -> list[Call]:
+        await asyncio.sleep(late := seconds / each * number / len(groups))
+        calls = await offer(node, count=each, seconds=seconds, group=group, **load)
+        return [call._replace(began=call.began + late) for call in calls]
+
+    return [call for calls in await asyncio.gather(*map(tenant, range(len(groups)), groups)) for call in calls]
+
+
 async def hand_over(node: paxos.Node, group: str, leader: int) -> None:
     """Makes ``leader`` the leader of a group, if this node leads it."""
     await node.group(group).read_many((), timeout=PATIENT_SECONDS)  # so this node knows the leader
@@ -112,7 +125,7 @@ async def hand_over(node: paxos.Node, group: str, leader: int) -> None:
 async def offer_with_lock(node: paxos.Node, lease: float, **load: Any) -> tuple[list[Call], bool]:
     """Like :func:`offer`, while this caller holds a lock. Also returns whether it has lost the lock."""
     try:
-        async with Lock.on(node, "report", lease=lease):
+        async with Lock.on(node.group(load["group"]) if "group" in load else node, "report", lease=lease):
             offering = asyncio.create_task(offer(node, **load))
             return await asyncio.shield(offering), False
     except LockLost:

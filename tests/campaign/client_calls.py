@@ -5,6 +5,7 @@ the last late request has arrived, ``check`` compares these notes with the lists
 calls that ``paxos inspect history`` finds in the write sets.
 
 Half of the runs also have overload: bursts of slow calls with short timeouts, and slow timers.
+Some of these have it in many groups at once.
 """
 
 from __future__ import annotations
@@ -291,6 +292,11 @@ def has_overload(seed: int) -> bool:
     return seed % 2 == 0
 
 
+def has_busy_tenants(seed: int) -> bool:
+    """Whether a run has many groups, which get their bursts together."""
+    return has_overload(seed) and random.Random(f"busy tenants {seed}").random() < 0.3
+
+
 class ClientsCluster(CallersCluster):
     """The cluster of this workload. The ``first`` nodes bootstrap it."""
 
@@ -434,6 +440,11 @@ class ClientCalls:
             group = dice.choice(list(self._kinds))
             if self._is_typed(group) and dice.random() < 0.4:
                 self._callers.start(self._callers.at_nodes, self._start_slow_timer(group))
+            if has_busy_tenants(sim.seed):
+                self.hits["bursts in all groups"] += 1
+                for tenant in list(self._kinds):
+                    if (caller := dice.choice(self._callers.all)).up:
+                        self._burst(caller, tenant)
             for caller in dice.choices(self._callers.all, k=3):
                 if caller.up:
                     self._burst(caller, group)

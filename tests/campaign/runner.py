@@ -37,7 +37,7 @@ from typing import Any, Final, TypeAlias
 from campaign.all_faults import AllFaults
 from campaign.archives import Archives, archiving, has_archive
 from campaign.callback import Callback
-from campaign.client_calls import ClientCalls, ClientsCluster, few_places
+from campaign.client_calls import ClientCalls, ClientsCluster, few_places, has_busy_tenants
 from campaign.events import Events, EventsCluster
 from campaign.inits import Inits
 from campaign.key_clients import KeyClient, check_tables
@@ -487,7 +487,8 @@ def _run_clients(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives
         ) as sim,
     ):
         moves = Operator(seed, sim.cluster, sim.faults) if plan.spares else None
-        groups = sim.random.choice([0, 1, 1, 2]) if plan.groups is None else plan.groups
+        counts = [8, 12] if workload is ClientCalls and has_busy_tenants(seed) else [0, 1, 1, 2]
+        groups = sim.random.choice(counts) if plan.groups is None else plan.groups
         calls = workload(sim, groups=groups, rate=plan.rate, changing=moves is not None)
 
         async def live() -> None:
