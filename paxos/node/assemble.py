@@ -236,7 +236,7 @@ class _GroupBuilder:
         self._alarms = alarms
         self._scheduler = scheduler
         self._sizes = StoredSizes()
-        self._busy_leaders = BusyLeaders(run_queue)
+        self._busy_leaders = BusyLeaders(run_queue.waiting)
         files = platform.engine.group(0).files()
         #: Finds poison calls. The call slots outlive a process, and show which calls ran when it died.
         self.deaths = Deaths(files, options.stuck_limit)

@@ -199,7 +199,7 @@ OVERLOAD: Final[tuple[Mutant, ...]] = (
         "busy-node-takes-over",
         "91: busy nodes hand their groups to each other",
         "group/members/busy_leaders.py:answer",
-        " and not self._run_queue.waiting",
+        " and not self._queued",
         "",
         hunt=_RUN + "test_a_busy_node_takes_no_group_from_another_busy_one",
     ),

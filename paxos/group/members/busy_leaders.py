@@ -5,9 +5,9 @@ The engine of the leader asks by itself, because its Python code may be blocked.
 
 from __future__ import annotations
 
+from collections.abc import Sized
 from typing import Final
 
-from paxos.group._run_queue import RunQueue
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine.engine_events import LeaderBusy
 
@@ -22,8 +22,8 @@ DECLINE_NS: Final = 500_000_000
 class BusyLeaders:
     """Remembers which nodes were busy. All groups of a node share it. Use it on the applying thread only."""
 
-    def __init__(self, run_queue: RunQueue) -> None:
-        self._run_queue = run_queue
+    def __init__(self, queued: Sized) -> None:
+        self._queued = queued  # the groups in the run queue of this node
         #: By node: the time until which the balancer gives it no groups.
         self.spared: dict[int, int] = {}
         self._declines_until = 0
@@ -37,5 +37,5 @@ class BusyLeaders:
         self.spare(question.leader, now)
         if now - question.asked_at > PROMPT_NS:
             self._declines_until = now + DECLINE_NS
-        elif is_eligible and now >= self._declines_until and not self._run_queue.waiting:
+        elif is_eligible and now >= self._declines_until and not self._queued:
             engine.offer_takeover()

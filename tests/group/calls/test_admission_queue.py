@@ -65,8 +65,9 @@ def test_the_hopeless_part_of_a_burst_is_refused_at_half_time(how: str) -> None:
         assert kinds(calls).keys() == {"result", "Overloaded"}
         assert kinds(calls)["result"] > 140
         assert sum(bool(call.error) and call.took < 5 for call in calls) > 200
-        assert 2 < calls[-1].error.expected_wait < 16
-        assert "left of its timeout" in str(calls[-1].error)
+        *_, last = [call.error for call in calls if call.error]  # a short last batch may pass the long ones
+        assert 2 < last.expected_wait < 16
+        assert "left of its timeout" in str(last)
 
     play(story, how)
 

@@ -42,7 +42,7 @@ class Tally(paxos.Replicated):
 
 
 def test_only_a_free_and_eligible_node_offers_to_take_over() -> None:
-    busy_leaders = BusyLeaders(Mock(waiting=[]))
+    busy_leaders = BusyLeaders(())
 
     def offers(asked_ms: int, now_ms: int, is_eligible: bool = True) -> bool:
         engine = Mock(now=lambda: now_ms * MS)

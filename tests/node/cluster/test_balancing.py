@@ -68,7 +68,7 @@ def test_the_offers_of_each_second(leaders: str, case: Any, expected: str, monke
     first = Mock(node_id=1, engine=engine, peers=Fake(on=handlers.setdefault), leads=lambda: False)
     scores = Mock(better=case.get("better", {}), declining=lambda: case.get("declining", set()))
     scores.present, scores.lost_with = lambda _: 0.1, lambda _: (0.1, case.get("lost", 0))
-    first.busy_leaders = BusyLeaders(Mock(waiting=[]))
+    first.busy_leaders = BusyLeaders(())
     balancer = balancing.Balancer(first, Mock(rows=dict.fromkeys(groups, Fake(voters=VOTERS))), groups, Mock(), scores)
     handlers[Appointed](3, Appointed(1 if "appointed" in case else 99, case.get("appointed", 1)))
     for node in case.get("spared", ()):
@@ -107,7 +107,7 @@ def test_the_balancers_of_many_nodes_come_to_rest(nodes: int, count: int, loss: 
         groups = {id_: group(me, id_) for id_, row in rows.items() if me in row.voters}
         scores = Mock(better={}, declining=set, priority=1, measure=bool)
         return balancing.Balancer(
-            Mock(node_id=me, engine=engine, peers=peers, busy_leaders=BusyLeaders(Mock(waiting=[]))),
+            Mock(node_id=me, engine=engine, peers=peers, busy_leaders=BusyLeaders(())),
             Mock(rows=rows),
             groups,
             Mock(),
