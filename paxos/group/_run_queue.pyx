@@ -31,7 +31,11 @@ cdef class RunQueue:
         if not work.is_queued:
             work.is_queued, work.used_ns = True, max(work.used_ns, self._floor_ns - CREDIT_NS)
             self._arrivals += 1
-            heappush(self.waiting, (work.used_ns, self._arrivals, work))
+            entry = (work.used_ns, self._arrivals, work)
+            if self.waiting:
+                heappush(self.waiting, entry)
+            else:
+                self.waiting.append(entry)      # a lone cheap call would notice the cost of the heap
         if may_have_leases:
             self._with_leases[work] = None
 
@@ -45,7 +49,7 @@ cdef class RunQueue:
             return bool(self._with_leases)
         until = now + most_ns           # their own time, so that a flood of leases starves no command
         while self.waiting:
-            work = heappop(self.waiting)[2]
+            work = (heappop(self.waiting) if len(self.waiting) > 1 else self.waiting.pop())[2]
             work.is_queued, self._floor_ns = False, max(self._floor_ns, work.used_ns)
             has_more = work.run(until)
             begun, now = now, self._now()

@@ -155,8 +155,9 @@ cdef class WriteSetLoop(QueuedWork):
             self._timers_until = now + (now - begun)
             if now >= slice_end:
                 self._note_split(request, branch.calls_run - calls_before)
-            calls, ns = self._work.get(request.origin, (0, 0))
-            self._work[request.origin] = calls + (branch.calls_run - calls_before), ns + (now - before)
+            origin = request.origin
+            calls, ns = self._work.get(origin, (0, 0))
+            self._work[origin] = calls + (branch.calls_run - calls_before), ns + (now - before)
             if not inbox or self._is_ahead(inbox[0]) or not branch.runs_calls:
                 break
             if self._timers_ns >= WRITE_SET_NS:
