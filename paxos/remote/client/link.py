@@ -627,15 +627,18 @@ class ClientLink:
         self._fail_or_resend(wire, calls, "it has fallen silent")
 
     def leave_cut_off(self, wire: Wire) -> None:
-        """Called when a node says that it knows no leader. Perhaps no node does, so a call tries each of them only once.
+        """Called when a node says that it knows no leader. Perhaps no node does, so a call tries one in each second.
 
         Long polls stay, because they report the outage. Attempts of ``execute`` stay, because the node can still refuse them.
+        A call stays for its last second, so that it gets the reason from a node.
         """
-        others = len(self._dial_targets()) - 1
+        soon = self.loop.time() + SILENT_SECONDS
         numbers = [
             number
             for number, call in wire.calls.items()
-            if call.failed_tries < others and not call.is_long_poll and (call.name in RPCS or not call.changes)
+            if call.until + call.hold_seconds > soon
+            and not call.is_long_poll
+            and (call.name in RPCS or not call.changes)
         ]
         if calls := self._take_repeatable(wire, numbers):
             self._fail_or_resend(wire, calls, "it knows no leader")
@@ -964,7 +967,7 @@ class Wire(asyncio.BufferedProtocol):
         self.result_at = -math.inf  # the time of the last result of a call that follows another one
         self.progress_at = -math.inf  # the time of the last sign of life, or of the last part of an incomplete reply
         self.received_at = -math.inf  # the time of the last byte, apart from the answers to probes
-        self._quiet_since = math.inf  # when `is_silent` first saw calls in flight, or a probe was answered
+        self._busy_since = math.inf  # when `is_silent` first saw calls in flight, or a probe was answered
         self._silence = Silence()
         self.round_trip = 0.0  # in seconds, as measured while connecting
         self.open = False
@@ -1004,10 +1007,12 @@ class Wire(asyncio.BufferedProtocol):
 
     def is_silent(self, now: float, has_other_nodes: Callable[[], bool]) -> bool:
         """Call this regularly. A client with nowhere else to go asks for no sign of life, and keeps waiting."""
-        self._quiet_since = min(self._quiet_since, now) if self.calls else math.inf
-        heard_at = max(self.received_at, self._quiet_since)
-        if now < heard_at + SILENT_SECONDS or not self.open or self.cluster is None or not has_other_nodes():
+        self._busy_since = min(self._busy_since, now) if self.calls else math.inf
+        if now < self._busy_since + SILENT_SECONDS or not self.open or self.cluster is None or not has_other_nodes():
             return False
+        heard_at = max(self.received_at, self._busy_since)
+        if now < heard_at + SILENT_SECONDS:
+            self._silence.ask_for_leader(now, self.transport.write)
         return self._silence.lasts(heard_at, now, self.round_trip, self.transport.write)
 
     def limit_retransmission(self) -> None:
@@ -1130,7 +1135,7 @@ class Wire(asyncio.BufferedProtocol):
                     except PaxosError as error:
                         self.end(str(error))
                 elif reply[0] == PROBE_ID:
-                    self._quiet_since = self.received_at
+                    self._busy_since = self.received_at
                     if nbytes <= PROBE_ANSWER_BYTES:  # it shows no progress of any call, so it must extend no timeout
                         self.received_at = earlier
                     if reply == CUT_OFF:

@@ -29,7 +29,7 @@ class Silence:
     """Watches one connection. All times are seconds on one clock."""
 
     def __init__(self) -> None:
-        self._probed_at = -math.inf
+        self._probed_at = self._asked_at = -math.inf
 
     def lasts(self, heard_at: float, now: float, round_trip: float, send: Callable[[bytes], object]) -> bool:
         """Call this regularly. ``heard_at`` is the time of the last byte, or the later time at which calls began to wait."""
@@ -39,6 +39,12 @@ class Silence:
             self._probed_at = now
             send(PROBE)
         return False
+
+    def ask_for_leader(self, now: float, send: Callable[[bytes], object]) -> None:
+        """Call this regularly while calls wait and bytes arrive. A node that is cut off still answers stale reads."""
+        if now >= self._asked_at + SILENT_SECONDS:
+            self._asked_at = now
+            send(PROBE)
 
 
 class LateAnswer:

@@ -194,6 +194,39 @@ def test_repeatable_calls_leave_a_node_that_is_cut_off_from_the_others(leads: bo
         sim.run(main())
 
 
+def test_a_read_leaves_a_node_that_is_cut_off_and_answers_other_calls() -> None:
+    async def main() -> None:
+        await prepare(sim.node(1))
+        client = await sim.connect(1, 2, 3)
+        sim.partition([1], [2, 3])
+        read = asyncio.ensure_future(with_asyncio(REPEATED["read"], client))
+        while not read.done():
+            await client.status()
+            await asyncio.sleep(0.3)
+        await read
+
+    with SimCluster(Ledger, kinds={"ledger": Ledger}, seed=1) as sim:
+        sim.run(main())
+
+
+@pytest.mark.parametrize("left_out", [1, 2, 3])
+@pytest.mark.parametrize("name", ["wait_ready", "drop_group"])
+def test_a_call_finds_the_majority_that_returns_after_it_has_tried_each_node(name: str, left_out: int) -> None:
+    async def main() -> None:
+        await prepare(sim.node(1))
+        client = await sim.connect(1, 2, 3)
+        sim.partition([1], [2], [3])
+        await asyncio.sleep(1)
+        call = asyncio.ensure_future(with_asyncio(REPEATED[name], client))
+        await asyncio.sleep(3.5)
+        sim.heal()
+        sim.partition([left_out], {1, 2, 3} - {left_out})
+        await call
+
+    with SimCluster(Ledger, kinds={"ledger": Ledger}, seed=1) as sim:
+        sim.run(main())
+
+
 @pytest.mark.parametrize("voters", [[2, 3, 4, 5, 6], [2]])
 def test_a_read_leaves_nodes_that_fall_silent_together_unless_they_alone_have_its_group(voters: list[int]) -> None:
     """The client has idle connections to the nodes 2 and 3. It must not wait for each of them in turn."""

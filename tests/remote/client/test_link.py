@@ -228,11 +228,11 @@ def test_silence_moves_only_the_calls_that_are_safe_to_repeat(net: Net) -> None:
     assert not sent_once.socket.open
 
 
-def test_a_call_tries_each_node_that_is_cut_off_once_and_polls_and_attempts_stay(net: Net) -> None:
+def test_a_call_tries_each_node_that_is_cut_off_in_turn_and_polls_and_attempts_stay(net: Net) -> None:
     link, net.cut_off = net.connect("abc"), "abc"
     begin(link, is_long_poll=True), begin(link, changes=True, is_repeated=True), begin(link, args=("moves",))
-    assert [sent.socket.node for sent in net.requests(8) if sent.args] == [*"abc"]
-    assert [len(socket._wire.calls) for socket in net.sockets] == [2, 0, 1]
+    assert [sent.socket.node for sent in net.requests(4) if sent.args] == [*"abca"]
+    assert [len(socket._wire.calls) for socket in net.sockets] == [2, 0, 0, 1]
 
 
 def test_proposals_that_wait_for_the_window_go_to_the_next_node(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
