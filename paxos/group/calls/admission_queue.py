@@ -78,6 +78,7 @@ class Chunk(msgspec.Struct):
     calls: Sequence[bytes]
     priority: Priority
     arrived_at: int
+    size_class: int = 0  # of a list: the number of binary digits of its length
 
 
 def is_hopeless(error: BaseException) -> bool:
@@ -113,10 +114,11 @@ class AdmissionQueue:
         self._begun: deque[Chunk] = deque()
         self._new: deque[Chunk] = deque()
         self._lists: deque[Chunk] = deque()
-        self._rest_due_at = self._split_calls = 0  # `_split_calls` have run in split batches since the last list began
+        self._rest_due_at = self._credit_of_lists = 0  # the calls of split batches earn it, and each new list spends it
         self._calls = self._bytes = 0
         self._credit_of_new = 0  # so many new calls go before the next begun one
-        self._longest_wait_ns = self._lingers_until = 0
+        self._longest_waits_ns: dict[int, int] = {}  # by `Chunk.size_class`
+        self._lingers_until = 0
         self._samples: deque[float] = deque(maxlen=KEPT_SAMPLES)
         self._sample_begun_at = self._answered_at = 0
         self._sample_ns = 0.0
@@ -135,13 +137,14 @@ class AdmissionQueue:
     def add(self, chunk: Chunk) -> None:
         """Sends or queues a chunk, or raises its error. The caller must hold the lock."""
         is_list, is_next = self._is_list(chunk), not (self._begun or self._next_queue())
-        if is_list and (self._lists or self._must_wait(chunk)):
-            is_next = False
+        if is_list:
+            chunk.size_class = len(chunk.calls).bit_length()
+            is_next = is_next and not (self._lists or self._must_wait(chunk))
         if chunk.priority is Priority.BEGUN:
             self._rest_due_at = 0
         if is_next and self._has_capacity(chunk):
             if is_list:
-                self._split_calls = 0
+                self._credit_of_lists = 0
             self._send(chunk)
             return
         if chunk.priority is Priority.BEGUN:
@@ -158,7 +161,11 @@ class AdmissionQueue:
     def _must_wait(self, new_list: Chunk) -> bool:
         """Whether a begun list goes first. Lists that took turns under overload would all end half done."""
         has_rest = bool(self._begun) or self._engine.now() < self._rest_due_at
-        return has_rest and self._split_calls < LIST_FACTOR * len(new_list.calls)
+        return has_rest and self._credit_of_lists < LIST_FACTOR * len(new_list.calls)
+
+    def _longest_wait_ns(self, chunk: Chunk) -> int:
+        """Returns the longest wait that says something about this chunk. A longer list waits longer on purpose."""
+        return max([ns for size, ns in self._longest_waits_ns.items() if size <= chunk.size_class], default=0)
 
     def _check_new(self, chunk: Chunk) -> None:
         passed = 0 if self._is_list(chunk) else sum([len(each.calls) for each in self._lists])
@@ -166,7 +173,7 @@ class AdmissionQueue:
         if (error := self._refusal(chunk, wait, chunk.arrived_at)) is not None:
             raise error
         if chunk.priority is Priority.SINGLE_ATTEMPT:
-            if wait > self._callers.max_wait and 2 * self._longest_wait_ns > self._callers.max_wait:
+            if wait > self._callers.max_wait and 2 * self._longest_wait_ns(chunk) > self._callers.max_wait:
                 self._lingers_until = chunk.arrived_at + LINGER_NS
                 raise _too_long(wait, f"max_wait={self._callers.max_wait / 1e9:g} s")
             if len(self._new) >= self._tuning.max_pending or self._bytes >= self._tuning.max_pending_bytes:
@@ -181,7 +188,7 @@ class AdmissionQueue:
     def _refusal(self, chunk: Chunk, wait_ns: float, now: int) -> PaxosError | None:
         """Refuses a chunk if it would be late, and some call has really waited for half of this chunk's timeout."""
         left_ns = max(chunk.deadline - now, 0)
-        if wait_ns <= WAIT_SHARE * left_ns or 2 * self._longest_wait_ns <= chunk.deadline - chunk.arrived_at:
+        if wait_ns <= WAIT_SHARE * left_ns or 2 * self._longest_wait_ns(chunk) <= chunk.deadline - chunk.arrived_at:
             return None
         self._lingers_until = now + LINGER_NS
         return _hopeless(
@@ -209,7 +216,7 @@ class AdmissionQueue:
         self._answered_at = self._engine.now()
         if 0 < not_run < calls:
             self._rest_due_at = self._answered_at + REST_NS
-            self._split_calls += calls - not_run
+            self._credit_of_lists += calls - not_run
         if not self._will_advance:
             self._will_advance = True
             self._background.soon(self._after_answers)
@@ -247,7 +254,7 @@ class AdmissionQueue:
                     self._count(chunk, -1)
                     self._charge_turn(chunk)
                     if waiting is self._lists:
-                        self._split_calls = 0
+                        self._credit_of_lists = max(self._credit_of_lists - LIST_FACTOR * len(chunk.calls), 0)
                     if (error := self._release(chunk)) is not None:
                         failed.append((chunk, error))
             finally:
@@ -257,7 +264,10 @@ class AdmissionQueue:
     def _next_queue(self) -> deque[Chunk]:
         """Begun and new calls get equal shares. Otherwise a few long lists would starve all other callers."""
         new, lists = self._new, self._lists
-        if lists and not self._must_wait(lists[0]) and not (new and new[0].arrived_at < lists[0].arrived_at):
+        at = next((at for at, each in enumerate(lists) if not self._must_wait(each)), None)
+        if at is not None and not (new and new[0].arrived_at < lists[at].arrived_at):
+            lists.appendleft(lists[at])  # a short list passes the long ones
+            del lists[at + 1]
             new = lists
         return new if new and (self._credit_of_new > 0 or not self._begun) else self._begun
 
@@ -266,6 +276,8 @@ class AdmissionQueue:
         calls, per_slice = len(chunk.calls), self._callers.batch_calls
         if chunk.priority is Priority.BEGUN:
             self._credit_of_new = min(self._credit_of_new, 0) + min(calls, per_slice)
+        elif chunk.size_class:  # a list has waited for its own credit, so single calls need not wait for it
+            self._credit_of_new = max(self._credit_of_new, 0) - per_slice
         else:  # a long batch pays for several slices. Otherwise batches would begin faster than their rests can finish
             self._credit_of_new = max(self._credit_of_new, 0) - min(calls, DEBT_FACTOR * per_slice)
 
@@ -310,7 +322,8 @@ class AdmissionQueue:
 
         Only a share of these calls counts. So the test is milder than on arrival, and noise in the estimate drops no chunk.
         """
-        self._longest_wait_ns = max(self._longest_wait_ns, now - chunk.arrived_at)
+        waits = self._longest_waits_ns
+        waits[chunk.size_class] = max(waits.get(chunk.size_class, 0), now - chunk.arrived_at)
         if now >= chunk.deadline:
             return _hopeless(not_run_in_time()) if self._answered_at > chunk.arrived_at else NotAvailable(_NO_PROGRESS)
         if chunk.priority is Priority.BEGUN:

@@ -188,6 +188,25 @@ def test_a_short_list_does_not_wait_for_the_end_of_a_long_one(how: str) -> None:
     play(story, how)
 
 
+@pytest.mark.parametrize("how", ["node", "client"])
+def test_a_long_list_that_waits_neither_delays_nor_fails_short_ones(how: str) -> None:
+    async def story(scene: Scene) -> None:
+        imports = []
+        for count in 10, 200, 200, 200:
+            imports.append(
+                asyncio.ensure_future(scene.caller.execute_many([Workshop.work(-1, 0.04)] * count, timeout=99))
+            )
+            await asyncio.sleep(1)
+        for _ in range(4):
+            await asyncio.sleep(1)
+            await scene.caller.execute_many([Workshop.glance()] * 5, timeout=3)
+            await asyncio.gather(*[scene.caller.execute(Workshop.glance(), timeout=3) for _ in range(10)])
+        assert not imports[-1].done()
+        await asyncio.gather(*imports)
+
+    play(story, how)
+
+
 def test_a_large_value_waits_in_the_queue_only_once() -> None:
     async def story(scene: Scene) -> None:
         scene.proposals.large.above = scene.proposals.large.part_size = 1000
