@@ -32,6 +32,13 @@ Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0.1, le=365 * 86400)]
 #: The errors after which a waiting recipe retries.
 TEMPORARY_ERRORS: Final = DiskFull, NotAvailable, OutcomeUnknown, Overloaded
 OVERLOAD_PAUSE_SECONDS: Final = 0.25
+#: A client leaves a hung node after two seconds, or at the timeout of its call. A shorter lease cannot wait for the former.
+LONG_LEASE_SECONDS: Final = 5.0
+
+
+def renewal_timeout(lease: float, certain: float) -> float:
+    """Returns the timeout of a renewal, if its lease is ``certain`` for so many more seconds. A retry would wait anew."""
+    return certain if lease >= LONG_LEASE_SECONDS else lease / 4
 
 
 def is_number(value: object) -> bool:

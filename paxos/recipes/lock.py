@@ -46,7 +46,16 @@ from paxos import (
     query,
 )
 from paxos.recipes.base import Recipe, schedule
-from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, AnySubscription, Handle, Seconds, check_options, is_number
+from paxos.recipes.handle import (
+    TEMPORARY_ERRORS,
+    AnyGroup,
+    AnySubscription,
+    Handle,
+    Seconds,
+    check_options,
+    is_number,
+    renewal_timeout,
+)
 from paxos.recipes.loop_or_thread import finish, runner_for
 
 Name: TypeAlias = Annotated[str, msgspec.Meta(max_length=1000)]
@@ -509,7 +518,7 @@ class _Claim(Handle):
                 await self._release(lease / 4)
                 return
             asked = now()
-            self._timeout = max(self.sure - asked, 0)  # a second attempt would only wait behind further commands
+            self._timeout = renewal_timeout(lease, max(self.sure - asked, 0))
             try:
                 renewed = await self._execute(Lock.renew(self._terms.name, self.token))
             except PaxosError as error:  # if no attempt succeeds, the claim expires at the time `sure`

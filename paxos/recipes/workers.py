@@ -30,7 +30,7 @@ from paxos import (
     ResultNotKept,
     VersionRefused,
 )
-from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, Handle
+from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, Handle, renewal_timeout
 from paxos.recipes.jobs import CALLS, LONGEST_ERROR_CHARS, Counts, DeadLetter, Job, JobMachine
 from paxos.recipes.loop_or_thread import Flag, blocking
 
@@ -291,14 +291,13 @@ class Worker(Jobs):
 
     async def _renew(self, job: Job[Any], block: weakref.ref[object], ended: Flag, until: float) -> None:
         period, extend = self.rules.visibility / 4, self._machine_class.extend_job(job.ticket, self.rules.visibility)
+        timeout = renewal_timeout(self.rules.visibility, 3 * period)
         while not await ended.wait_for(period) and self._runner.now() < until:
             if block() is None:  # nobody can call `end` any more, for example after a KeyboardInterrupt
                 _renewed.pop(job.ticket, None)
                 return
             try:
-                holds = await self._runner.result(
-                    self._group.execute(extend, timeout=3 * period, machine=self._machine)
-                )
+                holds = await self._runner.result(self._group.execute(extend, timeout=timeout, machine=self._machine))
             except TEMPORARY_ERRORS:
                 continue
             except PaxosError:

@@ -231,6 +231,43 @@ def test_a_renewal_waits_for_as_long_as_its_lock_is_certain(lease: str) -> None:
         play(story, "node")
 
 
+@pytest.mark.parametrize("lease", [2, 4, 5])
+def test_a_lock_survives_when_the_node_of_its_client_is_cut_off(lease: int) -> None:
+    async def main() -> None:
+        await sim.execute(Workshop.glance())
+        leader = (await sim.node(1).leader()).node_id
+        others = sorted({1, 2, 3} - {leader})
+        async with Lock.on(await sim.connect(leader, *others), "nightly", lease=lease):
+            await asyncio.sleep(1.1)
+            sim.partition([leader], others)
+            await asyncio.sleep(2 * lease)
+
+    with SimCluster(Workshop, seed=1) as sim:
+        sim.run(main())
+
+
+def test_a_renewal_gives_a_timer_with_a_backlog_no_extra_page() -> None:
+    async def story(tenants: Tenants) -> None:
+        locks = asyncio.gather(*[hold(each, 20) for each in [tenants.quiet, *tenants.busy]])
+        await asyncio.sleep(1)
+        await asyncio.gather(*[each.execute(Workshop.purge(1000, 0.1), timeout=60) for each in tenants.busy])
+        assert kinds(await tenants.flood([tenants.quiet], 3, 0, 15)).keys() == {"result"}
+        await locks
+
+    with_tenants(story, 20)
+
+
+def test_a_timer_with_short_pages_gets_its_share_beside_a_busy_group() -> None:
+    async def story(tenants: Tenants) -> None:
+        await tenants.quiet.execute(Workshop.purge(10_000, 0.001))
+        begun = tenants.sim.now
+        await tenants.flood(tenants.busy, 50, 0.04, 5)
+        pages = 10_000 - await tenants.quiet.execute(Workshop.glance())
+        assert 0.33 < pages * 0.001 / (tenants.sim.now - begun) < 0.65
+
+    with_tenants(story, 1)
+
+
 def test_a_simulated_node_counts_the_bytes_that_it_receives() -> None:
     """The signs of life of a node depend on this counter."""
 

@@ -20,7 +20,7 @@ cdef class Branch:
     cdef readonly list pending
     cdef readonly Py_ssize_t pending_bytes, calls_run, timers_bytes
     cdef readonly bint is_over, runs_calls
-    cdef readonly bint has_backlog      # whether the last write set had a page of a timer, and left that timer due
+    cdef readonly bint has_backlog      # whether a write set had a page of a timer, and timers have been due since
     cdef object _system, _running, _view, _context
     cdef list _journals
     cdef dict _timers

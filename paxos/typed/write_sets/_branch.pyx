@@ -279,7 +279,7 @@ cdef class Branch:
             if timers.pauses:
                 pauses[machine] = dict(timers.pauses)
         due = due_ns(next_timer_seconds) if self._timers else None
-        self.has_backlog = self.timers_bytes > 0 and due is not None and due <= self._steady
+        self.has_backlog = (self.timers_bytes > 0 or self.has_backlog) and due is not None and due <= self._steady
         if not self.runs_calls:
             # This branch cannot call wake_at(), so it repeats the applied values.
             due, pauses = self._system.agreed.due, self._system.agreed.pauses

@@ -31,6 +31,7 @@ class WriteSetLoop(QueuedWork):
     """When the applied time was known to have passed, in ns."""
     _restores: int
     _timers_until: int
+    _runs_leases: bool
 
     def __init__(
         self, engine: GroupEngine, applier: Applier, sender: WriteSetSender, eligibility: Eligibility,

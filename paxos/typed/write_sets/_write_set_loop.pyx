@@ -43,6 +43,8 @@ cdef class WriteSetLoop(QueuedWork):
     cdef object _now, _ids, _state
     cdef int64_t _timers_ns             # how long the timers of the last write set have run
     cdef public int64_t _timers_until   # a timer with a backlog has the thread until this time, to be even with the calls
+    cdef bint _has_run_request          # in the last write set
+    cdef public bint _runs_leases       # outside the turn of the group, so no timer runs
     cdef bytes _full_of_timers          # the id of the last write set in which they left no space for a call
 
     def __init__(self, engine, applier, sender, eligibility, run_queue, urgent, first_id):
@@ -133,12 +135,17 @@ cdef class WriteSetLoop(QueuedWork):
         inbox = self.inbox
         offset = inbox[len(inbox) - 1].wall_offset
         cdef bytes id_ = next(self._ids).to_bytes(WRITE_SET_ID_BYTES, "big")
-        branch.begin(id_, now, 0 if offset is None else now + offset, self._full_of_timers)
+        cdef bytes without_timers = branch._tip if self._runs_leases else self._full_of_timers
+        branch.begin(id_, now, 0 if offset is None else now + offset, without_timers)
         begun = self._now()
         self._timers_ns, self._work = begun - now, {}
         if branch.timers_bytes >= FULL_OF_TIMERS_BYTES:
             self._full_of_timers = id_
             return
+        if self._has_run_request and queue.waiting and not self._runs_leases:
+            # The request of a timer has needed about two turns of other groups to come back.
+            self._timers_until = max(self._timers_until, begun + 2 * min(queue.overrun_ns, self.slice_ns))
+        self._has_run_request = False
         if branch.has_backlog and self._timers_ns and begun + self._timers_ns <= self._timers_until:
             return
         slice_end = begun + max(self._timers_ns, self.slice_ns)
@@ -152,7 +159,7 @@ cdef class WriteSetLoop(QueuedWork):
                 deadline = now
             branch.run(request.into, request.values, <object>min(deadline, slice_end) if now < deadline else None)
             now = self._now()
-            self._timers_until = now + (now - begun)
+            self._timers_until, self._has_run_request = now + (now - begun), True
             if now >= slice_end:
                 self._note_split(request, branch.calls_run - calls_before)
             origin = request.origin

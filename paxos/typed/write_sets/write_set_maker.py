@@ -142,7 +142,7 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
     # -- the requests that wait
 
     def run_leases(self, until: int) -> None:
-        """Runs the commands of leases before the turn of this group. No slow command shares their write set."""
+        """Runs the commands of leases before the turn of this group. No slow command and no timer shares their write set."""
         leases, others = list[GivenRequest](), list[GivenRequest]()
         for request in self.inbox:
             is_lease = _may_overtake(request, self._urgent) and not _may_overtake(request, ())
@@ -150,13 +150,13 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
         if leases:
             self.inbox.clear()
             self.inbox.extend(leases)
-            timers_until, self._timers_until = self._timers_until, 0
+            timers_until, self._timers_until, self._runs_leases = self._timers_until, 0, True
             try:
                 if self.run(until):
                     self.ask_for_turn()
             finally:
                 self.inbox.extend(others)
-                self._timers_until = timers_until
+                self._timers_until, self._runs_leases = timers_until, False
 
     def _is_too_late(self, request: GivenRequest, now: int) -> bool:
         """Whether to skip a request that has waited behind several turns, because its answer might come too late (rule 91)."""
