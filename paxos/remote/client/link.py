@@ -640,8 +640,12 @@ class ClientLink:
             and not call.is_long_poll
             and (call.name in RPCS or not call.changes)
         ]
-        if calls := self._take_repeatable(wire, numbers):
-            self._fail_or_resend(wire, calls, "it knows no leader")
+        for call in self._take_repeatable(wire, numbers):
+            self._retire(wire)
+            if call.failed_tries and not call.changes:  # a long outage must not use up its tries
+                self.begin_again(call)
+            else:
+                self._fail_or_resend(wire, [call], "it knows no leader")
 
     def _retire_quiet_wires(self, failed: Wire, seconds: float) -> None:
         """A whole zone may be gone. Connects anew to each node that is as quiet, or each of them would delay a call."""

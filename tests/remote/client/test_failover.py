@@ -210,8 +210,10 @@ def test_a_read_leaves_a_node_that_is_cut_off_and_answers_other_calls() -> None:
 
 
 @pytest.mark.parametrize("left_out", [1, 2, 3])
-@pytest.mark.parametrize("name", ["wait_ready", "drop_group"])
-def test_a_call_finds_the_majority_that_returns_after_it_has_tried_each_node(name: str, left_out: int) -> None:
+@pytest.mark.parametrize(("name", "closes"), [("wait_ready", True), ("drop_group", False)])
+def test_a_call_finds_the_majority_that_returns_after_it_has_tried_each_node(
+    name: str, closes: bool, left_out: int
+) -> None:
     async def main() -> None:
         await prepare(sim.node(1))
         client = await sim.connect(1, 2, 3)
@@ -219,6 +221,8 @@ def test_a_call_finds_the_majority_that_returns_after_it_has_tried_each_node(nam
         await asyncio.sleep(1)
         call = asyncio.ensure_future(with_asyncio(REPEATED[name], client))
         await asyncio.sleep(3.5)
+        if closes:
+            await sim.node(left_out).close()
         sim.heal()
         sim.partition([left_out], {1, 2, 3} - {left_out})
         await call
