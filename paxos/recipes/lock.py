@@ -158,6 +158,10 @@ class Lock(Recipe):
         """
         if claim in self._withdrawn:
             return None
+        if name in self._lines:
+            self._paxos_expire_if_due(
+                name, self._lines[name].holder
+            )  # a busy leader runs this command before the timer
         if (lock := self._lines.get(name)) is None:
             lock = self._lines[name] = _Line(claim)
         if claim == lock.holder and self._is_outdated(lock.token):
@@ -233,14 +237,18 @@ class Lock(Recipe):
     def wake(self) -> None:
         for _ in range(CLAIMS_AT_ONCE):
             if self._ends and (first := next(iter(self._ends)))[0] <= self.paxos.steady:
-                _, name, claim = first
-                called = self._lock_claims[name, claim].called
-                if self._end_claim(name, claim) is not None and not called and self.waiting(name):
-                    self._roll_calls[name] = 0, self._lines[name].places + 1  # waiters may have died with the holder
+                self._paxos_expire_if_due(*first[1:])
             elif self._roll_calls:
                 self._call_next()
             else:
                 return
+
+    def _paxos_expire_if_due(self, name: str, claim: bytes) -> None:
+        entry = self._lock_claims[name, claim]
+        if entry.until is None or entry.until > self.paxos.steady:
+            return
+        if self._end_claim(name, claim) is not None and not entry.called and self.waiting(name):
+            self._roll_calls[name] = 0, self._lines[name].places + 1  # waiters may have died with the holder
 
     def _is_outdated(self, token: int) -> bool:
         """Returns whether a token is from an earlier epoch. Higher tokens may have been issued before the restore (rule 43)."""

@@ -257,6 +257,19 @@ def test_a_renewal_gives_a_timer_with_a_backlog_no_extra_page() -> None:
     with_tenants(story, 20)
 
 
+def test_a_lock_is_free_when_its_lease_ends_although_its_timer_waits() -> None:
+    async def story(tenants: Tenants) -> None:
+        group = tenants.busy[0]
+        flood = asyncio.ensure_future(tenants.flood(tenants.busy, 10, 0.2, 10))
+        await asyncio.sleep(4)
+        await group.execute(Lock.acquire("nightly", b"dead", 2.0))
+        await asyncio.sleep(2.05)
+        assert await group.execute(Lock.acquire("nightly", b"next", 2.0))
+        await flood
+
+    with_tenants(story, 20)
+
+
 def test_a_timer_with_short_pages_gets_its_share_beside_a_busy_group() -> None:
     async def story(tenants: Tenants) -> None:
         await tenants.quiet.execute(Workshop.purge(10_000, 0.001))

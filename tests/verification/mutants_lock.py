@@ -100,8 +100,8 @@ LOCK: Final[tuple[Mutant, ...]] = (
     Mutant(
         "dead-waiters-are-found-one-by-one",
         "liveness: a silent holder causes no roll call",
-        "recipes/lock.py:wake",
-        "not called and",
+        "recipes/lock.py:_paxos_expire_if_due",
+        "not entry.called and",
         "False and",
         hunt="test recipes/test_lock.py::test_many_dead_waiters_cost_the_time_of_one",
     ),
