@@ -1,6 +1,10 @@
 """A booking service with FastAPI. Each machine has one node of the cluster, and two workers that use this node.
 
-    ME=1 python examples/web.py      in three terminals: 1, 2 and 3
+Start the node and the workers in the folder examples, for each ME of 1, 2 and 3:
+
+    export ME=1 PAXOS_CLUSTER=1=127.0.0.1:27171,2=127.0.0.1:27172,3=127.0.0.1:27173
+    paxos run --node-id $ME --path web-$ME --set kinds=venue=web:Venue &
+    uvicorn web:app --workers 2 --port 2718$ME --timeout-graceful-shutdown 2
 
     curl -X PUT localhost:27181/opera
     curl -N localhost:27182/opera/tosca/events
@@ -9,22 +13,22 @@
 Each venue is a tenant with a group of its own. A browser follows the seats of a show with server-sent events. If its connection
 breaks, it continues at any worker of any machine, and misses nothing. Each booking gets an e-mail, even if its worker dies.
 
-The first process of a machine opens the node. The workers are processes of their own, and connect to this node. The same
-pydantic model is the body of a request, the argument of a command, and a row of a table.
+The same pydantic model is the body of a request, the argument of a command, and a row of a table. A stream of events never
+ends by itself, so uvicorn needs the timeout for its shutdown.
+
+With the addresses of real machines, bootstrap the cluster once, by hand: see `paxos init --help`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import os
 import pathlib
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import Annotated
 
-import uvicorn
 from fastapi import FastAPI, Header, Path, Request
 from fastapi.responses import JSONResponse
 from fastapi.sse import EventSourceResponse, ServerSentEvent
@@ -33,8 +37,6 @@ from pydantic import BaseModel, Field
 import paxos
 from paxos.recipes import Effect, Outbox, run_outbox
 
-# With the addresses of real machines, bootstrap the cluster once, by hand: see `paxos init --help`.
-CLUSTER = {1: "127.0.0.1:27171", 2: "127.0.0.1:27172", 3: "127.0.0.1:27173"}
 KEEP_ALIVE = float(os.environ.get("KEEP_ALIVE", "10"))  # seconds
 node: paxos.Client  # how a worker uses the node of its machine
 
@@ -92,7 +94,8 @@ async def send(effect: Effect[Mail]) -> None:
 async def connected(app: FastAPI) -> AsyncIterator[None]:
     """Connects a worker to the node of its machine. All workers share the e-mails of all venues."""
     global node
-    async with paxos.connect(os.environ["WEB_NODE"], timeout=30) as node, asyncio.TaskGroup() as tasks:
+    await asyncio.to_thread(os.makedirs, "mails", exist_ok=True)
+    async with paxos.connect(f"unix:web-{os.environ['ME']}.sock", timeout=30) as node, asyncio.TaskGroup() as tasks:
         mailer = tasks.create_task(run_outbox(node, Venue, send))
         yield
         mailer.cancel()
@@ -156,20 +159,3 @@ STATUS: dict[type, int] = {SeatTaken: 409, paxos.UnknownGroup: 404, paxos.KeyReu
 async def failed(request: Request, error: Exception) -> JSONResponse:
     """After the status 503, the caller repeats its request with the same key."""
     return JSONResponse({"error": str(error)}, STATUS.get(type(error), 503))
-
-
-# -- the first process of a machine
-
-
-def main(me: int) -> None:
-    logging.basicConfig(level="INFO", format="%(asctime)s %(levelname)s %(message)s")  # also for the node
-    pathlib.Path("mails").mkdir(exist_ok=True)
-    os.environ["WEB_NODE"] = serve = f"unix:{pathlib.Path(f'web-{me}.sock').absolute()}"
-    with paxos.SyncNode.open(f"web-{me}", node_id=me, cluster=CLUSTER, kinds={"venue": Venue}, serve=serve):
-        folder = str(pathlib.Path(__file__).parent)
-        # A stream of events never ends by itself, so uvicorn must not wait for it.
-        uvicorn.run("web:app", app_dir=folder, port=27180 + me, workers=2, timeout_graceful_shutdown=2)
-
-
-if __name__ == "__main__":
-    main(int(os.environ["ME"]))

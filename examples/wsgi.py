@@ -1,36 +1,31 @@
 """A guest book as a plain WSGI app, for gunicorn with several processes and threads.
 
-    cd examples
-    ME=1 gunicorn -c python:wsgi wsgi:app      in three terminals: 1, 2 and 3
+Each machine runs a node and a web server. Start both in the folder examples, for each ME of 1, 2 and 3:
+
+    export ME=1 PAXOS_CLUSTER=1=127.0.0.1:27174,2=127.0.0.1:27175,3=127.0.0.1:27176
+    paxos run --node-id $ME --path wsgi-$ME --app wsgi:GuestBook &
+    gunicorn --workers 2 --threads 8 --bind 127.0.0.1:2719$ME 'wsgi:make_app()'
 
     curl -d "Ada was here" localhost:27191
     curl localhost:27192
 
-This file is also the configuration of gunicorn. The first process of gunicorn opens the node, and its workers connect to it.
+The node has a process of its own. In the first process of gunicorn, it would keep the old rules after a SIGHUP.
+After a change of GuestBook, restart the nodes one by one. Then send SIGHUP to gunicorn.
 
-Behind a load balancer, also set METRICS=HOST:PORT and STOP_DELAY=10, and let the balancer poll /readyz at that address.
+With the addresses of real machines, bootstrap the cluster once, by hand: see `paxos init --help`.
 """
 
 from __future__ import annotations
 
+import functools
 import os
-import signal
-import threading
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import paxos
-from paxos.metrics import announce_stop
 
 if TYPE_CHECKING:
-    from wsgiref.types import StartResponse, WSGIEnvironment
-
-ME = int(os.environ.get("ME", 1))
-# With the addresses of real machines, bootstrap the cluster once, by hand: see `paxos init --help`.
-CLUSTER = {1: "127.0.0.1:27174", 2: "127.0.0.1:27175", 3: "127.0.0.1:27176"}
-SERVE = f"unix:{os.getcwd()}/wsgi-{ME}.sock"
-node: paxos.SyncNode  # in the first process
-client: paxos.SyncClient  # in each worker
+    from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
 
 
 class GuestBook(paxos.Replicated):
@@ -46,7 +41,7 @@ class GuestBook(paxos.Replicated):
         return list(self.lines.values())
 
 
-def app(environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:
+def app(client: paxos.SyncClient, environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:
     try:
         if environ["REQUEST_METHOD"] == "POST":
             line = environ["wsgi.input"].read(int(environ.get("CONTENT_LENGTH") or 0)).decode(errors="replace")
@@ -61,39 +56,6 @@ def app(environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[byt
     return [answer.encode(), b"\n"]
 
 
-# -- the configuration of gunicorn
-
-bind = f"127.0.0.1:{27190 + ME}"
-workers = 2
-threads = 8
-
-
-def on_starting(server: object) -> None:
-    """Opens the node in the first process."""
-    global node
-    node = paxos.SyncNode.open(
-        f"wsgi-{ME}", node_id=ME, cluster=CLUSTER, state_machine=GuestBook, serve=SERVE,
-        metrics=os.environ.get("METRICS"), stop_delay=float(os.environ.get("STOP_DELAY", 0)),
-    )  # fmt: skip
-
-
-def when_ready(server: object) -> None:
-    """Passes SIGTERM on to gunicorn only after the delay. Meanwhile /readyz fails, and the workers serve as before."""
-    stop_gunicorn: Any = signal.getsignal(signal.SIGTERM)
-
-    def on_signal(number: int, frame: object) -> None:
-        timer = threading.Timer(announce_stop(node), stop_gunicorn, (number, None))
-        timer.daemon = True
-        timer.start()
-
-    signal.signal(signal.SIGTERM, on_signal)
-
-
-def post_worker_init(worker: object) -> None:
-    """Connects a worker. All of its threads share the client."""
-    global client
-    client = paxos.connect_sync(SERVE, timeout=30)
-
-
-def on_exit(server: object) -> None:
-    node.close()
+def make_app() -> WSGIApplication:
+    """Connects a worker to the node of its machine. All threads of the worker share the client."""
+    return functools.partial(app, paxos.connect_sync(f"unix:wsgi-{os.environ['ME']}.sock", timeout=30))

@@ -72,7 +72,7 @@ def child(node, leaders, handles=()):
         try:
             ended(call)
         except paxos.NodeClosed as error:
-            assert "post_fork" in str(error)
+            assert "`paxos run`" in str(error)
         else:
             raise AssertionError(f"{name} did not raise")
 

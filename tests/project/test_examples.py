@@ -12,6 +12,7 @@ import itertools
 import json
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -56,27 +57,40 @@ def test_each_example_program_works(path: Path, tmp_path: Path) -> None:
 
 
 class Machines:
-    """The machines of an example for the web. The machine ``me`` listens on the port ``port + me``."""
+    """Runs the commands in the docstring of an example for the web. The machine ``me`` listens on ``port + me``."""
 
-    def __init__(self, folder: Path, port: int, *command: str) -> None:
-        self.folder, self.port, self.command = folder, port, command
-        self.running: dict[int, subprocess.Popen[bytes]] = {}
+    def __init__(self, folder: Path, port: int, example: str) -> None:
+        self.folder, self.port = folder, port
+        found = re.search(r"export ME=1 (.*)\n +(paxos run .*) &\n +(.*)", (TOP / "examples" / example).read_text())
+        assert found is not None
+        self.variables, self.node_command, self.server_command = found.groups()
+        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
+        self.running: dict[int, subprocess.Popen[bytes]] = {}  # the web servers
 
-    def start(self, me: int) -> None:
+    def _spawn(self, me: int, command: str) -> subprocess.Popen[bytes]:
         search = os.pathsep.join(filter(None, [str(TOP), str(TOP / "examples"), os.environ.get("PYTHONPATH", "")]))
         settings = {"PYTHONPATH": search, "ME": str(me), "XDG_RUNTIME_DIR": str(self.folder), "KEEP_ALIVE": "0.2"}
-        self.running[me] = subprocess.Popen(
-            [sys.executable, *self.command], cwd=self.folder, env=os.environ | settings, start_new_session=True
+        script = f"export {self.variables}; exec {shlex.quote(sys.executable)} -m {command}"
+        return subprocess.Popen(
+            ["sh", "-c", script], cwd=self.folder, env=os.environ | settings, start_new_session=True
         )
 
-    def stop(self, me: int) -> int:
-        machine = self.running.pop(me)
-        machine.terminate()
+    def start(self, me: int) -> None:
+        self.nodes[me] = self._spawn(me, self.node_command)
+        self.running[me] = self._spawn(me, self.server_command)
+
+    def stop(self, me: int) -> list[int]:
+        """Returns the exit statuses of the web server and of the node."""
+        processes = self.running.pop(me), self.nodes.pop(me)
         try:
-            return machine.wait(60)
+            for process in processes:
+                process.terminate()
+                process.wait(60)
+            return [process.returncode for process in processes]
         finally:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(machine.pid, signal.SIGKILL)  # its workers, if there are any left
+            for process in processes:
+                with contextlib.suppress(ProcessLookupError):
+                    os.killpg(process.pid, signal.SIGKILL)  # its children, if there are any left
 
     @contextlib.contextmanager
     def all_running(self) -> Iterator[Self]:
@@ -120,10 +134,10 @@ class Machines:
 @pytest.mark.processes
 @pytest.mark.long
 def test_wsgi_workers_use_the_node_of_their_machine(tmp_path: Path) -> None:
-    with Machines(tmp_path, 27190, "-m", "gunicorn", "-c", "python:wsgi", "wsgi:app").all_running() as machines:
+    with Machines(tmp_path, 27190, "wsgi.py").all_running() as machines:
         for me in (1, 2, 3):
             machines.ask(me, "POST /", b"Ada")
-        assert machines.stop(1) == 0, "the service ends in order"
+        assert machines.stop(1) == [0, 0], "the service ends in order"
         machines.ask(2, "POST /", b"Ada")
         assert machines.ask(3, "GET /") == (200, b"Ada\n" * 4)
 
@@ -148,7 +162,7 @@ def test_the_booking_service(
 ) -> None:
     monkeypatch.syspath_prepend(TOP / "examples")
     web = importlib.import_module("web")
-    machines, events = Machines(tmp_path, 27180, web.__file__), "GET /opera/tosca/events"
+    machines, events = Machines(tmp_path, 27180, "web.py"), "GET /opera/tosca/events"
     mails, output = tmp_path / "mails", ""
 
     def book(me: int, seat: str, venue: str = "opera", **headers: str) -> int:
@@ -166,6 +180,7 @@ def test_the_booking_service(
         # Tenants are apart, and a repeated request counts once.
         for me, venue in ((1, "opera"), (2, "opera"), (3, "cinema")):
             assert machines.ask(me, f"PUT /{venue}")[0] == 204
+        wait_for(lambda: printed().count("Application startup complete") == 6, "no worker will make the folder again")
         mails.rmdir()  # the provider of e-mail is down
         assert [book(me, "1", Idempotency_Key="a") for me in (1, 2)] == [204, 204]
         assert [book(3, "1"), book(3, "2", Idempotency_Key="a"), book(3, "1", "circus")] == [409, 422, 404]
@@ -210,11 +225,10 @@ def test_the_booking_service(
 
             # A machine ends in order, although it has a stream. It starts again from its checkpoint.
             client.group("opera").admin.checkpoint()
-            assert machines.stop(1) == 0
+            assert machines.stop(1) == [0, 0]
         assert book(2, "5") == 204
         machines.start(1)
         assert machines.ask(1, "GET /opera/tosca/bookings") == (200, b'["1","2","3","4","5"]')
-    assert " INFO node 2: this node belongs to a cluster\n" in printed(), "uvicorn leaves the log of the node on"
 
 
 #: Values that no example expects.

@@ -44,8 +44,8 @@ _Value = bytes | Command[Any]
 
 
 _FORKED: Final = (
-    "this process is a forked child, but the node runs in the parent process, which opened it. Open a node after the fork, "
-    "with its own id and data directory, for example in the post_fork hook of gunicorn"
+    "this process is a forked child, but the node runs in the parent process, which opened it. Start the node with `paxos run`, "
+    "and let each worker use paxos.connect or paxos.connect_sync"
 )
 
 
