@@ -306,6 +306,10 @@ class Options:
     zone: str | None = None
     """The name that this node shares with the nodes that may fail together with it, such as a rack or a data centre. The cluster
     puts the voters of a group into different zones. Default: the host of its address in ``cluster``. See ``paxos help grow``."""
+    build: str | None = None
+    """The name of the code that this node runs, such as a version or a commit. It decides nothing: ``paxos status`` and a metric
+    only show it. Default: a hash of the source files of the state machines, without the modules that they import. See
+    ``paxos help monitor``."""
     stuck_limit: float = _number(15.0, Bounds(0.1, 3600, "seconds"))
     """A leader gives up the leadership if new chosen values wait for its Python code for longer than this time. Keep it above
     the ``time_limit`` of your classes, so that an interrupted call causes no elections."""
@@ -444,6 +448,9 @@ class Options:
             raise ConfigError(f"option require_mount={self.require_mount!r} must be the path of a mount point")
         if self.zone is not None and not (isinstance(self.zone, str) and re.fullmatch(r"[\w.:/-]{1,128}", self.zone)):
             raise ConfigError(f"option zone={self.zone!r:.200} must be a short name without spaces, such as 'rack-1'")
+        is_name = isinstance(self.build, str) and 0 < len(self.build) <= 128 and self.build.isprintable()
+        if not (self.build is None or is_name):
+            raise ConfigError(f"option build={self.build!r:.200} must be 1 to 128 printable characters, such as '1.4'")
         for name in ("metrics", "join"):
             try:
                 if (address := getattr(self, name)) is not None:
@@ -501,6 +508,7 @@ class NodeOptions(TypedDict, total=False):
     election_timeout: float
     priority: int
     zone: str | None
+    build: str | None
     stuck_limit: float
     stop_delay: float
     slow_call: float

@@ -69,6 +69,14 @@ groups:
         annotations:
           summary: "The cluster {{ $labels.job }} is not healthy. `paxos status` says why."
 
+      # Builds differ during each deployment, so this rule waits for an hour.
+      - alert: PaxosBuildsDiffer
+        expr: count by (job, kinds_hash) (count by (job, kinds_hash, build) (paxos_build_info)) > 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The nodes of {{ $labels.job }} run {{ $value }} different builds. `paxos status` says which."
+
       - alert: PaxosLowDiskSpace
         expr: paxos_disk_free_bytes < 256 * 1024 * 1024 or predict_linear(paxos_disk_free_bytes[6h], 4 * 3600) < 0
         for: 10m

@@ -85,7 +85,7 @@ def _nodes(ids: Collection[int]) -> str:
 def _members(overview: dict[str, Any]) -> list[str]:
     rows = [
         ["node", "role", "address", "data directory", "release", "lag", "free", "log write", "leads", "certificate",
-         "archive lag", "comparison lag", "zone"]
+         "archive lag", "comparison lag", "zone", "build"]
     ]  # fmt: skip
     for member in overview["members"]:
         row = member_cells(member)
@@ -100,9 +100,10 @@ def _members(overview: dict[str, Any]) -> list[str]:
                 "" if member["archive_lag"] is None else f"{member['archive_lag']:.0f} s",
                 _duration(member["comparison_lag"]) if member["comparison_lag"] >= 60 else "",  # a short lag is normal
                 "" if member["zone"] == member["address"].rpartition(":")[0].strip("[]") else member["zone"],
+                member.get("build") or "",
             ]  # fmt: skip
         else:
-            row += ["NO ANSWER" if member["connected"] else "NO CONNECTION", *[""] * 8]
+            row += ["NO ANSWER" if member["connected"] else "NO CONNECTION", *[""] * 9]
         rows.append(row)
     used = [column for column in zip(*rows, strict=True) if any(column[1:])]
     return columns(list(zip(*used, strict=True)))
@@ -214,7 +215,7 @@ def command(at: Target, every: bool, watch: bool, as_json: bool) -> int:
 
     One address is enough, because this node asks the others. The command needs no majority, and changes nothing. "lag" counts
     chosen instances that are not applied, and "leads" counts named groups. Lines that begin with "waiting" say what a change
-    of the members, a new version of your code, or a paused group waits for.
+    of the members, a new version of your code, or a paused group waits for. They also name nodes whose builds differ.
 
     \b
     Roles:

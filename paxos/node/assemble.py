@@ -84,6 +84,7 @@ from paxos.node.hangs import Hangs
 from paxos.node.maintenance import Maintenance
 from paxos.node.node_runtime import NodeRuntime
 from paxos.node.platform import Platform
+from paxos.node.status.build import hash_of_sources, short_hash
 from paxos.node.status.survey import Survey
 
 if TYPE_CHECKING:
@@ -153,6 +154,9 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     free_space = (lambda: 1 << 40) if platform.simulated else platform.free_space  # a simulated disk has no size
     archiver: Archiver | None = None  # it needs the survey, so it is made later
     comparisons = Comparisons(running, maintenance)
+    build = options.build
+    if build is None and not platform.simulated:  # a simulated run must not depend on real files
+        build = hash_of_sources(kinds.machine_classes())
     survey = Survey(
         groups,
         cluster.missing_voters,
@@ -165,6 +169,8 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
         lambda: None if archiver is None else archiver.archive_id(),
         lambda: comparisons.lag,
         site.zone,
+        build,
+        short_hash(kind.encode() for kind in kinds.versions),
     )
     scrub = Scrub(
         first.engine, first.tasks, first.checkpoints, options.tuning.scrub_rate, alarms,

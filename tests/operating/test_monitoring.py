@@ -36,6 +36,13 @@ CASES = {
         'paxos_cluster_healthy{node_id="1"}': ("1x17 0x2", "0x20"),
         'paxos_cluster_healthy{node_id="2"}': ("1x20", "1x20"),
     },
+    "PaxosBuildsDiffer": {
+        'paxos_build_info{node_id="1", build="new", kinds_hash="a"}': ("1x70", "1x70"),
+        'paxos_build_info{node_id="2", build="new", kinds_hash="a"}': ("1x70", "1x70"),
+        'paxos_build_info{node_id="3", build="old", kinds_hash="a"}': ("_x11 1x59", "_x10 1x60"),
+        'paxos_build_info{node_id="4", build="of other kinds", kinds_hash="b"}': ("1x70", "1x70"),
+        'paxos_build_info{job="other", build="of another cluster", kinds_hash="a"}': ("1x70", "1x70"),
+    },
     "PaxosNodeDown": {'up{job="paxos"}': ("1x20", "0x20")},
     "PaxosClusterDown": {'up{job="paxos"}': ("1x20", "0x20"), 'paxos_ready{job="paxos"}': ("1x20", "1")},
     "PaxosNodeStuck": {"paxos_healthy": ("1x20", "0x20")},
@@ -82,7 +89,7 @@ def test_each_alert_fires_only_in_its_bad_state(tmp_path: Path) -> None:
             "promql_expr_test": [
                 {
                     "expr": f'count(ALERTS{{alertname="{name}", alertstate="firing"}})',
-                    "eval_time": "20m",
+                    "eval_time": "70m" if name == "PaxosBuildsDiffer" else "20m",
                     "exp_samples": [{"labels": "{}", "value": 1}] * bad,
                 }
             ],
@@ -150,6 +157,7 @@ def test_prometheus_fills_the_dashboard_and_fires_an_alert(tmp_path: Path) -> No
         wait_until(lambda: ask("sum(paxos_ready) == 3"), "Prometheus sees three ready nodes")
         wait_until(lambda: ask("count(paxos_cluster_healthy) == 3"), "Prometheus has the verdicts")
         assert firing() == set()
+        assert ask('count(paxos_build_info{build!="", kinds_hash!=""}) == 3')
         for rule in RULES.values():
             for selector in re.findall(r"\w+\{.*?\}", rule["expr"]):
                 assert ask(selector), "a rule names a label that does not exist"

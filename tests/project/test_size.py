@@ -12,7 +12,7 @@ import paxos
 from paxos.cli.app import SUBCOMMANDS
 
 COUNTS = {
-    "options": 30,
+    "options": 31,
     "options for tuning": 12,
     "public errors": 28,
     "public names": 72,

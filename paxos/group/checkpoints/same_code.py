@@ -11,6 +11,7 @@ import os
 import sys
 import time
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
@@ -45,6 +46,12 @@ def _identity(file: str) -> tuple[int, int]:
     except OSError:
         return 0, 0
     return found.st_ino, found.st_ctime_ns
+
+
+def replaced_since_start(file: Path) -> bool:
+    """Returns whether a file, or a symbolic link on its path, has changed since this process began. Raises OSError."""
+    links = [path.lstat() for path in (file, *file.parents) if path.is_symlink()]
+    return any(found.st_ctime_ns > _BEGUN for found in (file.stat(), *links))
 
 
 class CodeFiles(Struct, frozen=True):

@@ -380,6 +380,8 @@ class Facts(Message, frozen=True):
     comparison_lag: Seconds = 0  # see `NodeStatus.comparison_lag`
     limits: Annotated[list[Limit], Meta(max_length=MOST_FACTS)] = []  # each limit, for the group closest to reaching it
     zone: Text = ""  # the table of groups knows the zones only if there are named groups
+    build: Text | None = None  # None: unknown
+    kinds_hash: Text = ""  # of the names of its kinds; only nodes with the same kinds should have the same build
 
 
 class SpaceLeft(Message, frozen=True, tag="RoomLeft"):  # nodes send the tag, so it keeps its spelling

@@ -104,6 +104,13 @@ class Kinds:
         classes = [*_classes(self._source(kind)), *self._made_classes.get(kind, ())]
         return any(each is not None and belongs_on_all_nodes(each) for each in classes)
 
+    def machine_classes(self) -> list[type[StateMachine]]:
+        """Returns the classes of all state machines, once the first group is made. Returns none if a factory has failed."""
+        if self.versions.keys() - self.classes.keys():
+            return []
+        named = [self._made_classes.get(kind) or _classes(self._source(kind)) for kind in self.versions]
+        return [*map(type, self._of_first.values()), *(cls for classes in named for cls in classes if cls)]
+
     def _source(self, kind: str) -> StateMachineFactory:
         """Returns the factory from which :meth:`learn` gets an object. The simulator replaces this method."""
         return self._factories[kind]

@@ -87,6 +87,7 @@ class MemberView(Struct, frozen=True):
     comparison_lag: float | None = None  #: seconds
     limits: list[Limit] | None = None  #: each limit, for the group that is closest to it
     zone: str | None = None
+    build: str | None = None  #: also None if it is unknown
 
 
 class GroupView(Struct, frozen=True):
@@ -205,6 +206,7 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool, fresh_ns: int) -
     waiting = list(waits_for(members, infos, reached)) if members.members else []
     waiting += runtime.cluster.versions.waits_for({"", *kinds})
     waiting += classes.mixed()
+    waiting += _mixed_builds(facts)
     waiting += _paused_groups(runtime.groups.table.rows.copy(), facts)
     return Overview(
         health="down" if outages else "degraded" if degraded else "healthy",
@@ -225,6 +227,18 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool, fresh_ns: int) -
         replicas=runtime.groups.table.replicas or None,
         unused=[*map(printable, classes.drops.unused_names())] if classes.has_typed() else [],
     )
+
+
+def _mixed_builds(facts: dict[int, Facts]) -> Iterator[str]:
+    """Yields a sentence for each set of nodes that have the same kinds, but different builds."""
+    by_kinds: defaultdict[str, defaultdict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
+    for node, reported in facts.items():
+        if reported.build is not None:
+            by_kinds[reported.kinds_hash][reported.build].append(node)
+    for builds in by_kinds.values():
+        if len(builds) > 1:
+            parts = [f"build {build} on {node_names(nodes)}" for build, nodes in builds.items()]
+            yield f"the nodes run different code until a deployment reaches all of them: {'; '.join(parts)}"
 
 
 def _paused_groups(rows: dict[int, GroupRow], facts: dict[int, Facts]) -> Iterator[str]:
@@ -279,6 +293,7 @@ def _member_view(
         comparison_lag=facts.comparison_lag,
         limits=[replace(limit, name=printable(limit.name), group=printable(limit.group)) for limit in facts.limits],
         zone=printable(facts.zone),
+        build=facts.build and printable(facts.build),
     )
 
 

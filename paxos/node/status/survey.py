@@ -104,8 +104,11 @@ class Survey:
         archive_id: Callable[[], int | None],
         comparison_lag: Callable[[], float],
         zone: str,
+        build: str | None,
+        kinds_hash: str,
     ) -> None:
         self._zone = zone
+        self.build, self.kinds_hash = build, kinds_hash
         self.archive_lag, self._archive_id, self._comparison_lag = archive_lag, archive_id, comparison_lag
         self._engine = groups.first.engine.node
         self._free_space = free_space
@@ -245,6 +248,8 @@ class Survey:
             comparison_lag=self._comparison_lag(),
             limits=fullest(self._groups.snapshot().values()),
             zone=self._zone,
+            build=self.build,
+            kinds_hash=self.kinds_hash,
         )
 
     def _slow(self) -> list[tuple[str, str]]:

@@ -10,6 +10,7 @@ OF_NODE: Final = {
     "ready": "1 if the node can serve, as /readyz says.",
     "cluster_healthy": "1 if `paxos status` at this node says healthy. It has the answers that the other nodes have given to "
     "the previous scrape, so the first scrape lacks it.",
+    "build_info": "1, with the `build` of this node, unless it is unknown. Nodes with the same kinds have the same `kinds_hash`.",
     "alarm_active": "1 while an alarm of this `kind` is active at this node, in any group.",
     "alarms_total": "Alarms since the start, by `kind`.",
     "proposals_total": "Proposals at this node that have ended, by `outcome`: applied, overloaded, unavailable, disk_full, "

@@ -69,6 +69,8 @@ class Collector:
             snapshot = take_snapshot(runtime)
             health = health_in(snapshot, runtime)
             samples.add(healthy=health.healthy, ready=health.ready)
+            if (survey := runtime.survey).build is not None:
+                samples.where(build=survey.build, kinds_hash=survey.kinds_hash).add(build_info=1)
             if snapshot is not None:
                 _add_node(samples, snapshot, meter)
                 self._add_overview(samples, node_id, runtime)

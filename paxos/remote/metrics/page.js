@@ -101,6 +101,7 @@ function draw(facts) {
     "Zone": (m) => m.zone || NONE,
     "Data directory": (m) => m.incarnation.slice(0, 8) || "not joined yet",
     "Release": (m) => m.release ?? NONE,
+    "Build": (m) => m.build ?? NONE,
     "Lag": (m) => known(m.lag, number),
     "Leads": (m) => (facts.group_count ? known(m.leads, (n) => plural(n, "group")) : NONE),
     "Free disk": (m) => known(m.disk_free, size),

@@ -226,7 +226,11 @@ async def test_the_texts_of_another_node_cannot_change_a_terminal(sim: SimCluste
     own = runtime(sim, 2).survey
     evil = "\x1b[2J"
     forged = msgspec.structs.replace(
-        own.ask(0)[1], release=evil, alarms=[AlarmFact(evil, evil, evil, 1.0, True)], troubles={0: evil, 7: evil}
+        own.ask(0)[1],
+        release=evil,
+        build=evil,
+        alarms=[AlarmFact(evil, evil, evil, 1.0, True)],
+        troubles={0: evil, 7: evil},
     )
     runtime(sim, 2).first.peers.receive(1, encode(forged))
     shown = msgspec.json.encode(take_overview(runtime(sim, 2), 0))
