@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib.util
 import json
+import os
 import py_compile
 import sys
 import time
@@ -110,17 +111,20 @@ def test_a_file_that_was_replaced_after_the_import_gives_no_build(
     load: Load, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, by_link: bool
 ) -> None:
     old, new = file_of(load(BYTES)), file_of(load(BYTES.replace("100", "250")))
-    (link := tmp_path / "current").symlink_to(old.parent)
+    (release := tmp_path / "release").mkdir()
+    new = new.parent.rename(release / old.parent.name) / "shop.py"
+    (link := tmp_path / "current").symlink_to(tmp_path)
     monkeypatch.setattr(same_code, "_BEGUN", begun := link.lstat().st_ctime_ns)
-    shop = load("", link / "shop.py")
+    shop = load("", link / old.parent.name / "shop.py")
     assert hash_of_sources([shop]) is not None
 
     def deploy() -> bool:
         if by_link:
             link.unlink()
-            link.symlink_to(new.parent)
+            link.symlink_to(release)
         else:
             old.write_text(new.read_text())
+            os.utime(old, (0, 0))  # rsync and tar keep the time of the original
         return (link if by_link else old).lstat().st_ctime_ns > begun
 
     wait_until(deploy, "the clock of the file system has advanced")
@@ -192,7 +196,12 @@ def test_only_known_builds_of_nodes_with_the_same_kinds_differ(
     with ExitStack() as stack:
         cluster, nodes = book(), []
         for id_, (build, kind) in enumerate(zip(builds, kinds, strict=True), 1):
-            options: Any = {"kinds": {kind: KvStateMachine}, "build": build, "mirror": False, **PATIENT}
+            options: Any = {
+                "kinds": dict.fromkeys(["all", kind], KvStateMachine),
+                "build": build,
+                "mirror": False,
+                **PATIENT,
+            }
             nodes.append(stack.enter_context(paxos.SyncNode.open(str(id_), node_id=id_, cluster=cluster, **options)))
 
         def complete() -> overview.Overview | None:
