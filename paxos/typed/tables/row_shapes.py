@@ -1,7 +1,7 @@
 """Which rows fit the annotation of their table (rule 77).
 
 An argument comes from a constructor, but a row changes in place. So this check also finds missing and misspelt attributes, and
-looks into pydantic models. It runs no validator, so it must allow whatever a validator may have made.
+looks into pydantic models. It runs no validator, so it must allow whatever the validator of a field may have made.
 """
 
 from __future__ import annotations
@@ -108,11 +108,11 @@ def _may_replace(part: Any) -> bool:
 
 
 def _has_validator(cls: Any, name: str) -> bool:
-    """Whether a validator gets a field after pydantic has checked its type. That of a whole model gets each field."""
+    """Whether a validator gets a field after pydantic has checked its type. That of a whole model does not count."""
     # In a class that is not of pydantic, the decorated methods are still wrapped.
     found = [getattr(each, "decorator_info", None) for _, each in inspect.getmembers_static(cls)]
-    for group in "field_validators", "model_validators", "validators", "root_validators":
+    for group in "field_validators", "validators":
         found += [each.info for each in getattr(getattr(cls, "__pydantic_decorators__", None), group, {}).values()]
     late = [each for each in found if "Validator" in type(each).__name__ and getattr(each, "mode", "") != "before"]
     fields = getattr(cls, "__pydantic_fields__", None) or getattr(cls, "model_fields", {})
-    return _may_replace(fields.get(name)) or any({name, "*"} & {*getattr(each, "fields", "*")} for each in late)
+    return _may_replace(fields.get(name)) or any({name, "*"} & {*getattr(each, "fields", ())} for each in late)

@@ -171,12 +171,25 @@ class Checked:
 
 
 class Changed(pydantic.BaseModel):
-    size: int
+    size: int | str
 
     @pydantic.model_validator(mode="after")
     def as_text(self) -> Any:
         self.size = self._undeclared = str(self.size)
         return self
+
+
+class Parcel(pydantic.BaseModel):
+    inner: Changed | None = None
+
+    @pydantic.model_validator(mode="after")
+    def check(self) -> Any:
+        return self
+
+
+def test_a_validator_of_the_whole_model_exempts_no_field() -> None:
+    with pytest.raises(TypeError, match=r"inner is a dict, but must be Changed \| None.* widen the annotation"):
+        shop_of(Parcel, Parcel().model_copy(update={"inner": {"size": 1}}))
 
 
 class Started(pydantic.BaseModel):
