@@ -43,9 +43,7 @@ Examples:
 )
 @click.option("--zone", type=click.Choice(["utc", "none"]), help="With --key: the zone of times that name none.")
 @click.option("--overwrite", is_flag=True, help="REPLACE rows that have other values, and attributes that you NAME.")
-@click.option(
-    "--ignore-counters", is_flag=True, help="Write int keys although an int attribute is left out and absent."
-)
+@click.option("--ignore-counters", is_flag=True, help="Add int keys although an int attribute is left out.")
 @click.option("--dry-run", is_flag=True, help="Only check and count.")
 @click.option("--group", metavar="NAME", default="", help="A named group.  [default: the main state machine]")
 @app_option

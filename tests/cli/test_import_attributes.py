@@ -108,7 +108,7 @@ def test_an_export_tells_which_attributes_are_assigned(move: Move) -> None:
     assert {"secret" in each: '"assigned":true' in each for each in lines} == {True: False, False: True}
 
 
-def test_int_keys_are_refused_while_their_counter_is_absent(move: Move) -> None:
+def test_int_keys_are_refused_while_their_counter_is_left_out(move: Move) -> None:
     move.export(1, "all.jsonl")
     move.export(1, "users.db", "--table", "2.users")
     Path("a.csv").write_text("id,name\n1,ada\n")
@@ -128,7 +128,8 @@ def test_int_keys_are_refused_while_their_counter_is_absent(move: Move) -> None:
     counter = tables.get("last_id")
     assert counter
     tables.change(counter.to_put(1))
-    printed(0, "import", "all.jsonl", "2.visits", *move.into)
+    assert "--ignore-counters" in complaint(1, "import", "all.jsonl", "2.visits", *move.into)  # whatever its value
+    printed(0, "import", "all.jsonl", "2.visits", "--ignore-counters", *move.into)
     assert tables.count("users") == tables.count("visits") == 1
 
 
@@ -148,4 +149,4 @@ def test_other_imports_warn_of_the_counter_before_they_write(
     expected = [f"the import replaces any value that __init__ has given to 2.{each}" for each in ("last_id", "sale")]
     assert lines == ([] if move.cls.__init__ is object.__init__ else expected)
     move.new.execute(move.cls.assign(7), timeout=DEADLINE)
-    assert "last_id" in warning("2.users")
+    assert "last_id" in warning("2.users", "--ignore-counters")

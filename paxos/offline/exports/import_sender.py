@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final
 
 from paxos.api.group import SyncGroup
-from paxos.api.tables import absent_attributes, load_page
+from paxos.api.tables import load_page
 from paxos.errors import InvalidValue, PaxosError, listed
 from paxos.offline.exports.header import title
 from paxos.offline.exports.import_table import ImportTable, Page
@@ -48,28 +48,23 @@ class ImportSender:
         """Refuses the import or warns, if it leaves out an int attribute. Call this after :meth:`compare`."""
         left_out = set[str]()
         for table in [each for each in self._tables if not each.is_attribute]:
-            counters = self._counters_left_out(table)
-            left_out.update(counters.values())
-            writes = self.counts[table.title]["equal"] < table.count
-            keys_may_collide = counters and writes and table.has_int_keys
-            if only_warn or not keys_may_collide:
-                continue
-            absent = absent_attributes(self._group.tables(table.owner, machine=table.machine))
-            if names := [text for stored, text in counters.items() if stored in absent]:
+            names = self._counters_left_out(table)
+            left_out.update(names)
+            if names and table.has_int_keys and self.counts[table.title]["new"] and not only_warn:
                 raise PaxosError(
-                    f"the import leaves out {listed(names)}, which no command or import has assigned. If that counts the keys "
-                    f"of {table.title}, new rows would overwrite imported ones. Import it too, or set it in `paxos shell` "
-                    "first. To go on anyway, add --ignore-counters. Nothing was imported"
+                    f"the import leaves out {listed(names)}. If that counts the keys of {table.title}, new rows would overwrite "
+                    "imported ones. Import it too, or set it to the highest key or above in `paxos shell` first. If you have set "
+                    "it, or if it counts no keys, add --ignore-counters. Nothing was imported"
                 )
         if left_out:
             warn(f"not imported: {listed(sorted(left_out))}. If that counts the keys, check it in `paxos shell`")
 
-    def _counters_left_out(self, table: ImportTable) -> dict[str, str]:
-        """Returns a text for each stored name. The shell needs the name in the code, and an import the stored one."""
-        imported, texts = {each.title for each in self._tables if each.count}, {}
+    def _counters_left_out(self, table: ImportTable) -> list[str]:
+        """Returns a text for each counter. The shell needs the name in the code, and an import the stored one."""
+        imported, texts = {each.title for each in self._tables if each.count}, []
         for stored, name in table.counters().items():
             if (text := title(table.machine, name)) not in imported:
-                texts[stored] = text if name == stored else f"{text} (stored as {title(table.machine, stored)})"
+                texts.append(text if name == stored else f"{text} (stored as {title(table.machine, stored)})")
         return texts
 
     def warn_of_first_values(self, warn: Callable[[str], None]) -> None:
