@@ -108,7 +108,7 @@ _KIND_OF: Final[dict[str, Kind]] = {
     "old-copy": "restart-needed",
     "place-taken": "restart-needed",
     "value-skipped": "restart-needed",
-    "class-refused": "wrong-code",
+    "schema-refused": "wrong-code",
     "rows-do-not-fit": "wrong-code",
     "schema-differs": "wrong-code",
     "unknown-version": "wrong-code",

@@ -257,7 +257,7 @@ class UnknownVersion(ConfigError):
 
 
 class SchemaDiffers(UnknownVersion):
-    """A class does not fit the earlier classes of the cluster, or the stored data. The message names the differences and the
+    """The schema of a release does not fit the recorded schemas, or the stored data. The message names the differences and the
     remedy."""
 
 

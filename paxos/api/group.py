@@ -405,7 +405,7 @@ class Group:
         gets no leader, after a minute at most.
 
         :param timeout: the longest time to wait. None: no limit.
-        :raises SchemaDiffers: the cluster or the rows of a group refuse the class of this node.
+        :raises SchemaDiffers: the cluster or the rows of a group refuse the schema of this node.
         :raises NotAvailable: no leader has taken over within ``timeout``, or this node is still behind or has no vote. The
             message names the nodes to which this node has no connection. A new cluster waits for all its nodes.
         :raises NodeClosed: the node was closed.

@@ -136,7 +136,7 @@ class Node(FirstGroup, AnyNode):
         A new cluster needs :func:`paxos.init` once, unless all its addresses are loopback.
         With the option ``join``, a node that is not yet a member waits in the same way until a member answers.
         If all groups in the node's checkpoint were dropped, as after ``paxos recover``, the method first applies the log.
-        Before it refuses a new class, the method waits up to five seconds for updates from the other members.
+        Before it refuses a new schema, the method waits up to five seconds for updates from the other members.
 
         :param path: the data directory. No other node may use this directory. It is created if it does not exist.
         :param node_id: the id of this node, which must be in ``cluster``.

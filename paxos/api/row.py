@@ -6,7 +6,7 @@ import copy
 from dataclasses import dataclass, field
 from typing import Any
 
-from paxos.errors import InvalidValue
+from paxos.errors import InvalidValue, VersionRefused
 from paxos.typed.codec._values import set_attribute
 from paxos.typed.codec.class_codec import ClassCodec, setter_of
 from paxos.typed.codec.classes import describe, model_slots
@@ -33,7 +33,7 @@ def effect_of(change: PlannedChange) -> tuple[bytes | None, bool, Any]:
     return change._expected, change._deletes, change._value
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, repr=False)
 class Row:
     """A copy of a row or of an attribute. It remembers what was stored, so its changes overwrite no newer write."""
 
@@ -41,11 +41,23 @@ class Row:
     """The name of the table, also if an index has found the row. For an attribute, the name of the attribute."""
     key: Any
     """The key in that table. None for an attribute."""
-    value: Any
-    """The object of your class."""
-    _checksum: bytes = field(repr=False)
-    index_key: Any = field(default=None, repr=False, compare=False)
+    _value: Any
+    _checksum: bytes
+    index_key: Any = field(default=None, compare=False)
     """The key in the index that has found the row, or None."""
+    unreadable: str = ""
+    """Why the class of the node cannot read the row, or "". Another release has written it. You can replace or delete it."""
+
+    @property
+    def value(self) -> Any:
+        """The object of your class. Raises :exc:`VersionRefused` if the row is :attr:`unreadable`."""
+        if self.unreadable:
+            raise VersionRefused(f"{self.unreadable}. Replace the row with to_put(), or delete it with to_delete()")
+        return self._value
+
+    def __repr__(self) -> str:
+        shown = f"unreadable={self.unreadable!r}" if self.unreadable else f"value={self._value!r}"
+        return f"Row(table={self.table!r}, key={self.key!r}, {shown})"
 
     def to_update(self, /, **fields: Any) -> PlannedChange:
         """Plans to set some fields, even of a frozen object. Raises InvalidValue if the row lacks one of them."""

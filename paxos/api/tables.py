@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from paxos.api.backend import GroupCalls
 from paxos.api.row import PlannedChange, Row, effect_of
 from paxos.api.waiting import Waiter, blocking, blocking_iterator
-from paxos.errors import ConfigError, InvalidValue, NotAvailable
+from paxos.errors import ConfigError, InvalidValue, NotAvailable, VersionRefused
 from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.declarations import rules_of
 from paxos.typed.replicated import Replicated
@@ -66,6 +66,13 @@ class _Common:
         self._calls.read(done, [query], False, "linearizable", None, self._timeout, self._machine, False)
         return (await done)[0]
 
+    async def _find(self, call: str, name: str, *arguments: object) -> Any:
+        """Also finds the rows that the class cannot read. A client first tries the other nodes, whose release may differ."""
+        try:
+            return await self._read(call, name, *arguments, False)
+        except VersionRefused:
+            return await self._read(call, name, *arguments, True)
+
     async def _execute(self, call: str, *arguments: object, key: str | bytes | None = None) -> Any:
         command, done = self._makers[call](*arguments), self._expect(self._timeout)
         self._calls.execute(done, command, key, self._timeout, self._machine)
@@ -78,7 +85,7 @@ class _Common:
             bounds["after"] = after.key if after.table == name else after.index_key
         elif after is not None:
             bounds["after"] = after
-        return [Row(self._tables[name], *found) for found in await self._read("page", name, bounds, limit)]
+        return [Row(self._tables[name], *found) for found in await self._find("page", name, bounds, limit)]
 
 
 class Tables(_Common):
@@ -91,7 +98,7 @@ class Tables(_Common):
 
     async def get(self, name: str, key: Any = None) -> Row | None:
         """Returns the row with this key in a table or an index, or None. An attribute needs no key."""
-        found = await self._read("get", name, key)
+        found = await self._find("get", name, key)
         return None if found is None else Row(self._tables[name], *found)
 
     async def page(
@@ -160,10 +167,6 @@ class Tables(_Common):
         """
         return Loaded(*await self._execute("load", self._stored_name(name), list(rows), overwrite, dry, assign))
 
-    async def _absent(self) -> list[str]:
-        """Returns the stored names of the attributes that no command or import has assigned."""
-        return list(await self._execute("absent"))
-
 
 class SyncTables(_Common):
     """Like :class:`Tables`, for programs with threads. Any thread may use it, except those of the library."""
@@ -177,4 +180,3 @@ class SyncTables(_Common):
 
 #: For ``paxos import``. The first argument is a :class:`SyncTables`.
 load_page = blocking(Tables._load)
-absent_attributes = blocking(Tables._absent)

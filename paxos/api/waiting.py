@@ -19,7 +19,7 @@ import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
 from typing import Any, BinaryIO, Concatenate, Final, ParamSpec, Protocol, TypeVar
 
-from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError
+from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, VersionRefused
 from paxos.group.tasks._pending import FutureMaker
 from paxos.group.tasks.completion import complete, nanoseconds
 from paxos.group.tasks.subscriptions import ENDED, NextChange
@@ -208,16 +208,22 @@ def _finish(call: Awaitable[T]) -> T:
     """Runs a call to its end on this thread. The call may await only the completions of a :class:`ThreadWaiter`.
 
     Errors are raised here, not thrown into the coroutine, which would replace exceptions such as a command's StopIteration.
+    So the only error that the call can catch is VersionRefused.
     """
-    steps = call.__await__()
+    steps, refusal = call.__await__(), None
     try:
         while True:
             try:
-                answer = next(steps)
+                answer = next(steps) if refusal is None else steps.throw(refusal)
             except StopIteration as end:
                 result: T = end.value
                 return result
-            answer.wait()
+            finally:
+                refusal = None  # the error refers to this frame, which would be a cycle of references
+            try:
+                answer.wait()
+            except VersionRefused as error:
+                refusal = error
     except BaseException:
         steps.close()
         raise

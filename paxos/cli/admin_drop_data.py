@@ -33,11 +33,14 @@ Examples:
 @click.option("--yes", is_flag=True, help="Do not ask. This needs a NAME.")
 @node_options
 def command(names: tuple[str, ...], yes: bool, at: Target | None, path: Path | None) -> None:
-    """DELETE the stored values that no class uses.
+    """DELETE the stored values that no member's schema uses.
 
-    The command shows the counts in all groups, and asks. Without a NAME, it offers all that no member's class has. Writes go on
+    The command shows the counts in all groups, and asks. Without a NAME, it offers all that no member's schema has. Writes go on
     meanwhile. Once the drop is recorded, the cluster finishes it by itself. A stopped lone node may also drop a NAME of its last
-    class, and does so at its next start. See `paxos help change-your-code`.
+    schema, and does so at its next start. See `paxos help change-your-code`.
+
+    A backup from before the drop keeps the values. If you use a dropped name again, and later restore that backup: start the
+    release of the backup, repeat the drop, and only then deploy.
     """
     if yes and not names:
         raise click.UsageError("--yes needs the names to drop. The command without --yes lists them")
@@ -58,11 +61,11 @@ def _confirmed(found: list[UnusedData], names: Sequence[str], yes: bool) -> list
     offered = [each.name for each in found]
     if unknown := [name for name in names if name not in offered]:
         raise ConfigError(
-            f"nothing was dropped: the class of a member still has {listed(unknown)}, or no such name is stored. The names "
+            f"nothing was dropped: the schema of a member still has {listed(unknown)}, or no such name is stored. The names "
             f"that you can drop: {listed(offered or ['none'])}"
         )
     if not (chosen := [each for each in found if each.name in names or not names]):
-        click.echo("the classes of the members have all stored names, so there is nothing to drop")
+        click.echo("the schemas of the members have all stored names, so there is nothing to drop")
         return []
     rows = [(printable(each.name), f"{each.values:,}", f"{each.groups:,}") for each in chosen]
     click.echo("\n".join(columns([("name", "values", "groups"), *rows])))
@@ -85,6 +88,9 @@ def _at_running_node(at: Target, names: Sequence[str], yes: bool) -> None:
         click.echo("the drop is recorded. The cluster finishes it even if this command ends now")
         at.run(show_progress)
         click.echo("the values are deleted, and the names are free. The next release needs no @paxos.retired for them")
+        click.echo(
+            "older backups keep the values. After a restore, start their release, repeat the drop, and then deploy"
+        )
 
 
 def _at_stopped_node(node: StoppedNode, names: Sequence[str], yes: bool) -> None:

@@ -114,7 +114,7 @@ def _refuse_hidden_code(file: Path) -> None:
         with suppress(OSError):
             if other.read_bytes() != file.read_bytes():
                 raise click.UsageError(
-                    f"{file} has a class that the cluster knows, and {other} differs from it. To rehearse the second file, "
+                    f"{file} has a schema that the cluster knows, and {other} differs from it. To rehearse the second file, "
                     f"run this command in {folder}. To rehearse the first one, add --app MODULE:CLASS"
                 )
 
@@ -178,7 +178,7 @@ def _summary(reports: list[Rehearsal], others: dict[str, int]) -> Iterator[str]:
     if fitting := [each for each in reports if each.is_typed and each.problem is None]:
         what = "is new" if any(each.is_new_class for each in fitting) else "is already recorded"
         groups, seconds = sum(each.has_group for each in fitting), sum(each.seconds for each in fitting)
-        yield f"the class {what}; groups that it fits: {groups:,}; their rows and indexes took {seconds:.3f} s"
+        yield f"the schema {what}; groups that it fits: {groups:,}; their rows and indexes took {seconds:.3f} s"
     titles_by_warning: dict[str, list[str]] = {}
     for report in reports:
         for warning in report.warnings:

@@ -52,6 +52,8 @@ def _key(row: Row) -> str:
 
 
 def _fields(row: Row) -> dict[str, str]:
+    if row.unreadable:
+        return {"unreadable": row.unreadable}
     data = to_json(row.value)
     if not isinstance(data, dict) or isinstance(row.value, Mapping):
         return {"value": str(data)}

@@ -40,7 +40,7 @@ def _lines(overview: dict[str, Any], every: bool) -> Iterator[str]:
     if overview["unused"]:
         yield ""
         yield from _item(
-            f"note: values may be stored under names that no member's class has: {listed(overview['unused'])}",
+            f"note: values may be stored under names that no member's schema has: {listed(overview['unused'])}",
             "what to do: Nothing, while a release may need them again. To count and delete them: paxos admin drop-data",
         )
     if overview["problems"] or overview["waiting"]:

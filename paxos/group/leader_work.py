@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 
 from paxos.errors import SchemaDiffers
-from paxos.group.system.kind_classes import KindClasses
+from paxos.group.system.recorded_schemas import RecordedSchemas
 from paxos.native.engine.engine_events import GivenRequest
 
 
@@ -29,7 +29,7 @@ class LeaderWork:
     def follow_leader(self, leader: int, round_: int) -> None:
         """Takes the ballot of the present leader."""
 
-    def set_classes(self, classes: KindClasses, refusal: SchemaDiffers | None) -> None:
+    def set_schemas(self, classes: RecordedSchemas, refusal: SchemaDiffers | None) -> None:
         """Takes the classes of the kind, and why they refuse that of this node. The node calls this after each change."""
 
     def step_down(self) -> None:
@@ -47,12 +47,12 @@ class LeaderWork:
 
     @property
     def unready(self) -> str:
-        """Why the class of this node is not ready in the group, or "". It has no stored data. Any thread may read it."""
+        """Why the schema of this node is not ready in the group, or "". It has no stored data. Any thread may read it."""
         return ""
 
     @property
     def refusal(self) -> str:
-        """Why the group or its kind refuses the class of this node, or "". Any thread may read it."""
+        """Why the group or its kind refuses the schema of this node, or "". Any thread may read it."""
         return ""
 
 

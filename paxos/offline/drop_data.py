@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from paxos.errors import ConfigError
-from paxos.group.system.kind_classes import DROPS_FILE, NO_CLASSES, KindClasses, read_classes, write_classes
+from paxos.group.system.recorded_schemas import DROPS_FILE, NO_SCHEMAS, RecordedSchemas, read_schemas, write_schemas
 from paxos.offline.rehearsal import Rehearsal, replayed
 from paxos.offline.replay import StoredGroup
 from paxos.offline.stopped_node import StoppedNode
@@ -32,8 +32,8 @@ def count_data(node: StoppedNode, *, also_used: bool) -> list[UnusedData]:
 def order_drops(node: StoppedNode, tickets: Sequence[bytes]) -> None:
     """Adds drops to the node's file. The directory must have been locked since the count."""
     first, files = StoredGroup(node, alone=True), node.folder.files()
-    ordered = read_classes(files, first.cluster_token, DROPS_FILE)
+    ordered = read_schemas(files, first.cluster_token, DROPS_FILE)
     for kind, of_kind in by_kind(tickets).items():
         drops = [each.drop(first.classes[kind]) for each in of_kind]
-        ordered[kind] = KindClasses(drops=(*ordered.get(kind, NO_CLASSES).drops, *drops))
-    write_classes(files, first.cluster_token, ordered, DROPS_FILE)
+        ordered[kind] = RecordedSchemas(drops=(*ordered.get(kind, NO_SCHEMAS).drops, *drops))
+    write_schemas(files, first.cluster_token, ordered, DROPS_FILE)

@@ -21,14 +21,14 @@ from paxos.errors import CorruptState, PaxosError, SchemaDiffers, StateMachineFa
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.checkpoints.snapshot import has_checkpoints
 from paxos.group.system.answers import Runs
-from paxos.group.system.kind_classes import NO_CLASSES, KindClasses, drop_count_text, other_machines
+from paxos.group.system.recorded_schemas import NO_SCHEMAS, RecordedSchemas, drop_count_text, other_machines
 from paxos.group.system.records import BATCHES, CALLS_ID, SYSTEM_ID, WRITE_SETS_ID, Check, JoinParts, decode
 from paxos.group.system.results import OtherResults
 from paxos.machine.statemachine import FIRST_RESERVED_ID, StateMachineFactory
 from paxos.offline.replay import GroupSource, OfflineReplica, machines_of, replica, scratch_files
 from paxos.typed.releases.data_drops import DataDrops, Name, count_group, names_in
 from paxos.typed.releases.fitting import after_drops, check_fit
-from paxos.typed.releases.schema import Schema, class_of
+from paxos.typed.releases.schema import Schema, schema_of
 
 __all__ = [
     "Difference",
@@ -227,7 +227,7 @@ def rehearse(source: GroupSource, factory: StateMachineFactory, revision: int = 
     report = Rehearsal(source.name, source.is_typed, source.kind)
     try:
         if source.is_typed:
-            _rehearse_class(source, factory, revision, report)
+            _rehearse_schema(source, factory, revision, report)
         else:
             _rehearse_bytes(source, factory, revision, report)
     except OtherResults as error:
@@ -239,18 +239,18 @@ def rehearse(source: GroupSource, factory: StateMachineFactory, revision: int = 
     return report
 
 
-def rehearse_kind(kind: str, known: KindClasses, factory: StateMachineFactory) -> Rehearsal:
+def rehearse_kind(kind: str, known: RecordedSchemas, factory: StateMachineFactory) -> Rehearsal:
     """Validates the class of a typed kind without any rows. A node does so even if it holds no group of that kind."""
     report = Rehearsal("", is_typed=True, kind=kind)
     try:
-        _validated_class(known, factory, report)
+        _validated_schema(known, factory, report)
     except PaxosError as error:
         report.problem = str(error)
     return report
 
 
-def _validated_class(known: KindClasses, factory: StateMachineFactory, report: Rehearsal) -> Schema:
-    own = class_of(machines_of(factory))
+def _validated_schema(known: RecordedSchemas, factory: StateMachineFactory, report: Rehearsal) -> Schema:
+    own = schema_of(machines_of(factory))
     if refusal := other_machines(report.kind, known, () if own is None else own.machines):
         raise refusal
     assert own is not None
@@ -260,21 +260,21 @@ def _validated_class(known: KindClasses, factory: StateMachineFactory, report: R
     return own
 
 
-def _rehearse_class(source: GroupSource, factory: StateMachineFactory, revision: int, report: Rehearsal) -> None:
+def _rehearse_schema(source: GroupSource, factory: StateMachineFactory, revision: int, report: Rehearsal) -> None:
     known = source.classes[source.kind]
-    if drops := [each for each in source.ordered.get(source.kind, NO_CLASSES).drops if not known.has_drop(each)]:
+    if drops := [each for each in source.ordered.get(source.kind, NO_SCHEMAS).drops if not known.has_drop(each)]:
         known = known.with_drops(DataDrops.record_for(source.kind, known, drops))
     try:
-        own = _validated_class(known, factory, report)
+        own = _validated_schema(known, factory, report)
     except SchemaDiffers:
-        refused = class_of(machines_of(factory))
+        refused = schema_of(machines_of(factory))
         if refused is not None and (names := refused.withdrawn_names(known)):
             report.values_to_drop = _count_values_to_drop(source, names, report)
         raise
     with replayed(source, source.without_code(), revision, None, report) as copy:
         begun = time.perf_counter()
         states = after_drops(copy.stored_states(), known.drops, 0 if source.row is None else source.row.id)
-        report.warnings += check_fit(states, own, known, copy.state.agreed.classes_seen)
+        report.warnings += check_fit(states, own, known, copy.state.agreed.schemas_seen)
         report.seconds = time.perf_counter() - begun
 
 

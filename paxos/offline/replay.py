@@ -37,8 +37,8 @@ from paxos.group.checkpoints.snapshot import Cut, Writing, restore_machines, tab
 from paxos.group.system.agreed import FIRST
 from paxos.group.system.answers import Runs
 from paxos.group.system.group_table import GroupRow, GroupTable
-from paxos.group.system.kind_classes import DROPS_FILE, NO_CLASSES, KindClasses, other_machines, read_classes
 from paxos.group.system.machines import Machines
+from paxos.group.system.recorded_schemas import DROPS_FILE, NO_SCHEMAS, RecordedSchemas, other_machines, read_schemas
 from paxos.group.system.records import SKIPS_ID, SYSTEM_ID, Check, Tombstone, decode
 from paxos.group.system.results import Results
 from paxos.group.system.skip_list import SkipList
@@ -219,7 +219,7 @@ def cluster_state(store: CheckpointStore, manifest: Manifest | None) -> SystemMa
     return system
 
 
-def classes_of(cluster: SystemMachine, members: list[dict[str, Any]]) -> dict[str, KindClasses]:
+def classes_of(cluster: SystemMachine, members: list[dict[str, Any]]) -> dict[str, RecordedSchemas]:
     """Returns the classes in the system state of the first group. As at a node, only the present ``members`` count."""
     nodes = [each["node"] for each in members]
     return {kind: known.of_members(nodes) for kind, known in cluster.agreed.versions.classes.items()}
@@ -248,9 +248,9 @@ class GroupSource(ABC):
     """Empty for the first group."""
     row: GroupRow | None = None
     """None for the first group."""
-    classes: Mapping[str, KindClasses]
+    classes: Mapping[str, RecordedSchemas]
     """By kind. An archive knows only the ids of their state machines."""
-    ordered: Mapping[str, KindClasses] = {}
+    ordered: Mapping[str, RecordedSchemas] = {}
     """By kind: the drops that a stopped node records at its next start (rule 90)."""
     store: CheckpointStore
     skips: SkipList
@@ -285,7 +285,7 @@ class GroupSource(ABC):
     def check_machines(self, machines: Mapping[int, StateMachine]) -> None:
         """Raises SchemaDiffers if other state machines are typed than in this group."""
         typed = [id_ for id_, each in machines.items() if each.commands_of is not None]
-        if refusal := other_machines(self.kind, self.classes.get(self.kind, NO_CLASSES), typed, used=True):
+        if refusal := other_machines(self.kind, self.classes.get(self.kind, NO_SCHEMAS), typed, used=True):
             raise refusal
 
     def checkpoint_at(self, instance: int) -> Manifest | None:
@@ -374,7 +374,7 @@ class StoredGroup(GroupSource):
                 cluster.apply_cluster_records(instance, runs)
             self._rows: dict[str, GroupRow] = rows_by_name(cluster)
             self.classes, ids = classes_of(cluster, system.members), set(node.groups())
-            self.ordered = read_classes(files, self.cluster_token, DROPS_FILE)
+            self.ordered = read_schemas(files, self.cluster_token, DROPS_FILE)
             self.kinds = {name: row.kind for name, row in self._rows.items()}
             kept = {id_ for id_ in ids if not node.has_freed(id_)}
             self.held = {name for name, row in self._rows.items() if row.id in kept and row.is_on(system.node)}

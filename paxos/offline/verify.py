@@ -16,7 +16,7 @@ from paxos.group.checkpoints.manifest import Manifest
 from paxos.group.checkpoints.unapplied import FILE, oldest_contiguous, unapplied_in
 from paxos.group.system.folders import SET_ASIDE
 from paxos.group.system.group_table import group_of_file
-from paxos.group.system.kind_classes import FILE as CLASSES
+from paxos.group.system.recorded_schemas import FILE as CLASSES
 from paxos.native.engine.known_members import COPY, Others, others_of
 from paxos.native.log._data_dir import DataDir, segment_number
 from paxos.native.log._python_files import Files
@@ -435,7 +435,9 @@ def _check_other_files(node: StoppedNode, report: Report) -> None:
         elif name == COPY:
             report.check(f"log/{name}", size, "good", "a copy of the members: needed if the log is lost")
         elif name == CLASSES:
-            report.check(f"log/{name}", size, "good", "a copy of the classes: the node writes it again if it is lost")
+            report.check(
+                f"log/{name}", size, "good", "a copy of the recorded schemas: the node writes it again if it is lost"
+            )
         elif name.endswith(".tmp"):
             what = f"{size} bytes that are not used"
             report.find(f"log/{name}", None, "left over", what, "Removed at the next start.")

@@ -13,7 +13,7 @@ from paxos.node.cluster.extension import GroupHost
 from paxos.typed._call_context import CallContexts
 from paxos.typed._call_limit import CallClock
 from paxos.typed.bookkeeping import limit_calls, use_contexts
-from paxos.typed.releases.schema import class_of as class_of
+from paxos.typed.releases.schema import schema_of as schema_of
 from paxos.typed.write_sets.write_set_maker import WriteSetMaker
 from paxos.typed.write_sets.write_set_replication import WriteSetReplication
 from paxos.typed.write_sets.write_set_sender import WriteSetSender

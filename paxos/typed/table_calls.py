@@ -30,7 +30,7 @@ from paxos.typed.declarations import rules_of
 from paxos.typed.methods import Method, Signature
 from paxos.typed.tables._keys import decode_key
 from paxos.typed.tables._transaction import TRANSACTIONS, store_of
-from paxos.typed.tables.attributes import attribute_names, is_absent
+from paxos.typed.tables.attributes import is_absent
 from paxos.typed.tables.index import IndexView
 
 #: A page ends with the row that reaches one of these limits. A longer query would hold up the node.
@@ -43,8 +43,8 @@ HAS_OTHER_VALUE: Final = "exists with another value"
 #: A transaction raises these for a bad key or row. That is a mistake of the operator, so it raises no alarm.
 _MISTAKES: Final = TypeError, ValueError, OverflowError
 
-#: A key, its row, the checksum of the stored row, and its key in the index that has found it.
-Found = tuple[Any, Any, bytes, Any]
+#: A key, its row, the checksum of the stored row, its key in the index that has found it, and why the row is left out.
+Found = tuple[Any, Any, bytes, Any, str]
 
 
 def recipe_of(owner: type, name: str) -> type | None:
@@ -62,7 +62,16 @@ class _Table:
         self.rows = getattr(machine, name)
         self.store = store_of(self.rows)
         self.encoded = self.store.encoded
-        self.get, self.put, self.delete = self.rows.get, self.rows.__setitem__, self.rows.__delitem__
+        self.get, self.delete = self.rows.get, self.rows.__delitem__
+
+    def why_unreadable(self, key: object) -> str:
+        why = self.store.why_unreadable(key)
+        return why and self.location(key) + why
+
+    def put(self, key: object, value: object) -> None:
+        if self.store.has_only_unknown_classes(key):
+            del self.rows[key]  # a plain assignment would be refused. This row has no hidden field that it should keep
+        self.rows[key] = value
 
     def location(self, key: object) -> str:
         return self.store.location(self.encoded(key))
@@ -124,9 +133,12 @@ class _Attribute:
     def stored(self, key: object) -> bytes | None:
         """Returns the same bytes in each release. They are empty while the attribute has its recorded default."""
         self.encoded(key)
-        if not hasattr(self._machine, self._name):
+        if not (self.why_unreadable(key) or hasattr(self._machine, self._name)):
             return None
         return _assigned(self._machine).get(stored_name(self._owner, self._name), b"")
+
+    def why_unreadable(self, key: object) -> str:
+        return "" if self._name in vars(self._machine) else self._transaction.unreadable.get(self._name, "")
 
     def is_vacant(self, key: object) -> bool:
         return is_absent(stored_name(self._owner, self._name), _assigned(self._machine))
@@ -182,10 +194,15 @@ def _table(machine: object, stored: str) -> _Table:
     return part
 
 
-# -- the calls
+def _found(part: _Table | _Attribute, key: object, data: bytes, index_key: object, lenient: bool) -> Found:
+    why = part.why_unreadable(key) if lenient else ""
+    return key, None if why else part.get(key), _checksum(data), index_key, why
 
 
-def get(machine: object, table: str, index: str, key: Any) -> Found | None:
+# -- the calls. A ``lenient`` read also finds the rows that this class cannot read, but leaves out their values
+
+
+def get(machine: object, table: str, index: str, key: Any, lenient: bool) -> Found | None:
     index_key = None
     if index:
         indexed = _table(machine, table)
@@ -194,20 +211,20 @@ def get(machine: object, table: str, index: str, key: Any) -> Found | None:
         key, index_key = indexed.key_for(index, key), key
     part = _part(machine, table)
     data = part.stored(key)
-    return None if data is None else (key, part.get(key), _checksum(data), index_key)
+    return None if data is None else _found(part, key, data, index_key, lenient)
 
 
-def page(machine: object, table: str, index: str, bounds: dict[str, Any], limit: int) -> list[Found]:
+def page(machine: object, table: str, index: str, bounds: dict[str, Any], limit: int, lenient: bool) -> list[Found]:
     """``bounds`` are arguments of :meth:`Table.items`. But here ``after=None`` means the key None, which sorts first."""
     part, found, size = _table(machine, table), list[Found](), 0
-    items = part.sorted_by(index).items(**bounds)
+    positions = part.sorted_by(index).keys(**bounds)
     if "after" in bounds and bounds["after"] is None:
-        items = () if bounds["reverse"] else (item for item in items if item[0] is not None)
-    for position, row in islice(items, min(limit, MOST_PAGE_ROWS)):
+        positions = () if bounds["reverse"] else (each for each in positions if each is not None)
+    for position in islice(positions, min(limit, MOST_PAGE_ROWS)):
         key = part.key_for(index, position)
         encoded = part.encoded(key)
         data = part.store.rows.get(encoded) or b""
-        found.append((key, row, _checksum(data), position if index else None))
+        found.append(_found(part, key, data, position if index else None, lenient))
         size += len(encoded) + len(data)
         if size >= PAGE_BYTES:
             break
@@ -244,7 +261,8 @@ def load(
     part, new, replaced = _part(machine, table, to_change=True), list[Any](), list[Any]()
     for position, (key, value) in enumerate(rows):
         try:
-            if part.stored(key) is not None and _are_equal(machine, part.get(key), value):
+            is_readable = part.stored(key) is not None and not part.why_unreadable(key)
+            if is_readable and _are_equal(machine, part.get(key), value):
                 continue
             is_new, problem = part.is_vacant(key), part.collision(key, value)
         except _MISTAKES as error:
@@ -263,12 +281,6 @@ def load(
     return len(new), len(replaced), len(rows) - len(new) - len(replaced), None
 
 
-def absent(machine: object) -> list[str]:
-    """Returns the stored names of the absent attributes. It is a command, because an import needs no right to read."""
-    assigned = _assigned(machine)
-    return [stored for stored in attribute_names(type(machine)) if is_absent(stored, assigned)]
-
-
 @cached
 def add_table_calls(owner: type) -> dict[str, Callable[..., Any]]:
     """Lets a class accept the calls above. Returns the function that makes each of them, by its name."""
@@ -277,7 +289,7 @@ def add_table_calls(owner: type) -> dict[str, Callable[..., Any]]:
     for_rows, for_import = CallCodec(rules.results, MOST_ROW_LEVELS), CallCodec(rules.results, _MOST_PAGE_LEVELS)
     raises = RowChanged, *_MISTAKES
     queries = QueryMethod(get), QueryMethod(page), QueryMethod(count)
-    for each in (*queries, CommandMethod(change, raises), CommandMethod(load, raises), CommandMethod(absent)):
+    for each in (*queries, CommandMethod(change, raises), CommandMethod(load, raises)):
         name = BUILT_IN_MARK.decode() + each.function.__name__
         method_class, calls, makes = (
             (Method, rules.queries, Query) if each.is_query else (_Changing, rules.commands, Command)

@@ -19,7 +19,7 @@ from campaign.ledgers import KIND, THREAD_KIND, AnyLedger, Release, expect
 from campaign.table_ledgers import ADDED_NAMES, RETIRED_NAMES, AnyTableLedger
 from paxos.errors import NotAvailable, SchemaDiffers
 from paxos.typed.bookkeeping import applied_state
-from paxos.typed.releases.schema import class_of
+from paxos.typed.releases.schema import schema_of
 
 if TYPE_CHECKING:
     from campaign.service import Service, ServiceCluster
@@ -126,7 +126,7 @@ class Restarts:
     async def _check_recorded(self, release: int) -> None:
         """A class may be refused if it first appears after its successor. So the operator waits for each record."""
         sim = self._sim
-        own = class_of({0: sim.releases[Release(release)].plain()})
+        own = schema_of({0: sim.releases[Release(release)].plain()})
         assert own is not None
         newest = sim.cluster.newest()
         kinds = {} if newest is None else newest.groups.first.agreed.versions.classes

@@ -43,7 +43,7 @@ def test_the_command_shows_the_counts_and_asks(tmp_path: Path, monkeypatch: pyte
         fill(node)
         assert "still has motto" in complaint(1, "admin", "drop-data", "motto", "--yes", *at)
     with running(tmp_path, Retired):
-        assert "no member's class has: Order.note, coupons" in printed(0, "status", *at)
+        assert "no member's schema has: Order.note, coupons" in printed(0, "status", *at)
         assert "needs the names" in complaint(2, "admin", "drop-data", "--yes", *at)
         monkeypatch.setattr(sys, "stdin", io.StringIO("n\ny\n"))
         assert "shop:Order.note  1,200   1" in printed(130, "admin", "drop-data", *at)

@@ -134,5 +134,5 @@ def test_the_tools_see_the_rows(tmp_path: Path, capsys: pytest.CaptureFixture[st
     look("--backup", backup)
     run("backup", "restore", backup, "--copy", "--cluster", f"1={at}", "--to", tmp_path / "new")
     look("--path", tmp_path / "new" / "1")
-    assert "the class is new" in inspect("rehearse", Indexed, "--path", data)
+    assert "the schema is new" in inspect("rehearse", Indexed, "--path", data)
     run("inspect", "verify", "--trial", data)

@@ -106,6 +106,11 @@ def test_data_are_no_markup_and_only_a_page_cuts_them() -> None:
     assert (text in page, f" {'x' * 100}... " in page, text in row, "x" * 500 in row) == (True, True, True, True)
 
 
+def test_a_page_shows_why_a_row_is_unreadable() -> None:
+    rows = [paxos.Row("users", 1, None, b"", None, "it needs Role.GUEST"), paxos.Row("users", 2, "ada", b"")]
+    assert all(each in text_of(rows) for each in ("unreadable", "it needs Role.GUEST", "ada"))
+
+
 def test_a_scan_says_how_to_see_its_rows() -> None:
     advice, rows = printed(0, *SHELL, "-c", "tables.scan('users'); list(_)").split("\n", 1)
     assert ("list(_)" in advice, rows) == (True, printed(0, *SHELL, "-c", "tables.page('users')"))

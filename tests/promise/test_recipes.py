@@ -18,7 +18,7 @@ import pytest
 
 import paxos.recipes
 from next_release import next_counter
-from paxos.group.system.kind_classes import KindClasses, RecordedClass
+from paxos.group.system.recorded_schemas import RecordedSchema, RecordedSchemas
 from paxos.recipes import Job
 from paxos.recipes.base import Recipe
 from paxos.recipes.outbox import effect_id
@@ -34,7 +34,7 @@ def differences(name: str, cls: Any) -> Iterator[str]:
     """Yields how a class differs from the recordings of a recipe."""
     for release, recorded in [(at.name, each) for at in RELEASES for each in load(at) if each.name == name]:
         then, now = recorded.interface, interface(cls)
-        known = KindClasses(1, (0,), {release: RecordedClass(1, then["description"])}, union=then["description"])
+        known = RecordedSchemas(1, (0,), {release: RecordedSchema(1, then["description"])}, union=then["description"])
         try:
             Schema({0: cls}).validate("", known)
         except paxos.SchemaDiffers as error:

@@ -426,6 +426,7 @@ async def test_a_finished_effect_is_deleted_soon_and_without_a_busy_wait(world: 
 
 class NewOrders(Orders):
     emits = Mail
+    drafts: paxos.Table[int, Mail]
 
     @paxos.command
     def mail(self) -> None:

@@ -65,6 +65,7 @@ class Sends(Queue[Any], Outbox[str]):
 @named("Sends")
 class SendsSms(Sends):
     emits = Sms
+    drafts: paxos.Table[int, Sms]
 
 
 def test_an_item_of_a_withdrawn_release_blocks_no_other_and_waits_for_its_class() -> None:

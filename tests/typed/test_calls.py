@@ -74,6 +74,7 @@ class Text(str):
 
 class Box(paxos.Replicated):
     kept: paxos.Table[int, Any]
+    named: paxos.Table[int, Line | Seat]
 
     @paxos.command
     def keep(self, value: Any) -> Any:

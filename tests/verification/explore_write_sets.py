@@ -104,7 +104,7 @@ class World:
         self.nodes = {name: Node(int(name), self.clock, self.proposed) for name in "12"}
         self.write_sets: list[tuple[r.WriteSet, bool]] = []
         self.begin_tool()
-        self.choose([Proposal(r.AddClass("", 0, 0, 1, [], (0,), CHECKSUMS["first"], "", "").encode(), [])])
+        self.choose([Proposal(r.AddSchema("", 0, 0, 1, [], (0,), CHECKSUMS["first"], "", "").encode(), [])])
         self.do("apply 1, apply 2, elect 1")
 
     def clock(self) -> int:
@@ -301,7 +301,7 @@ class World:
 
     def request_schema_step(self, layout: bytes | None) -> None:
         machines = self.nodes["1"].machines
-        seen = machines.agreed.classes_seen
+        seen = machines.agreed.schemas_seen
         step = (
             r.SchemaStep()
             if layout is None
@@ -318,7 +318,7 @@ class World:
 
     def do_forget(self) -> None:
         if (state := self.nodes["1"].machines.system.replication.states[0]).has_layout:
-            self.request_schema_step(state.present().with_classes([CHECKSUMS["first"]]).layout())
+            self.request_schema_step(state.present().with_schemas([CHECKSUMS["first"]]).layout())
 
     # -- steps of the engines and the log
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from verification.mutant import Mutant
 
-_TEST = "test node/cluster/test_known_classes.py::test_"
+_TEST = "test node/cluster/test_known_schemas.py::test_"
 
 DEPLOYMENTS = (
     Mutant(
         "other-schema-opens",
         "84: open takes a class that does not fit the log",
-        "node/cluster/known_classes.py:update",
+        "node/cluster/known_schemas.py:update",
         "self._write_copy()",
         "pass",
         hunt=_TEST + "the_schema_survives_a_loss_of_power_after_the_first_write",
@@ -18,7 +18,7 @@ DEPLOYMENTS = (
     Mutant(
         "class-validated-by-old-table",
         "84: two classes are recorded that were not validated against each other",
-        "group/system/version_table.py:change_classes",
+        "group/system/version_table.py:change_schemas",
         "record.revision != known.revision",
         "False",
         hunt=_TEST + "of_two_classes_that_were_validated_at_once_only_one_is_recorded",
@@ -26,7 +26,7 @@ DEPLOYMENTS = (
     Mutant(
         "canary-binds-its-names",
         "84: a corrected build needs the names of the canary that it replaces",
-        "group/system/kind_classes.py:of_majority",
+        "group/system/recorded_schemas.py:of_majority",
         "not self.members",
         "True",
         hunt=_TEST + "a_new_class_needs_the_names_of_the_class_that_most_members_run",
@@ -42,7 +42,7 @@ DEPLOYMENTS = (
     Mutant(
         "old-copy-refuses-for-ever",
         "84: a node that has missed a rollback cannot open with the next release",
-        "node/cluster/known_classes.py:check_open",
+        "node/cluster/known_schemas.py:check_open",
         "not self.of(kind).revision",
         "True",
         hunt=_TEST + "a_node_that_has_missed_a_rollback_opens_with_the_next_release",
@@ -50,7 +50,7 @@ DEPLOYMENTS = (
     Mutant(
         "refused-build-is-recorded",
         "84: a build that does not open records its other classes",
-        "node/cluster/known_classes.py:_kinds_to_record",
+        "node/cluster/known_schemas.py:_kinds_to_record",
         "self.may_fail_to_open or ",
         "",
         hunt=_TEST + "a_build_that_does_not_open_records_none_of_its_classes",
@@ -58,7 +58,7 @@ DEPLOYMENTS = (
     Mutant(
         "class-of-a-member-forgotten",
         "84: the class of an absent member is validated again",
-        "group/system/kind_classes.py:_kept",
+        "group/system/recorded_schemas.py:_kept",
         "set(self.members.values())",
         "set()",
         hunt=_TEST + "old_classes_are_kept_within_bounds_or_while_a_member_has_them",
@@ -66,7 +66,7 @@ DEPLOYMENTS = (
     Mutant(
         "schema-bound-after-values",
         "84: a class is recorded although the log has values in bytes",
-        "group/system/agreed.py:change_classes",
+        "group/system/agreed.py:change_schemas",
         "instance == record.instance",
         "True",
         hunt=_TEST + "a_record_binds_only_right_after_what_its_proposer_has_seen",
@@ -99,7 +99,7 @@ DEPLOYMENTS = (
         "other-schema-gets-a-vote",
         "84: a learner gets its vote although its class is refused",
         "node/cluster/versions.py:_choose_promotable_learner",
-        "agreed.versions.has_classes(learner, self.in_use(agreed.versions.classes))",
+        "agreed.versions.has_schemas(learner, self.in_use(agreed.versions.classes))",
         "True",
         hunt=_TEST + "a_refused_learner_never_gets_its_turn",
     ),

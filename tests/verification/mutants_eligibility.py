@@ -8,6 +8,7 @@ from verification.mutant import Mutant
 
 _TEST = "test typed/releases/test_eligibility.py::test_"
 _VERDICT = "test typed/releases/test_verdicts.py::test_"
+_REPAIR = "test typed/releases/test_repairs.py::test_"
 _ELIGIBILITY = "typed/releases/eligibility.py"
 
 ELIGIBILITY: Final = (
@@ -15,7 +16,7 @@ ELIGIBILITY: Final = (
         "schema-step-on-any-layout",
         "89: a layout replaces another one than it was computed from",
         "typed/write_sets/_branch.pyx:_take_schema_step",
-        "step.basis == self._view.basis(self._system.agreed.classes_seen)",
+        "step.basis == self._view.basis(self._system.agreed.schemas_seen)",
         "True",
         hunt="explore write-sets",
     ),
@@ -38,7 +39,7 @@ ELIGIBILITY: Final = (
     Mutant(
         "unfinished-index-shown",
         "89: a class serves before its indexes are complete",
-        "typed/releases/class_view.py:show",
+        "typed/releases/schema_view.py:show",
         " or self.unfinished_index()",
         "",
         hunt=f"{_TEST}a_client_reads_elsewhere_and_no_read_uses_an_unfinished_index",
@@ -47,7 +48,7 @@ ELIGIBILITY: Final = (
         "class-leads-without-a-check",
         "89: a class leads although the rows do not fit it",
         "typed/releases/verdict.py:needs_fitting_rows",
-        "not (self.is_running() or self.is_rollback())",
+        "not (self.is_running() or self.is_rollback() or self._has_running_types())",
         "False",
         hunt=f"{_TEST}a_group_whose_rows_refuse_a_class_stays_with_the_older_one",
     ),
@@ -79,7 +80,7 @@ ELIGIBILITY: Final = (
         "old-class-begins-a-group",
         "89: a new group gets a first state that refuses the release in progress",
         "typed/releases/eligibility.py:_is_eligible",
-        " and not self._awaits_deployed_class()",
+        " and not self._awaits_deployed_schema()",
         "",
         hunt=f"{_VERDICT}a_group_that_is_created_during_a_deployment_runs_commands_after_it",
     ),
@@ -87,8 +88,8 @@ ELIGIBILITY: Final = (
         "withdrawn-default-stays",
         "84: old rows show the default of a withdrawn release",
         "typed/releases/schema.py:_changed_defaults",
-        "not first.may_lack",
-        "True",
+        "first.may_lack and",
+        "False and",
         hunt=f"{_VERDICT}a_corrected_default_needs_another_name",
     ),
     Mutant(
@@ -110,8 +111,8 @@ ELIGIBILITY: Final = (
     Mutant(
         "old-news-forget-a-class",
         "89: a leader that has not heard of a class forgets it, with its indexes",
-        "typed/releases/eligibility.py:_may_change_classes",
-        " and not self._is_registry_stale()",
+        "typed/releases/eligibility.py:_may_change_schemas",
+        " and not self._first_group_lags()",
         "",
         hunt=f"{_TEST}a_leader_with_old_news_forgets_no_class",
     ),
@@ -119,7 +120,7 @@ ELIGIBILITY: Final = (
         "revision-of-another-epoch",
         "89: a restored group waits for a revision of its old cluster",
         f"{_ELIGIBILITY}:_group_revision",
-        "agreed.classes_seen.epoch == agreed.epoch",
+        "agreed.schemas_seen.epoch == agreed.epoch",
         "True",
         hunt=f"{_TEST}the_revision_of_another_epoch_does_not_keep_a_class_out",
     ),
@@ -162,5 +163,53 @@ ELIGIBILITY: Final = (
         "(awaits_vote or _is_behind(group, chosen))",
         "_is_behind(group, chosen)",
         hunt="test node/cluster/test_readiness.py::test_a_node_with_a_new_disk_votes_when_it_is_ready",
+    ),
+    Mutant(
+        "rows-refuse-their-repair",
+        "89: a row refuses the release with the command that corrects it",
+        "typed/releases/verdict.py:needs_fitting_rows",
+        " or self._has_running_types()",
+        "",
+        hunt=f"{_REPAIR}rows_never_refuse_a_release_with_the_running_types",
+    ),
+    Mutant(
+        "repair-ignores-enums-of-calls",
+        "89: a release without a stored enum member passes as a repair",
+        "typed/releases/verdict.py:_stored_types",
+        " or each.sort == ENUM",
+        "",
+        hunt=f"{_REPAIR}rows_still_refuse_any_other_release",
+    ),
+    Mutant(
+        "refused-release-returns-as-rollback",
+        "89: a refused narrowing leads when it is deployed again",
+        "typed/releases/verdict.py:is_rollback",
+        " and not self.is_unchecked()",
+        "",
+        hunt=f"{_TEST}a_refused_release_is_no_rollback_until_it_has_passed",
+    ),
+    Mutant(
+        "passed-check-is-not-recorded",
+        "89: a row blocks the rollback to a release that has passed its check",
+        "typed/releases/eligibility.py:_send_next_request",
+        "self._row_scan.fit and",
+        "False and",
+        hunt=f"{_REPAIR}a_refused_release_counts_as_a_rollback_once_a_follower_has_passed_the_check",
+    ),
+    Mutant(
+        "row-holds-an-unbound-class",
+        "84: a row has an object of a class that a release may change freely",
+        "typed/tables/row_codec.py:layout_to_write",
+        "name in self._unbound",
+        "False",
+        hunt=f"{_REPAIR}a_row_takes_no_object_of_a_class_that_only_calls_name",
+    ),
+    Mutant(
+        "required-attribute-retired",
+        "84: a group of a withdrawn release lacks an attribute",
+        "typed/tables/changes.py:_required_fields",
+        "(FIELD, ATTRIBUTE)",
+        "(FIELD,)",
+        hunt=f"{_VERDICT}an_attribute_gets_a_default_before_it_is_retired",
     ),
 )

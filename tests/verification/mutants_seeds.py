@@ -92,7 +92,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-does-not-fit",
         "73: a group is made although the class of the nodes refuses its state",
-        "offline/backups/restore_group.py:_check_class",
+        "offline/backups/restore_group.py:_check_schema",
         "check_fit(states, own, known, seen)",
         "[]",
         hunt="test offline/backups/test_restore_group_simulated.py::test_a_violation_is_said_before_anything_changes",
@@ -100,7 +100,7 @@ SEEDS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "seed-is-not-checked",
         "73: a state of another class is restored without a check",
-        "offline/backups/restore_group.py:_check_class",
+        "offline/backups/restore_group.py:_check_schema",
         "states and not",
         "False and not",
         hunt="test offline/backups/test_restore_group_simulated.py::test_an_old_state_gets_the_class_of_the_nodes",

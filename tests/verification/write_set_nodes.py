@@ -19,13 +19,13 @@ from paxos.group._run_queue import RunQueue
 from paxos.group.calls.large_values import LargeValueBudget
 from paxos.group.system.caller_table import RESULT_BUDGET_BYTES
 from paxos.group.system.group_table import GroupTable
-from paxos.group.system.kind_classes import KindClasses, RecordedClass
 from paxos.group.system.machines import Machines
+from paxos.group.system.recorded_schemas import RecordedSchema, RecordedSchemas
 from paxos.group.system.records import ValuePart, WriteSet
 from paxos.group.system.skip_list import SkipList
 from paxos.group.tasks.completion import fail
 from paxos.native.engine.engine_events import GivenRequest
-from paxos.node.cluster.extension import class_of
+from paxos.node.cluster.extension import schema_of
 from paxos.typed.write_sets.write_set_maker import WriteSetMaker
 from paxos.typed.write_sets.write_set_sender import WriteSetSender
 
@@ -151,8 +151,10 @@ class WideDesk(Desk):
 
 
 RELEASES = {"first": Desk, "sorted": SortedDesk, "wide": WideDesk}
-CHECKSUMS = {name: class_of({0: cls()}).checksum for name, cls in RELEASES.items()}
-_CLASSES = KindClasses(classes={each: RecordedClass(number, "") for number, each in enumerate(CHECKSUMS.values(), 1)})
+CHECKSUMS = {name: schema_of({0: cls()}).checksum for name, cls in RELEASES.items()}
+_CLASSES = RecordedSchemas(
+    classes={each: RecordedSchema(number, "") for number, each in enumerate(CHECKSUMS.values(), 1)}
+)
 
 
 def shown(state: Any, by_time: list[Row]) -> str:
@@ -234,7 +236,7 @@ class Node:
         )
         self.leader_work.eligibility._row_scan.fit = True  # no release allows less
         self.leader_work._has_run_calls = True  # the checker expects each pause of a timer to last
-        self.leader_work.set_classes(_CLASSES, None)
+        self.leader_work.set_schemas(_CLASSES, None)
         self.leader_work.eligibility.update()
 
     def hear(self) -> None:

@@ -5,7 +5,7 @@ is applied, and each checkpoint contains it (rules 37 to 39). It is a part of th
 read it through ``self.paxos``, the *context*. machines.py applies an instance in this order:
 
     begin           takes the leader's timestamp, expires keys, and runs the timers that are due
-    the records     the library's own values; they call change, take_keyed, begin_again and change_classes
+    the records     the library's own values; they call change, take_keyed, begin_again and change_schemas
     check_values    raises an error if the code of this node must not apply the user's values
     the values      (not in this module)
     end             does what the records have deferred, and asks the state machines for their next timer
@@ -14,7 +14,7 @@ read it through ``self.paxos``, the *context*. machines.py applies an instance i
 - The *rules* are the behaviour of the state machines. For rolling upgrades they have a version, and all nodes switch to a new one
   at the same instance. A node whose code lacks the version *in force* raises UnknownVersion, and so cannot diverge.
 - The *first group* holds the cluster's metadata. Only there, this state also has the *format* (the version of the library's
-  records), and the versions and classes of each *kind* (type of group); see version_table.py and kind_classes.py.
+  records), and the versions and classes of each *kind* (type of group); see version_table.py and recorded_schemas.py.
 - State machines *of bytes* run each value on each node. In a *typed* group only the leader runs code, and replicates the changes
   as a *write set*.
 """
@@ -29,11 +29,10 @@ import msgspec
 from paxos.errors import SchemaDiffers, UnknownVersion
 from paxos.group.system.answers import Answer, GivenMany, Runs, Step
 from paxos.group.system.key_table import KeyTable
-from paxos.group.system.kind_classes import NO_CLASSES, KindClasses, other_machines
+from paxos.group.system.recorded_schemas import NO_SCHEMAS, RecordedSchemas, other_machines
 from paxos.group.system.records import (
     SYSTEM_ID,
-    AddClass,
-    ClassesSeen,
+    AddSchema,
     DropNames,
     Incarnation,
     KeyedCalls,
@@ -45,6 +44,7 @@ from paxos.group.system.records import (
     Raise,
     ResetTime,
     Resume,
+    SchemasSeen,
     Stamp,
     TimerPauses,
     WriteSet,
@@ -74,10 +74,10 @@ class _Saved(msgspec.Struct, omit_defaults=True):
     kinds: dict[str, int]
     epoch: int
     instance: int
-    classes: dict[str, KindClasses] = {}
+    classes: dict[str, RecordedSchemas] = {}
     unbound: bool = False
     ancestors: tuple[str, ...] = ()
-    classes_seen: ClassesSeen = ClassesSeen()
+    schemas_seen: SchemasSeen = msgspec.field(default=SchemasSeen(), name="classes_seen")  # the stored spelling
     due: int | None = None
     pauses: dict[int, TimerPauses] = {}
     quota: int = 0
@@ -136,7 +136,7 @@ class Agreed:
         self._with_timers = {id_: each for id_, each in bare.items() if has_timers(type(each)) and not each.commands_of}
         #: Whether a state machine has ``wake_at``.
         self.has_timers = any(map(has_timers, classes.values()))
-        self.classes_seen = ClassesSeen()
+        self.schemas_seen = SchemasSeen()
         #: The timers of typed state machines that pause after an exception.
         self.pauses: dict[int, TimerPauses] = {}
         self._last_stored = last
@@ -392,17 +392,17 @@ class Agreed:
         self.versions.begin_kind(kind, voters, others)
         self.changed = True
 
-    def change_classes(self, instance: int, record: AddClass | DropNames, *, has_groups: bool) -> None:
-        """Applies a record to the schema registry; see kind_classes.py.
+    def change_schemas(self, instance: int, record: AddSchema | DropNames, *, has_groups: bool) -> None:
+        """Applies a record to the recorded schemas; see recorded_schemas.py.
 
         A kind gets its first class only while it is unused. Otherwise its log may have values of bytes, and no code would fit
         the whole log. The first group is unused if the record was chosen in the instance for which it was proposed.
         """
-        is_unused = isinstance(record, AddClass) and (
+        is_unused = isinstance(record, AddSchema) and (
             instance == record.instance if record.kind == FIRST else not has_groups
         )
         if is_unused or record.kind in self.versions.classes:
-            self.versions.change_classes(record)
+            self.versions.change_schemas(record)
             self.changed = True
             self._check_machines()
 
@@ -422,7 +422,7 @@ class Agreed:
         """Sets ``_refusal`` if this node and the cluster disagree on which state machines of the first group are typed."""
         if self._is_first:
             ids = self.typed_ids()
-            self._refusal = other_machines(FIRST, self.versions.classes.get(FIRST, NO_CLASSES), ids, used=used)
+            self._refusal = other_machines(FIRST, self.versions.classes.get(FIRST, NO_SCHEMAS), ids, used=used)
             self.unbound &= FIRST not in self.versions.classes
 
     # -- checkpoints
@@ -447,7 +447,7 @@ class Agreed:
             self.versions.classes,
             self.unbound,
             self._descent.ancestors,
-            self.classes_seen,
+            self.schemas_seen,
             self._due_to_save(),
             self.pauses,
             self._context.quota,
@@ -468,7 +468,7 @@ class Agreed:
         self._raise_format(saved.format)
         self.versions.restore(saved.rows, saved.kinds, saved.classes)
         self.in_force = self.goal = self._context.version = saved.in_force
-        self.classes_seen = saved.classes_seen
+        self.schemas_seen = saved.schemas_seen
         self.due = saved.due
         # The repair of a stored state may rewind to a point before the first class.
         self.unbound |= saved.unbound and bool(self.typed_ids())
@@ -503,7 +503,7 @@ class AgreedByWriteSets(Agreed):
 
     @property
     def has_begun(self) -> bool:
-        return bool(self.classes_seen.leaders)
+        return bool(self.schemas_seen.leaders)
 
     def take_write_set(self, write_set: WriteSet) -> None:
         """Applies the times and the timers of a valid write set."""
@@ -513,7 +513,7 @@ class AgreedByWriteSets(Agreed):
         if write_set.due != self.due:
             self.due, self.changed = write_set.due, True
         if write_set.seen is not None:
-            self.classes_seen = write_set.seen
+            self.schemas_seen = write_set.seen
 
     def _apply_stamp(self, version: int) -> None:
         pass

@@ -235,14 +235,16 @@ _WriteSetId = Annotated[bytes, msgspec.Meta(min_length=WRITE_SET_ID_BYTES, max_l
 _Time = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 
 
-class ClassesSeen(msgspec.Struct, frozen=True, array_like=True):
-    """The facts that a typed group keeps about the classes of its kind (rule 89)."""
+class SchemasSeen(msgspec.Struct, frozen=True, array_like=True):
+    """The facts that a typed group keeps about the schemas of its kind (rule 89)."""
 
     leaders: tuple[str, ...] = ()
-    """The checksum of the running class, and that of the leader's class if it is older. Empty until the first state."""
+    """The checksum of the running schema, and that of the leader's schema if it is older. Empty until the first state."""
     epoch: _Epoch = 0
     revision: int = 0
     """The highest revision of the kind from which a schema step was computed in this ``epoch``."""
+    unchecked: tuple[str, ...] = ()
+    """The schemas that the group has recorded as a deployment, and that have not passed the check of its rows since."""
 
 
 class SchemaStep(msgspec.Struct, array_like=True):
@@ -254,7 +256,7 @@ class SchemaStep(msgspec.Struct, array_like=True):
     """A checksum of the layouts and facts that the request replaces. If the leader has others, it changes nothing."""
     layouts: dict[int, bytes] = {}
     """By the id of the state machine."""
-    seen: ClassesSeen | None = None
+    seen: SchemasSeen | None = None
     """None: the request asks for a page."""
 
     def encode(self) -> bytes:
@@ -293,7 +295,7 @@ class WriteSet(msgspec.Struct, array_like=True, gc=False):
     changes: dict[int, bytes]
     """By the id of the state machine."""
     pauses: dict[int, TimerPauses] = {}
-    seen: ClassesSeen | None = None
+    seen: SchemasSeen | None = None
     """Set in the first write set of a group, and in each write set with a schema step."""
     work: Work = {}
     """Only admission control reads this."""
@@ -340,20 +342,20 @@ class Knows(_Tagged, frozen=True):
     incarnation: str
     spans: dict[str, Span]
     classes: dict[str, str] = {}
-    """The checksum of its class, by typed kind. The checksum is empty if the kind's factory has raised an exception."""
+    """The checksum of its schema, by typed kind. The checksum is empty if the kind's factory has raised an exception."""
 
 
-class AddClass(_Tagged, frozen=True):
-    """Records the class of ``node``; see :mod:`paxos.group.system.kind_classes`."""
+class AddSchema(_Tagged, frozen=True, tag="AddClass"):  # logs have the tag, so it keeps its spelling
+    """Records the schema of ``node``; see :mod:`paxos.group.system.recorded_schemas`."""
 
     kind: str
     revision: int
-    """The node has validated its class against this revision of the kind's classes. At any other, the record has no effect."""
+    """The node has validated its schema against this revision of the recorded ones. At any other, the record has no effect."""
     instance: int
-    """The first class of the first group counts only in this instance. The node has seen that no earlier one has a value."""
+    """The first schema of the first group counts only in this instance. The node has seen that no earlier one has a value."""
     node: int
     members: list[int]
-    """The kind forgets the classes of other nodes, which have left the cluster."""
+    """The kind forgets the schemas of other nodes, which have left the cluster."""
     machines: tuple[int, ...]
     checksum: str
     description: str
@@ -369,17 +371,17 @@ class Drop(msgspec.Struct, frozen=True):
     last_group: int
     """The order binds only the groups up to this id."""
     kept: tuple[str, ...] = ()
-    """The checksums of the members' classes that lack the name. A group forgets all others."""
+    """The checksums of the members' schemas that lack the name. A group forgets all others."""
 
 
 class DropNames(_Tagged, frozen=True):
-    """Adds drops to a kind, if its classes still have this ``revision``."""
+    """Adds drops to a kind, if its recorded schemas still have this ``revision``."""
 
     kind: str
     revision: int
     drops: tuple[Drop, ...]
     forgotten: list[str]
-    """The checksums of the classes that have one of the names."""
+    """The checksums of the schemas that have one of the names."""
     union: str
 
 
@@ -602,7 +604,7 @@ _Rare = (
     Knows | Raise | Lifetime | ResetTime | Skip | Tombstone | BeginDrop | NewEpoch | RestoreGroup | EndRestore
     | CreateGroup | DropGroup | KnownKinds | NodeLeaving | SetHosts | SetVoters | NodeJoining | ReportVoters | Check
     | KeyLimit | EventLimit | Quota | NodeRemoved | Resume | CheckAgain
-    | SetReplicas | AddClass | DropNames
+    | SetReplicas | AddSchema | DropNames
 )  # fmt: skip
 Record = Stamp | KeyedCalls | Calls | ValuePart | JoinParts | AbandonKey | WriteSet | SchemaStep | GiveBack | _Rare
 

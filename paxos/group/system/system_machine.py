@@ -161,7 +161,7 @@ class SystemMachine(StateMachine):
         return results
 
     def _cluster_answer(self, instance: int, record: r.Record | None) -> object:
-        if isinstance(record, r.TableRecord | r.Knows | r.Raise | r.AddClass | r.DropNames):
+        if isinstance(record, r.TableRecord | r.Knows | r.Raise | r.AddSchema | r.DropNames):
             self.is_ahead = True
             return self._dispatch(instance, record, Step())
         if isinstance(record, r.NewEpoch):
@@ -199,8 +199,8 @@ class SystemMachine(StateMachine):
                 return DONE
             case r.Check():
                 return DONE  # Machines.apply already applied this record, which concerns the state before the instance
-            case r.AddClass() | r.DropNames() if self.table is not None:
-                self.agreed.change_classes(instance, record, has_groups=self.table.has_groups(record.kind))
+            case r.AddSchema() | r.DropNames() if self.table is not None:
+                self.agreed.change_schemas(instance, record, has_groups=self.table.has_groups(record.kind))
                 return DONE
             case r.NewEpoch():
                 self.agreed.begin_again(record)

@@ -2,7 +2,7 @@
 
 A *kind* is a type of group. Each member reports in a *version entry* which code it has. A kind whose state machines take bytes
 has a version, which rises only to one that all members know (rule 38). A *span* is the oldest and the newest version that a
-member knows. A typed kind has *classes* instead, the releases of its code (rule 84); see kind_classes.py.
+member knows. A typed kind has *schemas* instead, the releases of its code (rule 84); see recorded_schemas.py.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
-from paxos.group.system.kind_classes import NO_CLASSES, KindClasses
-from paxos.group.system.records import AddClass, DropNames, Incarnation, Knows
+from paxos.group.system.recorded_schemas import NO_SCHEMAS, RecordedSchemas
+from paxos.group.system.records import AddSchema, DropNames, Incarnation, Knows
 from paxos.machine.inspection import UNVERSIONED, Span
 
 #: The kind of the first group.
@@ -27,33 +27,33 @@ class VersionTable:
         self._of_first = of_first
         self.restore({}, {}, {})
 
-    def restore(self, entries: dict[int, Knows], kinds: dict[str, int], classes: dict[str, KindClasses]) -> None:
-        """Sets the entries by node, the versions of the named kinds, and the classes of the typed kinds."""
+    def restore(self, entries: dict[int, Knows], kinds: dict[str, int], classes: dict[str, RecordedSchemas]) -> None:
+        """Sets the entries by node, the versions of the named kinds, and the schemas of the typed kinds."""
         self.entries, self.kinds, self.classes = entries, kinds, classes
 
     def add_entry(self, entry: Knows) -> None:
         """Replaces the entry of a member."""
         self.entries = {**self.entries, entry.node: entry}
-        self.classes = self._classes_with(entry)
+        self.classes = self._schemas_with(entry)
 
     def has_entry(self, entry: Knows) -> bool:
-        """Whether an entry would change nothing. The proposer of a class may have left out a member that was new."""
-        return self.entries.get(entry.node) == entry and self._classes_with(entry) == self.classes
+        """Whether an entry would change nothing. The proposer of a schema may have left out a member that was new."""
+        return self.entries.get(entry.node) == entry and self._schemas_with(entry) == self.classes
 
-    # -- classes
+    # -- schemas
 
-    def _classes_with(self, entry: Knows) -> dict[str, KindClasses]:
+    def _schemas_with(self, entry: Knows) -> dict[str, RecordedSchemas]:
         return {kind: known.with_member(entry.node, entry.classes.get(kind)) for kind, known in self.classes.items()}
 
-    def change_classes(self, record: AddClass | DropNames) -> None:
-        """Applies a record, unless the classes have changed since its proposer has validated it."""
-        known = self.classes.get(record.kind, NO_CLASSES)
+    def change_schemas(self, record: AddSchema | DropNames) -> None:
+        """Applies a record, unless the schemas have changed since its proposer has validated it."""
+        known = self.classes.get(record.kind, NO_SCHEMAS)
         if record.revision != known.revision:
             return
         if isinstance(record, DropNames):
             known = known.with_drops(record)
         else:
-            known = known.with_class(record)
+            known = known.with_schema(record)
             for node, entry in self.entries.items():
                 if entry.classes.get(record.kind) == record.checksum:
                     known = known.with_member(node, record.checksum)
@@ -63,13 +63,13 @@ class VersionTable:
         """Call this for a new epoch. The new nodes may run a release that came long after the recorded ones."""
         self.classes = {kind: known.after_restore() for kind, known in self.classes.items()}
 
-    def has_classes(self, member: Incarnation, kinds: Sequence[str]) -> bool:
-        """Whether a member has reported a recorded class for each of these typed kinds that it can run."""
+    def has_schemas(self, member: Incarnation, kinds: Sequence[str]) -> bool:
+        """Whether a member has reported a recorded schema for each of these typed kinds that it can run."""
         entry = self.entries.get(member[0])
         if entry is None or entry.incarnation != member[1]:
             return not self.classes
         runs = [kind for kind in kinds if kind in entry.spans and entry.classes.get(kind) != ""]
-        return all(entry.classes.get(kind) in self.classes[kind].classes for kind in runs)
+        return all(entry.classes.get(kind) in self.classes[kind].schemas for kind in runs)
 
     # -- versions
 

@@ -27,7 +27,7 @@ from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.agreed import wall_of
 from paxos.group.system.answers import Runs
 from paxos.group.system.group_table import GroupRow
-from paxos.group.system.kind_classes import KindClasses
+from paxos.group.system.recorded_schemas import RecordedSchemas
 from paxos.group.system.skip_list import SkipList, ValueId
 from paxos.node.cluster.groups import Groups
 
@@ -39,7 +39,7 @@ class Head(msgspec.Struct, frozen=True):
     """The first record. For the fields, see :class:`paxos.offline.replay.GroupSource`."""
 
     row: GroupRow | None
-    classes: dict[str, KindClasses]
+    classes: dict[str, RecordedSchemas]
     skips: list[tuple[ValueId, int]]
     manifests: list[bytes]
     first: int

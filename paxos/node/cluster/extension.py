@@ -2,7 +2,7 @@
 
     the node calls                  typed/ calls
     `Extension`   makes the parts   `GroupHost`    one group at this node
-    `OwnClass`    one for a kind    `ClusterHost`  the first group, and the table of groups
+    `OwnSchema`    one for a kind    `ClusterHost`  the first group, and the table of groups
     `TypedDrops`  one for a node
 
 The node finds the ``Extension`` through a hook of the state machine. It has two parts for each group, which take the place of
@@ -21,7 +21,7 @@ from paxos.group.calls.proposals import Proposals
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.leader_work import LeaderWork
 from paxos.group.system.group_table import GroupTable
-from paxos.group.system.kind_classes import KindClasses
+from paxos.group.system.recorded_schemas import RecordedSchemas
 from paxos.group.system.records import Drop, DropNames
 from paxos.group.system.replication import Replication
 from paxos.group.tasks.messages import AskUnused
@@ -40,7 +40,7 @@ class Extension(Protocol):
 
     @property
     def replication_class(self) -> type[Replication]: ...
-    def class_of(self, machines: Mapping[int, StateMachine]) -> OwnClass | None: ...
+    def schema_of(self, machines: Mapping[int, StateMachine]) -> OwnSchema | None: ...
 
     def new_call_clock(self, later: Callable[[float, Callable[[], object]], object] | None) -> object:
         """Returns the clock for the time limits of calls. All groups of a node share it, and so need only one timer."""
@@ -52,23 +52,23 @@ class Extension(Protocol):
         """The steps for each write set call ``engine``, ``applier`` and ``proposals`` directly. All others use ``host``."""
 
 
-class OwnClass(Protocol):
+class OwnSchema(Protocol):
     """The typed state machines that this process has for a kind. All groups with the same classes share one object."""
 
     machines: tuple[int, ...]
     checksum: str
     description: str
 
-    def validate(self, kind: str, known: KindClasses, *, lone: bool = False) -> list[str]:
+    def validate(self, kind: str, known: RecordedSchemas, *, lone: bool = False) -> list[str]:
         """Returns the warnings for this new class, or raises SchemaDiffers. ``lone``: it is at a developer's node."""
 
-    def union_with(self, known: KindClasses) -> str:
+    def union_with(self, known: RecordedSchemas) -> str:
         """Returns the kind's union with this new class."""
 
-    def withdrawn_names(self, known: KindClasses) -> list[tuple[int, str]]:
+    def withdrawn_names(self, known: RecordedSchemas) -> list[tuple[int, str]]:
         """Returns the state machine and the name of each field to which a withdrawn release has given another default."""
 
-    def names_in_the_way(self, kind: str, known: KindClasses) -> list[str]:
+    def names_in_the_way(self, kind: str, known: RecordedSchemas) -> list[str]:
         """Returns the names that an operator must drop, so that the types of this class fit."""
 
     def new_drops(self, host: ClusterHost) -> TypedDrops: ...
@@ -78,7 +78,7 @@ class TypedDrops(Protocol):
     """Serves ``paxos admin drop-data`` for all kinds of a node (rule 90)."""
 
     def unused_names(self) -> list[str]: ...
-    def record_for(self, kind: str, known: KindClasses, drops: Sequence[Drop]) -> DropNames: ...
+    def record_for(self, kind: str, known: RecordedSchemas, drops: Sequence[Drop]) -> DropNames: ...
     def answer(self, node: int, question: AskUnused) -> None: ...
     async def count(self, timeout: float) -> list[UnusedData]: ...
     async def count_names(self, kind: str, names: Sequence[tuple[int, str]], timeout: float) -> int: ...
@@ -86,10 +86,10 @@ class TypedDrops(Protocol):
     async def tables_left(self, timeout: float) -> dict[str, int]: ...
 
 
-def class_of(machines: Mapping[int, StateMachine]) -> OwnClass | None:
+def schema_of(machines: Mapping[int, StateMachine]) -> OwnSchema | None:
     """Returns None if the state machines take bytes."""
     extension: Extension | None = extension_of(machines)
-    return None if extension is None else extension.class_of(machines)
+    return None if extension is None else extension.schema_of(machines)
 
 
 # -- what the kernel offers
@@ -184,14 +184,14 @@ class GroupHost:
 
 
 class ClusterHost:
-    """All that typed code may know of the cluster, or ask of it. ``classes()`` returns the recorded classes, by kind."""
+    """All that typed code may know of the cluster, or ask of it. ``classes()`` returns the recorded schemas, by kind."""
 
     def __init__(
         self,
         first: GroupRuntime,
         running: Mapping[int, GroupRuntime],
         tasks: Tasks,
-        classes: Callable[[], Mapping[str, KindClasses]],
+        classes: Callable[[], Mapping[str, RecordedSchemas]],
     ) -> None:
         self._first = first
         self._running = running

@@ -26,7 +26,7 @@ from paxos.group.checkpoints.checkpoint_store import CheckpointReceiver, Manifes
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.system.group_names import checked_name
 from paxos.group.system.group_table import GroupRow
-from paxos.group.system.kind_classes import NO_CLASSES, KindClasses
+from paxos.group.system.recorded_schemas import NO_SCHEMAS, RecordedSchemas
 from paxos.group.system.records import EMPTY, EndRestore
 from paxos.group.system.version_table import VersionTable
 from paxos.group.tasks.runner import Future, Tasks
@@ -42,7 +42,7 @@ FIRST_CHAIN_CHECKSUM: Final = 0x5EED5EED
 class SeedPlan(msgspec.Struct, frozen=True):
     """The facts that the tool needs for an initial checkpoint. A new group of the kind would get ``version``."""
 
-    classes: KindClasses
+    classes: RecordedSchemas
     version: int
     stride: int
 
@@ -125,7 +125,7 @@ class GroupRestorer:
         if not self._table.has_groups(kind):  # its first group may raise the version
             first_members = [(each.node_id, each.incarnation) for each in members.members if each.node_id in wanted]
             then.begin_kind(kind, first_members, self._table.nodes_with(kind))
-        classes = now.classes.get(kind, NO_CLASSES).of_members(members.ids)
+        classes = now.classes.get(kind, NO_SCHEMAS).of_members(members.ids)
         return SeedPlan(classes, then.version_of(kind), self._stride)
 
     async def begin(

@@ -1,7 +1,7 @@
 """The user's code on a node: the state machines of the first group, and those of each kind of named groups.
 
 A *kind* is a name for a factory of state machines. The *first group*, with the id 0, has the kind ``FIRST``. The *class* of a
-kind is the schema of its typed state machines, which the cluster must record; see known_classes.py.
+kind is the schema of its typed state machines, which the cluster must record; see known_schemas.py.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from paxos.machine.statemachine import (
     make_machines,
     unwrapped,
 )
-from paxos.node.cluster.extension import OwnClass, class_of
+from paxos.node.cluster.extension import OwnSchema, schema_of
 
 
 def _classes(factory: object) -> list[type[StateMachine] | None]:
@@ -58,7 +58,7 @@ class Kinds:
         #: The versions of the rules that this node knows, for each kind of named groups.
         self.versions = {kind: known_versions(make) for kind, make in named.items()}
         #: The class of each kind, or None for bytes. A kind is missing if its factory has raised an exception.
-        self.classes: dict[str, OwnClass | None] = {}
+        self.classes: dict[str, OwnSchema | None] = {}
         self._spare: dict[
             str, dict[int, StateMachine]
         ] = {}  # by kind: the objects that `learn` has made, until a group takes them
@@ -73,7 +73,7 @@ class Kinds:
             except Exception as error:
                 if isinstance(error, ConfigError) and None not in _classes(self._source(kind)):
                     raise
-                logger.warning("the kind %r has raised %r, so its class is not known", kind, error)
+                logger.warning("the kind %r has raised %r, so its schema is not known", kind, error)
 
     def learn(self, kind: str) -> None:
         """Finds out the class of a kind, unless it is known. Propagates any exception from the user's factory.
@@ -93,9 +93,9 @@ class Kinds:
         self._made_classes[kind] = [type(unwrapped(machine)) for machine in machines.values()]
         self.check_versions(kind, self._factories[kind], machines)
         self._spare[kind] = machines
-        self.note_class(kind, class_of(machines))
+        self.note_class(kind, schema_of(machines))
 
-    def note_class(self, kind: str, own: OwnClass | None) -> None:
+    def note_class(self, kind: str, own: OwnSchema | None) -> None:
         self.classes = self.classes | {kind: own}  # a new dict, because other threads read it
 
     def needs_all_nodes(self, kind: str) -> bool:

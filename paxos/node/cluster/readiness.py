@@ -7,7 +7,7 @@ only at the first group, because one broken group must not keep callers away fro
 Both wait for the vote of the node; see :func:`lacks_vote`.
 
 A *class* is the schema of this node's typed state machines for one *kind* of group. It is ready when the *first group*, which has
-the cluster's metadata, has recorded it (known_classes.py), and the groups can run it (typed/releases/eligibility.py).
+the cluster's metadata, has recorded it (known_schemas.py), and the groups can run it (typed/releases/eligibility.py).
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class UnreadyReason(NamedTuple):
 
 
 def why_group_unready(group: GroupRuntime) -> UnreadyReason | None:
-    """Returns why the class of this node is not ready in a group that serves."""
+    """Returns why the schema of this node is not ready in a group that serves."""
     leader_work, state = group.leader_work, group.state
     if state.stopped or state.outside is not None or not (text := leader_work.unready):
         return None
@@ -110,7 +110,7 @@ class Readiness:
             # As long as the kind lists this node with its previous class, the names and indexes of that class stay in use.
             listed = classes.of(kind).members.get(self._first.node_id, checksum)
             if classes.is_new(kind) or listed != checksum:
-                text = f"the first group has not recorded the class of {kind_title(kind)}"
+                text = f"the first group has not recorded the schema of {kind_title(kind)}"
                 return UnreadyReason(text, str(classes.refusals.get(kind, "")))
         if not any(checksums):  # only the first group is typed: its kind is the empty string
             return None
@@ -206,7 +206,7 @@ class Readiness:
     def is_opening(self) -> bool:
         """Whether ``open`` must wait. Raises SchemaDiffers if the node is alone, and the stored data refuse its class."""
         classes = self._versions.classes
-        has_changed = any(len(known.classes) > 1 or classes.is_new(kind) for kind, known in classes.by_kind.items())
+        has_changed = any(len(known.schemas) > 1 or classes.is_new(kind) for kind, known in classes.by_kind.items())
         if not has_changed or len(self._first.members.present().members) > 1:
             return False
         if (unready := self.why_unready(self._first)) is not None and unready.refusal:

@@ -15,7 +15,7 @@ have gone back to an older release since its last entry. So the format is raised
 fresh *report*, which is a message outside the log. A learner gets its vote only if its entry covers the versions in force.
 
 Each other group learns of a new version through the timestamps in its own log: see :mod:`paxos.node.cluster.timestamps`. Typed
-kinds have recorded classes in place of versions: see :mod:`paxos.node.cluster.known_classes`. ``Versions`` owns both parts.
+kinds have recorded schemas in place of versions: see :mod:`paxos.node.cluster.known_schemas`. ``Versions`` owns both parts.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from paxos.group.tasks.runner import Task, Tasks
 from paxos.logger import logger
 from paxos.machine.inspection import UNVERSIONED
 from paxos.node.cluster.kinds import Kinds
-from paxos.node.cluster.known_classes import KnownClasses
+from paxos.node.cluster.known_schemas import KnownSchemas
 from paxos.node.cluster.timestamps import Timestamps
 
 #: Seconds until an entry that was not chosen is proposed again, and between two attempts of the option auto_upgrade.
@@ -96,7 +96,7 @@ class Versions:
         # Whether this process bootstraps the cluster, and no value was chosen since.
         self._is_new_cluster = not self.bootstrapped
         self._catch_up_target: int | None = None  # after this many instances, the node has caught up
-        self.classes = KnownClasses(first, running, tasks, kinds, on_loopback=on_loopback)
+        self.classes = KnownSchemas(first, running, tasks, kinds, on_loopback=on_loopback)
         self._last_state: object = None  # if this changes, all groups need an update
         self._promotable = ANY_LEARNER_ID  # the last argument of `promote_only`
         self._reporting: Task | None = None
@@ -325,7 +325,7 @@ class Versions:
                 learner[0]
                 for learner in learners
                 if learner[0] not in unable
-                and agreed.versions.has_classes(learner, self.in_use(agreed.versions.classes))
+                and agreed.versions.has_schemas(learner, self.in_use(agreed.versions.classes))
             ]
             admitted = next((node for node in eligible if node > self._promotable), min(eligible, default=NO_NODE_ID))
         if admitted != self._promotable and self.bootstrapped:

@@ -74,7 +74,7 @@ class MemberView(Struct, frozen=True):
     replaces: int | None
     connected: bool
     answers: bool
-    classes: dict[str, int]  #: by typed kind: the number of its last recorded class
+    schemas: dict[str, int]  #: by typed kind: the number of its last recorded schema
     release: str | None = None
     lag: int | None = None  #: the largest number of chosen but unapplied instances in any of its groups
     leads: int | None = None  #: the number of named groups that it leads
@@ -175,14 +175,14 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool, fresh_ns: int) -
     }
     facts = dict(sorted({**recent, own: own_facts}.items()))
     leader = status.leader_id if status.established and status.leader_id in reached else None
-    configured, classes = runtime.cluster.addresses, runtime.cluster.versions.classes
+    configured, schemas = runtime.cluster.addresses, runtime.cluster.versions.classes
     views = [
         _member_view(
             member,
             configured.get(member.node_id, ""),
             member.node_id in reached,
             facts.get(member.node_id),
-            classes.numbers_of(member.node_id),
+            schemas.numbers_of(member.node_id),
         )
         for member in members.members
     ]
@@ -205,7 +205,7 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool, fresh_ns: int) -
     kinds = {row.kind for row in runtime.groups.table.rows.copy().values()}  # a kind without groups needs no upgrade
     waiting = list(waits_for(members, infos, reached)) if members.members else []
     waiting += runtime.cluster.versions.waits_for({"", *kinds})
-    waiting += classes.mixed()
+    waiting += schemas.mixed()
     waiting += _mixed_builds(facts)
     waiting += _paused_groups(runtime.groups.table.rows.copy(), facts)
     return Overview(
@@ -225,7 +225,7 @@ def _take(runtime: NodeRuntime, wait: float, every_group: bool, fresh_ns: int) -
         cluster_id=id_of(status.cluster_token) if status.bootstrapped else None,
         cluster_age=age_of(status.cluster_token) if status.bootstrapped else None,
         replicas=runtime.groups.table.replicas or None,
-        unused=[*map(printable, classes.drops.unused_names())] if classes.has_typed() else [],
+        unused=[*map(printable, schemas.drops.unused_names())] if schemas.has_typed() else [],
     )
 
 
@@ -271,16 +271,16 @@ def _slow_calls(facts: dict[int, Facts]) -> list[Problem]:
 
 
 def _member_view(
-    member: Member, configured: str, connected: bool, facts: Facts | None, classes: dict[str, int]
+    member: Member, configured: str, connected: bool, facts: Facts | None, schemas: dict[str, int]
 ) -> MemberView:
     address = printable(member.address or configured)
     known = member.node_id, member.role, address, member.incarnation, member.replaces, connected
     if facts is None:
-        return MemberView(*known, answers=False, classes=classes)
+        return MemberView(*known, answers=False, schemas=schemas)
     return MemberView(
         *known,
         answers=True,
-        classes=classes,
+        schemas=schemas,
         release=printable(facts.release),
         lag=facts.lag,
         leads=facts.leads,

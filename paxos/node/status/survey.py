@@ -57,7 +57,7 @@ POISON_TIMER: Final = "has paused a deadly timer"
 SHOWN_TROUBLES: Final = {POISON_TIMER: "has paused a poison timer"}
 #: These alarms are active until ``Alarms.end`` is called, or the node restarts. Only the overview can end ``clock-wrong``.
 _UNTIL_ENDED: Final = {
-    "certificate", "clock-wrong", "insecure", "log-too-long", "newer-members", "old-copy", "state-warning", "class-refused",
+    "certificate", "clock-wrong", "insecure", "log-too-long", "newer-members", "old-copy", "state-warning", "schema-refused",
     "upgrade-overdue", "value-too-large", "archive-behind", "archive-failed", "archive-unpruned", "archive-unrenewed",
     "mirror-differs", "no-live-member", "rows-do-not-fit", *LIMITS,
 }  # fmt: skip

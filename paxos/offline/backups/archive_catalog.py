@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from paxos.errors import ConfigError, CorruptBackup, RecoveryRefused, UnknownGroup, group_title, listed
 from paxos.group.system.group_table import GroupRow
-from paxos.group.system.kind_classes import KindClasses
+from paxos.group.system.recorded_schemas import RecordedSchemas
 from paxos.group.system.skip_list import SkipList
 from paxos.machine.context import epoch_at
 from paxos.native.log._log_tail import values_of_run
@@ -183,7 +183,7 @@ class Catalog:
         errors_before = len(self.corruption)
         typed = archive.typed_kinds(self.corruption)  # read last, because a node uploads a kind before its values
         self.corrupt_kinds = self.corruption[errors_before:]
-        self.classes = {kind: KindClasses(revision=1, machines=ids) for kind, ids in typed.items()}
+        self.classes = {kind: RecordedSchemas(revision=1, machines=ids) for kind, ids in typed.items()}
         progress("reading the index of the archive", 1, 1)
 
     def _read_heads(self) -> None:

@@ -36,7 +36,7 @@ from paxos.errors import (
 )
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.checkpoints.snapshot import Cut, Writing, has_checkpoints
-from paxos.group.system.kind_classes import KindClasses
+from paxos.group.system.recorded_schemas import RecordedSchemas
 from paxos.group.system.records import SYSTEM_ID, NewEpoch
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.node.cluster.group_restorer import SeedPlan
@@ -48,8 +48,8 @@ from paxos.remote.client.link_thread import LinkThread
 from paxos.remote.rpc.cluster_identity import ClusterIdentity
 from paxos.remote.rpc.rpcs import RPCS
 from paxos.remote.rpc.user_credentials import UserCredentials
-from paxos.typed.releases.fitting import check_fit, is_unrelated
-from paxos.typed.releases.schema import class_of
+from paxos.typed.releases.fitting import check_fit, is_unrelated, revived_names
+from paxos.typed.releases.schema import schema_of
 from paxos.typed.releases.verdict import Candidate
 
 #: The timeout of one call, in seconds.
@@ -155,7 +155,8 @@ class GroupRestore:
             # The checkpoint gets a round instance above the old ones, far above any that the empty new group chooses.
             start = ((end + 1) // plan.stride + 1) * plan.stride
             self._check_kind(plan, copy)
-            warnings = self._check_class(plan.classes, copy, factory) if source.is_typed else []
+            warnings = self._check_schema(plan.classes, copy, factory) if source.is_typed else []
+            warnings += self._revived_names(plan.classes, copy) if source.is_typed else []
             copy.move(plan.version, start)
             with Writing(store, Cut(start, 0, bytes(16), b"")) as writing:
                 source.progress("writing the checkpoint", 0, 1)
@@ -187,16 +188,18 @@ class GroupRestore:
                 f"the state has version {version} of {title}, but the kind {self._kind!r} has only {plan.version}. {_OTHER_KIND}"
             )
 
-    def _check_class(self, known: KindClasses, copy: OfflineReplica, factory: StateMachineFactory | None) -> list[str]:
-        """Raises ConfigError if no member's class is known to fit the state. Returns the warnings."""
-        states, seen, running = copy.stored_states(), copy.state.agreed.classes_seen, {*known.members.values()}
+    def _check_schema(
+        self, known: RecordedSchemas, copy: OfflineReplica, factory: StateMachineFactory | None
+    ) -> list[str]:
+        """Raises ConfigError if no member's schema is known to fit the state. Returns the warnings."""
+        states, seen, running = copy.stored_states(), copy.state.agreed.schemas_seen, {*known.members.values()}
 
         def has_served(checksum: str) -> bool:
-            """Whether the class with this checksum has all its indexes in the state, and needs no check of the rows."""
+            """Whether the schema with this checksum has all its indexes in the state, and needs no check of the rows."""
             is_recorded = all(state.index_state(checksum).is_complete for state in states.values())
             return is_recorded and not Candidate(checksum, known, seen).needs_fitting_rows()
 
-        own = None if factory is None else class_of(machines_of(factory))
+        own = None if factory is None else schema_of(machines_of(factory))
         if own is not None and known.is_in_use(own.checksum):
             try:
                 return check_fit(states, own, known, seen)
@@ -204,12 +207,20 @@ class GroupRestore:
                 raise ConfigError(f"{error}. Nothing was changed. {_OTHER_KIND}") from error
         if states and not any(map(has_served, running)):
             raise ConfigError(
-                f"the nodes run another class than {group_title(self._source.name)} had, so its data need a check. Give the "
+                f"the nodes run another schema than {group_title(self._source.name)} had, so its data need a check. Give the "
                 "class that the nodes run, with --app or as the factory. Nothing was changed"
             )
         if not (majority := known.of_majority()):
             return []
-        return [*Candidate(majority, known, seen).history_warnings(states, known.classes[majority].description)]
+        return [*Candidate(majority, known, seen).history_warnings(states, known.schemas[majority].description)]
+
+    def _revived_names(self, known: RecordedSchemas, copy: OfflineReplica) -> list[str]:
+        group = 0 if self._source.row is None else self._source.row.id
+        return [
+            f"{name} was dropped after this state, and the nodes use that name again. So the group shows the dropped values "
+            "there. If they have another meaning, replace them with a command before you use the group"
+            for name in revived_names(copy.stored_states(), known, group)
+        ]
 
     async def _begin(self, plan: SeedPlan, start: int, epoch: int) -> int:
         self._group, epoch, version = await self._call(

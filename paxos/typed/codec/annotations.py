@@ -138,13 +138,13 @@ class Annotations:
         vars(other).update({name: found.copy() for name, found in vars(self).items()})
         return other
 
-    def classes_in(self, shapes: Iterable[Shape]) -> set[type]:
-        """Returns the classes with fields whose objects may be anywhere in values of these shapes."""
+    def classes_in(self, shapes: Iterable[Shape], *, any_is_all: bool = True) -> set[type]:
+        """Returns the classes with fields whose objects may be in values of these shapes. ``any_is_all``: Any allows each one."""
         # Search the texts, because only they name all classes. For example, the shape of Page[Line] checks nothing about Line.
         texts, others, aliases = [each.text for each in shapes], dict(self.fields), dict(self.aliases)
         protocols = {type_name(cls) for cls, _ in self.abstract if getattr(cls, "_is_protocol", False)}
         for word in (word for text in texts for word in re.findall(r"[\w.]+\[?", text)):  # the loop appends to `texts`
-            if (name := word.removesuffix("[")) in protocols or _OPEN.fullmatch(word):
+            if (name := word.removesuffix("[")) in protocols or (any_is_all and _OPEN.fullmatch(word)):
                 return {*self.fields}
             texts.append(aliases.pop(name, ""))
             for cls in [each for each in others if name in map(type_name, each.__mro__)]:

@@ -25,6 +25,18 @@ class Undeclared(Unstorable):
         self.cls = cls
 
 
+class Unbound(Unstorable):
+    """Only calls and events name the class of a value. A release may change such a class freely, so the state cannot hold it."""
+
+    def __init__(self, value: object) -> None:
+        name = type(value).__name__
+        super().__init__(
+            value,
+            f"has the class {name}, which no annotation of the state names. Name it there, also in the place of Any. A recipe "
+            f"takes it as its argument, as in Queue[{name}]",
+        )
+
+
 class Malformed(ValueError):
     """The bytes cannot be decoded."""
 

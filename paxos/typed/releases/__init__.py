@@ -1,1 +1,1 @@
-"""The classes of a kind across releases: which class may follow which, and which one leads."""
+"""The schemas of a kind across releases: which schema may follow which, and which one leads."""

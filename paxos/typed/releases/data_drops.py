@@ -1,6 +1,6 @@
-"""Counts the values that no member's class uses, and records the operator's order to drop them (rule 90).
+"""Counts the values that no member's schema uses, and records the operator's order to drop them (rule 90).
 
-The count gives a *ticket* for each name. It holds only for the cluster, the classes and the groups of that moment. The leader of
+The count gives a *ticket* for each name. It holds only for the cluster, the schemas and the groups of that moment. The leader of
 each group carries the drop out by itself, so the operator's node may die afterwards.
 """
 
@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from paxos.errors import ChangeRefused, ConfigError, NotAvailable, PaxosError, group_title, kind_title
-from paxos.group.system.kind_classes import NO_CLASSES, KindClasses
+from paxos.group.system.recorded_schemas import NO_SCHEMAS, RecordedSchemas
 from paxos.group.system.records import Drop, DropNames
 from paxos.group.tasks.completion import FOREVER_NS
 from paxos.group.tasks.messages import AskUnused, Unused
@@ -43,20 +43,20 @@ class DropTicket(msgspec.Struct, frozen=True, array_like=True):
     last_group: int
     name: Name
 
-    def drop(self, known: KindClasses) -> Drop:
-        kept = {each for each in known.members.values() if self.name not in names_in(known.classes[each].description)}
+    def drop(self, known: RecordedSchemas) -> Drop:
+        kept = {each for each in known.members.values() if self.name not in names_in(known.schemas[each].description)}
         id_ = blake2b(msgspec.msgpack.encode(self), digest_size=8).digest()
         return Drop(id_, *self.name, self.last_group, tuple(sorted(kept)))
 
 
 def names_in(description: str) -> set[Name]:
-    """Returns the names of a class, or of a union."""
+    """Returns the names of a schema, or of a union."""
     return {(id_, name) for id_, names in decode_names(description).items() for name in droppable(names)}
 
 
-def used_names(known: KindClasses) -> set[Name]:
-    """Returns the names of the members' classes. Until a member has reported its class, each name counts as used."""
-    descriptions = {known.classes[each].description for each in known.members.values()} or {known.union}
+def used_names(known: RecordedSchemas) -> set[Name]:
+    """Returns the names of the members' schemas. Until a member has reported its schema, each name counts as used."""
+    descriptions = {known.schemas[each].description for each in known.members.values()} or {known.union}
     return {name for each in descriptions for name in names_in(each)}
 
 
@@ -73,7 +73,7 @@ def count_group(states: Mapping[int, StoredState], used: Collection[Name], found
 
 
 def summed(
-    cluster_token: str, kind: str, known: KindClasses, used: set[Name], groups: Mapping[int, Mapping[Name, int]]
+    cluster_token: str, kind: str, known: RecordedSchemas, used: set[Name], groups: Mapping[int, Mapping[Name, int]]
 ) -> Iterator[UnusedData]:
     """Adds up the counts of all ``groups`` of a kind. Only the kind's table may have a name, or only a restored group."""
     for name in sorted(names_in(known.union).union(*groups.values()) - used):
@@ -109,9 +109,9 @@ class DataDrops:
         ]
 
     @staticmethod
-    def record_for(kind: str, known: KindClasses, drops: Sequence[Drop]) -> DropNames:
+    def record_for(kind: str, known: RecordedSchemas, drops: Sequence[Drop]) -> DropNames:
         names, union = {(each.machine, each.name) for each in drops}, decode_names(known.union)
-        forgotten = [checksum for checksum, each in known.classes.items() if names & names_in(each.description)]
+        forgotten = [checksum for checksum, each in known.schemas.items() if names & names_in(each.description)]
         for id_ in union:
             union[id_] = names_without(union[id_], [each.name for each in drops if each.machine == id_])
         return DropNames(kind, known.revision, tuple(drops), forgotten, encode_names(union))
@@ -126,7 +126,7 @@ class DataDrops:
         return found
 
     async def count_names(self, kind: str, names: Sequence[Name], timeout: float) -> int:
-        """Returns the number of values in all groups, for some names that the majority's class lacks."""
+        """Returns the number of values in all groups, for some names that the majority's schema lacks."""
         answers = await self._survey(kind, self._host.classes()[kind], timeout, counts=True)
         return sum(count for each in answers.values() for name, count in each.counts if name in names)
 
@@ -138,13 +138,13 @@ class DataDrops:
     async def _next_record(self, kind: str, tickets: list[DropTicket], timeout: float) -> DropNames | None:
         """Returns None if all drops are recorded. A ticket comes from a caller, so its name needs a check, too."""
         await self._host.catch_up(timeout)
-        known = self._host.classes().get(kind, NO_CLASSES)
+        known = self._host.classes().get(kind, NO_SCHEMAS)
         tickets = [each for each in tickets if not known.has_drop(each.drop(known))]
         for each in tickets:
             is_current = each.cluster_token == self._host.cluster_token() and each.revision == known.revision
             if not known.revision or not is_current or each.name in used_names(known):
                 raise ChangeRefused(
-                    f"{each.name[1]!r:.200} is not dropped, because the classes of {kind_title(kind)} have changed since its "
+                    f"{each.name[1]!r:.200} is not dropped, because the schemas of {kind_title(kind)} have changed since its "
                     "values were counted. Count them again"
                 )
         return self.record_for(kind, known, [each.drop(known) for each in tickets]) if tickets else None
@@ -161,7 +161,7 @@ class DataDrops:
 
     # -- asking the leaders
 
-    async def _survey(self, kind: str, known: KindClasses, timeout: float, *, counts: bool) -> dict[str, Unused]:
+    async def _survey(self, kind: str, known: RecordedSchemas, timeout: float, *, counts: bool) -> dict[str, Unused]:
         """Returns the answer of each group of a kind, by its name. Raises NotAvailable if one gives none."""
         answers = {}
         for id_, name in self._host.groups_of(kind).items():
@@ -199,7 +199,7 @@ class DataDrops:
         group = self._host.running_group(question.group)
         if group is None or not isinstance(group.replication, WriteSetApplier):
             return None  # the factory of the kind may have failed on this node
-        knows_revision = self._host.classes().get(group.kind, NO_CLASSES).revision >= question.revision
+        knows_revision = self._host.classes().get(group.kind, NO_SCHEMAS).revision >= question.revision
         return group if group.leads() and group.state.serves and knows_revision and group.agreed.has_begun else None
 
     def answer(self, node: int, question: AskUnused) -> None:
@@ -229,7 +229,7 @@ class DataDrops:
                 max(len(state.tables), 1) if due_drops(state, known.drops, id_, group.id) else tables_to_sweep(state)
             )
         # A canary's names count, too, because the refusal of its successor says what their drop would delete.
-        used = names_in(known.classes[known.of_majority()].description) & used_names(known) if known.classes else ()
+        used = names_in(known.schemas[known.of_majority()].description) & used_names(known) if known.schemas else ()
         try:
             for _ in count_group(states, used, found) if question.counts else ():
                 await self._tasks.sleep(PAGE_PAUSE_SECONDS)

@@ -1,22 +1,24 @@
-"""Tries a class on the copy of a state that a tool holds. It takes the steps of the nodes, but without their pauses.
+"""Tries the schema of a release on the copy of a state that a tool holds. It takes the steps of the nodes, but without pauses.
 
-The *class* stands for the state machines of one release. As in eligibility.py, the steps are: record the class in the *layout*,
-which is the stored schema, backfill its indexes, and check that its annotations allow all rows. A *drop* is an operator's order
-to delete the values of a name.
+As in eligibility.py, the steps are: add the schema to the *layout* of the state, backfill its indexes, and check that it allows
+all rows. A *drop* is an operator's order to delete the values of a name.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from msgspec.structs import replace
+
 from paxos.errors import SchemaDiffers
-from paxos.group.system.kind_classes import KindClasses
-from paxos.group.system.records import ClassesSeen, Drop
+from paxos.group.system.recorded_schemas import RecordedSchema, RecordedSchemas
+from paxos.group.system.records import Drop, SchemasSeen
+from paxos.typed.releases.data_drops import used_names
 from paxos.typed.releases.schema import Schema
 from paxos.typed.releases.verdict import Candidate
 from paxos.typed.tables.applied_state import AppliedState
 from paxos.typed.tables.backfills import finish_backfills
-from paxos.typed.tables.dropping import due_drops, layout_after, with_swept_attributes
+from paxos.typed.tables.dropping import droppable, due_drops, layout_after, with_swept_attributes
 from paxos.typed.tables.loading import extended_layout
 from paxos.typed.tables.names import ROOT, decode_names
 from paxos.typed.tables.state_check import check_rows
@@ -25,7 +27,7 @@ from paxos.typed.tables.view import Recorded
 
 
 def recorded_with(state: StoredState, owner: type, checksum: str) -> StoredState:
-    """Returns a state whose layout has a class. Its new indexes are unfilled. Raises SchemaDiffers."""
+    """Returns a state whose layout has a schema. Its new indexes are unfilled. Raises SchemaDiffers."""
     try:
         layout = extended_layout(state, owner, checksum)
     except TypeError as error:
@@ -42,8 +44,9 @@ def after_drops(states: Mapping[int, StoredState], drops: Sequence[Drop], group:
     return found
 
 
-def check_fit(states: Mapping[int, StoredState], own: Schema, known: KindClasses, seen: ClassesSeen) -> list[str]:
+def check_fit(states: Mapping[int, StoredState], own: Schema, known: RecordedSchemas, seen: SchemasSeen) -> list[str]:
     """Returns the warnings that a node would give in a group with these states, or raises its refusal as SchemaDiffers."""
+    known = replace(known, schemas={own.checksum: RecordedSchema(0, own.description)} | known.schemas)
     candidate, layout_error, row_error = Candidate(own.checksum, known, seen), "", ""
     try:
         indexed = {id_: _with_indexes(state, own.owners[id_], own.checksum) for id_, state in states.items()}
@@ -62,9 +65,9 @@ def check_fit(states: Mapping[int, StoredState], own: Schema, known: KindClasses
 
 
 def _with_indexes(stored: StoredState, owner: type, checksum: str) -> StoredState:
-    """Returns a copy of a state that has a class and its complete indexes. Raises TypeError."""
+    """Returns a copy of a state that has a schema and its complete indexes. Raises TypeError."""
     state = stored.copy()
-    finish_backfills(state)  # a class is recorded only when all dropped values are gone
+    finish_backfills(state)  # a schema is recorded only when all dropped values are gone
     state = state.laid_out(extended_layout(state, owner, checksum) or state.layout())
     finish_backfills(state)
     if not (indexes := state.index_state(checksum)).is_complete:
@@ -72,8 +75,20 @@ def _with_indexes(stored: StoredState, owner: type, checksum: str) -> StoredStat
     return state
 
 
+def revived_names(states: Mapping[int, StoredState], known: RecordedSchemas, group: int) -> list[str]:
+    """Returns the names that an old state of this group has, that were dropped since, and that a member's schema has again."""
+    used, found = used_names(known), set()
+    for id_, state in states.items():
+        stored = droppable(
+            {name: each for name, each in Recorded.decode(state.recorded).names.items() if each.in_state}
+        )
+        dropped = {each.name for each in due_drops(state, known.drops, id_, group)}
+        found |= {name for name in stored & dropped if (id_, name) in used}
+    return sorted(found)
+
+
 def is_unrelated(states: Mapping[int, StoredState], union: str) -> bool:
-    """Whether no class of a kind has had any attribute or table of a state. The state would then look empty."""
+    """Whether no schema of a kind has had any attribute or table of a state. The state would then look empty."""
     for id_, state in states.items():
         stored, known = Recorded.decode(state.recorded).names[ROOT], decode_names(union)[id_][ROOT]
         if stored.parts and stored.parts.keys().isdisjoint([*known.parts, *known.retired]):

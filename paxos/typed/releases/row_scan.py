@@ -1,4 +1,4 @@
-"""Checks at a node whether the rows of a group fit its class, in pages and beside the calls (rule 89).
+"""Checks at a node whether the rows of a group fit its schema, in pages and beside the calls (rule 89).
 
 A row *fits* if the annotations of this node's release allow its values. eligibility.py starts the scans, and a new release may
 lead only after one has passed.
@@ -18,12 +18,12 @@ from paxos.typed.write_sets._write_set_applier import WriteSetApplier
 RECHECK_FACTOR: Final = 10
 #: The seconds between two pages. The node applies write sets meanwhile.
 PAGE_PAUSE_SECONDS: Final = 0.001
-#: The same for a class that already serves. Nobody waits for its scan, so the calls keep most of the time.
+#: The same for a schema that already serves. Nobody waits for its scan, so the calls keep most of the time.
 BACKGROUND_PAUSE_SECONDS: Final = 0.02
 
 
 class RowScan:
-    """Use it on the applying thread only. ``serves()`` says whether the class may lead. ``on_end`` is called after each scan."""
+    """Use it on the applying thread only. ``serves()`` says whether the schema may lead. ``on_end`` is called after each scan."""
 
     __slots__ = ("_due_at", "_failed_on", "_host", "_on_end", "_serves", "_task", "_write_sets", "error", "fit")
 
@@ -45,7 +45,7 @@ class RowScan:
         self.fit = False
 
     def refuse(self, why: str) -> None:
-        """Notes why the class cannot make a first state. A scan of the state that another class makes may still pass."""
+        """Notes why the schema cannot make a first state. A scan of the state that another schema makes may still pass."""
         self.error = why
 
     def start_if_due(self) -> None:

@@ -1,20 +1,22 @@
-"""Describes the typed state machines of a kind, and validates a new release of them against the earlier ones (rule 84).
+"""The *schema* of a release: its description, its checksum, and whether it may follow the earlier ones (rule 84).
 
-A *kind* is the type of a group, and a *class* stands for all its typed state machines in one release. The cluster keeps a
-registry of the classes of each kind, :class:`KindClasses`. node/cluster/known_classes.py calls this module, and registers the
-node's class only after it has passed :meth:`Schema.validate`:
+A schema covers all typed state machines of one *kind*, the type of a group. For each kind, the cluster has *recorded schemas*.
+node/cluster/known_schemas.py records the schema of its node only after :meth:`Schema.validate` has passed. That reads no row;
+verdict.py decides on the rows of each group.
 
-    the types must fit the union of all earlier classes           otherwise refused
-    it must have or retire the names of the majority's class      otherwise refused; a lone node or a restored cluster only warns
-    it must not change the default of a withdrawn release         likewise
+For example, all nodes run release 1. Release 2 adds ``Order.public: bool = True``, reaches one node, and is taken back. It is
+*withdrawn*. Release 3 must now pass three checks:
 
-The *majority's class* is the one that most members run. A release is *withdrawn* if it was registered and then rolled back, like
-a failed canary. Its names bind nobody, but its types and defaults do: it may have written rows, and a row that lacks a field
-shows the first default that was recorded for that field. typed/tables/changes.py does the comparisons. No row is read here;
-:mod:`paxos.typed.releases.verdict` decides on the class in each group.
+    check         against                               refuses, for example
+    types         the *union* of releases 1 and 2       ``public: str``, because release 2 may have stored a bool there
+    names         release 1, which most members run     an ``Order`` without ``price``, unless it retires that name
+    defaults      the first default in the union        ``public: bool = False``, because the old rows would still show True
 
-**The checksum** identifies a class, and is the same on every Python. It covers stored names, types, defaults, indexes, events
-and signatures, but not the bodies of methods. Its first half leaves out the values of the defaults. Classes with the same first
+The checks cover each class that the state of any release has named, because a row may still have its objects under ``Any``.
+A lone node and a restored cluster only warn of names and defaults. typed/tables/changes.py compares types and names.
+
+**The checksum** identifies a schema, and is the same on every Python. It covers stored names, types, defaults, indexes, events
+and signatures, but not the bodies of methods. Its first half leaves out the values of the defaults. Schemas with the same first
 half are *variants*, and count as one release. So a default such as ``datetime.now()`` does not make each start a new release.
 """
 
@@ -33,7 +35,7 @@ import msgspec
 import typing_extensions
 
 from paxos.errors import SchemaDiffers, kind_title
-from paxos.group.system.kind_classes import VARIANT_MARK, KindClasses, other_machines
+from paxos.group.system.recorded_schemas import VARIANT_MARK, RecordedSchemas, other_machines
 from paxos.machine.statemachine import StateMachine
 from paxos.node.cluster.extension import ClusterHost
 from paxos.typed.codec.annotations import Annotations
@@ -49,228 +51,210 @@ from paxos.typed.tables.names import (
     ROOT,
     TYPED_DICT,
     Names,
-    StoredPart,
+    bound_by,
     decode_names,
     encode_names,
     fields_in,
     names_of,
     union_of,
+    without_defaults,
 )
 
 GUIDE: Final = "`paxos help change-your-code`"
-#: The shortest texts of a float, an int and a token that may come from a clock or from chance.
-_GENERATED_FLOAT_CHARS, _GENERATED_INT_CHARS, _GENERATED_TOKEN_CHARS = 12, 10, 6
 #: ``time.time()`` has been larger since 2001.
 _EARLIEST_CLOCK_SECONDS: Final = 10**9
 
+#: The stored names of a class and of one of its fields. An attribute of the state machine has the class ROOT.
+_Field = tuple[str, str]
+
 
 class Schema:
-    """The description and the checksum of one class. ``owners`` has the Python class of each state machine, by its id."""
+    """The schema of one release. ``owners`` has the Python class of each state machine, by its id."""
 
     def __init__(self, owners: Mapping[int, type]) -> None:
         self.owners = owners
         self.machines = tuple(owners)
         self.description = encode_names({id_: names_of(owner) for id_, owner in owners.items()})
-        without_defaults = encode_names({id_: _without_defaults(names_of(owner)) for id_, owner in owners.items()})
-        shared = _checksum_of(without_defaults, *[declarations_of(each, lambda _: "...") for each in owners.values()])
-        self.checksum = shared + VARIANT_MARK + _checksum_of(self.description, *map(declarations_of, owners.values()))
+        bare_names = encode_names({id_: without_defaults(names_of(owner)) for id_, owner in owners.items()})
+        bare_declarations = [declarations_of(owner, default_text=lambda _: "...") for owner in owners.values()]
+        first_half = _checksum_of(bare_names, *bare_declarations)
+        second_half = _checksum_of(self.description, *map(declarations_of, owners.values()))
+        self.checksum = first_half + VARIANT_MARK + second_half
 
-    def validate(self, kind: str, known: KindClasses, *, lone: bool = False) -> list[str]:
-        """Returns the warnings for this new class, or raises SchemaDiffers. ``lone``: the cluster is one node on loopback."""
+    def validate(self, kind: str, known: RecordedSchemas, *, lone: bool = False) -> list[str]:
+        """Returns the warnings for this new schema, or raises SchemaDiffers. ``lone``: the cluster is one node on loopback."""
         if not known.revision:
-            return []  # this is the first class of its kind
+            return []  # this is the first schema of its kind
         if (refusal := other_machines(kind, known, self.machines)) is not None:
             raise refusal
-        warnings = []
-        only_warns = lone or bool(known.restored_from)
-        for id_, owner in self.owners.items():
-            title = f"{owner.__name__} does not fit the earlier classes of {kind_title(kind)} (see {GUIDE})"
-            changes = Changes(decode_names(known.union)[id_], owner)
-            try:
-                changes.check_types()
-                if only_warns:  # check_release() covers the defaults, but its errors are only warnings in this case
-                    changes.check_defaults()
-            except TypeError as error:
-                raise SchemaDiffers(f"{title}: {error}") from None
-            warnings += [
-                f"the default of {full_name(*field)} seems to differ at each start, and the existing data keep its first value. "
-                "If you have corrected it, give the field another name"
-                for field in self._changed_defaults(known, id_)
-                if field not in self._withdrawn_defaults(known, id_)
-            ]
-            reasons = ".\n".join(self._release_errors(kind, known, id_))
-            if not reasons:
-                continue
-            if not only_warns:
-                raise SchemaDiffers(f"{title}: {reasons}")
-            if known.restored_from:
-                warnings.append(
-                    f"a restored cluster takes this class, but a deployment would refuse it. {title}: {reasons}"
-                )
-            elif known.members:  # a drop may have forgotten the previous class
-                warnings.append(f"a lone node takes this class, but a cluster would refuse it. {title}: {reasons}")
-        return warnings
+        return [warning for check in self._checks(kind, known) for warning in check.run(lone=lone)]
 
-    def _release_errors(self, kind: str, known: KindClasses, id_: int) -> Iterator[str]:
-        """Yields the reasons why this class cannot follow that of the majority."""
-        if not known.classes:
-            return
-        owner = self.owners[id_]
-        union = decode_names(known.union)[id_]
-        if not known.variants(self.checksum):  # otherwise this may be a rollback
-            try:
-                Changes(_without_dropped_names(_majority_names(known, id_), union), owner).check_release()
-            except TypeError as error:
-                yield str(error)
-        titles = []
-        for class_name, name in self._withdrawn_defaults(known, id_):
-            titles.append(title_of(kind, self.machines, id_, full_name(class_name, name)))
-            yield Changes(union, owner).explain_withdrawn_default(class_name, name)
-        if titles and known.variants(self.checksum):
-            yield "If that default differs at each start, also replace it by a constant"
-        if titles:
-            yield (
-                "Or DELETE the values of that release: start all nodes with the release before it, and run "
-                f"`paxos admin drop-data {shlex.join(titles)}`, which counts them and asks"
-            )
-
-    def _withdrawn_defaults(self, known: KindClasses, id_: int) -> Iterator[tuple[str, str]]:
-        """Yields the stored names of class and field, for each default that deliberately differs from a withdrawn release's.
-
-        It leaves out the defaults that seem to come from a clock or from chance, because these differ at each start.
-        """
-        own_number = known.shared_number(self.checksum)  # 0 if no variant of this class is recorded
-        is_rollback = own_number != 0 and own_number < known.number(known.of_majority())
-        is_restart = is_rollback or known.is_in_use(self.checksum)
-        for class_name, name in self._changed_defaults(known, id_):
-            default = _default_value(self.owners[id_], class_name, name)
-            first = decode_names(known.union)[id_][class_name].parts[name]
-            differs_at_each_start = _is_generated(default) or (is_restart and _may_be_generated(default, first))
-            if not differs_at_each_start:
-                yield class_name, name
-
-    def _changed_defaults(self, known: KindClasses, id_: int) -> Iterator[tuple[str, str]]:
-        """Yields the fields that are new to the majority, but for which the older rows would show another default."""
-        if not known.classes:
-            return
-        majority = _majority_names(known, id_)
-        recorded = fields_in(decode_names(known.union)[id_])
-        variants = [fields_in(decode_names(each.description)[id_]) for each in known.variants(self.checksum)]
-        dropped = {each.name for each in known.drops if each.machine == id_}
-        for (class_name, name), own in fields_in(names_of(self.owners[id_])).items():
-            first = recorded.get((class_name, name), own)
-            if not first.may_lack or first.default in ("", own.default):
-                continue  # no row lacks the field, or no other default is recorded
-            if class_name in majority:
-                # A decorator that has outlived the drop of its name says nothing about the next use of that name.
-                is_retired = name in majority[class_name].retired and full_name(class_name, name) not in dropped
-                if is_retired or name in majority[class_name].parts:
-                    continue
-            # If a recorded variant has this default already, then the default is not new.
-            if all(each[class_name, name].default != own.default for each in variants):
-                yield class_name, name
-
-    def withdrawn_names(self, known: KindClasses) -> list[Name]:
+    def withdrawn_names(self, known: RecordedSchemas) -> list[Name]:
         """Returns the state machine and the name of each field to which a withdrawn release has given another default."""
-        if not known.classes or known.machines != self.machines:
+        if not known.schemas or known.machines != self.machines:
             return []
         if self.names_in_the_way("", known):
             return []  # the refusal is then about types
-        return [(id_, full_name(*each)) for id_ in self.machines for each in self._withdrawn_defaults(known, id_)]
+        checks = self._checks("", known)
+        return [(check.machine, full_name(*field)) for check in checks for field in check.corrected_defaults()]
 
-    def union_with(self, known: KindClasses) -> str:
-        """Returns the kind's union with this new class."""
+    def names_in_the_way(self, kind: str, known: RecordedSchemas) -> list[str]:
+        """Returns the names that an operator must drop, so that the types of this schema fit."""
+        return [title for check in self._checks(kind, known) for title in check.names_in_the_way()]
+
+    def union_with(self, known: RecordedSchemas) -> str:
+        """Returns the kind's union with this new schema."""
         if not known.revision:
             return self.description
         unions = decode_names(known.union)
         for id_, owner in self.owners.items():
             union = union_of(unions[id_], names_of(owner))
             unions[id_] = union
-            # A field may get its first default in a later class. The rows that lack the field then show that one.
-            for (class_name, name), own in fields_in(names_of(owner)).items():
+            # A field may get its first default in a later release. The rows that lack the field then show that one.
+            for (class_name, name), own in fields_in(bound_by(union, names_of(owner))).items():
                 part = union[class_name].parts[name]
                 if own.default and not part.default:
                     union[class_name].parts[name] = msgspec.structs.replace(part, default=own.default)
         return encode_names(unions)
 
-    def names_in_the_way(self, kind: str, known: KindClasses) -> list[str]:
-        """Returns the names that an operator must drop, so that the types of this class fit."""
-        found = []
-        for id_, union in decode_names(known.union).items():
-            owner = self.owners[id_]
-            names = set()
-            for class_name, name in Changes(union, owner).incompatible_parts():
-                names |= {full_name(class_name, name)} & droppable(union)
-                if class_name == ROOT:
-                    continue
-                # No row would have a value for a field without a default, so the rows must go, too.
-                if union[class_name].sort == TYPED_DICT or not names_of(owner)[class_name].parts[name].default:
-                    names |= holders_of(union, class_name)
-            found += [title_of(kind, self.machines, id_, name) for name in sorted(names)]
-        return found
-
     def new_drops(self, host: ClusterHost) -> DataDrops:
         return DataDrops(host)
 
-
-def _checksum_of(*parts: object) -> str:
-    return hashlib.blake2b(msgspec.json.encode(parts, order="sorted"), digest_size=8).hexdigest()
-
-
-def _without_defaults(names: Names) -> Names:
-    """Returns the names without the values of their defaults. ``declarations_of`` still has the values of enum members."""
-    found = {}
-    for class_name, each in names.items():
-        parts = {}
-        for name, part in each.parts.items():
-            allows = part.allows.replace(f"Literal[{part.default}]", "")  # a default that its annotation does not allow
-            parts[name] = msgspec.structs.replace(part, default="..." if part.default else "", allows=allows)
-        found[class_name] = msgspec.structs.replace(each, parts=parts)
-    return found
+    def _checks(self, kind: str, known: RecordedSchemas) -> list[_MachineCheck]:
+        return [_MachineCheck(self, id_, kind, known) for id_ in self.machines]
 
 
-def _majority_names(known: KindClasses, id_: int) -> Names:
-    return decode_names(known.classes[known.of_majority()].description)[id_]
+class _MachineCheck:
+    """Compares one state machine of a new schema with the recorded schemas of its kind."""
+
+    def __init__(self, schema: Schema, machine: int, kind: str, known: RecordedSchemas) -> None:
+        self.machine, self._kind, self._known = machine, kind, known
+        self._owner = schema.owners[machine]
+        self._union = decode_names(known.union)[machine]
+        self._own = bound_by(self._union, names_of(self._owner))
+        self._changes = Changes(self._union, self._owner)
+        self._variants = [self._names_in(each.description) for each in known.variants(schema.checksum)]
+        #: The names in the schema that most members run. None: a drop has made the cluster forget all schemas.
+        self._majority: Names | None = None
+        if known.schemas:
+            self._majority = self._names_in(known.schemas[known.of_majority()].description)
+
+    def _names_in(self, description: str) -> Names:
+        return bound_by(self._union, decode_names(description)[self.machine])
+
+    def run(self, *, lone: bool) -> list[str]:
+        """Returns the warnings, or raises SchemaDiffers."""
+        title = f"{self._owner.__name__} does not fit the recorded schemas of {kind_title(self._kind)} (see {GUIDE})"
+        only_warns = lone or bool(self._known.restored_from)
+        try:
+            self._changes.check_types()
+            if only_warns:  # a missing default is among the errors about names, but no node can run without it
+                self._changes.check_defaults()
+        except TypeError as error:
+            raise SchemaDiffers(f"{title}: {error}") from None
+        warnings = [
+            f"the default of {full_name(*field)} seems to differ at each start, and the existing data keep its first value. "
+            "If you have corrected it, give the field another name"
+            for field in self._changed_defaults()
+            if _differs_at_each_start(self._default_of(field))
+        ]
+        reasons = ".\n".join([*self._name_errors(), *self._default_errors()])
+        if reasons and not only_warns:
+            raise SchemaDiffers(f"{title}: {reasons}")
+        if reasons and self._known.restored_from:
+            warnings.append(
+                f"a restored cluster takes this schema, but a deployment would refuse it. {title}: {reasons}"
+            )
+        elif reasons and self._known.members:  # a drop may have forgotten the previous schema
+            warnings.append(f"a lone node takes this schema, but a cluster would refuse it. {title}: {reasons}")
+        return warnings
+
+    def _title_of(self, name: str) -> str:
+        return title_of(self._kind, self._known.machines, self.machine, name)
+
+    # -- types
+
+    def names_in_the_way(self) -> list[str]:
+        names = set()
+        for class_name, name in self._changes.incompatible_parts():
+            names |= {full_name(class_name, name)} & droppable(self._union)
+            if class_name == ROOT:
+                continue
+            # No row would have a value for a field without a default, so the rows must go, too.
+            if self._union[class_name].sort == TYPED_DICT or not self._own[class_name].parts[name].default:
+                names |= holders_of(self._union, class_name)
+        return [self._title_of(name) for name in sorted(names)]
+
+    # -- names
+
+    def _name_errors(self) -> Iterator[str]:
+        if self._majority is None or self._variants:  # with a recorded variant, this is a restart or a rollback
+            return
+        try:
+            Changes(_without_dropped_names(self._majority, self._union), self._owner).check_release()
+        except TypeError as error:
+            yield str(error)
+
+    # -- defaults
+
+    def _default_errors(self) -> Iterator[str]:
+        if not (fields := self.corrected_defaults()):
+            return
+        for field in fields:
+            yield self._changes.explain_withdrawn_default(*field)
+        if self._variants:
+            yield "If that default differs at each start, such as a random text or date.today(), also replace it by a constant"
+        titles = [self._title_of(full_name(*field)) for field in fields]
+        yield (
+            "Or DELETE the values of that release: start all nodes with the release before it, and run "
+            f"`paxos admin drop-data {shlex.join(titles)}`, which counts them and asks"
+        )
+
+    def corrected_defaults(self) -> list[_Field]:
+        """Returns the fields whose default seems to correct that of a withdrawn release. The old rows would ignore it."""
+        return [field for field in self._changed_defaults() if not _differs_at_each_start(self._default_of(field))]
+
+    def _changed_defaults(self) -> Iterator[_Field]:
+        """Yields the fields that are new to the majority, but for which the older rows would show another default."""
+        recorded, variants = fields_in(self._union), [*map(fields_in, self._variants)]
+        for field, own in fields_in(self._own).items():
+            first = recorded.get(field, own)
+            rows_show_other = first.may_lack and first.default not in ("", own.default)
+            was_accepted = any(each[field].default == own.default for each in variants)
+            if rows_show_other and not was_accepted and self._is_new_to_majority(*field):
+                yield field
+
+    def _is_new_to_majority(self, class_name: str, name: str) -> bool:
+        """Whether only a withdrawn release has had the field, like ``public`` above. Another field may change its default."""
+        if self._majority is None:
+            return False
+        if (running := self._majority.get(class_name)) is None:
+            return True
+        # A decorator that has outlived the drop of its name says nothing about the next use of that name.
+        dropped = {each.name for each in self._known.drops if each.machine == self.machine}
+        is_retired = name in running.retired and full_name(class_name, name) not in dropped
+        return not (is_retired or name in running.parts)
+
+    def _default_of(self, field: _Field) -> object:
+        class_name, name = field
+        cls = self._owner if class_name == ROOT else rules_of(self._owner).rows.by_name[class_name]
+        make = describe(cls).defaults.get(self._own[class_name].parts[name].name)
+        return None if make is None else make()
 
 
-def _default_value(owner: type, class_name: str, name: str) -> object:
-    cls = owner if class_name == ROOT else rules_of(owner).rows.by_name[class_name]
-    make = describe(cls).defaults.get(names_of(owner)[class_name].parts[name].name)
-    return None if make is None else make()
-
-
-def _is_generated(default: object, levels: int = 4) -> bool:
-    """Whether a clock or chance has made a default, or a part of it. Another such value is no correction of the first one."""
+def _differs_at_each_start(default: object, levels: int = 4) -> bool:
+    """Whether a default has a time with a fraction of a second, or a generated UUID. Any other value may be a correction."""
     if isinstance(default, datetime.datetime | datetime.time):
         return default.microsecond not in (0, datetime.time.max.microsecond)
     if isinstance(default, float):
         return _EARLIEST_CLOCK_SECONDS < default < math.inf and not default.is_integer()
     if isinstance(default, uuid.UUID):
         return default.version is not None
-    return levels > 0 and any(_is_generated(part, levels - 1) for _, part in parts_of(default))
-
-
-def _may_be_generated(default: object, first: StoredPart) -> bool:
-    """A weaker guess than :func:`_is_generated`: whether a default looks like a timestamp or a random token.
-
-    A restart with such a default and a build that corrects only this default are both new variants. Only the value tells them
-    apart. ``first`` has the first recorded default.
-    """
-    is_as_long = len(exact(default)) == len(first.default)
-    if type(default) is int:
-        return is_as_long and len(first.default) >= _GENERATED_INT_CHARS
-    if type(default) is str:
-        is_word = (default[1:].islower() or default.isupper()) and not any(map(str.isdigit, default))
-        return is_as_long and len(default) >= _GENERATED_TOKEN_CHARS and not is_word
-    if type(default) is float:
-        return len(repr(default)) >= _GENERATED_FLOAT_CHARS
-    if type(default) is bytes:
-        return len(default) >= _GENERATED_TOKEN_CHARS
-    return isinstance(default, datetime.date | datetime.time)
+    return levels > 0 and any(_differs_at_each_start(part, levels - 1) for _, part in parts_of(default))
 
 
 def _without_dropped_names(names: Names, union: Names) -> Names:
-    """Returns ``names`` without the retired names whose data an operator has dropped. The next class need not retire them."""
+    """Returns ``names`` without the retired names whose data an operator has dropped. The next release need not retire them."""
     return {
         class_name: msgspec.structs.replace(
             each, retired=[name for name in each.retired if name in union.get(class_name, each).parts]
@@ -279,15 +263,22 @@ def _without_dropped_names(names: Names, union: Names) -> Names:
     }
 
 
-def class_of(machines: Mapping[int, StateMachine]) -> Schema | None:
+def schema_of(machines: Mapping[int, StateMachine]) -> Schema | None:
     """Returns the schema of these state machines, or None if none has a typed class."""
     owners = tuple((id_, owner) for id_ in sorted(machines) if (owner := machines[id_].commands_of) is not None)
-    return _schema_of(owners) if owners else None
+    return _cached_schema(owners) if owners else None
 
 
 @cached
-def _schema_of(owners: tuple[tuple[int, type], ...]) -> Schema:
+def _cached_schema(owners: tuple[tuple[int, type], ...]) -> Schema:
     return Schema(dict(owners))
+
+
+# -- the checksum. A change of these texts gives each schema another one, so all recorded schemas would count as other releases
+
+
+def _checksum_of(*parts: object) -> str:
+    return hashlib.blake2b(msgspec.json.encode(parts, order="sorted"), digest_size=8).hexdigest()
 
 
 def declarations_of(owner: type, default_text: Callable[[object], str] = exact) -> dict[str, str]:

@@ -1,67 +1,89 @@
 """Decides whether a release of the code may lead a group, given the data that the group has stored (rule 89).
 
-A *class* stands for the typed state machines of one release, and a checksum identifies it. A running node (eligibility.py) and
+A *schema* describes the typed state machines of one release, and a checksum identifies it. A running node (eligibility.py) and
 the checks of a rehearsal or a restore (fitting.py) examine the data, and all get their verdict here. The *layout* of a group
-has its recorded types and indexes. A row *fits* a class if the annotations of that class allow its values.
+has its recorded types and indexes. A row *fits* a schema if the types of that schema allow its values.
 
-                                  the running class, or an older one     any other class
-    the layout refuses it         refused                                refused
-    rows do not fit it            leads, with a warning                  refused
+                                  the running schema, one with its types, or a rollback    any other schema
+    the layout refuses it         refused                                                  refused
+    rows do not fit it            leads, with a warning                                    refused
+
+A *rollback* is a schema that the cluster has first seen before the running one. But a group remembers the deployments that have
+never passed the check of its rows. Such a schema is no rollback there when it returns.
 
 **Why a warning is enough.** A call that reads a row which does not fit is refused, so safety does not depend on this verdict.
-The verdict only keeps a new release from failing its callers. It must not block a restart, a failover or a rollback, because the
-group might then have no leader that could correct the rows.
+The verdict only keeps a new release from failing its callers. It must not block a restart, a failover, a rollback or a repair,
+because the group might then have no leader that could correct the rows.
 
-The *running* class of a group is normally that of its leader. During a deployment, a leader with an older class may only *stand
-in* for the new class, which then counts as running too. That happens after a failover when most members have the new class, and
+The *running* schema of a group is normally that of its leader. During a deployment, a leader with an older schema may only *stand
+in* for the new schema, which then counts as running too. That happens after a failover when most members have the new schema, and
 in a new group whose voters do not have it yet.
 """
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from paxos.errors import listed
-from paxos.group.system.kind_classes import KindClasses, are_variants
-from paxos.group.system.records import ClassesSeen
+from paxos.group.system.recorded_schemas import KEPT_SCHEMAS, RecordedSchemas, are_variants
+from paxos.group.system.records import SchemasSeen
 from paxos.typed.tables.dropping import full_name
-from paxos.typed.tables.names import Names, decode_names, fields_in
+from paxos.typed.tables.names import ENUM, Names, bound_by, decode_names, fields_in, without_defaults
 from paxos.typed.tables.stored import StoredState
 from paxos.typed.tables.view import Recorded
 
 
 class Verdict(NamedTuple):
-    """At most one of the texts is set. The class may lead unless there is a ``refusal``."""
+    """At most one of the texts is set. The schema may lead unless there is a ``refusal``."""
 
     refusal: str = ""
     warning: str = ""
 
 
 class Candidate(NamedTuple):
-    """A class that wants to lead a group."""
+    """A schema that wants to lead a group."""
 
     checksum: str
-    known: KindClasses
-    """The cluster's registry of the classes of the group's kind. It numbers them in the order of their first appearance."""
-    seen: ClassesSeen
-    """The group's own record of its running class."""
+    known: RecordedSchemas
+    """The recorded schemas of the group's kind. They are numbered in the order of their first appearance."""
+    seen: SchemasSeen
+    """The group's own record of its running schema."""
 
     def is_running(self) -> bool:
         return any(are_variants(self.checksum, each) for each in self.seen.leaders)
 
     def is_rollback(self) -> bool:
-        """Whether the class was first recorded before the running one."""
+        """Whether the schema was first recorded before the running one, and is not the return of a refused deployment."""
         running = max(map(self.known.shared_number, self.seen.leaders), default=0)
-        own = self.known.shared_number(self.checksum)  # 0 if the class is not recorded
-        return own != 0 and own < running
+        own = self.known.shared_number(self.checksum)  # 0 if the schema is not recorded
+        return own != 0 and own < running and not self.is_unchecked()
+
+    def is_unchecked(self) -> bool:
+        """Whether the group has recorded the schema as a deployment, which has not passed the check of its rows since."""
+        return any(are_variants(self.checksum, each) for each in self.seen.unchecked)
+
+    def unchecked_after(self, *, has_passed: bool) -> tuple[str, ...]:
+        """Returns ``SchemasSeen.unchecked`` for a schema step of this schema."""
+        others = [each for each in self.seen.unchecked if not are_variants(self.checksum, each)]
+        own = [self.checksum] if not has_passed and (self.is_unchecked() or self.needs_fitting_rows()) else []
+        return (*others, *own)[-KEPT_SCHEMAS:]
 
     def needs_fitting_rows(self) -> bool:
-        """No row may block a restart, a failover or a rollback. A call that reads such a row is refused (rule 85)."""
-        return not (self.is_running() or self.is_rollback())
+        """No row may block a restart, a failover, a rollback or a repair. A call that reads such a row is refused (rule 85)."""
+        return not (self.is_running() or self.is_rollback() or self._has_running_types())
+
+    def _has_running_types(self) -> bool:
+        """Whether the schema stores the same types as the running one. It may have the command that corrects a row."""
+        running = [each for leader in self.seen.leaders for each in self.known.variants(leader)[-1:]]
+        own = [_stored_types(each.description, self.known.union) for each in self.known.variants(self.checksum)[-1:]]
+        return any(_stored_types(each.description, self.known.union) in own for each in running)
 
     def leaders_after_takeover(self, voters: Collection[int]) -> tuple[str, ...]:
-        """Returns ``ClassesSeen.leaders`` for the time in which this class leads a group with these voters."""
+        """Returns ``SchemasSeen.leaders`` for the time in which this schema leads a group with these voters."""
         leaders: tuple[str, ...] = (self.checksum,)
         deployed = self.known.last_deployed()
         if self._stands_in_for(deployed, voters):
@@ -71,9 +93,9 @@ class Candidate(NamedTuple):
         return self.seen.leaders if is_unchanged else leaders
 
     def _stands_in_for(self, deployed: str, voters: Collection[int]) -> bool:
-        """Whether the newer class ``deployed`` counts as the running one while this class leads.
+        """Whether the newer schema ``deployed`` counts as the running one while this schema leads.
 
-        Otherwise a row could refuse the newer class when its deployment has left no older node that could correct that row.
+        Otherwise a row could refuse the newer schema when its deployment has left no older node that could correct that row.
         """
         known = self.known
         is_new_group = not self.seen.leaders
@@ -85,19 +107,19 @@ class Candidate(NamedTuple):
         return are_variants(deployed, known.of_majority()) or not has_voter
 
     def verdict(self, layout_error: str, row_error: str) -> Verdict:
-        """The arguments say why the recorded types or an index refuse the class, and why rows do not fit. Each may be empty."""
+        """The arguments say why the recorded types or an index refuse the schema, and why rows do not fit. Each may be empty."""
         if layout_error or (row_error and self.needs_fitting_rows()):
-            return Verdict(refusal=f"the stored data refuse this class: {layout_error or row_error}")
+            return Verdict(refusal=f"the stored data refuse this schema: {layout_error or row_error}")
         if row_error:
             return Verdict(
-                warning=f"this class may lead, but it refuses each call that reads certain values: {row_error}"
+                warning=f"this schema may lead, but it refuses each call that reads certain values: {row_error}"
             )
         return Verdict()
 
     def history_warnings(self, states: Mapping[int, StoredState], description: str) -> Iterator[str]:
-        """Yields the signs that the group has had other releases than the class expects, such as a skipped release.
+        """Yields the signs that the group has had other releases than the schema expects, such as a skipped release.
 
-        ``description`` is that of this class. A class that is running, or that a state has recorded, gets no warnings for it.
+        ``description`` is that of this schema. A schema that is running, or that a state has recorded, gets no warnings for it.
         """
         if self.is_running():
             return
@@ -112,21 +134,36 @@ class Candidate(NamedTuple):
             yield from _other_defaults(stored, shown, own, decode_names(self.known.union or description)[id_])
 
 
+@functools.lru_cache(maxsize=64)
+def _stored_types(description: str, union: str) -> list[Names]:
+    """Returns what decides whether a row fits. That includes the enums of the calls, whose members may be where Any stands."""
+    found, unions = [], decode_names(union)
+    for id_, names in decode_names(description).items():
+        stored = {}
+        for class_name, each in without_defaults(bound_by(unions[id_], names)).items():
+            if each.in_state or each.sort == ENUM:
+                # The code may rename a part.
+                parts = {name: replace(part, name="") for name, part in each.parts.items()}
+                stored[class_name] = replace(each, parts=parts)
+        found.append(stored)
+    return found
+
+
 def _stored_names(names: Names) -> set[str]:
     """Returns the attributes, tables and fields of a state, such as ``orders`` and ``Order.price``."""
     return {full_name(class_name, name) for class_name, each in names.items() if each.in_state for name in each.parts}
 
 
 def _skipped_backfill(stored: Names, shown: Names, own: Names) -> Iterator[str]:
-    """Warns if the class both removes names and adds names. A skipped release may have copied the data between them.
+    """Warns if the schema both removes names and adds names. A skipped release may have copied the data between them.
 
-    ``stored`` has all names that the group has recorded, ``shown`` those of the running class, and ``own`` those of this class.
+    ``stored`` has all names that the group has recorded, ``shown`` those of the running schema, and ``own`` those of this schema.
     """
     hidden = _stored_names(shown) - _stored_names(own)
     unfilled = _stored_names(own) - _stored_names(stored)
     if hidden and unfilled:
         yield (
-            f"the class does not show {listed(sorted(hidden))}, and no command has filled {listed(sorted(unfilled))} "
+            f"the schema does not show {listed(sorted(hidden))}, and no command has filled {listed(sorted(unfilled))} "
             "here. If a release in between has moved these data, run that release first, and repeat its loop"
         )
 
@@ -134,8 +171,8 @@ def _skipped_backfill(stored: Names, shown: Names, own: Names) -> Iterator[str]:
 def _other_defaults(stored: Names, shown: Names | None, own: Names, union: Names) -> Iterator[str]:
     """Warns of each field for which the existing rows will show a default that the programmer may not expect.
 
-    A row that lacks a field shows the first default that its group has recorded. ``shown`` is the running class, or None if the
-    kind has forgotten it. ``union`` has the names of all classes of the kind, each with its first default.
+    A row that lacks a field shows the first default that its group has recorded. ``shown`` is the running schema, or None if the
+    kind has forgotten it. ``union`` has the names of all schemas of the kind, each with its first default.
     """
     in_group = fields_in(stored)
     in_kind = fields_in(union)

@@ -49,6 +49,9 @@ class RowStore:
     def why_unreadable(self, key: object) -> str:
         """Returns why the class cannot hold a row, or "". Unlike a read, this does not refuse the call."""
 
+    def has_only_unknown_classes(self, key: object) -> bool:
+        """Whether a row has a class or a key of a TypedDict that this release lacks, but no value in a hidden field."""
+
     def clear(self) -> None: ...
     def location(self, encoded: bytes) -> str: ...
     def encoded(self, key: object, is_bound: bool = False, is_prefix: bool = False) -> bytes: ...

@@ -338,7 +338,7 @@ cdef class RowStore:
         where = self.location(key) + path_text(found.path)
         if found.expected is None:
             return f"{where} is not a field of {type(found.value).__name__}. Correct the name, or annotate it in that class"
-        return f"{where} is {with_class(found.value)}, but must be {found.expected}. Store such a value, or change the annotation"
+        return f"{where} is {with_class(found.value)}, but must be {found.expected}. Store such a value, or widen the annotation"
 
     cpdef str location(self, bytes encoded):
         try:
@@ -370,6 +370,12 @@ cdef class RowStore:
     def why_unreadable(self, key):
         data = None if self.check is None else self.rows.get((<object>self).encoded(key))
         return self.check.violation(data) if data else ""
+
+    def has_only_unknown_classes(self, key):
+        data = None if self.check is None else self.rows.get((<object>self).encoded(key))
+        if not data or _has_mark(data, self.codec.hiding):
+            return False
+        return bool(_has_mark(data, self.check.marks_of_unknown) and self.check.violation(data))
 
     def scan(self, bytes low, bytes high, bint reverse, bint keys, bint rows, RangeEnd stop):
         cdef Py_ssize_t additions = self.additions
@@ -768,7 +774,7 @@ cdef class TableTransaction:
             (<BaseTable>table).store.check = checks.get(name)
 
     def refuse(self, str why not None):
-        why += ". Use a node with the release that wrote the value, or replace it with a command"
+        why += ". Use a node with the release that wrote the value, or replace it with a command or in `paxos shell`"
         if self.is_open() or self.queries:
             self.misread = why
         return VersionRefused(why)
@@ -948,7 +954,7 @@ cdef class TableTransaction:
 
     cdef bytes encoded_arguments(self, tuple args, dict kwargs):
         try:
-            return self.codec.encode_result([each for each in (*args, *kwargs.values()) if not is_scalar(each)])
+            return (<object>self.codec).classes.encode_result([each for each in (*args, *kwargs.values()) if not is_scalar(each)])
         except Unstorable:
             return None
 

@@ -80,7 +80,9 @@ class AppliedState(Sections, StateMachine):
         )
 
     def read(self, query: Any) -> object:
-        raise NotAvailable("the class of this node is not ready in the group, so it answers no query. Ask another node")
+        raise NotAvailable(
+            "the schema of this node is not ready in the group, so it answers no query. Ask another node"
+        )
 
     def digest(self) -> str:
         """Returns the checksum as a text."""

@@ -36,7 +36,8 @@ def defaults_of(owner: type, codec: RowCodec) -> dict[str, bytes]:
     for stored, name in attribute_names(owner).items():
         if name in makers:
             with contextlib.suppress(Unstorable):  # such a default is a placeholder, which __init__ replaces
-                defaults[stored] = codec.encode_row(getattr(owner, name) if hasattr(owner, name) else makers[name]())
+                default = getattr(owner, name) if hasattr(owner, name) else makers[name]()
+                defaults[stored] = codec.encode_default(owner, name, default)
     return defaults
 
 

@@ -14,6 +14,7 @@ from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.declarations import rules_of
 from paxos.typed.methods import in_transaction
 from paxos.typed.tables._transaction import TRANSACTIONS, RowStore, TableTransaction
+from paxos.typed.tables.attributes import defaults_of
 from paxos.typed.tables.class_indexes import attach_tables, with_class
 from paxos.typed.tables.declared import indexes_of, key_hint, key_type, row_hint, text_of, why_refused
 from paxos.typed.tables.names import shapes_of
@@ -36,6 +37,7 @@ def bind(machine: object) -> None:
     ):  # None: a mixin alone
         return
     rules, view = rules_of(owner), view_of(owner, b"")
+    defaults_of(owner, view.codec)  # refuses a bad default now, and not at the first state
     transaction = TableTransaction(view.codec, frozenset(rules.hints), partial(why_refused, owner))
     for name, shape in row_shapes(owner).items():
         keys, title = key_hint(rules.hints[name]), f"{owner.__name__}.{name}"

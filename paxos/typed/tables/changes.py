@@ -275,9 +275,12 @@ def _retired_too_early(pair: _ClassPair) -> Iterator[str]:
     """Yields an error if the new class retires fields without which the old class cannot read an object."""
     title, old, new = pair
     if required := _required_fields(old, new.retired):
+        harm = "Its callers and a rollback could not read the new objects"
+        if old.parts[required[0]].sort == ATTRIBUTE:
+            harm = "After a rollback, a new group would lack the value"
         yield (
-            f"{title} retires {listed(required)}, but the running release has no default there. Its callers and a rollback "
-            f"could not read the new objects. First deploy a release with a constant default for {listed(required)}"
+            f"{title} retires {listed(required)}, but the running release has no default there. {harm}. "
+            f"First deploy a release with a constant default for {listed(required)}"
         )
 
 
@@ -291,10 +294,10 @@ def _removed_names(old: StoredClass, new: StoredClass) -> list[str]:
 
 
 def _required_fields(old: StoredClass, names: list[str]) -> list[str]:
-    """Returns those of the ``names`` that are fields without a default in the old class. A TypedDict has none."""
+    """Returns those of the ``names`` that are fields or attributes without a default in the old class. A TypedDict has none."""
     if old.sort == TYPED_DICT:
         return []
-    fields = [name for name in names if name in old.parts and old.parts[name].sort == FIELD]
+    fields = [name for name in names if name in old.parts and old.parts[name].sort in (FIELD, ATTRIBUTE)]
     return [name for name in fields if not old.parts[name].default]
 
 

@@ -158,7 +158,7 @@ def layout_after(state: StoredState, drops: Sequence[Drop]) -> bytes:
     if not (names := names & droppable(recorded.names)):
         return state.layout()
     for each in drops:
-        state = state.with_classes(each.kept)
+        state = state.with_schemas(each.kept)
     sweeper = sweeper_for(state.recorded, names)
     forms = {class_name: _form_without(class_name, form, names, sweeper) for class_name, form in recorded.forms.items()}
     tables = {name: table for name, table in state.tables.items() if name not in names}

@@ -42,7 +42,7 @@ def load(machine: object, state: StoredState) -> StoredState:
 def load_alone(machine: object, state: StoredState) -> None:
     """Like :func:`load`, for an object without a node. It records the class, and builds its indexes at once."""
     layout = extended_layout(state, type(machine), "") or state.layout()
-    state = state.copy().laid_out(layout).with_classes([""])
+    state = state.copy().laid_out(layout).with_schemas([""])
     finish_backfills(state)
     load(machine, state)
 

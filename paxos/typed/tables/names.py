@@ -10,7 +10,7 @@
 The keys are *stored names*: the names in the code, unless ``@paxos.stored_as`` keeps an earlier one. A *retired* name belongs
 to a part that was removed with ``@paxos.retired``. The *sort* of a class or a part is what no release may change about it.
 
-Each group, and the cluster's registry of classes, records the *union* of the descriptions of all releases so far
+Each group, and the cluster in its recorded schemas, keeps the *union* of the descriptions of all releases so far
 (:func:`union_of`). changes.py and narrowing.py compare a new class with that union. The descriptions are stored and checksummed,
 so the order of the Structs' fields and the texts of sorts and traits are part of the format.
 """
@@ -25,6 +25,7 @@ from typing import Any, Final, TypeVar, get_args
 import msgspec
 from typing_extensions import is_typeddict
 
+from paxos.typed.codec._shapes import Shape
 from paxos.typed.codec.annotations import AnnotationSite
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.classes import EXTRA, describe, is_foreign, model_slots, private_defaults, type_name
@@ -74,7 +75,7 @@ class StoredClass(msgspec.Struct, frozen=True, array_like=True):
     """By stored name."""
     retired: list[str] = []
     in_state: bool = True
-    """Whether the annotations of the state allow this class. Otherwise only calls and events have it."""
+    """Whether the annotations of the state name this class. Otherwise only calls and events have it, and no row may."""
     is_open: bool = False
     """Whether its objects may have any further attributes."""
     traits: list[str] = []
@@ -94,6 +95,26 @@ def fields_in(names: Names) -> dict[tuple[str, str], StoredPart]:
         for name, part in each.parts.items()
         if part.sort in (ATTRIBUTE, FIELD)
     }
+
+
+def bound_by(union: Names, names: Names) -> Names:
+    """Returns ``names``, in which a class is ``in_state`` if any release has named it there. A row may still have its objects."""
+    return {
+        name: msgspec.structs.replace(each, in_state=each.in_state or union.get(name, each).in_state)
+        for name, each in names.items()
+    }
+
+
+def without_defaults(names: Names) -> Names:
+    """Returns the names without the values of their defaults and of their enum members."""
+    found = {}
+    for class_name, each in names.items():
+        parts = {}
+        for name, part in each.parts.items():
+            allows = part.allows.replace(f"Literal[{part.default}]", "")  # a default that its annotation does not allow
+            parts[name] = msgspec.structs.replace(part, default="..." if part.default else "", allows=allows)
+        found[class_name] = msgspec.structs.replace(each, parts=parts)
+    return found
 
 
 def union_of(old: Names, new: Names) -> Names:
@@ -131,9 +152,9 @@ def names_of(owner: type) -> Names:
     check_stored_names(owner, rules.hints)
     for cls in [each for each in rules.known.classes if not is_foreign(each)]:
         check_stored_names(cls, members_of(cls) if issubclass(cls, enum.Enum) else attributes_of(cls))
-    in_state = {*rules.stored.in_state, *rules.stored.classes_in(rules.attributes.values())}
-    if any(map(_is_open, in_state)):  # an attribute without an annotation can hold an object of any known class
-        in_state |= rules.stored.classes.keys()
+    named = [*rules.stored.in_state, *(cls for cls, site in rules.stored.abstract if site.in_state)]
+    shapes = [*rules.attributes.values(), *(Shape(type_name(cls)) for cls in named)]
+    in_state = {*rules.stored.in_state, *rules.stored.classes_in(shapes, any_is_all=False)}  # with the subclasses
     names = {ROOT: StoredClass("", _by_stored_name(owner, owner, _attributes(owner)), sorted(retired_of(owner)))}
     for cls in [each for each in {**rules.stored.classes, **rules.stored.fields} if not is_foreign(each)]:
         if issubclass(cls, enum.Enum):

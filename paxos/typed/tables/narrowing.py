@@ -64,7 +64,7 @@ class Narrowing:
         stored = rules_of(owner).stored
         self._union, self._own, self._owner, self.codec = union, names_of(owner), owner, codec
         self._types, self._shapes = TypeOrder([*stored.classes, *stored.fields]), shapes_of(owner)
-        # Also the classes that only calls name, because a command may store their objects where Any stands.
+        # Also the classes that only calls name, because a command may store their enum members where Any stands.
         names = [name for name, each in union.items() if name != ROOT and (each.in_state or each.sort != TYPED_DICT)]
         known = [name for name in names if name in self._own]
         self._unknown = [name for name in names if name not in self._own and union[name].sort != TYPED_DICT]

@@ -32,7 +32,7 @@ from paxos.typed.codec._shapes import ABSENT
 from paxos.typed.codec._values import FIELD_TAG, NO_VALUE, Codec, Layout
 from paxos.typed.codec.class_codec import ClassCodec, completion_of, resets_of, setter_of, stand_in, stands_for
 from paxos.typed.codec.classes import FIELDS_SET, describe, model_slots, tuple_fields
-from paxos.typed.codec.errors import Malformed, Unknown, Unstorable
+from paxos.typed.codec.errors import Malformed, Unbound, Unknown, Unstorable
 from paxos.typed.codec.stored_names import renames_of, retired_of, stored_name
 from paxos.typed.tables.hidden_values import HiddenValues
 
@@ -112,10 +112,12 @@ class RowCodec(Codec):
     """Writes and reads rows with some ``classes``. It adds their new names to the ``recorded`` forms. Any thread may use it.
 
     A stand-in takes the place of each class or member that ``classes`` lacks. Raises TypeError if a class cannot have its form.
+    No annotation of the state names the ``unbound`` classes. A release may change them freely, so no row may have their objects.
     """
 
-    def __init__(self, classes: ClassCodec, recorded: Mapping[str, Form] = {}) -> None:
+    def __init__(self, classes: ClassCodec, recorded: Mapping[str, Form] = {}, unbound: Set[str] = frozenset()) -> None:
         self.classes, self.url_prefix = classes, classes.url_prefix
+        self._unbound = unbound
         #: By the stored name of the class.
         self.forms = dict(recorded)
         self._names: dict[bytes, str] = {}  # the stored name of each class, by its class_id()
@@ -153,7 +155,7 @@ class RowCodec(Codec):
             # Two sorts of defaults are not recorded. One that cannot be stored belongs to the code, and is never part of a row.
             # One that is beyond the reader's limits for defaults is written into each row instead.
             with contextlib.suppress(Unstorable, Malformed):
-                data = self.encode_row(make())
+                data = self.encode_row(make()) if name in self._unbound else self.encode_default(cls, field, make())
                 self.check_default(data)
                 defaults[stored_name(cls, field)] = data
         defaults |= {each: self.encode_row(b"" if each == FIELDS_SET else None) for each in model_slots(cls)}
@@ -164,6 +166,13 @@ class RowCodec(Codec):
             raise TypeError(f"{name} has too many fields, or is stored with another built-in base. Use another class")
         fillers = {field: data for field, data in defaults.items() if fields.get(field) in (None, NO_VALUE)}
         self.forms[name] = Form(base_of(cls), fields, dict(sorted((fillers | (old.fillers if old else {})).items())))
+
+    def encode_default(self, cls: type, field: str, default: object) -> bytes:
+        """Raises Unstorable for a marker. Raises a plain TypeError for an unbound class, whose next release could change rows."""
+        try:
+            return self.encode_row(default)
+        except Unbound as error:
+            raise TypeError(f"the default of {cls.__name__}.{field} {error}") from None
 
     def _hidden_in(self, name: str, cls: type) -> frozenset[str]:
         return retired_of(cls).union(self.forms[name].fields).difference(_names_in_code(cls), [FIELDS_SET])
@@ -200,6 +209,8 @@ class RowCodec(Codec):
         cls = type(value)
         text = self.name_of(cls, value)
         name = self._names[text]
+        if name in self._unbound:
+            raise Unbound(value)
         if name in self.classes.by_name:
             self._record(cls)  # the default of another class may need this form first
         if (form := self.forms.get(name)) is None:

@@ -3,7 +3,7 @@
 Nothing here needs the user's classes. So a node can apply write sets and make checkpoints whichever release it runs, and a tool
 can work on a state without the code. applied_state.py keeps a :class:`StoredState`, which has two halves:
 
-    the layout      the schema, the first defaults, the list of the tables, and the recorded classes with their indexes;
+    the layout      the names, the first defaults, the list of the tables, and the covered schemas with their indexes;
                     no command changes it, and a schema change replaces it as a whole
     the sections    sorted maps from bytes to bytes, which write sets change: one for the attributes, one for each table,
                     two for each index, and one for the cursors of the backfills
@@ -185,7 +185,7 @@ class StoredState(NamedTuple):
         tables = {name: each._replace(indexes=indexes[name]) for name, each in self.tables.items()}
         return self._replace(tables=tables, classes=classes, backfills=backfills)
 
-    def with_classes(self, kept: Container[str]) -> StoredState:
+    def with_schemas(self, kept: Container[str]) -> StoredState:
         """Returns a state that has forgotten all other classes, and the indexes that only they have."""
         return self.with_indexes({checksum: each for checksum, each in self.classes.items() if checksum in kept})
 
@@ -229,7 +229,7 @@ class StoredState(NamedTuple):
     def index_state(self, checksum: str) -> IndexState:
         """Returns the worst state among the indexes of a class. It reads no row."""
         if checksum not in self.classes:
-            return IndexState(False, False, "the group has not recorded the class yet")
+            return IndexState(False, False, "the group has not recorded the schema yet")
         states = [self.state_of(name, index) for name, index in self.classes[checksum].items()]
         return max(states, key=lambda each: (each.is_refused, not each.is_complete), default=IndexState(True))
 

@@ -12,7 +12,7 @@ import msgspec
 
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables.changes import Changes
-from paxos.typed.tables.names import ROOT, Names, names_of, union_of
+from paxos.typed.tables.names import ENUM, ROOT, Names, names_of, union_of
 from paxos.typed.tables.narrowing import Narrowing, RowCheck
 from paxos.typed.tables.row_codec import Form, RowCodec
 
@@ -48,7 +48,8 @@ class View:
         if old.names != own:
             Changes(old.names, owner).check_types()
         self.names = union_of(old.names, own)
-        self.codec = RowCodec(rules_of(owner).rows, old.forms)
+        unbound = {name for name, each in self.names.items() if not each.in_state and each.sort != ENUM}
+        self.codec = RowCodec(rules_of(owner).rows, old.forms, unbound)
         #: Whether a row may have other bytes than its object would get from this class.
         self.has_changed = self.names != own or bool(self.codec.hiding)
         #: For each attribute and table in which another class can store more than this one allows, by its name in the code.

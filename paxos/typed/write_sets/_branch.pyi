@@ -6,7 +6,7 @@ from typing import Final, final
 from typing_extensions import disjoint_base
 
 from paxos.group.system.machines import Machines
-from paxos.group.system.records import ClassesSeen
+from paxos.group.system.records import SchemasSeen
 from paxos.typed.tentative import Tentative
 
 __test__: dict[str, str]
@@ -59,7 +59,7 @@ class Branch:
         """Whether the open write set is the last one. It then takes no further request."""
     @property
     def runs_calls(self) -> bool: ...
-    def end_with(self, seen: ClassesSeen, layouts: Mapping[int, bytes]) -> None:
+    def end_with(self, seen: SchemasSeen, layouts: Mapping[int, bytes]) -> None:
         """Puts these into the open write set. The classes must then be loaded anew, so it is the last one."""
     def retry_timers(self) -> None: ...
     def run(self, into: int, values: list[bytes], until: int | None) -> None:

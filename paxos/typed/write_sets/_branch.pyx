@@ -96,7 +96,7 @@ cdef class Branch:
                 self._timers[id_] = Timers(id_, state, self._context, self._running, agreed.pauses.get(id_, {}), note_failure)
 
     cpdef end_with(self, seen, layouts):
-        """Makes the open write set the last one. It sets ``agreed.classes_seen`` to ``seen``, and replaces these layouts."""
+        """Makes the open write set the last one. It sets ``agreed.schemas_seen`` to ``seen``, and replaces these layouts."""
         self._seen = seen
         self._layouts = layouts
         self.is_over = True
@@ -160,7 +160,7 @@ cdef class Branch:
     def _do_backfill_page(self):
         self._wants_page = False
         # The value does not change. But each node reviews its eligibility after a write set that has one.
-        self._seen = self._system.agreed.classes_seen
+        self._seen = self._system.agreed.schemas_seen
         for machine, state in self.states.items():
             self._share_limit(machine)
             state.do_backfill_page()
@@ -214,7 +214,7 @@ cdef class Branch:
         """
         if step.seen is None:
             self._wants_page = True  # the next write set does it, because a page must come before the calls
-        elif step.basis == self._view.basis(self._system.agreed.classes_seen):
+        elif step.basis == self._view.basis(self._system.agreed.schemas_seen):
             self.end_with(step.seen, step.layouts)
         return Answered(0, b"", [])
 
@@ -284,12 +284,12 @@ cdef class Branch:
             # This branch cannot call wake_at(), so it repeats the applied values.
             due, pauses = self._system.agreed.due, self._system.agreed.pauses
 
-        # Only the first write set of a group, and one with a schema step, has a value for `agreed.classes_seen`.
-        classes_seen = self._seen
-        if classes_seen is not None:
+        # Only the first write set of a group, and one with a schema step, has a value for `agreed.schemas_seen`.
+        schemas_seen = self._seen
+        if schemas_seen is not None:
             self._seen = None
-            leaders_before = self._system.agreed.classes_seen.leaders
-            is_takeover = leaders_before != () and classes_seen.leaders != leaders_before
+            leaders_before = self._system.agreed.schemas_seen.leaders
+            is_takeover = leaders_before != () and schemas_seen.leaders != leaders_before
             if pauses and is_takeover:
                 due, pauses = 0, {}  # another class leads, which may have fixed the timers. So they are tried again at once
             for machine, layout in self._layouts.items():
@@ -304,7 +304,7 @@ cdef class Branch:
         self._tip = self._context.write_set_id
         requests, self._requests = self._requests, []
         cdef bytes write_set = WriteSet(
-            pending.base, self._tip, self._steady, self._time, due, requests, changes, pauses, classes_seen, work
+            pending.base, self._tip, self._steady, self._time, due, requests, changes, pauses, schemas_seen, work
         ).encode()
 
         pending.id = self._tip

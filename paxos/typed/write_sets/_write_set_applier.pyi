@@ -10,7 +10,7 @@ from paxos.group.system.system_machine import SystemMachine
 from paxos.machine.statemachine import StateMachine
 from paxos.native.engine._receiver import CallAccounting
 from paxos.native.engine.engine_events import RequestEnd
-from paxos.typed.releases.class_view import ClassView
+from paxos.typed.releases.schema_view import SchemaView
 from paxos.typed.tables.applied_state import AppliedState
 
 __test__: dict[str, str]
@@ -32,7 +32,7 @@ class WriteSetApplier(CallAccounting):
     def calls(self) -> int:
         """The number of calls in the valid write sets of the last instance."""
     @property
-    def view(self) -> ClassView: ...
+    def view(self) -> SchemaView: ...
     @property
     def states(self) -> dict[int, AppliedState]: ...
     @property

@@ -19,7 +19,7 @@ from paxos.group.system import records as r
 from paxos.group.system.answers import DONE, FULL, LOST, TAKEN, AnswerCode
 from paxos.native.engine.engine_events import NOT_AVAILABLE_CODE, UNKNOWN_CODE, RequestEnd
 from paxos.typed.bookkeeping import join_node
-from paxos.typed.releases.class_view import ClassView
+from paxos.typed.releases.schema_view import SchemaView
 
 # The answer to the requests of a void write set. Another attempt of their calls may be in a valid one.
 VOID = RequestEnd(UNKNOWN_CODE)
@@ -43,7 +43,7 @@ cdef class WriteSetApplier(CallAccounting):
         self._system = system
         for machine in machines.values():
             join_node(machine)
-        self.view = ClassView(machines, checksum)
+        self.view = SchemaView(machines, checksum)
         self.states = self.view.states
         self.reads_wait, self.watchers = True, []
         self._emit = {id_: partial(system.events.add, id_) for id_ in machines}

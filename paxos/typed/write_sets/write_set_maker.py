@@ -25,8 +25,8 @@ from paxos.group._run_queue import RunQueue
 from paxos.group.applying.applier import Applier
 from paxos.group.calls.proposals import give_back
 from paxos.group.leader_work import LeaderWork
-from paxos.group.system.kind_classes import KindClasses
 from paxos.group.system.machines import ValueBlocked
+from paxos.group.system.recorded_schemas import RecordedSchemas
 from paxos.group.system.records import CALLS_ID, SYSTEM_ID, WRITE_SET_ID_BYTES, Calls, KeyedCalls, SchemaStep
 from paxos.group.system.timers import how_to_resume
 from paxos.machine.statemachine import urgent_calls
@@ -119,8 +119,8 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
     def refusal(self) -> str:
         return self.eligibility.refusal
 
-    def set_classes(self, classes: KindClasses, refusal: SchemaDiffers | None) -> None:
-        self.eligibility.set_classes(classes, refusal)
+    def set_schemas(self, classes: RecordedSchemas, refusal: SchemaDiffers | None) -> None:
+        self.eligibility.set_schemas(classes, refusal)
 
     def follow_leader(self, leader: int, round_: int) -> None:
         """Forgets all requests if the ballot has changed. The engine has then passed them on to the next leader."""
@@ -239,7 +239,7 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
             self.eligibility.refuse_first_state(error)
             return None
         if not self._agreed.has_begun:
-            branch.end_with(self.eligibility.next_classes_seen(as_leader=True), {})
+            branch.end_with(self.eligibility.next_schemas_seen(as_leader=True), {})
         if runs_calls and not self._has_run_calls:
             self._has_run_calls = True
             branch.retry_timers()  # this process may have a corrected body, which no checksum shows

@@ -18,7 +18,7 @@ from paxos.group.system.replication import Replication
 from paxos.group.system.results import OtherResults
 from paxos.group.system.system_machine import SystemMachine
 from paxos.machine.statemachine import StateMachine
-from paxos.typed.releases.schema import class_of
+from paxos.typed.releases.schema import schema_of
 from paxos.typed.tables.stored import tables_in
 from paxos.typed.write_sets._write_set_applier import WriteSetApplier
 
@@ -39,7 +39,7 @@ class WriteSetReplication(WriteSetApplier, Replication):
 
     def __init__(self, machines: Mapping[int, StateMachine], system: SystemMachine) -> None:
         bare = system.agreed.machines  # without the wrappers of the simulator
-        own_class = class_of(bare)
+        own_class = schema_of(bare)
         super().__init__(bare, system, "" if own_class is None else own_class.checksum)
         self.takers = {WRITE_SETS_ID: self}
         self.large = {id_ for id_, machine in bare.items() if tables_in(machine)}

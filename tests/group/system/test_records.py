@@ -34,7 +34,7 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.JoinParts(1, 2, 3, 4, b"v"), fixed("01060000", "01000000", "0200000000000000", "03000000", "04000000", "76")),
     (r.Knows(1, "ab", {"": (1, 2)}, {"": "c"}), tagged(
         '{"type":"Knows","node":1,"incarnation":"ab","spans":{"":[1,2]},"classes":{"":"c"}}')),
-    (r.AddClass("k", 4, 3, 1, [2], (0,), "c", "d", "u"), tagged(
+    (r.AddSchema("k", 4, 3, 1, [2], (0,), "c", "d", "u"), tagged(
         '{"type":"AddClass","kind":"k","revision":4,"instance":3,"node":1,"members":[2],"machines":[0],"checksum":"c",'
         '"description":"d","union":"u"}')),
     (r.DropNames("k", 4, (r.Drop(b"id", 0, "A.b", 2, ("c",)),), ["d"], "u"), tagged(
@@ -62,7 +62,8 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     (r.SetHosts(1, [2]), tagged('{"type":"SetHosts","group":1,"hosts":[2],"placement":0}')),
     (r.SetVoters(1, None), tagged('{"type":"SetVoters","group":1,"voters":null,"wanted":0,"placement":null}')),
     (r.NewEpoch(7, "", True, "cd"), tagged('{"type":"NewEpoch","least":7,"paused":true,"cluster":"cd"}')),
-    (r.SchemaStep(b"b", {3: b"l"}, r.ClassesSeen(("c",), 4, 5)), fixed("011c0000", "93c40162", "8103c4016c", "9391a1630405")),
+    (r.SchemaStep(b"b", {3: b"l"}, r.SchemasSeen(("c",), 4, 5, ("u",))),
+     fixed("011c0000", "93c40162", "8103c4016c", "9491a163040591a175")),
     (r.CheckAgain(), tagged('{"type":"CheckAgain"}')),
     (r.Resume(), tagged('{"type":"Resume"}')),
     (r.ResetTime(), tagged('{"type":"ResetTime"}')),
@@ -74,10 +75,10 @@ WRITTEN: list[tuple[r.Record, bytes]] = [
     ),
     (r.GiveBack(2), fixed("011a0000", "02000000")),
     (
-        r.WriteSet(b"a" * 16, b"b" * 16, 1, 2, None, [r.Answered(3, b"r", [b"o", 6])], {3: b"c"}, {}, r.ClassesSeen((), 4, 5),
+        r.WriteSet(b"a" * 16, b"b" * 16, 1, 2, None, [r.Answered(3, b"r", [b"o", 6])], {3: b"c"}, {}, r.SchemasSeen((), 4, 5),
                  {7: (8, 9)}),
         fixed("01190000", "9ac410", "61" * 16, "c410", "62" * 16, "0102c0", "919303c4017292c4016f06", "8103c40163",
-              "8093900405", "8107920809"),
+              "809490040590", "8107920809"),
     ),
     (r.AbandonKey(4, 5, 6, b"k" * 16), fixed("01180000", "0400000000000000", "0500000000000000", "06000000", "6b" * 16)),
     (r.Calls(1, 2, 3, b"c" * 16, 4, 5, 6, b"v"), fixed(

@@ -314,6 +314,10 @@ class Narrow(Bank):
     total: Literal[0, 107]
 
 
+class Defaulted(Bank):
+    total: int = 0
+
+
 class Notes(paxos.Replicated):
     notes: int = 0
 
@@ -346,6 +350,7 @@ def test_a_violation_is_said_before_anything_changes(world: World) -> None:
 def test_retired_data_do_not_look_empty_without_a_warning(world: World) -> None:
     async def main() -> None:
         source = await world.source()
+        await roll_in(world, Defaulted)
         await roll_in(world, Moved)
         assert "does not show total, and no command has filled notes" in (await world.restore(source, Moved)).warning
 
@@ -397,7 +402,7 @@ def test_a_copy_of_the_first_group_follows_its_code(world: World, deploy_first: 
 def test_another_kind_needs_the_code_of_the_first_group(world: World) -> None:
     async def main() -> None:
         source = await world.source("")
-        with pytest.raises(paxos.ConfigError, match="the nodes run another class"):
+        with pytest.raises(paxos.ConfigError, match="the nodes run another schema"):
             await world.restore(source, Bank, "interest")
         await world.restore(source, Bank, "bank")
         assert await world.balances() == {7}
@@ -449,9 +454,39 @@ class Reused(Notes):
     total: str = ""
 
 
+class Revived(Notes):
+    total: int = 0
+
+
+def test_a_restore_warns_of_a_name_that_was_dropped_since_and_is_in_use_again(world: World) -> None:
+    async def warns(source: GroupSource, code: type) -> bool:
+        restored = await world.restore(source, code)
+        await world.node(1).drop_group("new")
+        return "total was dropped after this state" in (restored.warning or "")
+
+    async def main() -> None:
+        source = await world.source()
+        await roll_in(world, Defaulted)
+        assert not await warns(source, Defaulted)
+        await roll_in(world, Moved)
+        await world.node(1).admin.drop_data(await world.node(1).admin.unused_data())
+        assert not await warns(source, Moved)
+        await roll_in(world, Revived)
+        assert await warns(source, Revived)
+        for name in "old", "newer":  # one has done the drop, and the other never had the old values
+            group = await world.node(1).create_group(name, kind="bank")
+            await group.execute(Revived.note())
+            await group.admin.checkpoint()
+            with newest_checkpoint(world, 1, name) as later:
+                assert not await warns(later, Revived)
+
+    world.run(main())
+
+
 def test_a_rehearsal_counts_a_drop_that_the_group_still_owes_but_a_restore_does_not(world: World) -> None:
     async def main() -> None:
         source, admin = await world.source(), lambda: world.node(1).admin
+        await roll_in(world, Defaulted)
         await roll_in(world, Moved)
         await admin().drop_data(await admin().unused_data())
         source.classes = world.cluster.replicas[0].groups.first.agreed.versions.classes

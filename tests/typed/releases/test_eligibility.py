@@ -17,7 +17,7 @@ import paxos
 from nodes import DEADLINE, book
 from paxos.group.calls.proposals import Proposals
 from paxos.group.system.records import ASK_TIME, NewEpoch, SchemaStep
-from paxos.node.cluster.known_classes import KnownClasses
+from paxos.node.cluster.known_schemas import KnownSchemas
 from paxos.node.cluster.versions import Versions
 from paxos.node.status.node_statistics import take_snapshot
 from paxos.remote.metrics.health import Health, health_in
@@ -112,7 +112,7 @@ class Shops(SimCluster):
     def recorded(self, group: str) -> int:
         return len(self.runtime(1, group).applier.machines.system.replication.states[0].classes)
 
-    def alarmed(self, node: int, cause: str = "class-refused") -> list[str]:
+    def alarmed(self, node: int, cause: str = "schema-refused") -> list[str]:
         alarms = self.node(node)._runtime.survey.own_facts(0).alarms
         return [each.group or "" for each in alarms if each.active and each.cause == cause]
 
@@ -316,15 +316,13 @@ def test_the_rows_are_checked_at_each_deployment(group: str, count: int, nodes: 
     Shops(nodes=count).play(story)
 
 
-def test_a_class_that_was_recorded_before_the_running_one_gets_an_alarm_in_place_of_its_refusal() -> None:
+def test_a_refused_release_is_no_rollback_until_it_has_passed() -> None:
     async def story(sim: Shops) -> None:
         await sim.spoil("near")
-        with pytest.raises(paxos.SchemaDiffers, match="stored data refuse"):
-            await sim.roll(Narrow, 3)
-        await sim.roll(Larger, 3, 2, 1)
-        await sim.roll(Narrow, 3)
-        await sim.sleep(1)
-        assert (sim.alarmed(3, "rows-do-not-fit"), await sim.put("near", 3)) == (["near"], "Larger")
+        for _ in range(2):
+            with pytest.raises(paxos.SchemaDiffers, match="stored data refuse"):
+                await sim.roll(Narrow, 3)
+            await sim.roll(Larger, 3, 2, 1)
 
     Shops().play(story)
 
@@ -367,7 +365,7 @@ def test_an_old_copy_of_the_classes_does_not_turn_a_rollback_into_a_deployment()
             await sim.install(node, Old)
         await sim.node(2).wait_ready(30)
         await sim.spoil("near")
-        with mock.patch.object(KnownClasses, "_refresh"):
+        with mock.patch.object(KnownSchemas, "_refresh"):
             node = await sim.start(3)
             await sim.sleep(5)
             assert sim.alarmed(3) == []
@@ -452,7 +450,7 @@ def test_writes_do_not_make_a_failed_scan_run_all_the_time() -> None:
 def test_a_leader_with_old_news_forgets_no_class() -> None:
     async def story(sim: Shops) -> None:
         write_set_maker = sim.runtime(1, "near").leader_work
-        with mock.patch.object(write_set_maker, "set_classes"):
+        with mock.patch.object(write_set_maker, "set_schemas"):
             state = write_set_maker.eligibility._view.states[0]
             before = state.layout_changes
             await sim.install(3, Unique)
@@ -466,11 +464,11 @@ def test_a_leader_with_old_news_forgets_no_class() -> None:
 def test_the_revision_of_another_epoch_does_not_keep_a_class_out() -> None:
     async def story(sim: Shops) -> None:
         group = sim.runtime(1, "near")
-        group.leader_work.set_classes(replace(group.leader_work.eligibility._registry, revision=1000), None)
+        group.leader_work.set_schemas(replace(group.leader_work.eligibility._recorded, revision=1000), None)
         own = group.leader_work.eligibility
-        group.tasks.start(own._request_schema_step({}, own.next_classes_seen()))
+        group.tasks.start(own._request_schema_step({}, own.next_schemas_seen()))
         await sim.sleep(1)
-        assert group.agreed.classes_seen.revision == 1000
+        assert group.agreed.schemas_seen.revision == 1000
         group.tasks.start(group.proposals.commit(NewEpoch(0).encode(), group.peers.deadline(1)))
         await sim.roll(Larger, 3)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import copy
 import functools
 import random
+import re
 from collections import Counter
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
@@ -48,6 +49,8 @@ class M(paxos.Replicated):
     def update(self, key: int, form: Form) -> None:
         for name in {names}:
             setattr(self.rows[key], name, getattr(form, name))
+    @paxos.command
+    def other_{command}(self) -> None: ...
     @paxos.query
     def get(self, key: int) -> dict[str, Any]:
         return vars(self.rows[key])
@@ -60,14 +63,19 @@ class Release:
     """Each name with its default. None: the field is required."""
     retired: frozenset[str] = frozenset()
     is_narrow: bool = False
+    command: int = 0
 
     @property
     def defaults(self) -> dict[str, int | None]:
         return dict(self.fields)
 
     @property
-    def shape(self) -> object:
+    def types(self) -> object:
         return tuple((name, default is None) for name, default in self.fields), self.retired, self.is_narrow
+
+    @property
+    def shape(self) -> object:
+        return self.types, self.command
 
 
 @functools.cache
@@ -80,6 +88,7 @@ def code_of(release: Release) -> dict[str, Any]:
         fields="; ".join(fields),
         form="; ".join(f"{name}: int = {default or 0}" for name, default in release.fields),
         names=[*release.defaults],
+        command=release.command,
     )
     return module(text)
 
@@ -88,8 +97,11 @@ def code_of(release: Release) -> dict[str, Any]:
 class GroupModel:
     rows: dict[int, dict[str, Any]] = field(default_factory=dict)
     first_defaults: dict[str, int] = field(default_factory=dict)
+    names: set[str] = field(default_factory=set)
+    unchecked: set[object] = field(default_factory=set)
 
     def record(self, release: Release) -> None:
+        self.names |= release.defaults.keys()
         defaults = {name: default for name, default in release.fields if default is not None}
         self.first_defaults = defaults | self.first_defaults
 
@@ -104,17 +116,21 @@ class GroupModel:
         return all(self.shown(key, release) for key in self.rows)
 
     def drop(self, name: str) -> None:
+        self.names.discard(name)
         for values in self.first_defaults, *self.rows.values():
             values.pop(name, None)
 
 
 FIRST = Release((("a", None),))
-#: Releases that are deployed before the random steps. Those alone retire a name and then forget it once in 100 histories.
-OPENINGS = (
+NARROW, WITH_B = replace(FIRST, is_narrow=True), Release((("a", None), ("b", 0)))
+#: The releases and steps before the random steps. Those alone reach some verdicts only once in 100 histories, or never.
+OPENINGS: tuple[tuple[Release | str, ...], ...] = (
     (),
     (),
     (),
     (Release((("a", None), ("b", 0), ("c", 0))), Release((("a", None), ("c", 0)), retired=frozenset("b"))),
+    (NARROW, replace(FIRST, command=1), "write", NARROW, replace(NARROW, command=1)),
+    (WITH_B, "restore", replace(FIRST, retired=frozenset("b")), "drop", WITH_B, "restore"),
 )
 
 
@@ -123,9 +139,9 @@ class History(SimCluster):
         super().__init__(code_of(FIRST)["M"], kinds={"k": code_of(FIRST)["M"]}, seed=seed, limit=10_000)
         self.dice, self.log, self.stack, self.hits = random.Random(seed), log, stack, Counter[str]()
         self.running, self.tried, self.recorded = FIRST, [FIRST], [FIRST]
-        self.kind, self.names, self.dropped = GroupModel(), {"a"}, set[str]()
-        self.groups = {"": GroupModel()}
-        self.backups: list[tuple[GroupSource, GroupModel, Release]] = []
+        self.kind, self.dropped = GroupModel(names={"a"}), list[str]()
+        self.groups = {"": GroupModel(names={"a"})}
+        self.backups: list[tuple[GroupSource, GroupModel, Release, int]] = []
 
     def at(self, node: int, group: str) -> Any:
         return self.node(node).group(group) if group else self.node(node)
@@ -142,20 +158,31 @@ class History(SimCluster):
         if not self.number(new):
             if old.defaults.keys() - new.defaults.keys() - new.retired:
                 return "lacks the stored name"
-            if (old.retired & self.names) - new.defaults.keys() - new.retired:
+            if (old.retired & self.kind.names) - new.defaults.keys() - new.retired:
                 return "again, so that"
             if any(old.defaults.get(name, 0) is None for name in new.retired):
                 return "has no default there"
         for name, default in new.fields:
             accepted = [each.defaults[name] for each in self.recorded if each.shape == new.shape]
-            is_known = name in old.defaults or name in old.retired - self.dropped
+            is_known = name in old.defaults or name in old.retired - {*self.dropped}
             if not is_known and default not in (self.kind.first_defaults.get(name, default), *accepted):
                 return "withdrawn release"
         return ""
 
+    def rows_refuse(self, new: Release, running: Release, group: GroupModel) -> bool:
+        if group.fits(new) or new.shape == running.shape:
+            return False
+        if new.types == running.types:
+            self.hits["same types"] += 1
+            return False
+        if self.number(new) > self.number(running):
+            return True
+        self.hits["refused again"] += new.shape in group.unchecked
+        return new.shape in group.unchecked
+
     def edited(self, release: Release) -> Release:
         fields, name = release.defaults, self.dice.choice("abc")
-        match self.dice.randrange(8):
+        match self.dice.randrange(10):
             case 0 | 1 | 2:
                 fields[name] = self.dice.choice([0, 0, 1, 1, None])
                 release = replace(release, retired=release.retired - {name})
@@ -165,6 +192,8 @@ class History(SimCluster):
             case 5:
                 fields.pop(name, None)
                 release = replace(release, retired=release.retired - {name})
+            case 6 | 7:
+                release = replace(release, command=self.dice.randrange(3))
             case _:
                 release = replace(release, is_narrow=not release.is_narrow)
         return replace(release, fields=tuple(sorted(fields.items())))
@@ -216,13 +245,14 @@ class History(SimCluster):
         self.tried.append(new)
         if not (expected := self.schema_refusal(new)):
             self.recorded.append(new)
-            self.names |= new.defaults.keys()
             for each in self.kind, *self.groups.values():
                 each.record(new)
-            if self.number(new) > self.number(self.running) and not all(
-                each.fits(new) for each in self.groups.values()
-            ):
-                expected = "stored data refuse"
+            for each in self.groups.values():
+                if self.rows_refuse(new, self.running, each):
+                    each.unchecked.add(new.shape)
+                    expected = "stored data refuse"
+                elif each.fits(new):
+                    each.unchecked.discard(new.shape)
         refusal = await self.canary(new)
         assert expected in refusal if expected else not refusal, (self.running, new)
         self.hits[expected or "accepted"] += 1
@@ -231,9 +261,7 @@ class History(SimCluster):
                 await self.create_group(new)
             await self.write()
             await self.check_values(3, new)
-            may_finish = self.number(new) <= self.number(self.running) or all(
-                each.fits(new) for each in self.groups.values()
-            )
+            may_finish = not any(self.rows_refuse(new, self.running, each) for each in self.groups.values())
             if may_finish and self.dice.random() < chance_to_finish:
                 await self.roll(new, 2, 1)
                 self.running = new
@@ -254,17 +282,16 @@ class History(SimCluster):
             for each in self.kind, *self.groups.values():
                 each.drop(name)
             self.recorded = [each for each in self.recorded if name not in each.defaults]
-            self.names.discard(name)
-            self.dropped.add(name)
+            self.dropped.append(name)
             self.hits["drops"] += 1
 
     async def restore(self) -> None:
         """Makes a backup, and restores any one as a group."""
         source = self.stack.enter_context(await self.checkpoint(""))
-        self.backups.append((source, copy.deepcopy(self.groups[""]), self.running))
-        source, saved, then = self.dice.choice(self.backups)
+        self.backups.append((source, copy.deepcopy(self.groups[""]), self.running, len(self.dropped)))
+        source, saved, then, earlier_drops = self.dice.choice(self.backups)
         (model := copy.deepcopy(saved)).record(self.running)
-        is_taken = model.fits(self.running) or self.number(self.running) <= self.number(then)
+        is_taken = not self.rows_refuse(self.running, then, model)
         name = f"g{len(self.groups)}"
         async with await self.connect(1) as client:
             restoring = GroupRestore(functools.partial(call, client), source, name).run(code_of(self.running)["M"])
@@ -274,6 +301,10 @@ class History(SimCluster):
                 return
             warning = (await restoring).warning or ""
         self.groups[name] = model
+        model.unchecked.discard(self.running.shape)
+        revived = saved.names & self.running.defaults.keys() & {*self.dropped[earlier_drops:]}
+        assert {*re.findall(r"Row\.(\w) was dropped", warning)} == revived
+        self.hits["revived names"] += len(revived)
         assert ("would not fit" not in warning) == model.fits(self.running)
         for each in self.running.defaults.keys() - then.defaults.keys():
             usual = self.running.defaults[each], self.kind.first_defaults.get(each)
@@ -310,11 +341,11 @@ class History(SimCluster):
                     found = None
                 assert found == model.shown(key, release), (name, key, release)
 
-    async def play(self, opening: tuple[Release, ...]) -> None:
+    async def play(self, opening: tuple[Release | str, ...]) -> None:
         logger.setLevel("WARNING")  # the simulator silences the log while it runs
-        for release in opening:
+        for step in opening:
             await self.write()
-            await self.release(release, chance_to_finish=1)
+            await (getattr(self, step)() if isinstance(step, str) else self.release(step, chance_to_finish=1))
             await self.sleep(2)
         for _ in range(STEPS):
             await self.write()
@@ -346,5 +377,6 @@ def test_a_history_changes_no_value_silently(seed: int, caplog: pytest.LogCaptur
 def test_many_histories_reach_each_verdict(first: int, caplog: pytest.LogCaptureFixture) -> None:
     assert play(range(first, first + 100), caplog).keys() == {
         "accepted", "lacks the stored name", "again, so that", "has no default there", "withdrawn release",
-        "stored data refuse", "warnings", "drops", "restores", "old callers refused",
+        "stored data refuse", "warnings", "drops", "restores", "old callers refused", "same types", "refused again",
+        "revived names",
     }  # fmt: skip

@@ -116,7 +116,7 @@ def test_a_name_never_gets_an_incompatible_type(place: str, old: str, new: str, 
         ("class A: __slots__ = («→'y',»)", "t: paxos.Table[int, A]", "A.y is new, and no constructor"),
         ("class A(pydantic.BaseModel): «_x: int = 0→...»", "t: paxos.Table[int, A]", "lacks the stored name _x"),
         ("class A(pydantic.BaseModel«, extra='allow'→»): ...", "t: paxos.Table[int, A]", "Keep it a pydantic model with extra"),
-        ("class A: ...\n@dataclass\nclass B: «x→y»: int", "t: paxos.Table[int, A]; emits = B", "B lacks the stored name x"),
+        ("class A: ...\n@dataclass\nclass B: «x→y»: int", "t: paxos.Table[int, A]; emits = B", "B.y is new, so the kept"),
         (
             "class C(enum.Enum): X = «1→2»; Y = «2→1»\nclass A(pydantic.BaseModel, use_enum_values=True): c: C",
             "t: paxos.Table[int, A]", "C.X has the value 2, which a model with use_enum_values stores for Y",

@@ -15,8 +15,8 @@ import paxos
 from campaign.brought_back import newest_checkpoint
 from commands import printed
 from nodes import DEADLINE, book
-from paxos.group.system.kind_classes import KEPT_CLASSES, KEPT_VARIANTS, KindClasses, are_variants
-from paxos.group.system.records import AddClass
+from paxos.group.system.recorded_schemas import KEPT_SCHEMAS, KEPT_VARIANTS, RecordedSchemas, are_variants
+from paxos.group.system.records import AddSchema
 from paxos.logger import logger
 from paxos.offline import restore
 from paxos.offline.rehearsal import Rehearsal, rehearse
@@ -59,7 +59,7 @@ class Kind:
     """The table of a kind with three members, without a cluster."""
 
     def __init__(self, *releases: Any) -> None:
-        self.known = KindClasses()
+        self.known = RecordedSchemas()
         for code in releases:
             self.start(code, 1, 2, 3)
 
@@ -68,8 +68,8 @@ class Kind:
         if not self.known.number(own.checksum):
             self.warnings = own.validate("", self.known)
             union = own.union_with(self.known)
-            record = AddClass("", 0, 0, nodes[0], [1, 2, 3], (0,), own.checksum, own.description, union)
-            self.known = self.known.with_class(record)
+            record = AddSchema("", 0, 0, nodes[0], [1, 2, 3], (0,), own.checksum, own.description, union)
+            self.known = self.known.with_schema(record)
         for node in nodes:
             self.known = self.known.with_member(node, own.checksum)
 
@@ -81,8 +81,8 @@ class Kind:
     def only_warns_elsewhere(self, code: Any) -> None:
         refusal, own = self.refusal(code), Schema({0: code})
         (alone,), (restored,) = own.validate("", self.known, lone=True), own.validate("", self.known.after_restore())
-        assert alone == f"a lone node takes this class, but a cluster would refuse it. {refusal}"
-        assert restored == f"a restored cluster takes this class, but a deployment would refuse it. {refusal}"
+        assert alone == f"a lone node takes this schema, but a cluster would refuse it. {refusal}"
+        assert restored == f"a restored cluster takes this schema, but a deployment would refuse it. {refusal}"
 
 
 def decorators_in(text: str) -> str:
@@ -119,6 +119,9 @@ async def rehearsed(cluster: SimCluster, code: Any) -> Rehearsal:
         ("str = 'read_write'", "str = 'owner_only'"),
         ("str = 'v1'", "str = 'v2'"),
         ("str = 'level-10'", "str = 'level-1'"),
+        ("str = 'Europe/Berlin'", "str = 'Europe/London'"),
+        ("int = 50_000_000_000", "int = 10_000_000_000"),
+        ("datetime.date = datetime.date(2099, 1, 1)", "datetime.date = datetime.date(2027, 2, 1)"),
         ("int = 10 << 30", "int = 1 << 30"),
         ("float = 0.5", "float = 0.25"),
         ("bytes = b'a'", "bytes = b'b'"),
@@ -218,6 +221,9 @@ GENERATED = [
     "tuple = (1, (uuid.uuid4(),))",
     "float = int(time.time()) + random.uniform(0.1, 0.9)",
     "str = uuid.uuid4()",
+]
+#: These differ at each start, too. But their values look like those of a correction.
+LOOK_CONSTANT = [
     "str = uuid.uuid4().hex",
     "float = random.random() + 0.1",
     "int = time.time_ns()",
@@ -226,13 +232,13 @@ GENERATED = [
 ]
 
 
-@pytest.mark.parametrize("default", [*GENERATED, "int = random.randrange(1000)"])
+@pytest.mark.parametrize("default", [*GENERATED, *LOOK_CONSTANT, "int = random.randrange(1000)"])
 def test_a_default_that_differs_at_each_start_blocks_no_rollback(default: str) -> None:
     body = f"at: {default}\n    @paxos.command\n    def stamp(self, at: {default}) -> None: ..."
     kind = Kind(release(f"x: {default}", body=body))
-    for start in range(KEPT_CLASSES + 3 if default.startswith("uuid") else 3):
+    for start in range(KEPT_SCHEMAS + 3 if default.startswith("uuid") else 3):
         kind.start(release(f"x: {default}; y: int = 0", body=body), start % 3 + 1)
-    assert len(kind.known.classes) <= 1 + KEPT_VARIANTS
+    assert len(kind.known.schemas) <= 1 + KEPT_VARIANTS
     kind.start(release(f"x: {default}", body=body), 1)
     assert [kind.known.number(kind.known.members[node]) for node in (1, 2, 3)] == [1, 2, 2]
     assert kind.known.number(kind.known.of_majority()) == kind.known.last_number == 2
@@ -246,9 +252,10 @@ def test_a_new_field_with_such_a_default_is_deployed_and_restarted(default: str)
         assert len(kind.warnings) == warnings
 
 
-def test_a_default_that_varies_but_looks_constant_is_replaced() -> None:
-    (kind := Kind(PLAIN)).start(release("x: int = 4711"), 1)
-    refusal = kind.refusal(release("x: int = 4712"))
+@pytest.mark.parametrize("default", LOOK_CONSTANT)
+def test_a_default_that_varies_but_looks_constant_is_replaced(default: str) -> None:
+    (kind := Kind(PLAIN)).start(release(f"x: {default}"), 1)
+    refusal = kind.refusal(release(f"x: {default}"))
     assert "replace it by a constant" in refusal
     kind.start(release("x: int = 0", decorators_in(refusal)), 1, 2, 3)
 
@@ -298,8 +305,17 @@ def test_a_required_field_gets_a_default_before_it_is_retired(field: str) -> Non
     kind.start(release("y: int = 0", decorators_in(kind.refusal(release("y: int = 0")))), 1)
 
 
-@pytest.mark.parametrize("body", ["x: paxos.Table[int, int]", "x: int\n    def __init__(self): self.x = 1"])
-def test_tables_and_attributes_are_retired_at_once(body: str) -> None:
+def test_an_attribute_gets_a_default_before_it_is_retired() -> None:
+    kind = Kind(release(body="x: int\n    def __init__(self): self.x = 1"))
+    retiring = release(decorator=decorators_in(kind.refusal(PLAIN)))
+    assert "a new group would lack the value. First deploy a release with a constant default" in kind.refusal(retiring)
+    kind.only_warns_elsewhere(retiring)
+    kind.start(release(body="x: int = 1"), 1, 2, 3)
+    kind.start(retiring, 1)
+
+
+@pytest.mark.parametrize("body", ["x: paxos.Table[int, int]", "x: int = 1"])
+def test_a_table_and_an_attribute_with_a_default_are_retired_at_once(body: str) -> None:
     kind = Kind(release(body=body))
     kind.start(release(decorator=decorators_in(kind.refusal(PLAIN))), 1)
 

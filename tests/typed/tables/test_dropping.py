@@ -11,7 +11,7 @@ import pydantic
 import paxos
 from dropped_names import NAMES, Retired, Retyped, Shop
 from lone_leader import LoneLeader
-from paxos.group.system.kind_classes import KindClasses
+from paxos.group.system.recorded_schemas import RecordedSchemas
 from paxos.group.system.records import Drop
 from paxos.machine.context import Context
 from paxos.typed.releases.schema import Schema
@@ -180,7 +180,7 @@ def test_a_table_is_in_the_way_if_its_rows_cannot_do_without_a_name() -> None:
         (Tag, OtherTag, Tag("a", 1), ["Tag.note", "rows"]),
     ):
         before, after = holding(old, [row]), holding(new)
-        assert Schema({0: after}).names_in_the_way("", KindClasses(union=Schema({0: before}).description)) == names
+        assert Schema({0: after}).names_in_the_way("", RecordedSchemas(union=Schema({0: before}).description)) == names
         drop(leader := LoneLeader(before()), *names)
         leader.lead(after)
         assert len(leader.view.rows) == 0

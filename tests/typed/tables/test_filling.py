@@ -81,7 +81,7 @@ class Group:
 
     def forget(self, cls: Any) -> None:
         state = self.applied.pinned()
-        self.lay_out(state.with_classes(state.classes.keys() - {cls.__module__}).layout())
+        self.lay_out(state.with_schemas(state.classes.keys() - {cls.__module__}).layout())
 
     def fill(self, cls: Any) -> Any:
         self.record(cls)
@@ -228,7 +228,7 @@ def test_leaders_take_turns_and_each_index_equals_a_fresh_one(seeds: range, monk
         for step in range(200):
             take_step(rng, group, seen)
             state = group.applied.pinned()
-            assert content(state) == content(state.with_classes([]).with_indexes(state.classes)), (seed, step)
+            assert content(state) == content(state.with_schemas([]).with_indexes(state.classes)), (seed, step)
             found = group.state_of(cls := rng.choice([*classes()]))
             seen["refusal"] += found.is_refused
             if found.is_complete:

@@ -1,13 +1,13 @@
-"""The cluster's schema registry: the releases of the code that each typed kind has had, and which member runs which (rule 84).
+"""The *recorded schemas*: the releases of the code that each typed kind has had, and which member runs which (rule 84).
 
-A *kind* is the type of a group. A *class* stands for all typed state machines of a kind in one release, and a checksum identifies
-it. The registry is replicated state of the *first group*, which holds the cluster's metadata. version_table.py changes it when it
-applies a record, so the methods here must be deterministic. typed/releases/schema.py validates a new class against it.
+A *kind* is the type of a group. A *schema* describes all typed state machines of a kind in one release, and a checksum identifies
+it. The recorded schemas are replicated state of the *first group*, which holds the cluster's metadata. version_table.py changes
+them when it applies a record, so the methods here must be deterministic. typed/releases/schema.py validates a new schema.
 
-The descriptions of the classes are opaque texts here. Only ``paxos.typed`` can read them. So a node whose state machines take
-bytes, and a tool, keep the same registry as all other nodes without that package.
+The descriptions are opaque texts here. Only ``paxos.typed`` can read them. So a node whose state machines take bytes, and a tool,
+keep the same recorded schemas as all other nodes without that package.
 
-Classes that differ only in the values of their defaults are *variants*, and share a number. With ``datetime.now()`` as a default,
+Schemas that differ only in the values of their defaults are *variants*, and share a number. With ``datetime.now()`` as a default,
 each start of one release is another variant. A *drop* is an operator's order to delete the stored values of a name.
 """
 
@@ -22,19 +22,19 @@ import msgspec
 from msgspec.structs import replace
 
 from paxos.errors import SchemaDiffers, kind_title, listed
-from paxos.group.system.records import AddClass, Drop, DropNames
+from paxos.group.system.records import AddSchema, Drop, DropNames
 from paxos.logger import logger
 from paxos.native.log import quarantine_mark
 from paxos.native.log._python_files import Files
 from paxos.native.protocol._codec import checksum as crc_of
 
-#: A kind keeps this many of its newest classes, and those of its members.
-KEPT_CLASSES: Final = 32
-#: A kind keeps this many variants of each of these classes, and those of its members.
+#: A kind keeps this many of its newest schemas, and those of its members.
+KEPT_SCHEMAS: Final = 32
+#: A kind keeps this many variants of each of these schemas, and those of its members.
 KEPT_VARIANTS: Final = 4
 #: The checksums of variants are equal up to this mark.
 VARIANT_MARK: Final = "-"
-#: The file beside the checkpoints has a copy of the classes, so that ``open`` can validate its own without reading the log.
+#: The file beside the checkpoints has a copy of the schemas, so that ``open`` can validate its own without reading the log.
 FILE: Final = "classes"
 #: This file has only the drops that an operator has ordered while the node was stopped (rule 90).
 DROPS_FILE: Final = "drops"
@@ -42,138 +42,140 @@ _HEAD: Final = struct.Struct("<I16s")  # the checksum of the rest, and the clust
 
 
 def are_variants(checksum: str, other: str) -> bool:
-    """Whether two classes differ at most in the values of their defaults."""
+    """Whether two schemas differ at most in the values of their defaults."""
     return checksum.partition(VARIANT_MARK)[0] == other.partition(VARIANT_MARK)[0]
 
 
-class RecordedClass(msgspec.Struct, frozen=True, array_like=True):
-    """One class of a kind."""
+class RecordedSchema(msgspec.Struct, frozen=True, array_like=True):
+    """One schema of a kind."""
 
     number: int
-    """Classes are numbered from 1, in the order of their first appearance."""
+    """Schemas are numbered from 1, in the order of their first appearance."""
     description: str
 
 
-class KindClasses(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The classes of one kind. Each change makes a new object, so other threads may read an old one."""
+class RecordedSchemas(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The schemas of one kind. Each change makes a new object, so other threads may read an old one."""
 
     revision: int = 0
-    """Rises with each change. 0: the kind has no class."""
+    """Rises with each change. 0: the kind has no schema."""
     machines: tuple[int, ...] = ()
     """The ids of the typed state machines."""
-    classes: dict[str, RecordedClass] = {}
+    schemas: dict[str, RecordedSchema] = msgspec.field(default={}, name="classes")  # the stored spelling
     """By checksum, the oldest first."""
     last_number: int = 0
     union: str = ""
-    """Describes the stored names of all classes, including those that are no longer kept."""
+    """Describes the stored names of all schemas, including those that are no longer kept."""
     members: dict[int, str] = {}
-    """The checksum of the last recorded class that each member has run. The member that has last changed it comes last."""
+    """The checksum of the last recorded schema that each member has run. The member that has last changed it comes last."""
     drops: tuple[Drop, ...] = ()
     restored_from: str = ""
-    """After a restore or a recovery, until a member has a recorded class: the checksum of the old majority's class."""
+    """After a restore or a recovery, until a member has a recorded schema: the checksum of the old majority's schema."""
 
     def number(self, checksum: str) -> int:
-        """Returns the number of a class, or 0 if it is not recorded."""
-        found = self.classes.get(checksum)
+        """Returns the number of a schema, or 0 if it is not recorded."""
+        found = self.schemas.get(checksum)
         return 0 if found is None else found.number
 
-    def variants(self, checksum: str) -> list[RecordedClass]:
-        """Returns the recorded variants of a class, the oldest first. The class itself need not be recorded."""
-        return [each for other, each in self.classes.items() if are_variants(checksum, other)]
+    def variants(self, checksum: str) -> list[RecordedSchema]:
+        """Returns the recorded variants of a schema, the oldest first. The schema itself need not be recorded."""
+        return [each for other, each in self.schemas.items() if are_variants(checksum, other)]
 
     def shared_number(self, checksum: str) -> int:
-        """Returns the number of any variant of a class, or 0."""
+        """Returns the number of any variant of a schema, or 0."""
         return self.number(checksum) or max((each.number for each in self.variants(checksum)), default=0)
 
     def is_in_use(self, checksum: str) -> bool:
-        """Whether a member has a variant of a class."""
+        """Whether a member has a variant of a schema."""
         return any(are_variants(checksum, each) for each in self.members.values())
 
     def has_drop(self, drop: Drop) -> bool:
         return any(each.id == drop.id for each in self.drops)
 
     def of_majority(self) -> str:
-        """Returns the checksum of the class that most members run, and of the older one in a tie.
+        """Returns the checksum of the schema that most members run, and of the older one in a tie.
 
-        Without members, the newest class counts. Without classes, the text is empty.
+        Without members, the newest schema counts. Without schemas, the text is empty.
         """
-        if self.restored_from in self.classes:
+        if self.restored_from in self.schemas:
             return self.restored_from
         if not self.members:
-            return max(self.classes, key=self.number, default="")
+            return max(self.schemas, key=self.number, default="")
         counts = Counter(map(self.number, self.members.values()))
         return max(sorted(self.members.values()), key=lambda each: (counts[self.number(each)], -self.number(each)))
 
     def last_deployed(self) -> str:
-        """Returns the checksum of the class to which a deployment or a rollback is moving the members, or ""."""
+        """Returns the checksum of the schema to which a deployment or a rollback is moving the members, or ""."""
         return next(reversed(self.members.values()), "")
 
     def _members_with(self, node: int, checksum: str) -> dict[int, str]:
-        """Returns ``members`` with this class for ``node``. A change of its release moves the node to the end of the order."""
+        """Returns ``members`` with this schema for ``node``. A change of its release moves the node to the end of the order."""
         members = dict(self.members)
         if not are_variants(members.get(node, checksum), checksum):
             del members[node]
         return members | {node: checksum}
 
-    def after_restore(self) -> KindClasses:
+    def after_restore(self) -> RecordedSchemas:
         return replace(self, restored_from=self.of_majority())
 
-    def of_members(self, nodes: Collection[int]) -> KindClasses:
+    def of_members(self, nodes: Collection[int]) -> RecordedSchemas:
         """Returns a copy without the nodes that have left the cluster."""
         return replace(self, members={node: each for node, each in self.members.items() if node in nodes})
 
-    def with_member(self, node: int, checksum: str | None) -> KindClasses:
-        """Records the class of a member, if the registry has that class. None: the member lacks the kind."""
+    def with_member(self, node: int, checksum: str | None) -> RecordedSchemas:
+        """Records the schema of a member, if that schema is recorded. None: the member lacks the kind."""
         members = dict(self.members)
         restored_from = self.restored_from
         if checksum is None:
             members.pop(node, None)
-        elif checksum in self.classes:
+        elif checksum in self.schemas:
             members = self._members_with(node, checksum)
             restored_from = ""
         revision = self.revision if members == self.members else self.revision + 1
         return replace(self, revision=revision, members=members, restored_from=restored_from)
 
-    def with_class(self, record: AddClass) -> KindClasses:
-        """Adds a class, and forgets old ones."""
+    def with_schema(self, record: AddSchema) -> RecordedSchemas:
+        """Adds a schema, and forgets old ones."""
         number = self.shared_number(record.checksum) or self.last_number + 1
         added = replace(
             self,
             machines=record.machines,
-            classes=self.classes | {record.checksum: RecordedClass(number, record.description)},
+            schemas=self.schemas | {record.checksum: RecordedSchema(number, record.description)},
             last_number=max(number, self.last_number),
             members=self.of_members(record.members)._members_with(record.node, record.checksum),
             restored_from="",
         )
-        return added._without(added.classes.keys() - added._kept(), record.union)
+        return added._without(added.schemas.keys() - added._kept(), record.union)
 
     def _kept(self) -> set[str]:
-        """Returns the checksums of the classes that must not be forgotten; see ``KEPT_CLASSES`` and ``KEPT_VARIANTS``."""
+        """Returns the checksums of the schemas that must not be forgotten; see ``KEPT_SCHEMAS`` and ``KEPT_VARIANTS``."""
         by_number: dict[int, list[str]] = {}
-        for checksum, each in self.classes.items():
+        for checksum, each in self.schemas.items():
             by_number.setdefault(each.number, []).append(checksum)
         kept = set(self.members.values())
-        for number in sorted(by_number)[-KEPT_CLASSES:]:
+        for number in sorted(by_number)[-KEPT_SCHEMAS:]:
             kept.update(by_number[number][-KEPT_VARIANTS:])
         return kept
 
-    def with_drops(self, record: DropNames) -> KindClasses:
-        """Adds drops, and forgets the classes that have their names."""
+    def with_drops(self, record: DropNames) -> RecordedSchemas:
+        """Adds drops, and forgets the schemas that have their names."""
         return replace(self, drops=(*self.drops, *record.drops))._without(record.forgotten, record.union)
 
-    def _without(self, forgotten: Collection[str], union: str) -> KindClasses:
-        classes = {checksum: each for checksum, each in self.classes.items() if checksum not in forgotten}
-        members = {node: checksum for node, checksum in self.members.items() if checksum in classes}
-        return replace(self, revision=self.revision + 1, classes=classes, union=union, members=members)
+    def _without(self, forgotten: Collection[str], union: str) -> RecordedSchemas:
+        schemas = {checksum: each for checksum, each in self.schemas.items() if checksum not in forgotten}
+        members = {node: checksum for node, checksum in self.members.items() if checksum in schemas}
+        return replace(self, revision=self.revision + 1, schemas=schemas, union=union, members=members)
 
 
-NO_CLASSES: Final = KindClasses()
+NO_SCHEMAS: Final = RecordedSchemas()
 
 
-def other_machines(kind: str, known: KindClasses, ids: Collection[int], *, used: bool = False) -> SchemaDiffers | None:
+def other_machines(
+    kind: str, known: RecordedSchemas, ids: Collection[int], *, used: bool = False
+) -> SchemaDiffers | None:
     """Returns the error for code whose typed state machines have other ``ids`` than those of a kind, or None.
 
-    ``used`` says that the kind already has a state. A used kind without a class has state machines that take bytes.
+    ``used`` says that the kind already has a state. A used kind without a schema has state machines that take bytes.
     """
     differing = sorted({*ids} ^ {*known.machines})
     if not differing or not (known.revision or used):
@@ -198,8 +200,8 @@ def drop_count_text(values: int) -> str:
     return f"The drop would delete {values:,} stored {'value' if values == 1 else 'values'}"
 
 
-def read_classes(files: Files, cluster_token: str, name: str = FILE) -> dict[str, KindClasses]:
-    """Returns the classes in the file, by kind. The log and the checkpoints have them, too, so a corrupt file does no harm."""
+def read_schemas(files: Files, cluster_token: str, name: str = FILE) -> dict[str, RecordedSchemas]:
+    """Returns the schemas in the file, by kind. The log and the checkpoints have them, too, so a corrupt file does no harm."""
     if name not in files.names():
         return {}
     try:
@@ -210,13 +212,13 @@ def read_classes(files: Files, cluster_token: str, name: str = FILE) -> dict[str
             raise ValueError("its checksum is wrong")
         if cluster.hex() != cluster_token:
             return {}
-        return msgspec.json.decode(data[_HEAD.size :], type=dict[str, KindClasses])
+        return msgspec.json.decode(data[_HEAD.size :], type=dict[str, RecordedSchemas])
     except (OSError, ValueError, struct.error) as error:
         logger.warning("%s/%s is corrupt, so this node does without it: %s", files.path, name, error)
         return {}
 
 
-def write_classes(files: Files, cluster_token: str, classes: Mapping[str, KindClasses], name: str = FILE) -> None:
+def write_schemas(files: Files, cluster_token: str, schemas: Mapping[str, RecordedSchemas], name: str = FILE) -> None:
     """Replaces the file durably. Raises OSError."""
-    data = bytes.fromhex(cluster_token) + msgspec.json.encode(classes)
+    data = bytes.fromhex(cluster_token) + msgspec.json.encode(schemas)
     quarantine_mark.replace(files, name, struct.pack("<I", crc_of(data)) + data)

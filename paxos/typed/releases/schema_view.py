@@ -1,8 +1,8 @@
-"""Lets the class of this process show the applied state of a group, as soon as the layout has that class (rule 89).
+"""Lets this process show the applied state of a group, as soon as the layout has the schema of its release (rule 89).
 
-The *class* stands for the state machines of this process's release. The *layout* is the stored schema of a state machine, with
-the list of the classes that it has recorded. The applied state is only bytes. To *show* it is to give the user's object access to
-these bytes, so that it can answer queries. eligibility.py has the stages through which a class goes.
+The *layout* of a state machine has its stored names, tables and indexes, and lists the schemas that it covers. The applied state
+is only bytes. To *show* it is to give the user's object access to these bytes, so that it can answer queries. eligibility.py has
+the stages through which a schema goes.
 """
 
 from __future__ import annotations
@@ -12,21 +12,21 @@ from hashlib import blake2b
 
 import msgspec
 
-from paxos.group.system.records import ClassesSeen
+from paxos.group.system.records import SchemasSeen
 from paxos.machine.statemachine import StateMachine
 from paxos.typed.bookkeeping import applied_state
 from paxos.typed.tables.loading import extended_layout
 
 
-class ClassView:
-    """The typed ``machines`` of one group. ``checksum`` names their class, and is empty in a tool that has no class."""
+class SchemaView:
+    """The typed ``machines`` of one group. ``checksum`` names their schema, and is empty in a tool without the code."""
 
     __slots__ = ("_compared", "_violation", "checksum", "extended", "machines", "states")
 
     def __init__(self, machines: Mapping[int, StateMachine], checksum: str) -> None:
         self.machines, self.checksum = machines, checksum
         self.states = {id_: applied_state(machine) for id_, machine in machines.items()}
-        #: The layouts that would record the class, for each state machine that lacks it.
+        #: The layouts that would record the schema, for each state machine that lacks it.
         self.extended: dict[int, bytes] = {}
         self._violation = ""
         self._compared: list[int] = []
@@ -44,7 +44,7 @@ class ClassView:
         return True
 
     def _compare(self) -> None:
-        """Compares the class with the layouts. That is too slow for each write set, so it happens once for each layout."""
+        """Compares the schema with the layouts. That is too slow for each write set, so it happens once for each layout."""
         layouts = [state.layout_changes for state in self.states.values()]
         if layouts == self._compared:
             return
@@ -57,18 +57,18 @@ class ClassView:
             self.extended, self._violation = {}, str(error)
 
     def refusal(self) -> str:
-        """Returns why the stored types or an index refuse the class, or ""."""
+        """Returns why the stored types or an index refuse the schema, or ""."""
         if self._violation or self.extended:
             return self._violation
         indexes = [state.index_state(self.checksum) for state in self.states.values()]
         return next((each.text for each in indexes if each.is_refused), "")
 
     def unfinished_index(self) -> str:
-        """Describes an index of the recorded class that is not complete. Returns "" if there is none."""
+        """Describes an index of the recorded schema that is not complete. Returns "" if there is none."""
         indexes = [state.index_state(self.checksum) for state in self.states.values()]
         return next((each.text for each in indexes if not each.is_complete), "")
 
-    def basis(self, seen: ClassesSeen) -> bytes:
+    def basis(self, seen: SchemasSeen) -> bytes:
         """Returns the checksum of all from which a schema step is computed."""
         layouts = [self.states[id_].present().layout() for id_ in sorted(self.states)]
         return blake2b(msgspec.msgpack.encode((seen, layouts)), digest_size=16).digest()

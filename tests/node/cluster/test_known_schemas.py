@@ -19,11 +19,11 @@ from nodes import DEADLINE, Cluster, book, run, until
 from paxos.group.system import records as r
 from paxos.group.system.agreed import Agreed
 from paxos.group.system.group_table import GroupTable
-from paxos.group.system.kind_classes import FILE, KEPT_CLASSES, KindClasses, read_classes
 from paxos.group.system.machines import Machines
+from paxos.group.system.recorded_schemas import FILE, KEPT_SCHEMAS, RecordedSchemas, read_schemas
 from paxos.group.system.skip_list import SkipList
-from paxos.node.cluster.extension import class_of
-from paxos.node.cluster.known_classes import KnownClasses
+from paxos.node.cluster.extension import schema_of
+from paxos.node.cluster.known_schemas import KnownSchemas
 from paxos.node.status.overview import take_overview
 from paxos.offline import Recovery, make_cluster, restore
 from paxos.testing import SimCluster, simulate
@@ -139,11 +139,11 @@ def numbers(world: SimCluster, kind: str = "") -> list[int]:
     """Returns the class of each member, as `paxos status` has it."""
     overview = take_overview(world.node(1)._runtime, 0)
     assert overview is not None
-    return [member.classes.get(kind, 0) for member in overview.members]
+    return [member.schemas.get(kind, 0) for member in overview.members]
 
 
-def first_class(instance: int, kind: str = "") -> r.AddClass:
-    return r.AddClass(kind, 0, instance, 1, [], (0,), "checksum", "description", "union")
+def first_class(instance: int, kind: str = "") -> r.AddSchema:
+    return r.AddSchema(kind, 0, instance, 1, [], (0,), "checksum", "description", "union")
 
 
 # -- at open
@@ -373,7 +373,7 @@ def test_the_function_of_a_kind_is_called_once_for_each_group(tmp_path: Path) ->
         for name in "ab":
             node.create_group(name, kind="shop", timeout=DEADLINE).execute(Shop.add(1), timeout=DEADLINE)
         assert [shop.total for shop in made] == [1, 1]
-        a, b = (class_of(node.group(name)._calls.group.agreed.machines) for name in "ab")
+        a, b = (schema_of(node.group(name)._calls.group.agreed.machines) for name in "ab")
         assert a is b is not None
         assert node.group("a")._calls.group.agreed.versions.classes == {}
 
@@ -395,11 +395,11 @@ def test_a_new_class_needs_the_names_of_the_class_that_most_members_run(kind: st
         assert numbers(world, kind) == [1, 2, 2]
         overview = take_overview(world.node(1)._runtime, 0)
         assert overview is not None
-        assert overview.waiting[-1].endswith("is in progress: class 1 on node 1; class 2 on nodes 2, 3")
+        assert overview.waiting[-1].endswith("is in progress: schema 1 on node 1; schema 2 on nodes 2, 3")
         await deploy(Shop, 3)  # a known class always starts
         await deploy(OtherSecond, 2)  # a corrected build replaces the canary
         assert numbers(world, kind) == [1, 3, 1]
-        with pytest.raises(paxos.SchemaDiffers, match=r"Counted does not fit the earlier.*comment is stored as `str`"):
+        with pytest.raises(paxos.SchemaDiffers, match=r"Counted does not fit the recorded.*comment is stored as `str`"):
             await deploy(Counted, 2)
 
     play(story, kinds={"shop": Shop})
@@ -449,15 +449,15 @@ def test_a_build_that_does_not_open_records_none_of_its_classes() -> None:
 
 def test_of_two_classes_that_were_validated_at_once_only_one_is_recorded() -> None:
     agreed, known = Agreed({}, {}, first=True), first_class(0, "k")
-    agreed.change_classes(0, known, has_groups=False)
+    agreed.change_schemas(0, known, has_groups=False)
     for checksum in "ab":
-        agreed.change_classes(1, msgspec.structs.replace(known, revision=1, checksum=checksum), has_groups=False)
-    assert list(agreed.versions.classes["k"].classes) == ["checksum", "a"]
+        agreed.change_schemas(1, msgspec.structs.replace(known, revision=1, checksum=checksum), has_groups=False)
+    assert list(agreed.versions.classes["k"].schemas) == ["checksum", "a"]
 
 
 def test_a_kind_whose_groups_take_bytes_gets_no_class() -> None:
     agreed = Agreed({}, {}, first=True)
-    agreed.change_classes(0, first_class(0, "k"), has_groups=True)
+    agreed.change_schemas(0, first_class(0, "k"), has_groups=True)
     assert not agreed.versions.classes
 
 
@@ -487,11 +487,11 @@ def test_a_corrupt_file_is_ignored_although_it_can_be_decoded(tmp_path: Path) ->
 
 def test_the_file_is_written_again_after_an_error() -> None:
     async def story(world: SimCluster) -> None:
-        with mock.patch("paxos.node.cluster.known_classes.write_classes", side_effect=OSError("no space")):
+        with mock.patch("paxos.node.cluster.known_schemas.write_schemas", side_effect=OSError("no space")):
             await roll(world, Second)
         await world.sleep(2)
         engine = world.node(1)._runtime.first.engine
-        assert read_classes(engine.files(), engine.node.cluster_token())[""].last_number == 2
+        assert read_schemas(engine.files(), engine.node.cluster_token())[""].last_number == 2
 
     play(story, nodes=1)
 
@@ -574,11 +574,11 @@ def test_calls_during_a_deployment_are_applied_once_or_leave_their_keys_unused(s
 
 
 def test_old_classes_are_kept_within_bounds_or_while_a_member_has_them() -> None:
-    known = KindClasses()
+    known = RecordedSchemas()
     for number in range(1, 10_000):
         node = {7: 2, 8: 3}.get(number, 1)  # node 3 leaves the cluster
-        known = known.with_class(r.AddClass("", known.revision, 0, node, [1, 2], (0,), str(number), "", ""))
-    assert [each.number for each in known.classes.values()] == [7, *range(10_000 - KEPT_CLASSES, 10_000)]
+        known = known.with_schema(r.AddSchema("", known.revision, 0, node, [1, 2], (0,), str(number), "", ""))
+    assert [each.number for each in known.schemas.values()] == [7, *range(10_000 - KEPT_SCHEMAS, 10_000)]
 
 
 # -- kinds
@@ -693,7 +693,7 @@ def test_a_group_may_be_ahead_of_the_first_group(through: str) -> None:
         total = await group.execute(Shop.add(1))
         while through != "log" and not all(node.group("a").status().result().first_instance for node in world.nodes):
             total = (await group.propose_many([Shop.add(1)] * 500))[-1]
-        with mock.patch.object(KnownClasses, "_refresh"):
+        with mock.patch.object(KnownSchemas, "_refresh"):
             node = await world.start(3)
             assert await node.group("a").execute(Shop.add(1), timeout=30) == total + 1
             assert await node.group("a").read(Shop.get()) == total + 1

@@ -1,25 +1,24 @@
-"""This node's side of the cluster's schema registry: it checks its own code against the registry, and registers it (rule 84).
+"""This node's side of the *recorded schemas*: it validates its own schemas against them, and records new ones (rule 84).
 
-A *kind* is the type of a group. A *class* stands for the typed state machines of a kind in one release, and a checksum identifies
-it. The registry is replicated state of the *first group*, which has the id 0; see group/system/kind_classes.py. The node also
-keeps a copy in a file, so that ``open`` can check a class before the log is replayed. versions.py calls this module.
+A *kind* is the type of a group. A *schema* describes the typed state machines of a kind in one release. The recorded schemas are
+replicated state of the *first group*, which has the id 0; see group/system/recorded_schemas.py. The node also keeps a copy in a
+file, so that ``open`` can check a schema before the log is replayed. versions.py calls this module.
 
-    open --> does the copy accept the class? -- yes --> ``open`` returns
+    open --> does the copy accept the schema? -- yes --> ``open`` returns
                   | no                                       |
                   v                                          v
-             ``open`` waits for the verdict ------> the node has caught up, and validates the class: the *verdict*
+             ``open`` waits for the verdict ------> the node has caught up, and validates the schema: the *verdict*
              (it stops waiting after a timeout)              |-- recorded already: nothing to do
-                                                             |-- new, and fits: propose ``AddClass``
+                                                             |-- new, and fits: propose ``AddSchema``
                                                              +-- refused: a waiting ``open`` fails; otherwise an alarm
 
-**Why this is enough.** ``AddClass`` has the revision of the registry against which the class was validated, and has no effect at
-any other revision. So of two classes that were validated at once, the second is validated again. The copy may be old, so a
-conflict with its classes only makes ``open`` wait. But ``open`` fails at once if the ids of the typed state machines differ,
-because no release may change them. A node with a refused class runs no calls of that kind, but still votes and applies
-write sets.
+**Why this is enough.** ``AddSchema`` names the revision against which the schema was validated, and has no effect at any other
+revision. So of two schemas that were validated at once, the second is validated again. The copy may be old, so a conflict with it
+only makes ``open`` wait. But ``open`` fails at once if the ids of the typed state machines differ, because no release may change
+them. A node with a refused schema runs no calls of that kind, but still votes and applies write sets.
 
-A *drop* is an operator's order to delete the stored values of a table or a field (rule 90). It can make a refused class fit. For
-a stopped lone node, the command writes the drops to a file. The node proposes these before its class.
+A *drop* is an operator's order to delete the stored values of a table or a field (rule 90). It can make a refused schema fit. For
+a stopped lone node, the command writes the drops to a file. The node proposes these before its schema.
 """
 
 from __future__ import annotations
@@ -36,27 +35,27 @@ from paxos.errors import ConfigError, PaxosError, SchemaDiffers, kind_title
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.members.member_table import node_names
 from paxos.group.system.agreed import FIRST
-from paxos.group.system.kind_classes import (
+from paxos.group.system.recorded_schemas import (
     DROPS_FILE,
-    NO_CLASSES,
-    KindClasses,
+    NO_SCHEMAS,
+    RecordedSchemas,
     drop_count_text,
     other_machines,
-    read_classes,
-    write_classes,
+    read_schemas,
+    write_schemas,
 )
-from paxos.group.system.records import AddClass, DropNames
+from paxos.group.system.records import AddSchema, DropNames
 from paxos.group.tasks.messages import AskUnused
 from paxos.group.tasks.runner import Task, Tasks
 from paxos.logger import logger
-from paxos.node.cluster.extension import ClusterHost, OwnClass, TypedDrops, class_of
+from paxos.node.cluster.extension import ClusterHost, OwnSchema, TypedDrops, schema_of
 from paxos.node.cluster.kinds import Kinds
 
-#: Seconds for which only the leader proposes the first class of a kind, and the time limit of one attempt.
+#: Seconds for which only the leader proposes the first schema of a kind, and the time limit of one attempt.
 ATTEMPT_SECONDS: Final = 0.5
 #: Seconds between two attempts.
 PAUSE_SECONDS: Final = 0.02
-#: If the node's copy refuses a class, ``open`` waits this many ns for the registry that the other members have.
+#: If the node's copy refuses a schema, ``open`` waits this many ns for the recorded schemas of the other members.
 CATCH_UP_NS: Final = 5 * 10**9
 #: The same for a lone node, which needs only its own log.
 LONE_CATCH_UP_NS: Final = 60 * 10**9
@@ -64,8 +63,8 @@ LONE_CATCH_UP_NS: Final = 60 * 10**9
 COUNT_SECONDS: Final = 5.0
 
 
-class KnownClasses:
-    """The registry as one node knows it, and the verdict on the node's own classes.
+class KnownSchemas:
+    """The recorded schemas as one node knows them, and the verdict on the node's own schemas.
 
     Use it on the applying thread. Any thread may read the attributes, and call the methods that change nothing.
     """
@@ -75,11 +74,11 @@ class KnownClasses:
     ) -> None:
         self._first, self._running, self._tasks, self._kinds = first, running, tasks, kinds
         self._on_loopback = on_loopback
-        self._class_of_first = class_of(first.agreed.machines)
+        self._schema_of_first = schema_of(first.agreed.machines)
         log = first.engine.recovered()
-        #: The registry. It begins as the copy in the file, which may be ahead of the first group while that replays its log.
+        #: The recorded schemas. They begin as the file's copy, which may be ahead of the first group while that replays its log.
         #: Each change makes a new dict, so ``is`` detects a change.
-        self.by_kind = read_classes(first.engine.files(), log.cluster_token) if log.bootstrapped else {}
+        self.by_kind = read_schemas(first.engine.files(), log.cluster_token) if log.bootstrapped else {}
         self._written = self.by_kind  # what the file has
         self._write_fails = False
         #: Why the cluster does not take the state machines of this node, by kind.
@@ -90,44 +89,44 @@ class KnownClasses:
         self._counting: Task | None = None  # runs `_publish_with_counts`
         self._recording: Task | None = None  # runs `_propose_records`
         self._offline_drops = (
-            read_classes(first.engine.files(), log.cluster_token, DROPS_FILE) if log.bootstrapped else {}
+            read_schemas(first.engine.files(), log.cluster_token, DROPS_FILE) if log.bootstrapped else {}
         )
         first.peers.on(AskUnused, self._answer_unused_count)
 
     @property
-    def own(self) -> dict[str, OwnClass | None]:
-        """This node's class of each kind, or None for bytes. A kind is missing if its factory has raised an exception."""
-        return {FIRST: self._class_of_first, **self._kinds.classes}
+    def own(self) -> dict[str, OwnSchema | None]:
+        """This node's schema of each kind, or None for bytes. A kind is missing if its factory has raised an exception."""
+        return {FIRST: self._schema_of_first, **self._kinds.classes}
 
     def checksums(self) -> dict[str, str]:
-        """Returns the checksum of each own class, as this node reports it to the cluster. Empty: the factory has failed."""
+        """Returns the checksum of each own schema, as this node reports it to the cluster. Empty: the factory has failed."""
         unknown = {kind: "" for kind in self._kinds.versions if kind not in self._kinds.classes}
         return unknown | {kind: own.checksum for kind, own in self.own.items() if own is not None}
 
-    def of(self, kind: str) -> KindClasses:
-        """Returns the classes of a kind, with only the present members, and as if the offline drops were recorded."""
-        known, drops = self.by_kind.get(kind, NO_CLASSES), self._unrecorded_drops(kind)
+    def of(self, kind: str) -> RecordedSchemas:
+        """Returns the schemas of a kind, with only the present members, and as if the offline drops were recorded."""
+        known, drops = self.by_kind.get(kind, NO_SCHEMAS), self._unrecorded_drops(kind)
         return known if drops is None else known.with_drops(drops)
 
     def is_new(self, kind: str) -> bool:
-        """Whether this node has a class for the kind that is not recorded."""
+        """Whether this node has a schema for the kind that is not recorded."""
         own = self.own.get(kind)
         return own is not None and not self.of(kind).number(own.checksum)
 
     def numbers_of(self, node: int) -> dict[str, int]:
-        """Returns the number of a member's class, by kind. The classes of a kind are numbered in the order of their records."""
+        """Returns the number of a member's schema, by kind. The schemas of a kind are numbered in the order of their records."""
         return {
             kind: known.number(known.members[node]) for kind, known in self.by_kind.items() if node in known.members
         }
 
     def mixed(self) -> Iterator[str]:
-        """Yields a sentence for each kind whose members run different classes."""
+        """Yields a sentence for each kind whose members run different schemas."""
         for kind, known in sorted(self.by_kind.items()):
             nodes: dict[int, list[int]] = {}
             for node, checksum in sorted(known.members.items()):
                 nodes.setdefault(known.number(checksum), []).append(node)
             if len(nodes) > 1:
-                parts = [f"class {number} on {node_names(nodes[number])}" for number in sorted(nodes)]
+                parts = [f"schema {number} on {node_names(nodes[number])}" for number in sorted(nodes)]
                 yield f"a deployment of {kind_title(kind)} is in progress: {'; '.join(parts)}"
 
     # -- drops
@@ -148,12 +147,12 @@ class KnownClasses:
 
     def _unrecorded_drops(self, kind: str) -> DropNames | None:
         """Returns the unrecorded drops from the time when this node was stopped. They count from its start on (rule 90)."""
-        known = self.by_kind.get(kind, NO_CLASSES)
-        drops = [each for each in self._offline_drops.get(kind, NO_CLASSES).drops if not known.has_drop(each)]
+        known = self.by_kind.get(kind, NO_SCHEMAS)
+        drops = [each for each in self._offline_drops.get(kind, NO_SCHEMAS).drops if not known.has_drop(each)]
         return self.drops.record_for(kind, known, drops) if drops and known.revision and self.own.get(kind) else None
 
     def _with_drop_command(self, refusal: SchemaDiffers) -> SchemaDiffers:
-        """Adds the command for an offline drop to a refusal, if a drop would make the classes fit."""
+        """Adds the command for an offline drop to a refusal, if a drop would make the schemas fit."""
         names = []
         for kind, own in self.own.items():
             if own is not None and own.machines == self.of(kind).machines:
@@ -170,28 +169,28 @@ class KnownClasses:
     def _is_alone(self) -> bool:
         return len(self._first.members.present().members) <= 1
 
-    def _check_class(self, kind: str) -> list[str]:
-        """Returns the warnings for a new class. Raises SchemaDiffers if the class does not fit."""
+    def _check_schema(self, kind: str) -> list[str]:
+        """Returns the warnings for a new schema. Raises SchemaDiffers if the schema does not fit."""
         own = self.own[kind]
         assert own is not None
         return own.validate(kind, self.of(kind), lone=self._on_loopback and self._is_alone())
 
-    def _record_for(self, kind: str) -> AddClass:
-        """Returns the record for a new class. Raises SchemaDiffers if the class does not fit."""
+    def _record_for(self, kind: str) -> AddSchema:
+        """Returns the record for a new schema. Raises SchemaDiffers if the schema does not fit."""
         first, own, known = self._first, self.own[kind], self.of(kind)
         assert own is not None
-        self._check_class(kind)
-        return AddClass(
+        self._check_schema(kind)
+        return AddSchema(
             kind, known.revision, first.applied + 1, first.node_id, [*known.members], own.machines, own.checksum,
             own.description, own.union_with(known),
         )  # fmt: skip
 
-    def _machine_mismatch(self, kind: str, own: OwnClass | None, *, used: bool = False) -> SchemaDiffers | None:
+    def _machine_mismatch(self, kind: str, own: OwnSchema | None, *, used: bool = False) -> SchemaDiffers | None:
         """Returns an error if the ids of the typed state machines differ from the cluster's. ``used``: the kind has groups."""
         return other_machines(kind, self.of(kind), () if own is None else own.machines, used=used)
 
     def _refusal(self, kind: str) -> SchemaDiffers | None:
-        """Returns why this node's class cannot be recorded, or None. A recorded class is never refused, so a rollback works."""
+        """Returns why this node's schema cannot be recorded, or None. A recorded schema is never refused, so a rollback works."""
         if not self.is_new(kind):
             return None
         try:
@@ -213,8 +212,8 @@ class KnownClasses:
                 raise refusal
             if (refusal := self._refusal(kind)) is not None:
                 if not self.of(kind).revision:
-                    raise refusal  # the kind has no class yet, so the cause is the size. Waiting would not help
-                # The rest of the log may have a rollback, a drop or a restore, after which the class fits.
+                    raise refusal  # the kind has no schema yet, so the cause is the size. Waiting would not help
+                # The rest of the log may have a rollback, a drop or a restore, after which the schema fits.
                 self._open_waits_until = self._tasks.now() + (LONE_CATCH_UP_NS if self._is_alone() else CATCH_UP_NS)
 
     def is_opening(self) -> bool:
@@ -228,7 +227,7 @@ class KnownClasses:
         """Whether ``open`` waits for the verdict, or has failed. The node then reports no code, not even the kinds that fit."""
         return self._open_waits_until is not None
 
-    def _validate_classes(self) -> None:
+    def _validate_schemas(self) -> None:
         """Reaches the verdict, unless nothing has changed since the last one. Call this only after the node has caught up."""
         if self._counting is not None or self._open_error is not None:
             return
@@ -290,7 +289,7 @@ class KnownClasses:
     # -- updates
 
     def _refresh(self) -> None:
-        """Takes the classes that the first group has applied, unless the copy is newer. Leaves out former members."""
+        """Takes the schemas that the first group has applied, unless the copy is newer. Leaves out former members."""
         by_kind = dict(self.by_kind)
         for kind, known in self._first.agreed.versions.classes.items():
             if known.revision >= self.of(kind).revision:
@@ -302,17 +301,17 @@ class KnownClasses:
 
     def update(self, *, bootstrapped: bool, has_caught_up: bool) -> None:
         """Call this after the agreed state or the members of the first group have changed, and every second."""
-        old_classes, old_refusals = self.by_kind, self.refusals
+        old_schemas, old_refusals = self.by_kind, self.refusals
         self._refresh()
         if bootstrapped and self._written is not self.by_kind:
             self._write_copy()
         if has_caught_up:
-            self._validate_classes()
+            self._validate_schemas()
             if (self._recording is None or self._recording.done()) and self._kinds_to_record():
                 self._recording = self._tasks.start(self._propose_records())
         elif self._open_waits_until is not None and self._tasks.now() >= self._open_waits_until:
             self._open_waits_until = None  # `wait_ready` and an alarm will give the verdict
-        if old_classes is not self.by_kind or old_refusals != self.refusals:
+        if old_schemas is not self.by_kind or old_refusals != self.refusals:
             self._update_groups()
 
     def _update_groups(self) -> None:
@@ -323,23 +322,23 @@ class KnownClasses:
         engine = self._first.engine
         log = engine.recovered()
         try:
-            write_classes(
+            write_schemas(
                 engine.files(), log.cluster_token if log.bootstrapped else engine.node.cluster_token(), self.by_kind
             )
-        except OSError as error:  # a class that does not fit is still refused, when its node has caught up
+        except OSError as error:  # a schema that does not fit is still refused, when its node has caught up
             if not self._write_fails:
-                logger.warning("the copy of the classes in %s was not written: %s", engine.files().path, error)
+                logger.warning("the copy of the recorded schemas in %s was not written: %s", engine.files().path, error)
             self._write_fails = True
         else:
             self._written, self._write_fails = self.by_kind, False
 
     def update_group(self, group: GroupRuntime) -> None:
-        """Gives a group the classes of its kind."""
-        group.leader_work.set_classes(self.of(group.kind), self.refusals.get(group.kind))
+        """Gives a group the schemas of its kind."""
+        group.leader_work.set_schemas(self.of(group.kind), self.refusals.get(group.kind))
 
     def admit(self, group: GroupRuntime) -> None:
         """Call this before a named group starts. Raises ConfigError if its state machines are not those of its kind."""
-        made = class_of(group.agreed.machines)
+        made = schema_of(group.agreed.machines)
         if group.kind not in self.own:
             self._kinds.note_class(group.kind, made)
         if made is not self.own[group.kind]:
@@ -348,15 +347,15 @@ class KnownClasses:
             raise refusal  # the alarm waits until the node has caught up, because the group may have been dropped
         self.update_group(group)
 
-    # -- recording a new class
+    # -- recording a new schema
 
     def _kinds_to_record(self) -> list[str]:
-        """Returns the kinds for which this node should now propose offline drops, or a new class that is not refused."""
+        """Returns the kinds for which this node should now propose offline drops, or a new schema that is not refused."""
         first = self._first
         if self.may_fail_to_open or self._counting is not None:
             return []
-        # A failed first group may still apply the records about the cluster (`follows_cluster`). But it proposes no class if
-        # its own state machines have no recorded class yet (`unbound`).
+        # A failed first group may still apply the records about the cluster (`follows_cluster`). But it proposes no schema if
+        # its own state machines have no recorded schema yet (`unbound`).
         if first.error is not None and (first.agreed.unbound or not first.state.follows_cluster):
             return []
         return [
@@ -366,11 +365,13 @@ class KnownClasses:
         ]
 
     async def _propose_records(self) -> None:
-        """Logs the warnings about the new classes. Then proposes one record at a time, until no kind needs one."""
+        """Logs the warnings about the new schemas. Then proposes one record at a time, until no kind needs one."""
         first = self._first
         for kind in filter(self.is_new, self._kinds_to_record()):
-            with contextlib.suppress(SchemaDiffers):  # the registry has changed, and the next verdict reports it
-                for text in self._check_class(kind):
+            with contextlib.suppress(
+                SchemaDiffers
+            ):  # the recorded schemas have changed, and the next verdict reports it
+                for text in self._check_schema(kind):
                     first.alarms.log(logging.WARNING, "%s", text)
         if not (self.by_kind or first.leads()):  # all nodes of a new cluster begin at once, and one record suffices
             await self._tasks.sleep(first.peers.stretch(ATTEMPT_SECONDS))
