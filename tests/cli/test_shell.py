@@ -21,6 +21,7 @@ from nodes import DEADLINE, PATIENT, book
 from paxos.cli import main
 from paxos.cli.app_option import load_app
 from paxos.cli.line_history import private_history
+from paxos.cli.shell_rows import text_of
 from sources import TOP
 
 CODE = """

@@ -151,9 +151,10 @@ class WideDesk(Desk):
 
 
 RELEASES = {"first": Desk, "sorted": SortedDesk, "wide": WideDesk}
-CHECKSUMS = {name: schema_of({0: cls()}).checksum for name, cls in RELEASES.items()}
-_CLASSES = RecordedSchemas(
-    classes={each: RecordedSchema(number, "") for number, each in enumerate(CHECKSUMS.values(), 1)}
+_SCHEMAS = {name: schema_of({0: cls()}) for name, cls in RELEASES.items()}
+CHECKSUMS = {name: each.checksum for name, each in _SCHEMAS.items()}
+_RECORDED = RecordedSchemas(
+    schemas={each.checksum: RecordedSchema(at, each.description) for at, each in enumerate(_SCHEMAS.values(), 1)}
 )
 
 
@@ -236,7 +237,7 @@ class Node:
         )
         self.leader_work.eligibility._row_scan.fit = True  # no release allows less
         self.leader_work._has_run_calls = True  # the checker expects each pause of a timer to last
-        self.leader_work.set_schemas(_CLASSES, None)
+        self.leader_work.set_schemas(_RECORDED, None)
         self.leader_work.eligibility.update()
 
     def hear(self) -> None:

@@ -137,7 +137,7 @@ class Candidate(NamedTuple):
 @functools.lru_cache(maxsize=64)
 def _stored_types(description: str, union: str) -> list[Names]:
     """Returns what decides whether a row fits. That includes the enums of the calls, whose members may be where Any stands."""
-    found, unions = [], decode_names(union)
+    found, unions = [], decode_names(union or description)
     for id_, names in decode_names(description).items():
         stored = {}
         for class_name, each in without_defaults(bound_by(unions[id_], names)).items():

@@ -100,7 +100,7 @@ def test_the_page_draws_the_facts_of_paxos_status() -> None:
     script = (Path(page.__file__).parent / "page.js").read_text()
     views = {"facts": Overview, "m": MemberView, "g": GroupView, "a": AlarmView, "p": Problem}  # by their names there
     fields = {f"{name}.{field}" for name, view in views.items() for field in view.__struct_fields__}
-    only_for_scripts = {"a.cause", "facts.version", "facts.pending", "g.id", "m.archive_id", "m.classes"}
+    only_for_scripts = {"a.cause", "facts.version", "facts.pending", "g.id", "m.archive_id", "m.schemas"}
     assert fields - set(re.findall(r"\b\w+\.\w+", script)) == {"a.text", *only_for_scripts}
 
 

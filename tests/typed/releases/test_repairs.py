@@ -110,10 +110,11 @@ def test_rows_never_refuse_a_release_with_the_running_types(running: Any, edit: 
     ("running", "edit", "code"),
     [
         ((), ("#field", "x: int = 0"), "self.tasks[1] = Task(Channel.SMS)"),
+        ((), ("data: Any = None", "data: Any = field(kw_only=True)"), "self.tasks[1] = Task(Channel.SMS)"),
         ((("#color", "BLUE = 2"),), ("#color", ""), "self.tasks[1] = Task(data=Color.BLUE)"),
         ((), ("#body", "one = paxos.Index('tasks', 'name', unique=True)"), "self.tasks.update({1: Task(), 2: Task()})"),
     ],
-    ids=["another field", "an enum of a call", "a unique index"],
+    ids=["another field", "a default less", "an enum of a call", "a unique index"],
 )
 def test_rows_still_refuse_any_other_release(running: Any, edit: tuple[str, str], code: str) -> None:
     async def story(cluster: SimCluster) -> None:
