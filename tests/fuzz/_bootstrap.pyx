@@ -63,7 +63,7 @@ cdef void _receive(Bootstrap *f, const Frame *frame) noexcept nogil:
             starts_met(&f.starts, &f.members, &hello.own)
         bootstrap_try(f)
     elif frame.type == FRAME_MEMBERS:
-        bootstrap_newer(f, frame, &newer)
+        bootstrap_newer(f, frame, now % 2, &newer)
     elif frame.type == FRAME_STARTS:
         for k in range((frame.length - sizeof(Frame)) // sizeof(Start)):
             starts_learn(&f.starts, &f.members, <const Start *>(frame + 1) + k)

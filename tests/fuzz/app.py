@@ -4,7 +4,7 @@ import enum
 from dataclasses import dataclass, field
 from datetime import date, datetime, time
 from decimal import Decimal
-from typing import Any, NamedTuple
+from typing import Any, Generic, NamedTuple, TypeVar
 from uuid import UUID
 
 import msgspec
@@ -63,7 +63,11 @@ class Refusal(Exception):
     pass
 
 
-class Holder(paxos.Replicated):
+class Naming(paxos.Replicated, Generic[TypeVar("T")]):
+    """Its argument names classes, without a table."""
+
+
+class Holder(Naming[Declared]):
     """Its snapshot has only attributes."""
 
     value: Any = None

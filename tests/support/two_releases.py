@@ -60,7 +60,8 @@ def run(machine: Any, code: str) -> None:
 
 def module(text: str) -> dict[str, Any]:
     """Returns the globals of one release."""
-    name = f"release_{next(_NUMBERS)}"
+    # Tests import this file under two names, and each copy has its own counter.
+    name = next(each for each in map("release_{}".format, _NUMBERS) if each not in sys.modules)
     sys.modules[name] = types.ModuleType(name)
     exec(HEAD + text, vars(sys.modules[name]))
     return vars(sys.modules[name])
