@@ -94,7 +94,7 @@ class Blob(bytes): ...
 
 class Box(paxos.Replicated):
     rows: paxos.Table[int, Any]
-    named: paxos.Table[int, Key | Model | Bits | Text | Whole | Real | Blob]
+    named: paxos.Table[int, Key | Model | Bits | Text | Whole | Real | Blob | Line | Pair]
 
     @paxos.command
     def put(self, value: Any) -> None:
