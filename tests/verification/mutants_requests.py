@@ -149,7 +149,7 @@ REQUESTS: Final[tuple[Mutant, ...]] = (
         "node/node_runtime.py:drain",
         "engine.note_turn()",
         "pass",
-        hunt="test native/engine/test_busy_leader.py::test_the_load_of_other_groups_makes_no_host_busy",
+        hunt="test native/engine/test_busy_leader.py::test_a_turn_that_only_works_off_a_backlog_tells_the_engine",
     ),
     Mutant(
         "group-comes-back-at-once",

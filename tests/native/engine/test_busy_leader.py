@@ -311,3 +311,19 @@ def test_a_slow_command_drives_another_group_away_and_both_keep_committing(
         share_leader()
         totals = pool.map(lambda group: [group.execute(Tally.add(1.3), timeout=30) for _ in range(2)], [second, other])
         assert list(totals) == [[5, 6], [3, 4]]
+
+
+def test_a_turn_that_only_works_off_a_backlog_tells_the_engine(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Such a turn takes no events. The engine would else count all its short waits as one long one."""
+
+    async def main() -> None:
+        leader, _, _ = await roles(cluster)
+        runtime = leader._runtime
+        with monkeypatch.context() as patch:
+            patch.setattr(runtime, "engine", engine := Mock(wraps=runtime.engine))
+            runtime._unhandled.append((0, []))
+            runtime.drain()
+        assert (engine.note_turn.call_count, engine.drain_groups.call_count) == (1, 0)
+
+    with SimCluster(Tally, seed=1) as cluster:
+        cluster.run(main())
