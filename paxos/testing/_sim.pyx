@@ -395,7 +395,7 @@ cdef class World:
             "events": self.w.events,
             "lost": self.w.lost, "duplicated": self.w.duplicated, "corrupted": self.w.corrupted,
             "late": self.w.late_count, "silenced": self.w.silenced, "leased": self.w.leased,
-            "refused": self.w.refused, "astray": self.w.astray, "unasked": self.w.unasked,
+            "refused": self.w.refused, "astray": self.w.astray, "unasked": self.w.unasked, "overlapped": self.w.overlapped,
             "syncs": sum([self.w.nodes[i].disk.synced for i in range(self.w.node_count)]),
             "torn": sum([self.w.nodes[i].disk.torn for i in range(self.w.node_count)]),
             "dropped": sum([self.w.nodes[i].disk.dropped for i in range(self.w.node_count)]),

@@ -90,7 +90,8 @@ cdef struct SimNode:                # one process and its machine. World.nodes l
     uint32_t run_number             # number of starts of the process
     uint64_t inc_hi                 # incarnation of the node at its last start
     uint64_t inc_lo
-    bint writing                    # true during a log write; frames wait until the write ends
+    bint writing                    # true while the engine waits for a log write; frames wait, too
+    bint has_write                  # true from the start of a background write until its calls to the disk
     bint paused                     # true while the whole process is stopped
     bint python_paused              # true while only the Python side is stopped
     bint python_waits               # true if the event loop has callbacks that wait for the Python side
@@ -161,6 +162,7 @@ cdef struct World:
     uint64_t late_count             # number of frames that were delayed by `late`
     uint64_t leased                 # number of events after which some node held a lease
     uint64_t silenced               # number of times that a node began to wait for space in its log
+    uint64_t overlapped             # number of rounds during a background write
     uint64_t unasked                # number of PREPARE frames that were not caused by a hand-over
     bint recording                  # true while the timeline is recorded
     TimelineEntry *timeline

@@ -2,9 +2,9 @@
 """Runs the rounds of real nodes (paxos.native.engine._round) with simulated events.
 
 A node does one round at a time. In a round, the node handles the frames that have arrived and the timers that are due.
-If the round has logged records, the node then writes them to its simulated disk. Like a real node, it handles no frames
-until the write ends. All disk calls of a write happen at the simulated end of the write. The process may end during any
-of these calls (see process_end). Then the remaining calls do not happen.
+If the round has logged records, the node then writes them to its simulated disk. Like a real node, it waits for a quick disk,
+and goes on with its rounds during a background write. All disk calls of a write happen at the simulated end of the write.
+The process may end before or during these calls (see process_end). Then the remaining calls do not happen.
 
 The network may lose, delay, duplicate and reorder single frames. These faults are harsher than those of TCP. A world
 with links models TCP instead (see _wires). Each connection begins with a HELLO, as in production.
@@ -36,9 +36,10 @@ from paxos.native.protocol._membership cimport membership_index
 from paxos.native.protocol._replica cimport ROLE_PRE_CANDIDATE, ROLE_LEADER, Replica
 from paxos.native.protocol._sleep cimport sleep_end
 from paxos.native.engine._round cimport (
-    ROUND_NO_GROUP, ROUND_TAKEN, round_begin, round_deadline, round_end, round_frame, round_hello, round_peer,
+    ROUND_NO_GROUP, ROUND_TAKEN, round_awaits_write, round_begin, round_deadline, round_end, round_frame, round_hello, round_peer,
     round_start, round_steps, round_write, round_writes,
 )
+from paxos.native.log._log_writer cimport Executor, Store, store_execute
 from paxos.native.log._segment_pool cimport POOL_RETRY_NS, SegmentPool, pool_full, pool_make, pool_wanted
 from paxos.native.engine._state cimport Host, HostedGroup, group_of
 from paxos.native.protocol._types cimport (
@@ -293,6 +294,8 @@ cdef void link_send(void *context, uint32_t peers, const uint8_t *head, size_t s
     if not n.copy:
         checker_sent(&w.checker, n.index, n.run_number, head, size, value)
         leases_sent(n, <const Frame *>head)
+        if n.has_write and world_local(n) - n.host.writing_since >= n.host.options.election_min:
+            checker_found(&w.checker, "a node whose disk hangs still sent a frame (rule 93)", n.index, 0)
         if (<const Frame *>head).type == FRAME_PREPARE and (<const Prepare *>(head + sizeof(Frame))).released.round == 0:
             w.unasked += 1
     for i in range(n.host.bootstrap.members.count):
@@ -723,14 +726,37 @@ cdef void show_slow_work(SimNode *n) noexcept nogil:
         n.held_until = 0
 
 
+cdef void schedule_written(SimNode *n) noexcept nogil:
+    cdef World *w = n.world
+    cdef int64_t time = random_between(&n.disk.random, n.disk_low, n.disk_high)
+    n.write_since = w.now
+    heap_push(w, max(w.now, n.disk_hangs_until) + time, EVENT_WRITTEN, n.index, 0, n.run_number, NULL, 0)
+
+
+cdef void start_write(void *context) noexcept nogil:
+    cdef SimNode *n = <SimNode *>context
+    n.has_write = True
+    schedule_written(n)
+
+
+cdef void execute_write(void *context) noexcept nogil:
+    """A full segment makes the store ask before the simulated end of the write. Like the rotation, that takes no time."""
+    cdef SimNode *n = <SimNode *>context
+    n.has_write = False
+    store_execute(n.host.store)
+
+
 cdef void step_round(void *context) noexcept nogil:
     cdef SimNode *n = <SimNode *>context
     cdef World *w = n.world
-    cdef int64_t time
     cdef size_t i
     n.was_silent = n.host.silent
     show_slow_work(n)
     round_begin(n.host, world_local(n))
+    if round_awaits_write(n.host):
+        n.writing = True
+        return
+    w.overlapped += n.has_write
     for i in range(n.inbox.count):
         if n.inbox.items[i].kind == EVENT_FRAME:
             arrived(n, &n.inbox.items[i])
@@ -749,11 +775,7 @@ cdef void step_round(void *context) noexcept nogil:
     check_full_disk(n)
     if round_writes(n.host):
         n.writing = True
-        n.write_since = w.now
-        time = random_between(&n.disk.random, n.disk_low, n.disk_high)
-        if n.disk_hangs_until > w.now:
-            time += n.disk_hangs_until - w.now
-        heap_push(w, w.now + time, EVENT_WRITTEN, n.index, 0, n.run_number, NULL, 0)
+        schedule_written(n)
         schedule_python(n)
         return
     round_end(n.host)
@@ -762,9 +784,15 @@ cdef void step_round(void *context) noexcept nogil:
 
 cdef void step_written(void *context) noexcept nogil:
     cdef SimNode *n = <SimNode *>context
+    cdef const Store *s = n.host.store
+    if not n.writing:
+        round_begin(n.host, world_local(n))
     n.writing = False
     n.was_silent = n.host.silent
-    add_to_timeline(n.world, n.write_since, EVENT_WRITTEN, n.index, 0, n.host.store.writer.used, n.host.store.writer.records)
+    if n.host.writing_since:
+        add_to_timeline(n.world, n.write_since, EVENT_WRITTEN, n.index, 0, s.background.length, s.background.records)
+    else:
+        add_to_timeline(n.world, n.write_since, EVENT_WRITTEN, n.index, 0, s.writer.used, s.writer.records)
     round_write(n.host)
     round_end(n.host)
     schedule_next_round(n)
@@ -773,6 +801,7 @@ cdef void step_written(void *context) noexcept nogil:
 cdef void step_start(void *context) noexcept nogil:
     cdef SimNode *n = <SimNode *>context
     cdef uint32_t i
+    n.host.store.executor = Executor(start_write, execute_write, n)
     round_start(n.host, world_local(n))
     if n.copy:
         return
@@ -1009,7 +1038,7 @@ cdef void world_ended(SimNode *n, bint power) noexcept nogil:
     free_wires(n)
     n.host = NULL
     n.writing = n.paused = n.python_paused = n.python_due = n.round_due = n.write_came = n.spare_due = n.was_silent = False
-    n.python_waits = False
+    n.python_waits = n.has_write = False
     n.busy_until = n.held_until = 0
     n.short_since = 0
     n.timer_at = 0

@@ -18,6 +18,8 @@ cdef void cache_chosen(Host *h, HostedGroup *g, uint64_t instance, Value *value)
 cdef void cache_jump(Host *h, HostedGroup *g, uint64_t instance) noexcept nogil
 # Returns whether the next instance for Python must be read from the log.
 cdef bint cache_behind(const HostedGroup *g) noexcept nogil
+# Returns whether the value of an instance cannot be read from the log until a write has ended.
+cdef bint cache_awaits_write(const Host *h, const HostedGroup *g, uint64_t instance) noexcept nogil
 # Reads the next instances for Python from the log. One call reads only a limited number of instances.
 cdef void cache_refill(Host *h, HostedGroup *g) noexcept nogil
 # Sends one LEARNED frame to the member in row `index`, which has asked for values. Returns False if no frame was

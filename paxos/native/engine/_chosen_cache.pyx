@@ -186,6 +186,10 @@ cdef bint cache_behind(const HostedGroup *g) noexcept nogil:
             and (g.tail_count == 0 or g.cursor < g.tail_first) and index_get(&g.index, g.cursor) != NOT_LOGGED)
 
 
+cdef bint cache_awaits_write(const Host *h, const HostedGroup *g, uint64_t instance) noexcept nogil:
+    return h.store.writer.durable <= index_get(&g.index, instance) < NOT_LOGGED
+
+
 cdef void cache_refill(Host *h, HostedGroup *g) noexcept nogil:
     cdef uint64_t position
     cdef ValueHead head

@@ -12,7 +12,7 @@ A member is addressed by its *row*, its index in the table of members of a group
 cimport cython
 from libc.stdint cimport INT64_MIN, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
-from libc.string cimport memcmp, memcpy, memset
+from libc.string cimport memcmp, memcpy, memmove, memset
 from paxos.native.protocol._codec cimport crc32c, out_clear
 from paxos._core cimport (
     replica_allow_leading, replica_new, replica_peer, replica_restore, replica_start, replica_submit,
@@ -89,17 +89,20 @@ cdef void held_release(Host *h, HeldQueue *q, uint64_t durable) noexcept nogil:
     cdef size_t i
     cdef size_t remaining = 0
     cdef HeldSend *s
+    q.used = 0
     for i in range(q.count):
         s = &q.items[i]
         if s.after > durable:
+            # Under load, some frames always wait for the next write. So they move to the front, or the arena would grow for ever.
+            memmove(q.arena + q.used, q.arena + s.head, s.size)
+            s.head = q.used
+            q.used += s.size
             q.items[remaining] = s[0]
             remaining += 1
             continue
         send(h, s.peers, q.arena + s.head, s.size, s.value)
         value_unref(s.value)
     q.count = remaining
-    if remaining == 0:
-        q.used = 0
 
 
 cdef void held_free(HeldQueue *q) noexcept nogil:

@@ -25,11 +25,12 @@ cdef void host_free(Host *h) noexcept nogil                     # frees everythi
 
 # -- a round
 cdef void round_begin(Host *h, int64_t now) noexcept nogil
+cdef bint round_awaits_write(const Host *h) noexcept nogil      # whether round_write must be called in place of this round
 cdef int round_hello(Host *h, const Frame *frame) noexcept nogil        # handles a HELLO; returns a RefuseReason
 cdef int round_frame(Host *h, const Frame *frame) noexcept nogil        # handles any other verified frame
 cdef void round_peer(Host *h, uint32_t index, bint up) noexcept nogil   # handles a new or lost connection to a member
 cdef bint round_steps(Host *h) noexcept nogil                   # returns True if the node stops now
 cdef bint round_writes(Host *h) noexcept nogil                  # returns whether round_write must be called next
-cdef void round_write(Host *h) noexcept nogil                   # writes the log, and waits for the disk
+cdef void round_write(Host *h) noexcept nogil                   # completes a log write, and waits for the disk
 cdef void round_end(Host *h) noexcept nogil
 cdef int64_t round_deadline(Host *h) noexcept nogil             # time when the next round is due (may be in the past)

@@ -5,13 +5,18 @@ First the engine (or the simulator) passes on the frames that have arrived, and 
 lost. Then it calls these functions in order:
 
     round_steps      takes submissions from Python, handles timeouts, lets the replicas propose, and sends frames
-    round_writes     checks whether a log write is needed; if so, gives Python its events before the write
-    round_write      writes the log, then sends the frames that depend on the new records
+    round_writes     starts a background write, or returns that the engine must call round_write now
+    round_write      writes the log or waits for the background write, then sends the frames that depend on the new records
     round_end        gives Python its events, and sends peers the values that they missed
     round_deadline   returns the time of the next round, which begins earlier if a frame or submission arrives
 
 Accept frames are sent before the log write, so the network and the disk work at the same time. Frames and submissions
-that arrive during a write are handled in the next round, and share its log write. This is group commit without a timer.
+that arrive during a write share the next write. This is group commit without a timer.
+
+**Background writes (rule 93).** While the disk is quick, the engine writes the log itself, because waking another thread would
+cost more than it gains. Otherwise the store's executor writes, and the rounds go on: reads and heartbeats need not wait for the
+disk. The engine calls round_write before the first round after that write, or when round_awaits_write says so.
+etcd calls this "asynchronous storage writes".
 
 The replicas and the bootstrap make all decisions. This module makes sure that everything happens in the right order:
 
@@ -57,7 +62,7 @@ from paxos.native.engine._groups cimport (
 )
 from paxos.native.engine._histogram cimport histogram_add, shared_get, shared_set
 from paxos.native.engine._orders cimport handle_orders
-from paxos.native.engine._chosen_cache cimport cache_behind, cache_free, cache_refill, cache_serve
+from paxos.native.engine._chosen_cache cimport cache_awaits_write, cache_behind, cache_free, cache_refill, cache_serve
 from paxos.native.protocol._leadership cimport leadership_best
 from paxos.native.engine._member_gossip cimport members_claimed, members_join, members_rival_alive
 from paxos.native.protocol._proposer cimport proposer_crowded, proposer_distance
@@ -72,7 +77,8 @@ from paxos.native.protocol._replica cimport ROLE_LEADER, Replica, slack_of_voter
 from paxos.native.protocol._requests cimport requests_wait
 from paxos.native.protocol._starts cimport starts_newest, starts_observe
 from paxos.native.log._log_writer cimport (
-    STORE_NO_SPACE_CODE, store_flush, store_full, store_pending, store_recycle, store_rotate,
+    STORE_NO_SPACE_CODE, store_finish, store_flush, store_full, store_may_start, store_pending, store_recycle, store_rotate,
+    store_start,
 )
 from paxos.native.protocol._types cimport (
     FRAME_ALIVE, FRAME_JOIN, FRAME_LEARN, FRAME_LEARNED, FRAME_LOG_TRUNCATED, FRAME_PEER_MESSAGE,
@@ -89,6 +95,7 @@ cdef enum:
     SECOND = 1000000000
     MILLISECOND = 1000000
     BOOTSTRAP_TICK_MS = 100         # ms between two calls of bootstrap_tick()
+    QUICK_WRITE_NS = 400000         # the engine writes the log itself while a write takes less than this on average
     SEAL_AFTER_MS = 100             # the log is sealed after this many ms without a write
     LEADER_STAYS_MS = 500           # maximum ms that a stopping leader waits for a new leader, plus round trips
     NOTICE_NS_PER_GROUP = 200000    # ns per busy group by which the notices of named groups may be delayed
@@ -362,7 +369,7 @@ cdef void fill_node(Host *h, Status *s) noexcept nogil:
     s.segments = h.store.writer.segment - h.store.writer.oldest + 1
     s.log_size = h.store.size
     s.segment = h.store.writer.segment
-    s.segment_used = h.store.writer.offset
+    s.segment_used = h.store.writer.durable % h.store.writer.segment_size
     s.disk_full = h.disk_full
     s.log_pinned = h.log_pinned
     s.oldest_log_user = h.oldest_log_user
@@ -413,8 +420,9 @@ cdef inline void stamp_events(Host *h) noexcept nogil:
     cdef size_t i
     if h.queues.fresh_count == h.queues.unawaited:      # no call waits for these events
         return
-    cdef uint64_t moment = (((<uint64_t>clock_now(&h.queues.clock) >> 14) & 0xFFFFFFFFU) << 32
-                            | (<uint64_t>h.timings.log_write.micros >> 4) & 0xFFFFFFFFU)
+    cdef int64_t now = clock_now(&h.queues.clock)
+    cdef int64_t write_micros = h.timings.log_write.micros + ((now - h.writing_since) // 1000 if h.writing_since else 0)
+    cdef uint64_t moment = ((<uint64_t>now >> 14) & 0xFFFFFFFFU) << 32 | (<uint64_t>write_micros >> 4) & 0xFFFFFFFFU
     for i in range(h.queues.fresh_count):
         e = &h.queues.fresh[i]
         if e.type == EVENT_CHOSEN:
@@ -472,17 +480,21 @@ cdef void pump(Host *h) noexcept nogil:
             execute_effects(h, &g.replica.out, g)
 
 
-cdef void flush(Host *h) noexcept nogil:
-    """Makes all new log records durable with one write. Then runs the steps that depend on these records."""
+cdef void close_records(Host *h) noexcept nogil:
+    """Adds the node's own records to the pending write, and notes how far this write makes each group durable."""
     cdef uint32_t i
-    cdef HostedGroup *g
-    cdef uint64_t oldest
-    cdef int error
-    cdef int64_t begun = -h.timings.round_at if h.timings.round_at < 0 else h.now      # see round_writes
-    cdef uint64_t writes = h.store.writes
     copies_log(h)
     groups_log(h)
-    oldest = prune_next(h)
+    for i in range(h.busy_count):
+        h.busy[i].closed = h.busy[i].appended
+    h.bootstrap_closed = h.bootstrap_appended
+
+
+cdef int write_pending(Host *h) noexcept nogil:
+    """Makes the pending write durable on the engine's thread. Also changes the segments, if that is due."""
+    cdef int error
+    close_records(h)
+    cdef uint64_t oldest = prune_next(h)
     if prune_rotates(h):
         error = store_rotate(h.store, 0)
     elif oldest:
@@ -494,27 +506,57 @@ cdef void flush(Host *h) noexcept nogil:
         h.pruning = False           # the log has no space to record the deletion, so the segment stays for now
         queues_oldest(&h.queues, h.store.writer.oldest)
         error = store_flush(h.store)
+    return error
+
+
+cdef bint start_background_write(Host *h) noexcept nogil:
+    """Returns False if the engine must make this write itself."""
+    if h.log_write < QUICK_WRITE_NS:
+        return False
+    close_records(h)
+    if prune_next(h) or prune_rotates(h) or not store_pending(h.store) or not store_may_start(h.store):
+        return False
+    h.writing_since = clock_now(&h.queues.clock)
+    shared_set(&h.timings.round_at, -h.writing_since)
+    cdef int error = store_start(h.store)
+    if error:
+        log_failed(h, error)
+    return True
+
+
+cdef bint round_awaits_write(const Host *h) noexcept nogil:
+    # An engine that waits sends nothing, so a disk that hangs costs its node the lead. It also reads no frames and takes no
+    # submissions, so only a limited number of bytes wait for the next write.
+    return h.writing_since != 0 and (h.now - h.writing_since >= h.options.election_min or not store_may_start(h.store))
+
+
+cdef void flush(Host *h) noexcept nogil:
+    """Completes one log write. Then runs the steps that depend on its records."""
+    cdef uint32_t i
+    cdef HostedGroup *g
+    cdef int64_t begun = -h.timings.round_at if h.timings.round_at < 0 else h.now      # see round_writes
+    cdef uint64_t writes = h.store.writes
+    cdef int error = store_finish(h.store) if h.writing_since else write_pending(h)
     if error:
         log_failed(h, error)
     if h.bootstrap.starts.own_count:
         h.bootstrap.starts.own[h.bootstrap.starts.own_count - 1].position = h.store.told
     h.now = clock_now(&h.queues.clock)
     shared_set(&h.timings.round_at, h.now)
-    if h.store.writes != writes:
+    if h.writing_since or h.store.writes != writes:
         histogram_add(&h.timings.log_write, h.now - begun)
         shared_set(&h.log_write, h.log_write + (h.now - begun - h.log_write) // 4)
+    h.writing_since = 0
     for i in range(h.busy_count):
         busy_ahead(h, i)
         g = h.busy[i]
-        if g.replica != NULL and g.appended > g.reported:
-            g.reported = g.appended
+        if g.replica != NULL and g.closed > g.reported:
+            g.reported = g.closed
             replica_durable(g.replica, h.now, g.reported)
             held_release(h, &g.held, g.replica.durable)
             execute_effects(h, &g.replica.out, g)
-    # The bootstrap comes last: once it knows that its records are durable, it may start the groups. The first records of
-    # the groups were not part of this write, so they must not be reported as durable.
-    if h.bootstrap_appended > h.bootstrap_reported:
-        h.bootstrap_reported = h.bootstrap_appended
+    if h.bootstrap_closed > h.bootstrap_reported:
+        h.bootstrap_reported = h.bootstrap_closed
         bootstrap_durable(&h.bootstrap, h.now, h.bootstrap_reported)
         held_release(h, &h.bootstrap_held, h.bootstrap_reported)
         execute_effects(h, &h.bootstrap.out, NULL)
@@ -534,9 +576,13 @@ cdef void seal(Host *h) noexcept nogil:
 
 
 cdef bint round_writes(Host *h) noexcept nogil:
+    if h.writing_since:
+        return False
     prune_idle_groups(h)
     # Before a segment is deleted, the new beginning of the log must be written, even if there are no other records.
     if not store_pending(h.store) and not prune_next(h) and not prune_rotates(h):
+        return False
+    if start_background_write(h):
         return False
     if h.queues.fresh_count:
         # Python can handle these events during the write. It also gets a status that is not older than the events.
@@ -617,6 +663,8 @@ cdef bint round_steps(Host *h) noexcept nogil:
         begin_stop(h)
     if h.stop_at != 0 and may_stop_now(h):
         h.link.flush(h.link.context, h.now)
+        if h.writing_since:
+            round_write(h)
         if h.seal_due:
             seal(h)
             if store_pending(h.store):
@@ -649,7 +697,7 @@ cdef bint round_steps(Host *h) noexcept nogil:
     groups_ask(h)
     alive_check(h)
     h.link.flush(h.link.context, h.now)
-    if h.seal_due != 0 and h.now >= h.seal_due and not store_pending(h.store):
+    if h.seal_due != 0 and h.now >= h.seal_due and not h.writing_since and not store_pending(h.store):
         seal(h)
     return False
 
@@ -705,7 +753,8 @@ cdef void round_end(Host *h) noexcept nogil:
             tell_lease(h, g)        # the lease may have been extended
     publish_links(h)
     publish(h, blocked)
-    shared_set(&h.timings.round_at, h.now)
+    if not h.writing_since:         # the health checks must notice a write that hangs
+        shared_set(&h.timings.round_at, h.now)
     shared_set(&h.timings.stuck_since, h.stuck_since)
     rest_quiet_groups(h)
 
@@ -715,14 +764,13 @@ cdef int64_t round_deadline(Host *h) noexcept nogil:
     cdef uint32_t i, k
     cdef size_t n
     cdef HostedGroup *g
-    if store_pending(h.store):
-        return h.now
+    if not h.writing_since:         # otherwise the executor wakes the engine when the next write can begin
+        if store_pending(h.store) or ((h.pruning or prune_rotates(h)) and h.backlog.count == 0):
+            return h.now
+        if h.seal_due:
+            when = min(when, h.seal_due)
     if h.bootstrap.state != STATE_BOOTSTRAPPED or bootstrap_outside(&h.bootstrap):
         when = min(when, h.bootstrap_due)
-    if (h.pruning or prune_rotates(h)) and h.backlog.count == 0:
-        return h.now
-    if h.seal_due:
-        when = min(when, h.seal_due)
     if h.bootstrap.starts.untold and not h.stopped_voting:
         when = min(when, h.tell_due)
     if h.queues.seen_due:
@@ -743,10 +791,11 @@ cdef int64_t round_deadline(Host *h) noexcept nogil:
         if g.replica == NULL:
             continue
         when = min(when, _due(g))
-        if cache_behind(g) and queues_have_space(&h.queues):
+        if cache_behind(g) and queues_have_space(&h.queues) and not cache_awaits_write(h, g, g.cursor):
             return h.now
         for k in range(h.bootstrap.members.count if g.reading else 0):
-            if g.reading & bit(k) and h.links[k].waiting[<int>LANE_BULK] <= PEER_BACKLOG_BYTES:
+            if (g.reading & bit(k) and h.links[k].waiting[<int>LANE_BULK] <= PEER_BACKLOG_BYTES
+                    and not cache_awaits_write(h, g, g.reads[k].next)):
                 return h.now
     return when
 

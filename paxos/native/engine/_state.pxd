@@ -92,6 +92,7 @@ cdef struct HostedGroup:
     Index index                     # log positions and chain checksums of the instances
     HeldQueue held                  # frames that wait for log records of this group
     uint64_t appended               # number of records written to the log
+    uint64_t closed                 # `appended` when the last log write began
     uint64_t reported               # number of records that were reported to the replica as durable
     bint unsealed                   # true if records were logged after the last seal
     uint64_t seq                    # last sequence number given to a chunk
@@ -138,7 +139,7 @@ cdef struct LinkStatistics:         # the fields of a LinkState that Python may 
 cdef struct Timings:                # for metrics and health checks. Any thread may read the fields with shared_get
     Histogram log_write
     Histogram round_trip
-    int64_t round_at                # time when the last round ended
+    int64_t round_at                # time when the last round ended. During a log write: the negated time of its start
     int64_t stuck_since             # Host.stuck_since at that time
     LinkStatistics links[32]
 
@@ -166,6 +167,7 @@ cdef struct Host:
     Bootstrap bootstrap
     HeldQueue bootstrap_held
     uint64_t bootstrap_appended
+    uint64_t bootstrap_closed
     uint64_t bootstrap_reported
     HostedGroup **groups            # groups[0] is the first group
     uint32_t group_count
@@ -215,6 +217,7 @@ cdef struct Host:
     int64_t now
     int64_t bootstrap_due
     int64_t seal_due                # time at which to seal the log, unless a write happens before; 0: nothing to seal
+    int64_t writing_since           # time when the background write began; 0: there is none
     bint sealing                    # true if the pending write is a seal
     uint64_t bootstrap_segment      # the newest records of the bootstrap are in this segment or a newer one
     uint32_t awaits_checkpoint      # number of groups with `awaits_checkpoint`

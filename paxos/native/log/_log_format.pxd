@@ -85,7 +85,9 @@ cdef void log_body_crc(LogWriter *w, uint64_t position, uint32_t crc) noexcept n
 # Completes the pending write: fills in its RECORD_WRITE, computes the crcs and adds zeros. Returns the length of the
 # write, or 0 if no write is pending. Call this only once for each write, because it changes w.previous.
 cdef size_t log_close_write(LogWriter *w) noexcept nogil
-# Call this when the pending write has become durable. It advances `offset` and `durable`, and empties the buffer.
+# Call this when the closed write no longer needs the buffer. Later records belong to the next write.
+cdef void log_next_write(LogWriter *w) noexcept nogil
+# Call this when all writes before the pending one are durable. Only then may the pending write be closed.
 cdef void log_written(LogWriter *w) noexcept nogil
 # Puts the header block of segment `number` into out[0:BLOCK_BYTES]. The file of the segment has `length` bytes.
 cdef void log_segment_header(uint8_t *out, const LogWriter *w, uint64_t number, uint64_t length,

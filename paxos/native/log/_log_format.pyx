@@ -164,12 +164,15 @@ cdef size_t log_close_write(LogWriter *w) noexcept nogil:
     return length
 
 
-cdef void log_written(LogWriter *w) noexcept nogil:
+cdef void log_next_write(LogWriter *w) noexcept nogil:
     w.offset += log_blocks(w.used)
-    w.durable = w.segment * w.segment_size + w.offset
     w.used = 0
     w.records = 0
     w.flags = 0
+
+
+cdef void log_written(LogWriter *w) noexcept nogil:
+    w.durable = w.segment * w.segment_size + w.offset
 
 
 cdef void log_segment_header(uint8_t *out, const LogWriter *w, uint64_t number, uint64_t length,

@@ -1,8 +1,8 @@
 # cython: language_level=3
 """The store of a running log. It appends records, makes them durable, reads them back and recycles segments.
 
-This module also contains the index that maps each instance to the log position of its value. Only one thread may use a store. The
-functions need no GIL.
+This module also contains the index that maps each instance to the log position of its value. Only one thread may use a store,
+except for store_execute. The functions need no GIL.
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from paxos.native.log._disk cimport Disk
@@ -32,6 +32,21 @@ cdef struct Highs:                  # maps each segment to the highest instance 
     size_t capacity
     uint64_t *highs
 
+cdef struct Executor:               # calls store_execute for each background write: a thread (_log_thread), or the simulator
+    void (*start)(void *context) noexcept nogil
+    void (*wait)(void *context) noexcept nogil      # returns after store_execute has returned
+    void *context
+
+cdef struct BackgroundWrite:        # from store_start to store_finish, only the executor may change it
+    uint8_t *data                   # the address is a multiple of BLOCK_BYTES
+    size_t capacity
+    size_t length                   # 0: no write is in flight
+    uint64_t offset
+    uint32_t records
+    bint counts                     # Store.counts when the write began
+    int error                       # the result: 0 or an errno
+    int64_t time                    # ns that the write took
+
 cdef struct Store:
     LogWriter writer
     uint64_t size                   # length of all segment files of the log together, in bytes
@@ -54,7 +69,9 @@ cdef struct Store:
     # record is added, between(context) is called.
     void (*between)(void *context) noexcept nogil
     void *context
+    Executor executor
     # private data
+    BackgroundWrite background
     int failed                      # errno of the first failed durable write, else 0
     uint8_t *block                  # memory for one segment header; the address is a multiple of BLOCK_BYTES
     uint64_t uses
@@ -71,6 +88,18 @@ cdef uint64_t store_append(Store *s, uint8_t type, uint32_t group, uint64_t inst
 # node must not send any message (rule 11).
 cdef int store_flush(Store *s) noexcept nogil
 cdef bint store_pending(const Store *s) noexcept nogil
+
+# A background write does the work of store_flush in three steps. Meanwhile, the caller may use all other functions. Those that
+# write to the log call store_finish first, so only one write is in flight at a time.
+# Returns whether the pending write is small enough for the background. A larger one needs pauses; see Store.between.
+cdef bint store_may_start(const Store *s) noexcept nogil
+# Gives the pending write to the executor. Returns 0 or an errno.
+cdef int store_start(Store *s) noexcept nogil
+# Makes the system calls. Only the executor calls this function, on any thread.
+cdef void store_execute(Store *s) noexcept nogil
+# Waits for the write in flight, if there is one. Returns 0 if all writes so far are durable, else an errno.
+cdef int store_finish(Store *s) noexcept nogil
+
 # Returns the errno if the latest attempt to make a spare found no space, else 0; see pool_no_space().
 cdef int store_full(Store *s) noexcept nogil
 # Returns whether the log has space for records of `size` bytes in total. The last RESERVE_BYTES are excluded: they are kept for
@@ -78,7 +107,7 @@ cdef int store_full(Store *s) noexcept nogil
 cdef bint store_takes(Store *s, size_t size) noexcept nogil
 # Reads and verifies the record at a position. Returns a copy of its header and body, and sets *size to the size of the
 # copy. The caller must free the copy. Returns NULL if there is no valid record, and sets *error to an errno. EBADMSG
-# means that the record is corrupt.
+# means that the record is corrupt. The record must not be in a write that is in flight.
 cdef uint8_t *store_read(Store *s, uint64_t position, uint32_t *size, int *error) noexcept nogil
 # Recycles the oldest segment: its file becomes a spare, or is removed. Before that, a durable write says that the log
 # now begins after this segment. This write also makes all pending records durable.

@@ -4,9 +4,12 @@
 The store makes one aligned write at a time. After a write or sync has failed, all later writes fail with the same errno
 (rule 11). After such an error, the contents of the file are unknown. Only recovery at the next start can check them.
 
-Appended records collect in a buffer, the *pending write*, until store_flush. When a segment is full, the log continues in a
-*spare*: a file that was prepared in advance (_segment_pool). Each group also has two tables in memory: an `Index` of the position
-of each instance's value, and `Highs` with the highest instance in each segment, which shows if the segment is still needed.
+Appended records collect in a buffer, the *pending write*, until store_flush or store_start. The latter makes a *background
+write*, during which the next records collect. When a segment is full, the log continues in a *spare*: a file that was prepared in
+advance (_segment_pool).
+
+Each group also has two tables in memory: an `Index` of the position of each instance's value, and `Highs` with the highest
+instance in each segment, which shows if the segment is still needed.
 """
 from libc.errno cimport EBADMSG, EINVAL, EMSGSIZE, ENOENT, EOVERFLOW
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -16,7 +19,8 @@ from libc.string cimport memcpy, memmove, memset
 from paxos.native.log._disk cimport DISK_DIRECT, DISK_WRITE
 from paxos.native.log._log_format cimport (
     LOG_END_FLAG, RECORD_HEAD_BYTES, log_append, log_begin, log_close_write, log_crc_right,
-    log_counts, log_fits, log_known, log_least, log_seed, log_segment_header, log_writer_at, log_written,
+    log_counts, log_fits, log_known, log_least, log_memory, log_next_write, log_seed, log_segment_header, log_writer_at,
+    log_written,
 )
 from paxos.native.log._segment_pool cimport (
     NAME_BYTES, Spare, pool_no_space, segment_name, spare_name, pool_full, pool_give, pool_grow, pool_lost, pool_supply,
@@ -31,23 +35,32 @@ cdef enum:
 
 # ---- durable writes ----
 
-cdef int store_write(Store *s, int fd, const uint8_t *data, size_t size, uint64_t offset) noexcept nogil:
-    """Makes one durable write. After a write or sync has failed, this function never writes again (rule 11)."""
-    cdef int64_t begin
-    cdef int error
-    if s.failed:
-        return s.failed
-    begin = s.disk.now(s.disk)
-    error = s.disk.write(s.disk, fd, data, size, offset, s.direct)
+cdef int _write_and_sync(const Store *s, int fd, const uint8_t *data, size_t size, uint64_t offset, int64_t *time) noexcept nogil:
+    cdef int64_t begin = s.disk.now(s.disk)
+    cdef int error = s.disk.write(s.disk, fd, data, size, offset, s.direct)
     if error == 0 and not s.direct:
         error = s.disk.sync(s.disk, fd)
+    time[0] = s.disk.now(s.disk) - begin
+    return error
+
+
+cdef int _note_result(Store *s, int error, size_t size, int64_t time) noexcept nogil:
     if error:
         s.failed = error
         return error
-    s.time += s.disk.now(s.disk) - begin
+    s.time += time
     s.writes += 1
     s.bytes += size
     return 0
+
+
+cdef int store_write(Store *s, int fd, const uint8_t *data, size_t size, uint64_t offset) noexcept nogil:
+    """Makes one durable write. After a write or sync has failed, this function never writes again (rule 11)."""
+    cdef int64_t time = 0
+    if s.failed:
+        return s.failed
+    cdef int error = _write_and_sync(s, fd, data, size, offset, &time)
+    return _note_result(s, error, size, time)
 
 
 cdef int store_open_segment(Store *s, const char *name, int *fd) noexcept nogil:
@@ -150,12 +163,19 @@ cdef int _become_segment(Store *s, const Spare *spare, uint64_t number, int *fd)
     return error
 
 
-cdef void _written(Store *s) noexcept nogil:
-    """Call this when the pending write has become durable."""
-    s.records += s.writer.records
+cdef uint32_t _next_write(Store *s) noexcept nogil:
+    """Empties the buffer. Returns the number of records that it had."""
+    cdef uint32_t records = s.writer.records
     pool_written(&s.spares, s.writer.used)
+    log_next_write(&s.writer)
+    return records
+
+
+cdef void _written(Store *s, uint32_t records, bint counts) noexcept nogil:
+    """Call this when the write before the pending one has become durable."""
+    s.records += records
     log_written(&s.writer)
-    if s.counts:                    # the position that peers learn advances only after a promise or a value; see log_counts
+    if counts:                      # the position that peers learn advances only after a promise or a value; see log_counts
         s.told = s.writer.durable
 
 
@@ -168,7 +188,7 @@ cdef int store_rotate(Store *s, uint64_t need) noexcept nogil:
     cdef Spare spare
     cdef size_t length
     cdef int fd = -1, error
-    if s.failed:
+    if store_finish(s):
         return s.failed
     # Open the spare first, so that running out of descriptors cannot interrupt the steps below.
     error = _open_spare(s, need, &spare, &fd)
@@ -188,7 +208,7 @@ cdef int store_rotate(Store *s, uint64_t need) noexcept nogil:
     if error:
         s.failed = error            # the write cannot be retried, because log_close_write() has changed the crc chain
         return error
-    _written(s)
+    _written(s, _next_write(s), s.counts)
     error = s.disk.close(s.disk, s.current)
     s.current = fd
     log_writer_at(&s.writer, number, spare.length, BLOCK_BYTES, s.writer.previous, number * s.writer.segment_size + BLOCK_BYTES)
@@ -216,26 +236,61 @@ cdef uint64_t store_append(Store *s, uint8_t type, uint32_t group, uint64_t inst
     return log_append(&s.writer, type, group, instance, head, head_size, rest, rest_size)
 
 
-cdef int store_flush(Store *s) noexcept nogil:
-    cdef size_t length
-    cdef int error
-    if s.failed:
-        return s.failed
-    length = log_close_write(&s.writer)
-    if length == 0:
+cdef size_t _close_pending(Store *s) noexcept nogil:
+    """Returns the length of the write. Returns 0 if there is nothing to write, or if the store has failed."""
+    if store_finish(s):
         return 0
-    if s.writer.offset + length + BLOCK_BYTES > s.writer.length:
+    cdef size_t length = log_close_write(&s.writer)
+    if length and s.writer.offset + length + BLOCK_BYTES > s.writer.length:
         s.failed = EOVERFLOW        # the last block is reserved for LOG_END_FLAG: see log_fits()
-        return EOVERFLOW
-    error = _write_pending(s, length)
-    if error:
-        return error
-    _written(s)
-    return 0
+        return 0
+    return length
+
+
+cdef int store_flush(Store *s) noexcept nogil:
+    cdef size_t length = _close_pending(s)
+    if length and _write_pending(s, length) == 0:
+        _written(s, _next_write(s), s.counts)
+    return s.failed
 
 
 cdef bint store_pending(const Store *s) noexcept nogil:
     return s.writer.used > 0
+
+
+cdef bint store_may_start(const Store *s) noexcept nogil:
+    return s.writer.used <= PIECE_BYTES
+
+
+cdef int store_start(Store *s) noexcept nogil:
+    cdef BackgroundWrite *w = &s.background
+    w.length = _close_pending(s)
+    if w.length == 0:
+        return s.failed
+    if w.capacity < w.length:
+        free(w.data)
+        w.capacity = max(w.length, min(2 * w.capacity, <size_t>PIECE_BYTES))
+        w.data = log_memory(w.capacity)
+    memcpy(w.data, s.writer.buffer, w.length)       # a swap of the buffers would keep two of the largest size
+    w.offset, w.counts = s.writer.offset, s.counts
+    w.records = _next_write(s)
+    s.executor.start(s.executor.context)
+    return 0
+
+
+cdef void store_execute(Store *s) noexcept nogil:
+    cdef BackgroundWrite *w = &s.background
+    w.error = _write_and_sync(s, s.current, w.data, w.length, w.offset, &w.time)
+
+
+cdef int store_finish(Store *s) noexcept nogil:
+    cdef BackgroundWrite *w = &s.background
+    if w.length:
+        s.executor.wait(s.executor.context)
+        if _note_result(s, w.error, w.length, w.time) == 0:
+            _written(s, w.records, w.counts)
+        w.length = 0
+    return s.failed
 
 
 cdef int store_full(Store *s) noexcept nogil:

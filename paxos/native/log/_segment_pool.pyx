@@ -31,13 +31,6 @@ from paxos.native.log._disk cimport DISK_CREATE, DISK_NEW, DISK_WRITE, Disk
 from paxos.native.log._log_format cimport log_blocks
 from paxos.native.protocol._types cimport BLOCK_BYTES
 
-cdef extern from "<pthread.h>" nogil:
-    int pthread_mutex_init(pthread_mutex_t *mutex, const void *attributes)
-    int pthread_mutex_destroy(pthread_mutex_t *mutex)
-    int pthread_cond_destroy(pthread_cond_t *cond)
-    int pthread_cond_wait(pthread_cond_t *cond, pthread_mutex_t *mutex)
-    int pthread_cond_signal(pthread_cond_t *cond)
-
 cdef enum:
     PACE_NS = 2000000               # ns that the preparer thread waits after each write, so that the engine can write
     FIRST_SEGMENT_BYTES = 1048576   # length of the first segment of a new log, unless `least` is shorter

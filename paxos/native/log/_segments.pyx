@@ -344,6 +344,7 @@ cdef class LogStore:
             self._close_files()
             pool_free(&s.spares)
             log_writer_free(&s.writer)
+            free(s.background.data)
             free(s.block)
             free(s.lengths)
             free(s)

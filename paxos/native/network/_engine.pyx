@@ -18,6 +18,7 @@ from paxos.native.engine._queues cimport (
     ORDER_ADDRESS, ORDER_STEP_LOG, queues_free, queues_init, queues_log, queues_order, queues_stop,
 )
 from paxos.native.engine._node_engine cimport NodeEngine, value_of
+from paxos.native.log._log_thread cimport log_thread_free, log_thread_init, log_thread_run, log_thread_stop
 from paxos.native.network._host cimport Native, native_ask, native_init, native_run
 from paxos.native.network._net cimport net_abandon, net_free, net_init, net_members
 from paxos.native.network._stream cimport stream_renew
@@ -79,6 +80,13 @@ cdef object listen(object node, object where, object option):
     raise ConfigError(f"node {node} cannot listen on {address[0]}:{address[1]}: {error.strerror}. {way_out}") from error
 
 
+cdef object start_thread(object target, str name):
+    # This is a daemon thread, so that a program can end without close(). Durable data is not lost in this case.
+    thread = show_in_top(threading.Thread(target=target, name=name, daemon=True))
+    thread.start()
+    return thread
+
+
 _engines = weakref.WeakSet()
 
 
@@ -91,9 +99,10 @@ os.register_at_fork(after_in_child=_after_fork)
 
 
 cdef class Engine(NodeEngine):
-    """One node: its log, its connections and its replica, run by one native thread. See _engine.pyi."""
+    """One node: its log, its connections and its replica, run by a native thread. See _engine.pyi."""
     cdef Native *native             # `host` points to native.host
     cdef object thread
+    cdef object log_thread
     cdef CallSlots slots            # keeps native.calls alive
     cdef object guard               # a lock, so that start() and stop() cannot run at the same time
     cdef object __weakref__
@@ -257,7 +266,7 @@ cdef class Engine(NodeEngine):
         process exits.
         """
         self.stopped = self.foreign = True
-        self.thread = None
+        self.thread = self.log_thread = None
         net_abandon(&self.native.net)
         log, self.log = self.log, None
         if log is not None:
@@ -273,10 +282,10 @@ cdef class Engine(NodeEngine):
                 raise RuntimeError("the Engine has not been opened")
             chain = self.set_applied(applied)
             self.follow_log_level()
-            # This is a daemon thread, so that a program can end without close(). Durable data is not lost in this case.
-            thread = show_in_top(threading.Thread(target=self._run, name=f"paxos-{self.host.options.node}", daemon=True))
-            thread.start()
-            self.thread = thread
+            if self.log_thread is None:
+                log_thread_init(&self.native.log_thread, self.host.store, &self.host.queues.wake_engine)
+                self.log_thread = start_thread(self._write_log, "paxos-log-writer")
+            self.thread = start_thread(self._run, f"paxos-{self.host.options.node}")
             return chain
 
     cdef int follow_log_level(self) except -1:
@@ -294,6 +303,10 @@ cdef class Engine(NodeEngine):
         with nogil:
             native_run(self.native)
 
+    def _write_log(self):
+        with nogil:
+            log_thread_run(&self.native.log_thread)
+
     def stop(self):
         if self.foreign:
             return
@@ -305,6 +318,11 @@ cdef class Engine(NodeEngine):
                 queues_stop(&self.host.queues)
                 self.thread.join()
                 self.thread = None
+            if self.log_thread is not None:
+                log_thread_stop(&self.native.log_thread)
+                self.log_thread.join()
+                self.log_thread = None
+                log_thread_free(&self.native.log_thread)
             self.release()
 
     def fileno(self):

@@ -4,10 +4,12 @@ from libc.stdint cimport int64_t
 from paxos.native.network._conn cimport Net
 from paxos.native.engine._running cimport Watch
 from paxos.native.engine._state cimport Host
+from paxos.native.log._log_thread cimport LogThread
 
 cdef struct Native:
     Host host                       # must be the first field: a pointer to the Host is also a pointer to the Native
     Net net
+    LogThread log_thread
     Watch *calls                    # the running calls, or NULL
     int64_t knows_cluster           # whether a peer has shown this empty node that its cluster exists; read with shared_get
 

@@ -62,10 +62,11 @@ from paxos.native.engine._alive cimport long_write_pause
 from paxos.native.engine._prefetch cimport prefetch
 from paxos.native.engine._running cimport watch_calls
 from paxos.native.engine._round cimport (
-    ROUND_NOT_ADMITTED, ROUND_NO_GROUP, ROUND_TOO_LARGE, round_begin, round_deadline, round_end,
+    ROUND_NOT_ADMITTED, ROUND_NO_GROUP, ROUND_TOO_LARGE, round_awaits_write, round_begin, round_deadline, round_end,
     round_frame, round_hello, round_peer, round_start, round_steps, round_write, round_writes,
 )
 from paxos.native.engine._state cimport Host, HostedGroup, arrays_ahead, group_ahead, group_of
+from paxos.native.log._log_thread cimport log_thread_is_idle
 from paxos.native.protocol._types cimport (
     FRAME_HELLO, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_REFUSE, Frame, Hello, PeerMessage, Refuse, Value,
     WIRE_OLDEST, WIRE_VERSION, bit, value_new, value_unref,
@@ -722,6 +723,12 @@ cdef void native_run(Native *n) noexcept nogil:
     while True:
         net_poll(&n.net, timeout)
         round_begin(&n.host, n.net.now)
+        if round_awaits_write(&n.host):
+            round_write(&n.host)
+            timeout = 0
+            continue                # the frames that have arrived meanwhile must be handled before any timer
+        if n.host.writing_since and log_thread_is_idle(&n.log_thread):
+            round_write(&n.host)
         for i in range(n.net.peer_count):
             if n.net.peers[i].dialled != NULL and n.net.peers[i].dialled.more:
                 read_answer(n, n.net.peers[i].dialled, False)
