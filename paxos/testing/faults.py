@@ -220,6 +220,7 @@ class Faults:
         self.down_until: dict[int, int] = {}  # by node id: the earliest time of its restart
         self.held: set[int] = set()  # nodes that a test has stopped, and will start itself
         self.cut_number = 0  # the number of the newest partition
+        self.write_ns = 100_000, 400_000  # the shortest and the longest log write of a disk without a fault
         self.jumped = 0  # total ns by which steady clocks have jumped
         self.lasting: list[Callable[[], None]] = []  # ends the faults that would otherwise outlive ``stop``
         self._rot_limits: list[Callable[[SimReplica], bool]] = [self._is_minority]
@@ -254,7 +255,8 @@ class Faults:
         self.world.sleepy(0.0, 0)
         self.world.network(**NETWORK)
         for replica in self.cluster.replicas:
-            self.world.disk(replica.index, low=100_000, high=400_000, hang=0, full=False)
+            self.reset_disk_speed(replica.index)
+            self.world.disk(replica.index, hang=0, full=False)
             self.world.disk(replica.index, fails=False, read_fails=False, directory_fails=False)
             self.cluster.crash(replica, within=1 << 60)  # postpones a pending crash for ever
         for undo in self.lasting:
@@ -262,6 +264,10 @@ class Faults:
         self.lasting.clear()
         for replica in self.cluster.replicas:
             self.revive(replica)
+
+    def reset_disk_speed(self, index: int) -> None:
+        shortest, longest = self.write_ns
+        self.world.disk(index, low=shortest, high=longest)
 
     def reopen(self, replica: SimReplica) -> None:
         """Ends a process and starts it again."""
@@ -503,7 +509,7 @@ class Faults:
         if kind == "disk-slow":
             slow = (2, 20, 100)[fault.number % 3] * MS
             world.disk(index, low=slow // 4, high=slow)
-            self._after(fault, lambda: world.disk(index, low=100_000, high=400_000))
+            self._after(fault, lambda: self.reset_disk_speed(index))
         elif kind == "disk-full":
             world.disk(index, full=True, free_bytes=(0, 0, 100_000, 1_000_000)[fault.number % 4])
             self._after(fault, lambda: world.disk(index, full=False))

@@ -47,6 +47,8 @@ cdef enum:
     RESERVE_DIVISOR = 64
     SMALL_CHUNK_BYTES = 4096        # an admitted chunk of up to this size may always use the reserve
     REQUEST_HEADS_BYTES = 4096      # a request may exceed the limits by this much: it is never split, and has records around its values
+    FEW_CHUNKS = 64                 # a request bypasses the engine only if at most so many chunks are pending,
+    FEW_BYTES = 65536               # and the others have at most so many bytes
     WALL_FRESH_NS = 250_000_000     # for so long, requests that bypass the engine reuse its offset of the wall clocks
 
 cdef int DEBUG = logging.DEBUG
@@ -217,14 +219,17 @@ cdef object proposals_submit(Queues *d, uint32_t group, uint32_t machine, object
 
 
 cdef uint64_t _enqueue_request(Queues *d, uint32_t group, int64_t deadline, Value *chunk, int64_t now) noexcept:
-    """Queues a request. If this node leads and has no other pending chunk, also gives the request straight to its Python side.
+    """Queues a request. If this node leads and little is pending, also gives the request straight to its Python side (rule 87).
 
-    Such a request overtakes no other one, and needs no flow control. The shortcut saves two thread switches.
+    Such a request needs no flow control. The shortcut saves two thread switches.
     """
-    cdef const GroupQueue *q = queues_group(d, group)
+    cdef GroupQueue *q = queues_group(d, group)
     cdef uint64_t seq = (<ChunkHead *>chunk.data).seq
-    cdef bint may_bypass = seq == q.oldest and q.given_round != 0 and now - q.given_at < WALL_FRESH_NS and now < deadline
-    if not (may_bypass and queues_put_given(d, group, deadline, chunk)):
+    cdef bint keeps_order = q.queued_request < q.oldest
+    cdef bint is_little_pending = q.pending_chunks <= FEW_CHUNKS and q.pending_bytes - proposal(q, seq).bytes <= FEW_BYTES
+    cdef bint is_fresh = q.given_round != 0 and now - q.given_at < WALL_FRESH_NS and now < deadline
+    if not (keeps_order and is_little_pending and is_fresh and queues_put_given(d, group, deadline, chunk)):
+        q.queued_request = seq
         queues_put(d, group, deadline, chunk)
     return seq
 
@@ -303,6 +308,8 @@ cdef object decode_request(Queues *d, const Event *e):
     if q != NULL and e.type == EVENT_REQUEST:
         q.given_round, q.given_wall, q.given_at = e.a, e.b, d.last_drain
     cdef const uint8_t *p = chunk_head(&head, e.value.data, e.value.data + e.value.size, e.instance)
+    if q != NULL and own_chunk(d, &head) and head.seq == q.queued_request:
+        q.queued_request = 0
     chunk_values(&head, p, e.instance, values)
     cdef const RequestHead *request = <const RequestHead *>(p + 4)
     del values[0]                   # the RequestHead

@@ -122,6 +122,7 @@ cdef struct PendingProposal:        # a submitted chunk whose outcome Python doe
     int64_t at                      # time when submit() was called
 
 cdef struct GroupStatus:            # the state of one group on this node
+    bint holds_requests             # true if this node is the leader, and requests wait until Python may get them
     bint others_full                # true if this node is the leader, and the disks of too many voters are full
     int role
     uint32_t leader
@@ -193,6 +194,7 @@ cdef struct GroupQueue:             # the per-group state that the engine and Py
     uint64_t given_round            # of the last request that the engine has given to Python: the round of its ballot,
     uint64_t given_wall             # the field `b` of its event,
     int64_t given_at                # and when Python took it
+    uint64_t queued_request         # number of the last own request that goes through the engine; 0 after Python has got it
 
 cdef struct Queues:
     pthread_mutex_t mutex
@@ -325,7 +327,8 @@ cdef bint queues_wanted(const Queues *d) noexcept nogil
 # -- Python's threads
 # Queues a chunk for the engine. Takes over the caller's reference to the chunk.
 cdef void queues_put(Queues *d, uint32_t group, int64_t deadline, Value *chunk) noexcept nogil
-# Like queues_put, but also gives the request straight to Python. Does nothing and returns False, unless this node still leads.
+# Like queues_put, but also gives the request straight to Python. Does nothing and returns False if this node no longer leads, or
+# if the engine holds back other requests.
 cdef bint queues_put_given(Queues *d, uint32_t group, int64_t deadline, Value *chunk) noexcept nogil
 # Takes events from the queue, until these events contain `most` values or the queue is empty. Returns the number of
 # events. The caller frees the array and the texts in it, and releases the values.

@@ -437,7 +437,7 @@ cdef bint queues_put_given(Queues *d, uint32_t group, int64_t deadline, Value *c
     memset(&e, 0, sizeof(Event))
     lock(d)
     cdef const GroupStatus *status = status_of(d, group)
-    if status.leader != d.node or status.leader_round != q.given_round:
+    if status.leader != d.node or status.leader_round != q.given_round or status.holds_requests:
         unlock(d)
         return False
     e.type, e.group, e.instance = EVENT_OWN_REQUEST, group, status.chosen

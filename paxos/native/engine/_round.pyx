@@ -353,6 +353,7 @@ cdef void fill_group(const Host *h, const HostedGroup *g, GroupStatus *s) noexce
         s.outsider = g.replica.outsider
         s.votes = votes(g.replica) and not h.stopped_voting
         s.replaced = g.replica.outsider and g.replica.was_member
+        s.holds_requests = g.replica.requests.head != NULL
         s.others_full = proposer_crowded(g.replica)
 
 
@@ -476,6 +477,8 @@ cdef void pump(Host *h) noexcept nogil:
                 g.replica.host_is_busy = stalls_host_is_busy(&h.queues.stalls, h.now)
             before = g.replica.next_instance
             replica_pump(g.replica, h.now)
+            if g.replica.requests.head != NULL:
+                g.status_changed = True     # Python's own requests must not overtake these
             measure_round_trip(h, g, before)
             execute_effects(h, &g.replica.out, g)
 
