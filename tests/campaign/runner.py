@@ -315,6 +315,9 @@ def _links(plan: Plan, seed: int, first: int) -> Links | None:
     return links_of(seed, first + plan.spares, harsh=False) if _has_links(plan, seed) else None
 
 
+#: Half of the seeds have one of these disks. With the first, a node often changes between its two ways to write (rule 93).
+SLOWER_WRITES_NS: Final = [(100_000, 700_000), (500_000, 3_000_000)]
+
 #: The groups of the faults that ``draw_for_bootstrap`` draws. Crashes come twice as often as the others.
 DURING_BOOTSTRAP: Final = ("crash", "crash", "partition", "network", "disk")
 
@@ -401,8 +404,11 @@ def run(
 
 @contextmanager
 def _recorded(outcome: Outcome, cluster: Cluster, faults: Faults, inspect: Inspect | None) -> Iterator[None]:
-    """Writes the counts of a run into ``outcome``, and also the error that ends the run."""
+    """Draws the speed of the disks. Writes the counts of the run into ``outcome``, and also the error that ends the run."""
     start = cluster.now
+    faults.write_ns = random.Random(f"disks {outcome.seed}").choice([faults.write_ns] * 2 + SLOWER_WRITES_NS)
+    for replica in cluster.replicas:
+        faults.reset_disk_speed(replica.index)
     try:
         if inspect is not None:
             cluster.world.record()

@@ -70,10 +70,12 @@ def prepare(folder: Path) -> None:
 
 
 @contextlib.contextmanager
-def living(base: Path, seed: int, counts: Mapping[str, Counter[str]], *, direct: bool = True) -> Iterator[Life]:
+def living(
+    base: Path, seed: int, counts: Mapping[str, Counter[str]], *, direct: bool = True, slow: bool = False
+) -> Iterator[Life]:
     with contextlib.ExitStack() as stack:
         network = None if netns.missing() else stack.enter_context(netns.Network(MACHINES))
-        yield Life(stack.enter_context(contextlib.closing(Machines(base, network, seed, direct))), counts)
+        yield Life(stack.enter_context(contextlib.closing(Machines(base, network, seed, direct, slow))), counts)
 
 
 def run(folder: Path, given: argparse.Namespace, counts: Mapping[str, Counter[str]]) -> None:
@@ -87,10 +89,12 @@ def run(folder: Path, given: argparse.Namespace, counts: Mapping[str, Counter[st
 
     while number < len(given.voters) or time.monotonic() < began + given.seconds - span / 4 or missing():
         voters, direct = given.voters[number % len(given.voters)], (given.seed + number + number // 2) % 2 == 0
+        slow = (given.seed // 2 + number + number // 4) % 2 == 0  # eight clusters have all combinations
         number += 1
         end, base = min(time.monotonic() + span, began + given.seconds), folder / str(number)
-        print(f"cluster {number}: {voters} voters, the log {'with' if direct else 'without'} O_DIRECT", flush=True)
-        with living(base, given.seed * 1000 + number, counts, direct=direct) as life:
+        disks = f"{'slow' if slow else 'fast'} disks {'with' if direct else 'without'} O_DIRECT"
+        print(f"cluster {number}: {voters} voters, {disks}", flush=True)
+        with living(base, given.seed * 1000 + number, counts, direct=direct, slow=slow) as life:
             life.begin(voters)
             if "lost_zone" in given.faults:  # in a drawn round, another fault may excuse the other zones from writing
                 play(life, ["lost_zone"])

@@ -195,9 +195,14 @@ def kill(machines: Iterable[Machine], *, node: bool = True, callers: bool = Fals
 class Machines(Cluster):
     """The folder above ``base`` has the releases and the shim."""
 
-    def __init__(self, base: Path, network: netns.Network | None, seed: int, direct: bool) -> None:
+    def __init__(self, base: Path, network: netns.Network | None, seed: int, direct: bool, slow: bool) -> None:
         super().__init__(
-            base, size=0, library=base.parent / shim.LIBRARY, direct=direct, prefixes=network and network.prefixes
+            base,
+            size=0,
+            library=base.parent / shim.LIBRARY,
+            direct=direct,
+            slow=slow,
+            prefixes=network and network.prefixes,
         )
         self.network, self.seed, self.release, self.last_error = network, seed, 1, ""
         self.numbers = itertools.count()

@@ -169,7 +169,7 @@ class Cluster:
     """Nodes 1 to ``size`` on loopback ports, with their files below ``base``, which must not exist.
 
     - ``library``: the nodes run under the power-loss library (``shim.build``).
-    - ``lie``, ``direct``, ``trace``: see ``shim``.
+    - ``lie``, ``direct``, ``slow``, ``trace``: see ``shim``.
     - ``arguments``: more arguments of ``paxos run``.
     - ``hosts``: the address of each node, if it is not the loopback address.
     - ``prefixes``: words before the command of each node (see ``netns``).
@@ -185,6 +185,7 @@ class Cluster:
         library: Path | None = None,
         lie: bool = False,
         direct: bool = True,
+        slow: bool = False,
         trace: bool = False,
         undo: bool = True,
         arguments: Sequence[str] = (),
@@ -195,6 +196,7 @@ class Cluster:
         self.library = library
         self.lie = lie
         self.direct = direct
+        self.slow = slow
         self.trace = trace
         self.undo = undo
         self.arguments = list(arguments)
@@ -220,6 +222,7 @@ class Cluster:
             trace=node.trace if self.trace else None,
             lie=self.lie,
             direct=self.direct,
+            slow=self.slow,
         )
 
     def running(self) -> list[Node]:

@@ -48,6 +48,7 @@ def environment(
     full: Path | None = None,
     hang: Path | None = None,
     rate: int | None = None,
+    slow: bool = False,
 ) -> dict[str, str]:
     """The variables to add to the environment of a process so that the shim watches ``directory``, which must exist.
 
@@ -58,6 +59,7 @@ def environment(
     - ``direct=False``: O_DIRECT is refused.
     - ``full``, ``hang``: the disk is full, or hangs, while a file of that name exists.
     - ``rate``: the disk writes this many bytes per second.
+    - ``slow``: each write takes a millisecond longer, so a node writes its log in the background (rule 93).
     """
     added = {"LD_PRELOAD": str(library), "SHIM_DIR": str(directory)}
     if state is not None:
@@ -74,6 +76,8 @@ def environment(
         added["SHIM_HANG"] = str(hang)
     if rate is not None:
         added["SHIM_RATE"] = str(rate)
+    if slow:
+        added["SHIM_LATENCY_NS"] = "1000000"
     return added
 
 

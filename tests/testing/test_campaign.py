@@ -46,6 +46,7 @@ def test_random_faults_violate_no_guarantee(first: int, seeds: int) -> None:
     assert total.seconds > 29 * seeds
     assert total.chosen > 300 * seeds
     assert total.elections > 5 * seeds
+    assert total.world["overlapped"] > 100 * seeds
     assert total.operations["answered"] > 200 * seeds
     if seeds >= 100:
         assert set(total.faults) == set(KINDS)

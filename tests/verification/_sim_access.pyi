@@ -16,6 +16,9 @@ def is_sealed(world: World, index: int) -> bool:
     A seal proves that the write before it is durable.
     """
 
+def waiting_bytes(world: World, index: int) -> tuple[int, int]:
+    """The bytes of a node's records that wait for the next log write, and the memory for its first group's held frames."""
+
 def forge(world: World, index: int, source: int, type: int, body: bytes, own: bool, header: Mapping[str, int]) -> bool:
     """Delivers a forged frame to a node, as if ``source`` had sent the frame.
 

@@ -34,6 +34,11 @@ def is_sealed(World world not None, index):
     return bool(world.w.checker.ledgers[<uint32_t>index].sealed)
 
 
+def waiting_bytes(World world not None, index):
+    cdef SimNode *n = world.node(index)
+    return n.host.store.writer.used, n.host.groups[0].held.size
+
+
 cdef uint32_t _restart_count(const Replica *r, uint32_t node) noexcept:
     """Returns the restart count in the chunks that a leader has received from a node, or 0."""
     cdef const Origin *o = r.origins

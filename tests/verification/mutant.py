@@ -44,7 +44,7 @@ class Mutant:
     - ``idle``: idle clusters whose leader is paused, cut off or killed;
     - ``log``: random tests of a log on its disk (see ``logs``);
     - ``explore SCOPE``: every order of events in a small scope of the bare core. Some bugs of the core appear only
-      there, because a real node writes its log before it handles more frames. The scopes ``groups-*`` try every
+      there, because a log write seldom lasts for many frames. The scopes ``groups-*`` try every
       fault at every moment of two groups on one log;
     - ``changes LOAD``: the generated scopes with this load (see ``explore_changes``);
     - ``test FILE::NAME``: one test below ``tests/``, for a bug that needs a rare order of events.

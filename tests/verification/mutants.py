@@ -11,6 +11,7 @@ from typing import Final
 from verification.mutant import Mutant
 from verification.mutants_agreed import AGREED
 from verification.mutants_archive import ARCHIVE
+from verification.mutants_background import BACKGROUND
 from verification.mutants_campaign import CAMPAIGN
 from verification.mutants_clients import CLIENTS
 from verification.mutants_copies import COPIES
@@ -103,7 +104,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "durable-told-early",
         "2: the host reports records as durable before it has written them",
-        "native/engine/_round.pyx:flush",
+        "native/engine/_round.pyx:write_pending",
         "        error = store_flush(h.store)\n    if error == STORE_NO_SPACE_CODE:\n",
         "        error = 0\n    if error == STORE_NO_SPACE_CODE:\n",
     ),
@@ -329,22 +330,22 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "sync-skipped",
         "11: a write counts as durable without a sync",
-        "native/log/_log_writer.pyx:store_write",
+        "native/log/_log_writer.pyx:_write_and_sync",
         ("    if error == 0 and not s.direct:\n        error = s.disk.sync(s.disk, fd)\n"),
         "",
     ),
     Mutant(
         "failed-sync-tried-again",
         "11: a failed sync is repeated, and the second answer is believed",
-        "native/log/_log_writer.pyx:store_write",
-        "    if error:\n",
-        ("        if error:\n            error = s.disk.sync(s.disk, fd)\n    if error:\n"),
+        "native/log/_log_writer.pyx:_write_and_sync",
+        "s.disk.sync(s.disk, fd)",
+        "s.disk.sync(s.disk, fd) and s.disk.sync(s.disk, fd)",
         1500,
     ),
     Mutant(
         "failed-write-ignored",
         "11: a failed write counts as durable",
-        "native/log/_log_writer.pyx:store_write",
+        "native/log/_log_writer.pyx:_note_result",
         "    if error:\n        s.failed = error\n        return error\n",
         "",
     ),
@@ -493,8 +494,8 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "never-sealed",
         "13: an idle log is not sealed",
         "native/engine/_round.pyx:round_steps",
-        ("    if h.seal_due != 0 and h.now >= h.seal_due and not store_pending(h.store):\n        seal(h)\n"),
-        ("    if h.seal_due != 0 and h.now >= h.seal_due and not store_pending(h.store):\n        h.seal_due = 0\n"),
+        "not store_pending(h.store):\n        seal(h)\n",
+        "not store_pending(h.store):\n        h.seal_due = 0\n",
     ),
     Mutant(
         "torn-tail-called-corrupt",
@@ -758,6 +759,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *LOCK,
     *PAGES,
     *FLOW,
+    *BACKGROUND,
     *REQUESTS,
     *OVERLOAD,
     *VFS,

@@ -254,7 +254,7 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
         "quiet-start-tells-its-position",
         "31: a node reports a position after records that do not count, and takes its own log for an old copy",
         "native/log/_log_writer.pyx:_written",
-        "    if s.counts:\n",
+        "    if counts:\n",
         "    if True:\n",
         hunt="test native/engine/test_old_copies.py::test_a_node_that_lost_nothing_keeps_its_log",
     ),

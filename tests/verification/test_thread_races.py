@@ -1,4 +1,4 @@
-"""The native code that several threads use, under ThreadSanitizer: see queue_threads.pyx and pool_threads.pyx."""
+"""The native code that several threads use, under ThreadSanitizer: see the files ``*_threads.pyx``."""
 
 from __future__ import annotations
 
@@ -23,6 +23,14 @@ POOL = [
     "paxos/native/log/_disk.pyx",
     "tests/verification/pool_threads.pyx",
 ]
+LOG = [
+    "paxos/native/log/_log_thread.pyx",
+    "paxos/native/log/_log_writer.pyx",
+    "paxos/native/log/_log_format.pyx",
+    "paxos/native/protocol/_codec.pyx",
+    *POOL[:-1],
+    "tests/verification/log_threads.pyx",
+]
 
 
 def compiled(modules: list[str], folder: Path) -> list[Path]:
@@ -39,6 +47,17 @@ def objects(tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
 @pytest.fixture(scope="module")
 def pool_objects(tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
     return compiled(POOL, tmp_path_factory.mktemp("modules"))
+
+
+@pytest.fixture(scope="module")
+def log_objects(tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
+    return compiled(LOG, tmp_path_factory.mktemp("modules"))
+
+
+def test_no_thread_races_for_the_log(log_objects: list[Path], tmp_path: Path) -> None:
+    ran = tsan.run(tsan.link(log_objects, tmp_path / "program"))
+    assert ran.returncode == 0, ran.stderr
+    assert ran.stdout == "3000 records\n"
 
 
 def test_no_thread_races_for_the_queues(objects: list[Path], tmp_path: Path) -> None:
@@ -88,3 +107,11 @@ def test_a_use_of_the_pool_without_its_mutex_is_found(
     mutant = without_mutex(pool_objects[module], function, lock, tmp_path)
     # The report names no functions, because the sanitizer has no descriptor left to look them up.
     assert race_in([mutant, *pool_objects[:module], *pool_objects[module + 1 :]], tmp_path)
+
+
+@pytest.mark.parametrize("function", ["log_thread_is_idle", "_set_flag"])
+def test_a_use_of_the_log_thread_without_its_mutex_is_found(
+    function: str, log_objects: list[Path], tmp_path: Path
+) -> None:
+    mutant = without_mutex(log_objects[0], function, r"\(void\)\(pthread_mutex_(un)?lock\([^;]*\)\);", tmp_path)
+    assert function in race_in([mutant, *log_objects[1:]], tmp_path)

@@ -24,7 +24,7 @@ WRITES = 40
 Trace = dict[int, list[shim.Event]]
 
 
-@pytest.fixture(scope="module", params=[True, *long_cases(False)], ids=["direct", "fdatasync"])
+@pytest.fixture(scope="module", params=["direct", *long_cases("fdatasync", "slow")])
 def run(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, shim_library: Path
 ) -> tuple[Trace, int]:
@@ -36,7 +36,14 @@ def run(
 
     base = tmp_path_factory.mktemp("traced") / "cluster"
     with contextlib.closing(
-        Cluster(base, library=shim_library, trace=True, undo=False, direct=request.param)
+        Cluster(
+            base,
+            library=shim_library,
+            trace=True,
+            undo=False,
+            direct=request.param != "fdatasync",
+            slow=request.param == "slow",
+        )
     ) as cluster:
         cluster.start()
         leader = cluster.wait_ready()

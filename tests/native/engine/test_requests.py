@@ -378,12 +378,48 @@ def bypassing(world: World) -> list[Node]:
 
 def test_a_lone_request_of_the_leader_bypasses_the_engine(world: World) -> None:
     leader, second, _ = bypassing(world)
-    leader.request(b"lone")
-    leader.request(b"next")
+    leader.request(b"lone".ljust(30_000))
     leader.drain()
     assert len(leader.given) == 2
     run(world)
-    assert second.records == [b"first", b"lone", b"next"]
+    assert second.records == [b"first", b"lone      "]
+
+
+@pytest.mark.parametrize(("size", "bypassed"), [(10, 64), (20_000, 4)])
+def test_requests_bypass_the_engine_while_little_is_pending(world: World, size: int, bypassed: int) -> None:
+    leader, *_ = bypassing(world)
+    leader.proposes = False
+    values = [(b"%d" % number).ljust(size) for number in range(bypassed + 2)]
+    for value in values[:-1]:
+        leader.request(value)
+    leader.drain()
+    assert len(leader.given) == 1 + bypassed
+    leader.propose(*leader.given[1:])
+    run(world, 0.01)
+    leader.request(values[-1])  # the request before it is still pending, but Python has it
+    leader.drain()
+    assert [request.values[0] for request in leader.given[1:]] == values
+
+
+def test_a_request_does_not_bypass_an_earlier_one(world: World) -> None:
+    leader, second, _ = bypassing(world)
+    leader.request(b"earlier", 0)  # a request without time left goes through the engine
+    leader.request(b"later")
+    run(world)
+    assert second.records == [b"first", b"earlier", b"later"]
+
+
+def test_own_requests_starve_no_forwarded_request(world: World) -> None:
+    leader, second, _ = bypassing(world)
+    for index in range(3):
+        world.disk(index, low=SECOND // 100, high=SECOND // 50)
+    for step in range(200):  # each write set takes a place in the window as soon as there is one
+        leader.request(b"own")
+        leader.drain()
+        run(world, 0.0005)
+        if step == 20:
+            second.request(b"forwarded")
+    assert [b"forwarded"] in [request.values for request in leader.given[:100]]
 
 
 def test_a_request_that_has_bypassed_the_engine_expires_as_unknown(world: World) -> None:

@@ -135,10 +135,13 @@ def check_full_disk(nodes: Trio, full: int, fill: Callable[[], None], free: Call
     wait_until(nodes.level, "all nodes have caught up")
 
 
+@pytest.mark.parametrize("slow", [False, *long_cases(True)])
 @pytest.mark.parametrize("restart", [False, *long_cases(True)])
-def test_a_node_recovers_when_its_full_disk_has_room_again(tmp_path: Path, shim_library: Path, restart: bool) -> None:
+def test_a_node_recovers_when_its_full_disk_has_room_again(
+    tmp_path: Path, shim_library: Path, restart: bool, slow: bool
+) -> None:
     def environment(node: int) -> Mapping[str, str]:
-        return shim.environment(shim_library, tmp_path / "data" / str(node), full=tmp_path / f"full{node}")
+        return shim.environment(shim_library, tmp_path / "data" / str(node), full=tmp_path / f"full{node}", slow=slow)
 
     with trio(tmp_path / "data", environment=environment) as nodes:
         full = wait_until(nodes.leader, "a leader")
@@ -167,9 +170,10 @@ def test_a_node_recovers_from_a_full_file_system(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_leader_whose_disk_hangs_is_replaced_and_recovers(tmp_path: Path, shim_library: Path) -> None:
+@pytest.mark.parametrize("slow", [False, True])
+def test_a_leader_whose_disk_hangs_is_replaced_and_recovers(tmp_path: Path, shim_library: Path, slow: bool) -> None:
     def environment(node: int) -> Mapping[str, str]:
-        return shim.environment(shim_library, tmp_path / "data" / str(node), hang=tmp_path / f"hang{node}")
+        return shim.environment(shim_library, tmp_path / "data" / str(node), hang=tmp_path / f"hang{node}", slow=slow)
 
     with trio(tmp_path / "data", environment=environment) as nodes:
         hung = wait_until(nodes.leader, "a leader")

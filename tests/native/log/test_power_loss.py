@@ -18,10 +18,13 @@ from process_cluster import Load, MakeCluster
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.parametrize("slow", [False, *long_cases(True)])
 @pytest.mark.parametrize("lie", [False, *long_cases(True)])
-def test_acknowledged_writes_survive_a_power_loss(make_cluster: MakeCluster, shim_library: Path, lie: bool) -> None:
+def test_acknowledged_writes_survive_a_power_loss(
+    make_cluster: MakeCluster, shim_library: Path, lie: bool, slow: bool
+) -> None:
     """The counter-check: if the disks only pretend to sync, the same check must fail."""
-    cluster = make_cluster(library=shim_library, lie=lie)
+    cluster = make_cluster(library=shim_library, lie=lie, slow=slow)
     cluster.wait_ready()
     load = Load(cluster)
     load.start()

@@ -14,6 +14,7 @@
  * While $SHIM_HANG exists, no write or sync below $SHIM_DIR begins.
  *
  * Slow disks. With $SHIM_RATE, each write below $SHIM_DIR takes as long as on a disk with this many bytes per second.
+ * With $SHIM_LATENCY_NS, each one takes so much longer, as on a volume in a cloud.
  *
  * Trace. With $SHIM_TRACE, each write and sync below $SHIM_DIR and each send on a socket appends two lines to
  * $SHIM_TRACE.<pid>, one before it begins and one after it has returned:

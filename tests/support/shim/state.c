@@ -17,6 +17,7 @@
 bool shim_undoing, shim_tracing, shim_lying, shim_no_direct;
 const char *shim_full, *shim_hang;
 static uint64_t rate; /* bytes per second; 0: no limit */
+static uint64_t latency_ns;
 
 static char watched[PATH_MAX];
 static size_t watched_size;
@@ -70,6 +71,7 @@ __attribute__((constructor)) static void shim_begin(void) {
     shim_full = is_set("SHIM_FULL") ? getenv("SHIM_FULL") : NULL;
     shim_hang = is_set("SHIM_HANG") ? getenv("SHIM_HANG") : NULL;
     rate = is_set("SHIM_RATE") ? strtoull(getenv("SHIM_RATE"), NULL, 10) : 0;
+    latency_ns = is_set("SHIM_LATENCY_NS") ? strtoull(getenv("SHIM_LATENCY_NS"), NULL, 10) : 0;
     const char *where = getenv("SHIM_STATE");
     if (where && *where) {
         char path[PATH_MAX + 16];
@@ -104,8 +106,9 @@ void shim_wait_while_hung(void) {
 }
 
 void shim_take_time(uint64_t length) {
-    if (!rate) return;
-    struct timespec time = {(time_t)(length / rate), (long)(length % rate * 1000000000 / rate)};
+    uint64_t ns = latency_ns + (rate ? length * 1000000000 / rate : 0);
+    if (!ns) return;
+    struct timespec time = {(time_t)(ns / 1000000000), (long)(ns % 1000000000)};
     syscall(SYS_nanosleep, &time, NULL);
 }
 
