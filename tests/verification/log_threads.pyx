@@ -30,6 +30,16 @@ cdef extern from "<fcntl.h>" nogil:
     int O_RDONLY
     int open(const char *path, int flags, ...)
 
+# _codec finds its crc32c during its import, which needs Python. Any checksum will do here.
+cdef extern from *:
+    """
+    uint32_t __pyx_f_5paxos_6native_8protocol_6_codec_crc32c(uint32_t crc, const uint8_t *data, size_t size) {
+        while (size--) crc = crc * 31 + *data++;
+        return crc;
+    }
+    uint32_t __pyx_f_5paxos_6native_8protocol_6_codec_crc_joined(uint32_t first, uint32_t second, uint32_t size) { abort(); }
+    """
+
 cdef enum:
     RECORDS = 3000
     BODY_BYTES = 700

@@ -27,7 +27,6 @@ LOG = [
     "paxos/native/log/_log_thread.pyx",
     "paxos/native/log/_log_writer.pyx",
     "paxos/native/log/_log_format.pyx",
-    "paxos/native/protocol/_codec.pyx",
     *POOL[:-1],
     "tests/verification/log_threads.pyx",
 ]
