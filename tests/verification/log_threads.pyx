@@ -94,6 +94,8 @@ cdef void run_engine() noexcept nogil:
         elif log_thread_is_idle(&log_thread):
             right(store_finish(&store), "finishing a write")
             right(store_start(&store), "starting a write")
+            while number % 10 == 1 and not log_thread_is_idle(&log_thread):
+                pass                # so some writes end while the engine only asks, on any machine
     right(store_flush(&store), "the last write")
 
 
