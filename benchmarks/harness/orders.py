@@ -6,12 +6,12 @@ that has its socket in FOLDER, and takes the same requests. ``--threads`` gives 
 
 from __future__ import annotations
 
-import asyncio
 import random
 import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import paxos
@@ -60,36 +60,39 @@ async def fill(node: paxos.Node, rows: int) -> None:
         await node.execute(Orders.add(first, min(first + ROWS_PER_COMMAND, rows)))
 
 
-async def checkpoint(node: paxos.Node, at: float = 0) -> None:
-    """Makes a checkpoint at a time of ``time.monotonic``."""
+async def checkpoint(node: paxos.Node) -> None:
     await node.read(Orders.get(0), timeout=60)  # then this node has applied all rows
-    await asyncio.sleep(at - time.monotonic())
     await node.admin.checkpoint()
 
 
-def _calls(group: Any) -> tuple[Callable[[int, Order], Any], Callable[[int], Any]]:
+async def set_lease(node: paxos.Node, seconds: float) -> None:
+    await node.admin.set_lease(seconds)
+
+
+def _calls(group: Any, lease: bool) -> tuple[Callable[[int, Order], Any], Callable[[int], Any]]:
     if isinstance(group, Database):
         return group.put, group.get
-    return lambda key, order: group.execute(Orders.put(key, order)), lambda key: group.read(Orders.get(key))
+    read = partial(group.read, consistency="lease") if lease else group.read
+    return lambda key, order: group.execute(Orders.put(key, order)), lambda key: read(Orders.get(key))
 
 
-async def work(group: Any, rows: int, begin: float, end: float) -> dict[str, Any]:
-    """Makes calls until ``end``. Returns their number, and the seconds of each call that has ended after ``begin``.
+async def work(group: Any, rows: int, begin: float, end: float, lease: bool) -> dict[str, Any]:
+    """Makes calls until ``end``. Returns their number, and the seconds of each write and read that has ended after ``begin``.
 
     Both are times of ``time.monotonic``, which all processes share.
     """
-    put, get = _calls(group)
-    latencies, calls, now = [], 0, time.monotonic()
-    while now < end or not latencies:
-        began, key = now, key_of(random.randrange(rows))
-        if calls % 2 == 0:
+    put, get = _calls(group, lease)
+    writes, reads, calls, now = [], [], 0, time.monotonic()
+    while now < end or not (writes and reads):
+        began, key, writing = now, key_of(random.randrange(rows)), calls % 2 == 0
+        if writing:
             await resolved(put(key, Order(random.randrange(CUSTOMERS), "tea", calls, NOTE)))
         elif await resolved(get(key)) is None:
             raise LookupError(f"the order {key} is missing")
         calls, now = calls + 1, time.monotonic()
         if now >= begin:
-            latencies.append(now - began)
-    return {"all_calls": calls, "latencies": latencies}
+            (writes if writing else reads).append(now - began)
+    return {"all_calls": calls, "writes": writes, "reads": reads}
 
 
 # -- PostgreSQL

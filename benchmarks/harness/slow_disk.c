@@ -57,8 +57,10 @@ static void wait_delay(void)
     errno = kept;
 }
 
-static int durable(int fd)
+static int delayed(int fd)
 {
+    if (delay == NULL || *delay == 0)
+        return 0; /* a disk without a delay must not cost a further system call */
     int kept = errno, flags = fcntl(fd, F_GETFL);
     errno = kept;
     return flags >= 0 && (flags & O_DSYNC);
@@ -71,7 +73,7 @@ static int durable(int fd)
         if (real == NULL)                                                                   \
             real = (ssize_t (*)(int, const void *, size_t, offset_type))next(#name);        \
         ssize_t written = real(fd, data, size, offset);                                     \
-        if (durable(fd))                                                                    \
+        if (delayed(fd))                                                                    \
             wait_delay();                                                                   \
         return written;                                                                     \
     }

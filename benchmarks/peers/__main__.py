@@ -114,7 +114,7 @@ def refuse_options(names: Collection[str], reason: str) -> None:
 
 def report(results: Results, out: Path) -> None:
     if results.systems:
-        parts = (tables.details, tables.conditions, tables.calls, tables.services, tables.long)
+        parts = (tables.details, tables.conditions, tables.calls, tables.services, tables.workers, tables.long)
         print(*(part(results) for part in parts), *results.problems, sep="\n\n")
         plots.draw(results, out)
         print(f"\nThe plots are in {out}.\n")
@@ -140,7 +140,7 @@ Examples:
   make peers ARGS="--tpcc --publish"
   make peers ARGS="--tpcc alone,1 --scale 0.1"
   make peers ARGS="--loads long --long 60"
-  make peers ARGS="--loads workers,workers-sync --seconds 5"
+  make peers ARGS="--systems workers,postgresql-workers"
   make peers ARGS="--systems asyncio,uvloop,dragonboat --loads 1,1000"
   make peers ARGS="--checkout ../before --systems asyncio,other-asyncio"
   make peers ARGS="--option tuning.window=16 --systems uvloop,tuned-uvloop"

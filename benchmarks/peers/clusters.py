@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import csv
 import json
+import os
 import tempfile
 from collections.abc import Callable, Sequence
 from dataclasses import asdict
@@ -44,6 +45,7 @@ class Cluster:
         self.command = command
         self.directory = directory
         self.options = options
+        self.environment = dict(os.environ)
         self._processes: list[asyncio.subprocess.Process] = []
         self._output = directory / "output"
         self._output.touch()
@@ -54,7 +56,7 @@ class Cluster:
             # As in `paxos bench`: Ctrl-C goes to this process only, and the scheduler treats the nodes alike.
             process = await asyncio.create_subprocess_exec(
                 *(command or self.command), *arguments, stdin=PIPE, stdout=PIPE, stderr=output, start_new_session=True,
-                limit=LONGEST_LINE_BYTES,
+                limit=LONGEST_LINE_BYTES, env=self.environment,
             )  # fmt: skip
         self._processes.append(process)
         return process

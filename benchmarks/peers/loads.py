@@ -23,9 +23,16 @@ class Load:
     """If set, each caller is a process of ``harness.orders``, and the table has so many rows."""
     threads: bool = False
     """Whether those processes use blocking calls."""
+    lease: bool = False
+    """Whether they read by lease."""
+    disk_delay_us: int = 0
+    """How much longer each durable write of their servers takes."""
     checkpoint: bool = False
-    """Whether all nodes begin a checkpoint with the window."""
+    """Whether the nodes make checkpoints throughout the window, one node at a time."""
 
+
+#: A volume in a cloud needs about so much longer for a durable write than a local disk.
+CLOUD_DELAY_US = 1000
 
 LOADS = {
     "1": Load("1 call in flight, 100 bytes", 1),
@@ -47,6 +54,11 @@ LOADS = {
     "web64": Load("bookings over HTTP, 64 connections", 64),
     "workers": Load("8 worker processes, asyncio", 8, rows=1_000_000),
     "workers-sync": Load("8 worker processes, blocking calls", 8, rows=1_000_000, threads=True),
+    "workers-lease": Load("8 worker processes, reads by lease", 8, rows=1_000_000, lease=True),
+    "workers-slow": Load("8 worker processes, syncs + 1 ms", 8, rows=1_000_000, disk_delay_us=CLOUD_DELAY_US),
+    "workers-slow-lease": Load(
+        "8 worker processes, syncs + 1 ms, reads by lease", 8, rows=1_000_000, lease=True, disk_delay_us=CLOUD_DELAY_US
+    ),
     "workers-checkpoint": Load("8 worker processes, during a checkpoint", 8, rows=1_000_000, checkpoint=True),
     "workers-tls": Load("8 worker processes, with TLS", 8, rows=1_000_000),
     "long": Load("1,000 calls in flight for minutes, with checkpoints", 1000),
@@ -59,7 +71,9 @@ SMALL = ("1", "10", "100", "1000")
 CALLS = (*SMALL, "1k", "16k", "256k")
 GROUPS = tuple(name for name, load in LOADS.items() if load.groups)
 WEB = ("web1", "web64")
-WORKERS = ("workers", "workers-sync")
+#: The loads of the workers that PostgreSQL gets, too, and those that only this library gets.
+WORKERS = ("workers", "workers-sync", "workers-slow")
+OWN_WORKERS = ("workers-lease", "workers-slow-lease", "workers-checkpoint")
 #: This load runs only once, after all rounds, on a cluster of its own.
 LONG = "long"
 

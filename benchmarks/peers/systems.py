@@ -9,7 +9,7 @@ from pathlib import Path
 
 from . import programs
 from .clusters import Cluster, Embedded, Harness, Redis, Service, Sharded
-from .loads import CALLS, GROUPS, LONG, SETS, SMALL, WEB, WORKERS
+from .loads import CALLS, GROUPS, LONG, OWN_WORKERS, SETS, SMALL, WEB, WORKERS
 from .web import WebNodes, WebPostgreSQL
 from .workers import WorkerNodes, WorkerPostgreSQL
 
@@ -50,7 +50,7 @@ def ours(name: str, checkout: Path, options: Mapping[str, object]) -> dict[str, 
     nodes = partial(programs.harness, checkout)
     systems[f"{prefix}web"] = System(f"{title}, FastAPI", nodes, partial(WebNodes, **options), WEB)
     systems[f"{prefix}workers"] = System(
-        f"{title}, workers", nodes, partial(WorkerNodes, **options), (*WORKERS, "workers-checkpoint")
+        f"{title}, workers", nodes, partial(WorkerNodes, **options), (*WORKERS, *OWN_WORKERS)
     )
     systems[f"{prefix}workers-tls"] = System(
         f"{title}, workers with TLS", nodes, partial(WorkerNodes, tls=True, **options), ("workers-tls",)

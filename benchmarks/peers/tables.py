@@ -31,6 +31,16 @@ SERVICES = (
     ("web64", "web", "postgresql"),
     ("workers", "workers", "postgresql-workers"),
     ("workers-sync", "workers", "postgresql-workers"),
+    ("workers-slow", "workers", "postgresql-workers"),
+)
+#: The rows of the workers. Each has a title, a system with its load, and the disk.
+WORKER_ROWS = (
+    ("this library", "workers", "workers", "local"),
+    ("this library, reads by lease", "workers", "workers-lease", "local"),
+    ("PostgreSQL, two standbys", "postgresql-workers", "workers", "local"),
+    ("this library", "workers", "workers-slow", "+ 1 ms"),
+    ("this library, reads by lease", "workers", "workers-slow-lease", "+ 1 ms"),
+    ("PostgreSQL, two standbys", "postgresql-workers", "workers-slow", "+ 1 ms"),
 )
 #: All systems, each with a load, that the table of calls needs.
 CALL_WINDOWS = {window for row in CALL_RATIOS for window in row[1:3]}
@@ -140,11 +150,14 @@ def summary(results: Results) -> str:
 
 
 def workers(results: Results) -> str:
-    rows = [["8 worker processes, each with one call", "calls/s", "p50 ms", "p99 ms"]]
-    for title, system in ("this library", "workers"), ("PostgreSQL, two standbys", "postgresql-workers"):
-        figures = [measured(results, system, "workers", figure) for figure in ("values_per_s", "p50_ms", "p99_ms")]
-        rows.append([title, *map(number, figures)])
-    return table(rows)
+    columns = {
+        "calls/s": "values_per_s", "read: p50 ms": "read_p50_ms", "read: p99 ms": "read_p99_ms",
+        "write: p50 ms": "write_p50_ms", "write: p99 ms": "write_p99_ms",
+    }  # fmt: skip
+    rows = [["8 worker processes, each with one call", "sync", *columns]]
+    for title, system, load, disk in WORKER_ROWS:
+        rows.append([title, disk, *(number(measured(results, system, load, figure)) for figure in columns.values())])
+    return table(rows, texts=2)
 
 
 def floor(results: Results) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
+import itertools
 import sys
 import time
 from collections.abc import Sequence
@@ -14,8 +15,9 @@ from cryptography import x509
 
 from harness import orders
 from harness.load import percentile
+from harness.slow_disk import Delays
 from harness.worker import client_settings
-from paxos.cli.bench import STEP_SECONDS
+from paxos.cli.bench import STEP_SECONDS, BenchFailed
 from paxos.offline.authority import Authority
 
 from .clusters import NODES, Cluster, Harness, addresses
@@ -23,35 +25,56 @@ from .loads import Load
 from .postgresql import PostgreSQL
 
 FILL_SECONDS = 600
+#: Half of the default election timeout, so the lease delays no election.
+LEASE_SECONDS = 0.15
+#: All servers of a cluster share one delay, which has this number.
+DISK = 1
 Process = asyncio.subprocess.Process
 
 
-async def run_workers(
-    cluster: Cluster, workers: Sequence[Process], rows: int, seconds: float, warmup: float
-) -> dict[str, float]:
-    """Lets the workers make calls, and ends them."""
-    before, _ = cluster.usage()
-    begin, limit = time.monotonic() + warmup, warmup + seconds + STEP_SECONDS
-    found = await asyncio.gather(
-        *(cluster.call(worker, limit, orders.work, rows=rows, begin=begin, end=begin + seconds) for worker in workers)
-    )
-    took = time.monotonic() - begin
-    after, _ = cluster.usage()  # no memory, because each process of PostgreSQL would count the shared buffers again
-    await asyncio.gather(*map(cluster.end, workers))
-    latencies = sorted(latency for each in found for latency in each["latencies"])
-    return {
-        "values_per_s": len(latencies) / took,
-        "cpu_s": (after - before) / sum(each["all_calls"] for each in found) * 100_000,
-        **{f"p{share}_ms": 1000 * percentile(latencies, share / 100) for share in (50, 95, 99)},
-    }
+class WorkerCluster(Cluster):
+    """Servers whose durable writes take as much longer as the load says."""
+
+    def __init__(self, command: Sequence[str], directory: Path, **options: object) -> None:
+        super().__init__(command, directory, **options)
+        self._rows = 0
+        self._delays = Delays(directory, [DISK])
+        self.environment |= self._delays.settings[DISK]["environment"]
+
+    async def _run_workers(
+        self, workers: Sequence[Process], load: Load, seconds: float, warmup: float
+    ) -> dict[str, float]:
+        """Lets the workers make calls, and ends them."""
+        self._delays.set(DISK, load.disk_delay_us)
+        before, _ = self.usage()
+        begin, limit = time.monotonic() + warmup, warmup + seconds + STEP_SECONDS
+        arguments = {"rows": load.rows, "begin": begin, "end": begin + seconds, "lease": load.lease}
+        found = await asyncio.gather(*(self.call(worker, limit, orders.work, **arguments) for worker in workers))
+        took = time.monotonic() - begin
+        after, _ = self.usage()  # no memory, because each process of PostgreSQL would count the shared buffers again
+        self._delays.set(DISK, 0)
+        await asyncio.gather(*map(self.end, workers))
+        writes = [latency for each in found for latency in each["writes"]]
+        reads = [latency for each in found for latency in each["reads"]]
+        figures = {
+            "values_per_s": len(writes + reads) / took,
+            "cpu_s": (after - before) / sum(each["all_calls"] for each in found) * 100_000,
+        }
+        for prefix, latencies in ("", writes + reads), ("write_", writes), ("read_", reads):
+            latencies.sort()
+            figures |= {f"{prefix}p{share}_ms": 1000 * percentile(latencies, share / 100) for share in (50, 95, 99)}
+        # The dynamic loader only warns if it cannot preload a library.
+        if 1000 * figures["write_p50_ms"] < load.disk_delay_us:
+            raise BenchFailed(f"a write took only {figures['write_p50_ms']:.2f} ms, so slow_disk.c has no effect")
+        return figures
 
 
-class WorkerNodes(Harness):
+class WorkerNodes(WorkerCluster, Harness):
     """Each worker knows all nodes, and they begin at different ones. With ``tls``, all connections are TCP with TLS."""
 
     def __init__(self, command: Sequence[str], directory: Path, *, tls: bool = False, **options: object) -> None:
         super().__init__(command, directory, typed=True, loop="uvloop", **options)
-        self._machine, self._rows = orders.Orders, 0
+        self._machine = orders.Orders
         self._ports = addresses() if tls else {}
         self._certificates: dict[int, Path] = {}
         if tls:
@@ -67,10 +90,15 @@ class WorkerNodes(Harness):
             options |= {"tls": str(folder), "access": {"tls": str(folder)}}
         return options
 
-    async def _checkpoint(self, at: float = 0) -> None:
-        await asyncio.gather(
-            *(self.call(node, FILL_SECONDS, orders.checkpoint, at=at) for node in self._nodes.values())
-        )
+    async def _checkpoint_all(self) -> None:
+        await asyncio.gather(*(self.call(node, FILL_SECONDS, orders.checkpoint) for node in self._nodes.values()))
+
+    async def _checkpoint_in_turns(self, begin: float, end: float) -> None:
+        """Keeps one node at a time busy with a checkpoint, because the nodes of a real cluster take turns, too."""
+        await asyncio.sleep(begin - time.monotonic())
+        nodes = itertools.cycle(self._nodes.values())
+        while time.monotonic() < end:
+            await self.call(next(nodes), FILL_SECONDS, orders.checkpoint)
 
     async def _start_worker(self, number: int, threads: bool) -> Process:
         known = [self._address((number + at) % NODES + 1) for at in range(NODES)]
@@ -78,23 +106,24 @@ class WorkerNodes(Harness):
         return await self.spawn(client_settings(known, threads, "uvloop", **credentials))
 
     async def window(self, load: Load, seconds: float, warmup: float) -> dict[str, float]:
+        leader = self._nodes[await self._leader()]
+        await self.call(leader, STEP_SECONDS, orders.set_lease, seconds=LEASE_SECONDS if load.lease else 0)
         if self._rows != load.rows:
             self._rows = load.rows
-            await self.call(self._nodes[await self._leader()], FILL_SECONDS, orders.fill, rows=load.rows)
-            await self._checkpoint()  # so none is due during a window
+            await self.call(leader, FILL_SECONDS, orders.fill, rows=load.rows)
+            await self._checkpoint_all()  # so none is due during a window
         workers = [await self._start_worker(number, load.threads) for number in range(load.clients)]
         await asyncio.gather(*(self.result(worker, STEP_SECONDS) for worker in workers))
-        window = run_workers(self, workers, load.rows, seconds, warmup)
+        window = self._run_workers(workers, load, seconds, warmup)
         if not load.checkpoint:
             return await window
-        figures, _ = await asyncio.gather(window, self._checkpoint(time.monotonic() + warmup))
+        begin = time.monotonic() + warmup
+        figures, _ = await asyncio.gather(window, self._checkpoint_in_turns(begin, begin + seconds))
         return figures
 
 
-class WorkerPostgreSQL(PostgreSQL):
+class WorkerPostgreSQL(WorkerCluster, PostgreSQL):
     """Each worker has one connection to the primary."""
-
-    _rows = 0
 
     async def _start_worker(self, threads: bool) -> Process:
         options = ["--threads"] if threads else []
@@ -106,4 +135,4 @@ class WorkerPostgreSQL(PostgreSQL):
         if self._rows != load.rows:
             self._rows = load.rows
             await self.call(workers[0], FILL_SECONDS, orders.create_table, rows=load.rows)
-        return await run_workers(self, workers, load.rows, seconds, warmup)
+        return await self._run_workers(workers, load, seconds, warmup)

@@ -49,14 +49,22 @@ def test_the_workers_and_the_floor_have_their_own_figures(monkeypatch: pytest.Mo
     monkeypatch.syspath_prepend(TOP / "benchmarks")
     tables = importlib.import_module("peers.tables")
     results = tables.Results("", "", 1, task_us=[9, 5.2, 1])
-    rates = {"workers": 1700, "postgresql-workers": 2900, "execute": 125_000, "dragonboat": 100_000}
-    for name, rate in rates.items():
-        windows = {"workers" if "workers" in name else "1000": [{"values_per_s": rate, "p50_ms": 4, "p99_ms": 12}]}
+    latencies = {"read_p50_ms": 1, "read_p99_ms": 2, "write_p50_ms": 4, "write_p99_ms": 12}
+    for name, rates in {
+        "workers": {"workers": 1700, "workers-lease": 1800, "workers-slow": 700, "workers-slow-lease": 800},
+        "postgresql-workers": {"workers": 2900, "workers-slow": 900},
+        "execute": {"1000": 125_000},
+        "dragonboat": {"1000": 100_000},
+    }.items():
+        windows = {load: [{"values_per_s": rate, **latencies}] for load, rate in rates.items()}
         results.systems[name] = tables.Measured(name, "", windows)
     words = " ".join(
         tables.fill("<!-- peers: workers --><!-- end --><!-- peers: floor --><!-- end -->", results).split()
     )
-    assert "this library | 1,700 | 4.0 | 12 | | PostgreSQL, two standbys | 2,900 |" in words
+    assert "this library | local | 1,700 | 1.0 | 2.0 | 4.0 | 12 |" in words
+    for row in "lease | local | 1,800", "standbys | local | 2,900", "library | + 1 ms | 700", "lease | + 1 ms | 800":
+        assert row in words
+    assert "PostgreSQL, two standbys | + 1 ms | 900 |" in words
     assert "every 8.0 µs, and dragonboat every 10 µs" in words
     assert "5.2 µs in asyncio" in words
 
@@ -96,14 +104,24 @@ def test_each_load_of_the_harness_runs(tmp_path: Path) -> None:
 @pytest.mark.programs
 @pytest.mark.processes
 def test_workers_run_beside_postgresql(tmp_path: Path) -> None:
-    done = peers(tmp_path, "--loads=workers,workers-sync,workers-checkpoint,workers-tls", "--scale=0.001")
+    done = peers(tmp_path, "--systems=workers,workers-tls,postgresql-workers", "--scale=0.001")
     assert done.returncode == 0, done.stderr
     systems = json.loads((tmp_path / "results.json").read_text())["systems"]
     assert {name: list(system["windows"]) for name, system in systems.items()} == {
-        "workers": ["workers", "workers-sync", "workers-checkpoint"],
+        "workers": [
+            "workers",
+            "workers-sync",
+            "workers-lease",
+            "workers-slow",
+            "workers-slow-lease",
+            "workers-checkpoint",
+        ],
         "workers-tls": ["workers-tls"],
-        "postgresql-workers": ["workers", "workers-sync"],
+        "postgresql-workers": ["workers", "workers-sync", "workers-slow"],
     }
+    # A sleep is never too short. A standby of PostgreSQL syncs after the primary, so a write waits for two delays.
+    assert systems["workers"]["windows"]["workers-slow"][0]["write_p50_ms"] >= 1
+    assert systems["postgresql-workers"]["windows"]["workers-slow"][0]["write_p50_ms"] >= 2
 
 
 @pytest.mark.programs
