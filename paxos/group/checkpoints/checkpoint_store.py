@@ -57,7 +57,9 @@ from paxos.native.protocol._codec import checksum
 __all__ = ["SUSPECT", "CheckpointReceiver", "CheckpointStore", "CheckpointWriter", "Manifest", "StreamWriter"]
 
 SUSPECT: Final = "suspect-"  # prefix for the files of a checkpoint that waits for its replacement
-ZSTD_LEVEL: Final = 3  # compression level of zstd
+#: A checkpoint takes processor time from the calls. With level 1, that of a table or a database takes half as much as with
+#: zstd's default, level 3. Its files were between 15 % smaller and 14 % larger.
+ZSTD_LEVEL: Final = 1
 WORTH_COMPRESSING_SHARE: Final = 0.9  # a stream is compressed only if its first piece shrinks to 90 % or less
 FILLER: Final = struct.pack("<II", 0x184D2A50, PIECE_BYTES) + bytes(PIECE_BYTES)  # a frame that zstd skips
 

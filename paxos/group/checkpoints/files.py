@@ -33,7 +33,7 @@ _NAME: Final = re.compile(r"([0-9a-f]{16})(?:-(0|[1-9][0-9]{0,9})\.(data|part)|\
 SYNC_BYTES: Final = 4 << 20
 """Number of bytes between two syncs of a data file. A single large sync at the end would delay the syncs of the log."""
 
-_ZSTD_WINDOW_BYTES: Final = 8 << 20  # memory limit for decompressing a frame; compression level 3 needs 2 MiB
+_ZSTD_WINDOW_BYTES: Final = 8 << 20  # memory limit for decompressing a frame; compression level 1 needs 512 KiB
 
 
 class Name(NamedTuple):
