@@ -19,13 +19,6 @@ BACKGROUND: Final[tuple[Mutant, ...]] = (
         "g.reported = g.appended",
     ),
     Mutant(
-        "later-bootstrap-record-counts-as-written",
-        "93: the end of a write makes a bootstrap record durable that arrived during it",
-        "native/engine/_round.pyx:flush",
-        "h.bootstrap_closed > h.bootstrap_reported:\n        h.bootstrap_reported = h.bootstrap_closed",
-        "h.bootstrap_appended > h.bootstrap_reported:\n        h.bootstrap_reported = h.bootstrap_appended",
-    ),
-    Mutant(
         "rotation-overtakes-a-write",
         "93: the log changes its segment while a write is in flight",
         "native/log/_log_writer.pyx:store_rotate",

@@ -9,7 +9,7 @@ import pytest
 
 from paxos.native.engine.engine_events import Chosen, ReadAnswer
 from paxos.testing._sim import SimEngine, World
-from verification._sim_access import is_sealed, waiting_bytes
+from verification._sim_access import is_sealed, log_bytes, waiting_bytes
 
 MS = 10**6
 SECOND = 10**9
@@ -199,10 +199,13 @@ def test_a_write_that_fails_ends_the_process_without_a_vote(world: World) -> Non
 
 def test_a_node_that_stops_during_a_write_seals_its_log(world: World) -> None:
     trio = Trio(world, 80)
-    trio.leader.submit(b"x")
+    trio.leader.submit(b"first")
+    trio.run(90)
+    trio.leader.submit(b"second")
     trio.run(1)
     trio.third.engine.stop()
     trio.ms_until(lambda: trio.ended)
+    assert any(b"second" in segment for _, segment in log_bytes(world, trio.third.index))
     assert is_sealed(world, trio.third.index)
 
 

@@ -368,9 +368,9 @@ def test_a_request_is_not_refused_after_its_receipt_was_proposed(world: World) -
     assert (second.records, third.outcomes) == ([b"once"], {1: "chosen"})
 
 
-def bypassing(world: World) -> list[Node]:
+def bypassing(world: World, **options: int) -> list[Node]:
     """Returns the nodes just after the leader has answered a request. Its next own request bypasses the engine."""
-    leader, *_ = nodes = start(world)
+    leader, *_ = nodes = start(world, (1, 1, 1), **options)
     leader.request(b"first")
     wait(world, lambda: len(leader.outcomes) == 2)
     return nodes
@@ -410,16 +410,16 @@ def test_a_request_does_not_bypass_an_earlier_one(world: World) -> None:
 
 
 def test_own_requests_starve_no_forwarded_request(world: World) -> None:
-    leader, second, _ = bypassing(world)
+    leader, second, _ = bypassing(world, window=1)
     for index in range(3):
-        world.disk(index, low=SECOND // 100, high=SECOND // 50)
+        world.disk(index, low=SECOND // 500, high=SECOND // 500)
     for step in range(200):  # each write set takes a place in the window as soon as there is one
         leader.request(b"own")
         leader.drain()
         run(world, 0.0005)
         if step == 20:
             second.request(b"forwarded")
-    assert [b"forwarded"] in [request.values for request in leader.given[:100]]
+    assert [b"forwarded"] in [request.values for request in leader.given[:40]]
 
 
 def test_a_request_that_has_bypassed_the_engine_expires_as_unknown(world: World) -> None:
