@@ -54,9 +54,11 @@ def check_one_write_per_call(windows: Windows, batch: int) -> None:
         slack = 3 + calls / 100
         for node, counts in window["counts"].items():
             assert counts["log_writes"] <= calls + slack, f"more than one log write per value on node {node}: {counts}"
-            # A follower that is late catches up by writing two values at once. The leader waits for each value.
-            if node == window["leader"]:
-                assert counts["log_writes"] >= calls - slack, f"values without a write of their own: {counts}"
+        # A node that is late catches up by writing two values at once. But each value waits for a majority.
+        majority = len(window["counts"]) // 2 + 1
+        assert total(window, "log_writes") >= majority * (calls - slack), (
+            f"values without writes of their own: {window}"
+        )
 
 
 def check_sharing(windows: Windows) -> None:

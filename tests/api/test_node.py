@@ -98,9 +98,11 @@ def test_a_value_costs_one_round_and_one_log_write_per_node(tmp_path: Path, monk
             me = (await node.status()).node_id
             assert after[me].rounds - before[me].rounds == after[me].proposed_values - before[me].proposed_values == 100
             for i in nodes:
-                # There may be a few more, because an idle log is sealed. A late follower may write two values at once.
+                # There may be a few more, because an idle log is sealed. A late node may write two values at once.
                 assert after[i].log_writes - before[i].log_writes <= 105
-            assert after[me].log_writes - before[me].log_writes >= 100, "there was one value at a time"
+            assert sum(after[i].log_writes - before[i].log_writes for i in nodes) >= 200, (
+                "there was one value at a time"
+            )
 
     asyncio.run(main())
 

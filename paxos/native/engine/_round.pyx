@@ -331,6 +331,11 @@ cdef void watch_disk(Host *h) noexcept nogil:
 
 # ---- the status for Python ----
 
+cdef inline bint holds_requests(const Replica *r) noexcept nogil:
+    """Whether a leader makes requests wait, or would make the next one wait because its window is full."""
+    return r.role == ROLE_LEADER and (r.requests.head != NULL or r.next_instance >= r.chosen + r.options.window)
+
+
 cdef void fill_group(const Host *h, const HostedGroup *g, GroupStatus *s) noexcept nogil:
     memset(s, 0, sizeof(GroupStatus))
     s.delivered = g.cursor
@@ -353,7 +358,7 @@ cdef void fill_group(const Host *h, const HostedGroup *g, GroupStatus *s) noexce
         s.outsider = g.replica.outsider
         s.votes = votes(g.replica) and not h.stopped_voting
         s.replaced = g.replica.outsider and g.replica.was_member
-        s.holds_requests = g.replica.requests.head != NULL
+        s.holds_requests = holds_requests(g.replica)
         s.others_full = proposer_crowded(g.replica)
 
 
@@ -477,8 +482,8 @@ cdef void pump(Host *h) noexcept nogil:
                 g.replica.host_is_busy = stalls_host_is_busy(&h.queues.stalls, h.now)
             before = g.replica.next_instance
             replica_pump(g.replica, h.now)
-            if g.replica.requests.head != NULL:
-                g.status_changed = True     # Python's own requests must not overtake these
+            if holds_requests(g.replica):
+                g.status_changed = True     # Python's own requests must wait, too
             measure_round_trip(h, g, before)
             execute_effects(h, &g.replica.out, g)
 

@@ -91,11 +91,10 @@ def test_in_steady_state_a_value_costs_one_round_and_one_write(make_engines: Mak
         writes = after[n].log_writes - before[n].log_writes
         records = after[n].log_records - before[n].log_records
         # One record for each value. If the machine pauses, the log may fall idle and be sealed, once after each value.
-        # A late node may write two values at once. The leader cannot, because the next value comes only after the
-        # previous one is applied.
+        # A late node may write two values at once. That may be the leader, if the two others are faster.
         assert 50 <= records <= 101
         assert writes <= records
-        assert n != leader or writes >= 50
+    assert sum(after[n].log_writes - before[n].log_writes for n in c.running) >= 100, "a majority wrote each value"
 
 
 def test_a_stopped_node_restarts_from_disk_and_catches_up(make_engines: MakeEngines) -> None:

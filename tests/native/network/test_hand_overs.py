@@ -270,13 +270,17 @@ def test_a_child_that_was_forked_in_a_burst_leaves_the_queues_alone(make_engines
     engine = c.running[1]
     engine.gather(True)
     engine.group(0).submit(0, [b"a"], engine.now() + HOUR_NS)
-    c.pump()  # the engine has time to fall asleep
-    before = signals()
-    if (child := os.fork()) == 0:
-        engine.gather(False)
-        os._exit(0)
-    os.waitpid(child, 0)
-    assert signals() == before
+
+    def forks_without_a_signal() -> bool:
+        c.pump()  # the engine has time to fall asleep
+        before = signals()
+        if (child := os.fork()) == 0:
+            engine.gather(False)
+            os._exit(0)
+        os.waitpid(child, 0)
+        return signals() == before
+
+    c.until(forks_without_a_signal)  # the end of a background write is a signal, too
 
 
 def test_bursts_that_overlap_are_one_burst(make_engines: MakeEngines) -> None:
