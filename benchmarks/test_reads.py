@@ -134,9 +134,11 @@ def test_one_reader(report: Report, start_nodes: Callable[..., Nodes], tiny: boo
         reads.append(nodes.steady_window("read(bytes)", at=at, clients=1, seconds=seconds, warmup=warmup))
     for found in reads:
         assert found["syncs_per_value"] == 0, f"reads cost log writes: {found}"
-        assert found["rtts_per_value"] < 1.5, "more than one round per read"
-        # A round goes to two followers and back. A read at another node also goes to the leader and back.
-        most = 1.5 * (4 if where == "leader" else 6) + BACKGROUND * found["all_seconds"] / found["all_values"]
+        if where == "follower":
+            found["rtts_per_value"] += 1  # the question to the leader, which no counter has
+        assert found["rtts_per_value"] < 1.5, "more than one round trip per read"
+        # A round goes to two followers and back. A read at a follower only goes to the leader and back.
+        most = 1.5 * (4 if where == "leader" else 2) + BACKGROUND * found["all_seconds"] / found["all_values"]
         assert found["messages_per_value"] < most, f"too many messages: {found}"
     beside = {f"propose_{name}": statistics.median(one[name] for one in proposals) for name in ("p50_ms", "p99_ms")}
     report.windows("three nodes, 1 outstanding", reads, **beside)

@@ -95,8 +95,8 @@ from paxos.native.protocol._proposer cimport (
     proposer_settle_old, proposer_step_down, proposer_submit, proposer_tick,
 )
 from paxos.native.protocol._read_index cimport (
-    read_index_answered, read_index_ask, read_index_asked, read_index_begin, read_index_deadline, read_index_due,
-    read_index_elected, read_index_pump, read_index_reply, read_index_step_down,
+    read_index_answer_now, read_index_answered, read_index_ask, read_index_asked, read_index_begin, read_index_deadline,
+    read_index_due, read_index_elected, read_index_pump, read_index_reply, read_index_step_down,
 )
 from paxos.native.protocol._requests cimport requests_handle_ask_transfer, requests_offer
 from paxos.native.protocol._sleep cimport sleep_asked, sleep_asks, sleep_disturbed, sleep_due, sleep_end, sleep_ends
@@ -348,6 +348,14 @@ cdef void _receive_heartbeat_reply(Replica *r, uint32_t index, const Frame *fram
         read_index_answered(r, index, body)
 
 
+cdef void _receive_read_index(Replica *r, uint32_t index, const Frame *frame, const ReadIndex *body) noexcept nogil:
+    if read_index_asked(r, index, body):
+        # The watermark goes before the answer. Otherwise the member would wait for the next notice, or fetch values that it has.
+        if frame.chosen < r.chosen:
+            proposer_heartbeat(r, bit(index), False)
+        read_index_answer_now(r, index)
+
+
 cdef void _receive_learned(Replica *r, const Frame *frame) noexcept nogil:
     """Takes fetched values. A leader may fetch what its predecessors have chosen, but two kinds of values end its leadership."""
     cdef uint64_t end = min(r.chosen + r.alpha, membership_covers(r))
@@ -403,7 +411,7 @@ cdef void replica_receive(Replica *r, int64_t now, const Frame *frame) noexcept 
     elif frame.type == FRAME_HEARTBEAT_REPLY:
         _receive_heartbeat_reply(r, index, frame, <const HeartbeatReply *>data)
     elif frame.type == FRAME_READ_INDEX:
-        read_index_asked(r, index, <const ReadIndex *>data)
+        _receive_read_index(r, index, frame, <const ReadIndex *>data)
     elif frame.type == FRAME_READ_INDEX_REPLY:
         read_index_reply(r, <const ReadIndexReply *>data)
     elif frame.type == FRAME_FORWARD:

@@ -155,7 +155,7 @@ class NodeStatus:
     """Provisional. Number of reads that this node has answered."""
     read_rounds: int
     """Provisional. Number of message rounds that this node has sent as the leader to confirm reads. One round confirms all reads
-    that are waiting on any node."""
+    that are waiting on any node. A read at another voter needs no round if that voter and the leader are a majority."""
     pending: int
     """Provisional. Number of proposals of this node that are in flight. If ``propose_many`` puts several values into the same
     instance, they count as one proposal."""

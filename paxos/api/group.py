@@ -254,7 +254,8 @@ class Group:
 
         - ``"linearizable"``: the answer shows every value that was acknowledged anywhere before this call. The leader
           sends one round of messages to a majority, to confirm that it is still the leader. One round is enough for all
-          reads that are waiting. On other nodes, a read must first ask the leader, which takes another round trip.
+          reads that are waiting. Another node asks the leader. If these two are a majority, as with three voters, the
+          leader answers without a round. Otherwise the read takes two round trips.
         - ``"lease"``: the same guarantee, but a leader with a lease answers without sending messages. The lease is safe
           only if the clocks of all nodes run equally fast; see :meth:`Admin.set_lease`. Other nodes, and a leader without a
           lease, read as with ``"linearizable"``.

@@ -64,7 +64,7 @@ def test_reads_return_acknowledged_values_without_a_log_write(make_cluster: Make
         # The end of the last write is sealed once.
         assert int(after[node]["paxos_log_writes"]) - int(before[node]["paxos_log_writes"]) <= 2 + 3 * records
     rounds = sum(int(fields["paxos_read_rounds"]) for fields in after.values())
-    assert rounds >= 90, "each of these reads needed a round of its own"
+    assert rounds >= 90, "each read at the leader needed a round of its own"
 
 
 @pytest.mark.long

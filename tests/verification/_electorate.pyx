@@ -53,9 +53,13 @@ cdef void _changed(Electorate *e, const Scope *scope, uint64_t instance, const V
 
 
 cdef bint electorate_confirms(const Host *h, uint32_t member) noexcept nogil:
-    """Whether the quorums of rule 20 have answered the round that a leader has sent for the question of a member."""
+    """Whether the quorums of rule 20 have answered the round that a leader has sent for the question of a member.
+
+    Without a round, only the question itself counts as an answer.
+    """
     cdef Electorate e
     cdef uint64_t index = h.core.asked_reads[member].index
+    cdef uint64_t round = h.core.asked_reads[member].round
     cdef uint32_t i, answers = bit(h.index)
     memset(&e, 0, sizeof(Electorate))
     e.voters = h.scope.voters
@@ -63,7 +67,7 @@ cdef bint electorate_confirms(const Host *h, uint32_t member) noexcept nogil:
         if h.book.copies[h.known[i]].kind == VALUE_CHANGE:
             _changed(&e, h.scope, i, h.book.copies[h.known[i]])
     for i in range(NODES):
-        if h.core.answered[i] >= h.core.asked_reads[member].round:
+        if (h.core.answered[i] >= round) if round != 0 else (i == member):
             answers |= bit(i)
     if index >= e.in_force:
         return is_majority(e.voters, answers)

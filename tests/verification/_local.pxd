@@ -50,6 +50,11 @@ cdef enum Wrong:                    # violations; WRONGS in _model_checker.pyx d
     WRONG_UNCONFIRMED = 23
     WRONG_NO_VOTE = 24
     WRONG_NO_TIMER = 25
+    WRONG_DEPOSED = 26
+
+cdef enum Shortcut:                 # the situations in which a leader answers a question without a round; see SHORTCUTS
+    SHORTCUT_ANY, SHORTCUT_IN_CHANGE, SHORTCUT_NEW_VOTER, SHORTCUT_NEW_DISK, SHORTCUT_RESTARTED, SHORTCUT_OLD_PROMISE
+    SHORTCUT_SHARED, SHORTCUT_REPEATED
 
 cdef enum:
     LIFE = 100                      # difference between two incarnations of a node; first incarnations are lower
@@ -119,6 +124,7 @@ cdef struct Host:
     int wrong
     uint32_t confirmed              # mask of the members whose newest questions this leader has confirmed
     uint32_t covered                # over the whole search: see Result.covered in explore.py
+    uint32_t shortcuts[8]           # over the whole search: the number of steps for each Shortcut
 
 cdef struct About:                  # facts about a saved node that the search needs
     uint64_t votes[2]               # for each incarnation: mask of its acceptances

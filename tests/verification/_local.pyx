@@ -5,7 +5,7 @@ The model checker saves a node as a string, and later loads the node from this s
 states. This module also finds the violations that concern only one node.
 """
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
-from libc.string cimport memcpy, memset
+from libc.string cimport memcmp, memcpy, memset
 
 from paxos.native.protocol._codec cimport chain_next, out_clear, value_head
 from paxos._core cimport (
@@ -15,7 +15,7 @@ from paxos._core cimport (
 from paxos.native.protocol._membership cimport (
     membership_derive, membership_read, membership_remove, membership_size, membership_write, votes,
 )
-from paxos.native.protocol._replica cimport Options, ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, Replica
+from paxos.native.protocol._replica cimport Asked, Options, ROLE_FOLLOWER, ROLE_LEADER, ROLE_PREPARING, Replica
 from paxos.native.protocol._types cimport (
     incarnation_tag_of, Accept, Accepted, Ballot, ChunkHead, EFFECT_CHOSEN, EFFECT_DIVERGED, EFFECT_LOG,
     EFFECT_MEMBERSHIP, EFFECT_READ, EFFECT_SEND, EFFECT_SETTLED, Effect, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORWARD,
@@ -23,7 +23,7 @@ from paxos.native.protocol._types cimport (
     FRAME_PROMISE_VALUE, FRAME_REJECT, Frame, Learned, MEMBER_OBSERVER, MEMBER_VOTER, Member, Membership,
     MembershipHead, PrevoteReply, Promise, PromiseValue, RECORD_ACCEPT, RecordAccept, Reject, SETTLE_UNKNOWN,
     EFFECT_READ_INDEX, FRAME_HEARTBEAT_REPLY, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY, Heartbeat, HeartbeatReply,
-    VALUE_BATCH, Value, ValueHead, ballot_compare, bit, value_new, value_unref,
+    ReadIndex, VALUE_BATCH, Value, ValueHead, ballot_compare, bit, value_new, value_unref,
 )
 from verification._book cimport (
     Book, DEEPEST, NODES, RecordStart, ballot_number, ballot_of, chunk_number, fact_number, message_number,
@@ -256,6 +256,11 @@ cdef void _check_sent(Host *h, const Frame *frame) noexcept nogil:
     elif frame.type == FRAME_HEARTBEAT_REPLY:
         if (<const HeartbeatReply *>body).sent_at != 0 and not votes(h.core):
             h.wrong = WRONG_NO_VOTE
+    elif frame.type == FRAME_READ_INDEX:
+        if ballot.round != 0 and not votes(h.core):
+            h.wrong = WRONG_NO_VOTE
+        elif ballot.round != 0 and ballot_compare(ballot, &h.core.promised) < 0:
+            h.wrong = WRONG_LOWERED
 
 
 cdef bint _voted(Host *h, uint32_t instance, uint32_t ballot) noexcept nogil:
@@ -554,8 +559,43 @@ cdef void _change(Host *h) noexcept nogil:
     h.changes += replica_change(r, NOW_NS, &next)
 
 
-cdef uint32_t _confirmed(const Replica *r) noexcept nogil:
-    return r.asked_reads[0].answered | r.asked_reads[1].answered << 1 | r.asked_reads[2].answered << 2
+cdef uint32_t _confirmed(const Replica *r, const Asked *before) noexcept nogil:
+    """Returns the mask of the members whose newest questions are confirmed, and were not in `before`."""
+    cdef const Asked *asked
+    cdef uint32_t i, mask = 0
+    for i in range(NODES):
+        asked = <Asked *>&r.asked_reads[i]
+        if asked.read.token == 0 or not asked.answered:
+            continue
+        if not before[i].answered or memcmp(&asked.read, &before[i].read, sizeof(asked.read)) != 0:
+            mask |= bit(i)
+    return mask
+
+
+cdef void _receive_question(Host *h, const Frame *frame) noexcept nogil:
+    """Delivers a READ_INDEX. If it is answered without a round, checks the two promises, and counts the situation."""
+    cdef Replica *r = h.core
+    cdef const ReadIndex *body = <const ReadIndex *>(frame + 1)
+    cdef uint32_t member = frame.sender - 1
+    cdef Asked before = r.asked_reads[member]
+    cdef const Asked *asked = &r.asked_reads[member]
+    replica_receive(r, NOW_NS, frame)
+    if not asked.answered or asked.round != 0 or memcmp(&asked.read, &body.read, sizeof(body.read)) != 0:
+        return
+    if memcmp(&before.read, &body.read, sizeof(body.read)) == 0:
+        h.shortcuts[<int>SHORTCUT_REPEATED] += 1
+        return
+    if body.promised.round == 0:
+        h.wrong = WRONG_NO_VOTE
+    if ballot_compare(&body.promised, &r.ballot) > 0 or ballot_compare(&r.promised, &r.ballot) > 0:
+        h.wrong = WRONG_DEPOSED
+    h.shortcuts[<int>SHORTCUT_ANY] += 1
+    h.shortcuts[<int>SHORTCUT_IN_CHANGE] += r.chosen < r.members.in_force
+    h.shortcuts[<int>SHORTCUT_NEW_VOTER] += r.members.since[member] != 0
+    h.shortcuts[<int>SHORTCUT_NEW_DISK] += frame.inc_hi > LIFE
+    h.shortcuts[<int>SHORTCUT_RESTARTED] += before.read.token != 0 and before.read.restart_count != body.read.restart_count
+    h.shortcuts[<int>SHORTCUT_OLD_PROMISE] += ballot_compare(&body.promised, &r.ballot) < 0
+    h.shortcuts[<int>SHORTCUT_SHARED] += body.read.token > 1 and not before.answered
 
 
 cdef void host_event(Host *h, uint32_t event) noexcept nogil:
@@ -564,9 +604,10 @@ cdef void host_event(Host *h, uint32_t event) noexcept nogil:
     cdef Ballot before = r.promised
     cdef uint8_t text[1024]
     cdef size_t size
-    cdef uint32_t confirmed = _confirmed(r)
+    cdef Asked asked[3]
     cdef uint64_t rounds = h.elections + h.scope.reads[0] + h.scope.reads[1] + h.scope.reads[2]
     cdef Membership members
+    memcpy(asked, r.asked_reads, sizeof(asked))
     if event < FIRST_EVENT:
         size = strings_size(&h.book.messages, event) - 8
         memcpy(text, strings_data(&h.book.messages, event) + 8, size)
@@ -575,8 +616,10 @@ cdef void host_event(Host *h, uint32_t event) noexcept nogil:
             if membership_read(&members, text + sizeof(Frame), size - sizeof(Frame)) != 0:
                 h.wrong = WRONG_RESTORE
             replica_members(r, NOW_NS, &members)
-        elif (<const Frame *>text).type != FRAME_READ_INDEX or r.round < NOW_NS + rounds:   # see "Reads" in explore.py
+        elif (<const Frame *>text).type != FRAME_READ_INDEX:
             replica_receive(r, NOW_NS, <const Frame *>text)
+        elif r.round < NOW_NS + rounds:                     # see "Reads" in explore.py
+            _receive_question(h, <const Frame *>text)
     elif event < EVENT_CRASH:
         _durable(h, event - EVENT_DURABLE)
     elif event < EVENT_STAND:
@@ -609,7 +652,7 @@ cdef void host_event(Host *h, uint32_t event) noexcept nogil:
         h.wrong = WRONG_LOWERED
     if r.read_token != 0 and r.read_due >= FAR_NS:
         h.wrong = WRONG_NO_TIMER
-    h.confirmed = _confirmed(r) & ~confirmed
+    h.confirmed = _confirmed(r, asked)
 
 
 cdef void host_init(Host *h, Book *book, const Scope *scope, uint32_t index) noexcept nogil:

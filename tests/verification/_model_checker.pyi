@@ -6,6 +6,7 @@ from typing import Self, TypeAlias, final
 _Step: TypeAlias = tuple[int, str, int, bytes | None, list[tuple[int, bytes]], dict[int, bytes], bool]
 
 WRONGS: dict[int, str | None]
+SHORTCUTS: dict[int, str]
 
 @final
 class ModelChecker:
@@ -36,6 +37,9 @@ class ModelChecker:
         """Expands this many states. Returns True if all are expanded or a violation was found."""
 
     def counts(self) -> dict[str, int]: ...
+    def shortcuts(self) -> dict[str, int]:
+        """The number of steps in which a leader has answered a question without a round, for each situation that has one."""
+
     def wrong(self) -> str | None:
         """The violation that was found, or None."""
 

@@ -20,7 +20,9 @@ from verification._local cimport (
     FIRST_EVENT, Host, RIGHT, Scope, WRONG_ACCEPTED, WRONG_AHEAD, WRONG_CHAIN, WRONG_DIVERGED, WRONG_LEFT,
     WRONG_LOWERED, WRONG_NOT_CHOSEN, WRONG_ORDER, WRONG_OWNER, WRONG_PREPARE, WRONG_PROMISE, WRONG_READ, WRONG_REFUSED,
     WRONG_REJECT, WRONG_REPORT, WRONG_RESTART, WRONG_RESTORE, WRONG_REUSE, WRONG_TWO_ACCEPTS, WRONG_TWO_VALUES,
-    EVENT_READ, READS, WRONG_NO_TIMER, WRONG_NO_VOTE, WRONG_STALE, WRONG_UNCONFIRMED,
+    EVENT_READ, READS, WRONG_DEPOSED, WRONG_NO_TIMER, WRONG_NO_VOTE, WRONG_STALE, WRONG_UNCONFIRMED,
+    SHORTCUT_ANY, SHORTCUT_IN_CHANGE, SHORTCUT_NEW_DISK, SHORTCUT_NEW_VOTER, SHORTCUT_OLD_PROMISE, SHORTCUT_REPEATED,
+    SHORTCUT_RESTARTED, SHORTCUT_SHARED,
     WRONG_UNPROMISED, host_event, host_free, host_init, host_is_deaf, host_load, host_save,
 )
 from verification._tables cimport (
@@ -441,8 +443,19 @@ WRONGS = {
     WRONG_LEFT: "new voters chose a value, and no majority of them knows all earlier ones",
     WRONG_STALE: "a read misses a value that was delivered before the read arrived",
     WRONG_UNCONFIRMED: "a read was confirmed without a majority of the old and of the new voters",
-    WRONG_NO_VOTE: "a node without a vote confirmed a round of heartbeats",
+    WRONG_NO_VOTE: "a node without a vote confirmed a round of heartbeats, or its own question",
     WRONG_NO_TIMER: "a read waits, and no timer repeats its question",
+    WRONG_DEPOSED: "a question was answered without a round, although its sender or the leader had promised a higher ballot",
+}
+SHORTCUTS = {
+    SHORTCUT_ANY: "any",
+    SHORTCUT_IN_CHANGE: "in a change",          # a change of the voters is pending
+    SHORTCUT_NEW_VOTER: "new voter",            # a change has made the sender a voter
+    SHORTCUT_NEW_DISK: "new disk",              # the sender is a second incarnation
+    SHORTCUT_RESTARTED: "restarted",            # the question before came from another start of the sender
+    SHORTCUT_OLD_PROMISE: "old promise",        # the question names a ballot below the leader's
+    SHORTCUT_SHARED: "shared",                  # the answer also serves an earlier read
+    SHORTCUT_REPEATED: "repeated",              # the question has arrived before
 }
 
 
@@ -528,6 +541,11 @@ cdef class ModelChecker:
             "changes": s.changes, "leaders": s.elected.count, "choices": bin(s.facts).count("1"), "depth": s.depth,
             "frames": s.book.known, "covered": max(s.hosts[0].covered, s.hosts[1].covered, s.hosts[2].covered),
         }
+
+    def shortcuts(self):
+        cdef Host *h = self.search.hosts
+        counts = {name: h[0].shortcuts[i] + h[1].shortcuts[i] + h[2].shortcuts[i] for i, name in SHORTCUTS.items()}
+        return {name: count for name, count in counts.items() if count}
 
     def wrong(self):
         """The violation that was found, or None.

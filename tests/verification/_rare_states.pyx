@@ -16,7 +16,7 @@ from paxos.native.protocol._replica cimport Origin, ROLE_LEADER, ROLE_PREPARING,
 from paxos.native.protocol._types cimport (
     Accept, Ballot, ChunkHead, EFFECT_INSTALLED, EFFECT_LOG, EFFECT_SEND, EFFECT_SETTLED, Effect,
     FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_FORWARD, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY, FRAME_LEARNED, FRAME_PREPARE,
-    FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_TRANSFER, Forward, Frame, Heartbeat, Learned, MEMBER_LEARNER,
+    FRAME_PROMISE, FRAME_PROMISE_VALUE, FRAME_READ_INDEX, FRAME_TRANSFER, Forward, Frame, Heartbeat, Learned, MEMBER_LEARNER,
     NO_ROW, PromiseValue, RECORD_BASE, SETTLE_UNKNOWN, VALUE_CHANGE, ValueHead, WINDOW_CHUNKS, ballot_compare, bit,
 )
 from paxos.testing cimport _world
@@ -28,7 +28,7 @@ cdef enum State:
     ACCEPT_BEYOND_ALPHA, TABLE_AHEAD, ELECTION_IN_CHANGE, NEW_VOTER_PROMISES, NEW_VOTER_REPORTS, LEADER_FETCHES_CHANGE
     FAR_REPORT, LEADER_PASSES_VOTERS
     OTHER_INCARNATION, VOTE_TOO_EARLY, START_WITH_VOTES, BASE_WITH_VOTES, INSTALL_IN_CHANGE, OUTCOME_UNKNOWN, REFUSAL
-    DEPOSED_ASKS, READ_IN_CHANGE, READ_BEFORE_TAKE_OVER, CHANGE_AMONG_REPORTS
+    DEPOSED_ASKS, READ_IN_CHANGE, READ_BEFORE_TAKE_OVER, CHANGE_AMONG_REPORTS, QUESTION_IN_CHANGE
     PREPARE_IN_LEASE, START_IN_LEASE, TRANSFER_OF_LEASE, LEASE_IN_CHANGE
     ACCEPT_ABOVE_CHANGE, CHANGE_WAITS, TAKE_OVER_COUNTED, LEADER_OVERRULED, INSTALL_BELOW_TABLE, DEPOSED_WITH_REQUESTS
     STATES
@@ -68,6 +68,7 @@ _NAMES = {
     READ_IN_CHANGE: "rule 20: a read waits while a change is pending",
     READ_BEFORE_TAKE_OVER: "rule 20: a read waits at a leader whose take-over is open",
     CHANGE_AMONG_REPORTS: "rule 20: the next change is pending before the reports of new voters are chosen",
+    QUESTION_IN_CHANGE: "rule 20: a voter's question reaches its leader while a change is pending",
     PREPARE_IN_LEASE: "rule 21: a Prepare arrives while another node holds a lease",
     START_IN_LEASE: "rule 21: a node restarts in a group with leases",
     TRANSFER_OF_LEASE: "rule 21: a leader with a lease hands over",
@@ -248,6 +249,8 @@ cdef void rare_frame(const Replica *r, int64_t now, const Frame *frame) noexcept
         _under_other_ballot(r, now, frame, ballot)
     elif frame.type == FRAME_ACCEPTED:
         _count(OLD_VOTE, r.role == ROLE_LEADER and ballot_compare(ballot, &r.ballot) < 0)
+    elif frame.type == FRAME_READ_INDEX:
+        _count(QUESTION_IN_CHANGE, r.role == ROLE_LEADER and ballot.round != 0 and _changing(r))
     elif frame.type == FRAME_TRANSFER:
         _count(TRANSFER_OF_LEASE, now < r.grant_until)
     elif (frame.type in (FRAME_PROMISE_VALUE, FRAME_PROMISE, FRAME_HEARTBEAT_REPLY, FRAME_FORWARD)

@@ -370,6 +370,10 @@ class Adversary:
                 self._move("connect", leader.id, leader.members)
         if self._chance(0.3):
             self._move("repeat", leader.id, "reply")
+        for node in self._nodes:  # a follower's question may need no round
+            if node.leader == leader.id != node.id and leader.chosen < self.cluster.chosen:
+                self._move("read", node.id)
+                self._move("talk", f"{node.id}{leader.id}", lose=NEWS, shield=True)
 
     # -- episodes of leaders
 

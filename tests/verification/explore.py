@@ -47,7 +47,8 @@ quorum is then a majority of these voters, and an acceptance counts only if the 
   on, the disks of removed nodes may be destroyed.
 
 **Reads** (rule 20) arrive at any moment. The index of a read must cover all instances that any node had delivered by then.
-Only voters confirm a round, ``_electorate`` counts their answers again, and a waiting read has a timer. Repeated questions
+Only voters confirm a round, ``_electorate`` counts their answers again, and a waiting read has a timer. A question replaces
+the round only if it names its sender's promise, and neither node has promised more than the leader's ballot. Repeated questions
 of two starts of a node could cause rounds without end. So a leader gets no questions after one round more than the scope needs.
 
 **Why it is fast.** The effect of an event depends only on the node where it happens. So the core runs only once for
@@ -165,6 +166,9 @@ class Scope:
 _reads = partial(Scope, reads=(1, 0, 0), carried=READING)
 _split = partial(_reads, apart="12", carried=READING | LEARNING)
 _moves = partial(_reads, alpha=2, instances=4, carried=READING | LEARNING)
+# In the scopes ask-*, a follower reads, and its question may replace the round.
+_asks = partial(_reads, reads=(0, 0, 1), apart="12", quiet=True)
+_asks_in_change = partial(_moves, reads=(0, 0, 1), voters="12", quiet=True)
 CI = (
     Scope("rivals", "two leaders, one value each", (1, 1, 0), (1, 1, 0)),
     Scope("return", "a leader comes back after another one; window 1", (2, 1, 0), (1, 0, 0), window=1),
@@ -323,6 +327,23 @@ CI = (
         "read-replace", "a lost disk", (2, 1, 0), changes=("123'", "", ""), losses=(0, 0, 1), apart="12", quiet=True
     ),
     _reads("read-rivals", "two leaders that hear each other", (1, 1, 0)),
+    _split("ask-both", "two leaders; one of them and their follower read", (1, 1, 0), reads=(1, 0, 1)),
+    _asks("ask-lives", "two leaders; the reader crashes", (1, 1, 0), (0, 0, 0), (0, 0, 1), 1, reads=(0, 0, 2)),
+    _asks("ask-return", "the reader's leader restarts", (2, 0, 0), (0, 0, 0), (1, 0, 0), 1),
+    _asks_in_change("ask-stayer", "a third voter is added", (1, 0, 0), changes=("123", "", ""), reads=(0, 2, 0)),
+    _asks_in_change("ask-swap", "one reader replaces the other", (1, 0, 0), changes=("13", "", ""), reads=(0, 1, 1)),
+    _asks_in_change(
+        "ask-grow", "two new voters; one leads, one reads", (2, 1, 0), voters="1", changes=("123", "", ""), apart="12"
+    ),
+    _asks_in_change(
+        "ask-replace",
+        "two leaders; the reader loses its disk",
+        elections=(1, 1, 0),
+        voters="123",
+        changes=("123'", "", ""),
+        losses=(0, 0, 1),
+        apart="12",
+    ),
 )
 LARGE = (
     Scope("again", "a leader comes back after another one", (2, 1, 0), (1, 0, 0)),
@@ -423,6 +444,8 @@ class Result:
     """The most changes of the voters that were complete in one state."""
     covered: int
     """The most instances that an answered read had to cover. At a node that crashes, only reads after its last crash count."""
+    shortcuts: dict[str, int]
+    """Steps in which a leader answers a question without a round, by situation. See ``SHORTCUTS`` in ``_model_checker``."""
     frames: int
     """Different frames sent, counted for each receiver."""
     depth: int
@@ -441,6 +464,7 @@ class Result:
             f"outcomes, {self.leaders} ballots with a leader, {self.rivals:,} states with two leaders, "
             f"{self.moved:,} after a change, {self.transitions:,} transitions, {self.steps:,} steps of the core, "
             f"reads covered {self.covered} instances, depth {self.depth}, {self.seconds:.1f} s"
+            + (f"; answers without a round: {self.shortcuts}" if self.shortcuts else "")
         )
 
 
@@ -494,6 +518,7 @@ def explore(scope: Scope, max_states: int = 0, *, progress: bool = False) -> Res
     return Result(
         scope,
         **counts,
+        shortcuts=checker.shortcuts(),
         complete=done and violation is None,
         seconds=time.monotonic() - begun,
         violation=violation,
@@ -588,9 +613,12 @@ def _frame(frame: bytes) -> str:
         return f"Members({version} changes, in force from {in_force}, valid from {as_of})"
     if name == "Learned":
         return f"Learned({struct.unpack_from('<Q', body)[0]}: {_value(body[16:])})"
-    if name.startswith("ReadIndex"):
+    if name == "ReadIndex":
+        token, start = struct.unpack_from("<QI", body, 32)
+        return f"ReadIndex(read {token} of start {start}, promised {_ballot(body, 0)})"
+    if name == "ReadIndexReply":
         token, start = struct.unpack_from("<QI", body)
-        return f"{name}(read {token} of start {start}" + (f": {body[16]})" if name == "ReadIndexReply" else ")")
+        return f"ReadIndexReply(read {token} of start {start}: {body[16]})"
     text = f"{name}({_ballot(body, 0)}"
     if name == "Prepare":
         text += f" from {struct.unpack_from('<Q', body, 64)[0]}"

@@ -502,9 +502,9 @@ MEMBERS: Final[tuple[Mutant, ...]] = (
     Mutant(
         "read-confirmed-under-a-ballot-that-was-not-extended",
         "20: new voters confirm a read before they have promised the leader's ballot",
-        "native/protocol/_read_index.pyx:read_index_due",
-        " or not r.leader_settled or not membership_led(r):\n",
-        " or not r.leader_settled:\n",
+        "native/protocol/_read_index.pyx:_may_confirm",
+        " and membership_led(r)",
+        "",
         hunt="explore read-grow",
     ),
     Mutant(

@@ -53,7 +53,7 @@ STRUCTS: Final = (
     Struct("Pending", REPLICA, "p."),
     Struct("Chunk", REPLICA, "c."),
     Struct("Asked", REPLICA, "a."),
-    Struct("ReadIndex", TYPES, "a.read."),
+    Struct("ReadId", TYPES, "a.read."),
     Struct("Origin", REPLICA, "o."),
     Struct("Prepare", TYPES, "r.owed_prepare."),
     Struct(

@@ -58,7 +58,7 @@ SEEN = {
     "catch-up": (355_777, 4, 1),
     "newcomer": (250_326, 17, 8),
     "read-deposed": (30_555, 3, 2),
-    "read-between": (106_643, 3, 2),
+    "read-between": (128_968, 3, 2),
     "read-voter": (290_698, 3, 2),
     "read-lives": (93_149, 7, 3),
     "read-observer": (57_040, 3, 1),
@@ -66,7 +66,26 @@ SEEN = {
     "read-shrink": (14_470, 4, 1),
     "read-grow": (82_377, 7, 3),
     "read-replace": (4_891_248, 21, 3),
-    "read-rivals": (7_713_457, 6, 4),
+    "read-rivals": (4_471_020, 6, 4),
+    "ask-both": (102_952, 3, 2),
+    "ask-lives": (29_674, 3, 2),
+    "ask-return": (1_311, 3, 2),
+    "ask-stayer": (18_077, 4, 1),
+    "ask-swap": (11_020, 4, 1),
+    "ask-grow": (45_847, 12, 3),
+    "ask-replace": (174_315, 7, 2),
+}
+# The situations in which a scope must reach an answer without a round. The other scopes must reach no such answer.
+SHORTCUTS = {
+    "read-between": {"shared"},
+    "read-rivals": {"old promise"},
+    "ask-both": {"any"},
+    "ask-lives": {"restarted", "shared"},
+    "ask-return": {"old promise", "repeated"},
+    "ask-stayer": {"in a change", "shared"},
+    "ask-swap": {"new voter"},
+    "ask-grow": {"new voter"},
+    "ask-replace": {"new disk", "old promise"},
 }
 LONG = 100_000
 """Scopes with more states run only in ``make test-long``."""
@@ -86,6 +105,7 @@ def test_scope_holds_to_its_end(scope: Scope, record_property: Callable[[str, ob
     assert (result.filled > result.chosen // 20) == any(scope.values)
     assert (result.moved > result.states // 100) == any(scope.changes)
     assert result.covered == (scope.instances if any(scope.reads) else 0), "a read after the last instance is answered"
+    assert result.shortcuts.keys() >= SHORTCUTS[scope.name] if scope.name in SHORTCUTS else not result.shortcuts
     if scope.voters == "123":  # with only two voters, both must promise each ballot, so there are no rivals
         assert (result.rivals > 0) == (sum(n > 0 for n in scope.elections) > 1)
 

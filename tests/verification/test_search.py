@@ -361,10 +361,14 @@ OTHER_SUBJECTS = {"liveness", "repair", "9", "22", "29", "30", "31", "32", "78"}
 REASONS = {
     "it may take more than 100,000 runs": (
         "far-take-over-passes-over-voters", "lease-granted-without-a-promise", "receipt-of-another-origin",
-        "votes-by-a-table-from-the-future",
+        "votes-by-a-table-from-the-future", "question-of-who-is-not-in-force", "question-of-the-new-voters-alone",
     ),
     "the generated scopes find it, because they count the answers that confirm a read": (
         "read-confirmed-by-old-voters-alone", "read-confirmed-without-a-vote", "read-of-before-confirmed-by-who-votes-now",
+    ),
+    "no stale read is known to follow from it alone, so the scopes ask-* or a test check the condition itself": (
+        "question-before-the-take-over", "question-confirms-a-deposed-leader", "question-of-the-old-voters-alone",
+        "question-without-a-ballot", "question-without-a-vote",
     ),
     "it costs only progress or memory": (
         "a-group-falls-idle-before-its-change-is-in-force", "leaver-gone-before-its-change-is-in-force",

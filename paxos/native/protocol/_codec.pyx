@@ -107,7 +107,7 @@ _SIZES = {
     "PromiseValue": (sizeof(PromiseValue), 96), "Promise": (sizeof(Promise), 48), "Reject": (sizeof(Reject), 64),
     "Accept": (sizeof(Accept), 64), "Accepted": (sizeof(Accepted), 48), "Heartbeat": (sizeof(Heartbeat), 64),
     "HeartbeatReply": (sizeof(HeartbeatReply), 56), "Transfer": (sizeof(Transfer), 32),
-    "AskTransfer": (sizeof(AskTransfer), 40), "Stamp": (sizeof(Stamp), 48), "ReadIndex": (sizeof(ReadIndex), 16),
+    "AskTransfer": (sizeof(AskTransfer), 40), "Stamp": (sizeof(Stamp), 48), "ReadIndex": (sizeof(ReadIndex), 48),
     "ReadIndexReply": (sizeof(ReadIndexReply), 24), "Learn": (sizeof(Learn), 24), "Learned": (sizeof(Learned), 16),
     "Forward": (sizeof(Forward), 40), "ForwardRefused": (sizeof(ForwardRefused), 48), "Record": (sizeof(Record), 32),
     "RecordPromise": (sizeof(RecordPromise), 32), "RecordAccept": (sizeof(RecordAccept), 64),
@@ -201,7 +201,7 @@ for _type, _size in {
 cdef int _ballots[256]              # by frame type: number of ballots at the beginning of the body
 cdef int _instance[256]             # by frame type: offset of an instance in the body, plus 1; 0: there is none
 for _type in (FRAME_PREVOTE, FRAME_PROMISE, FRAME_ACCEPT, FRAME_ACCEPTED, FRAME_HEARTBEAT, FRAME_HEARTBEAT_REPLY,
-              FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_TRANSFER, FRAME_ASK_TRANSFER, FRAME_SLEEP):
+              FRAME_FORWARD, FRAME_FORWARD_REFUSED, FRAME_TRANSFER, FRAME_ASK_TRANSFER, FRAME_SLEEP, FRAME_READ_INDEX):
     _ballots[<uint8_t>_type] = 1
 for _type in (FRAME_PREVOTE_REPLY, FRAME_PREPARE, FRAME_PROMISE_VALUE, FRAME_REJECT):
     _ballots[<uint8_t>_type] = 2

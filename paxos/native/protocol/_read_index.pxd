@@ -5,8 +5,9 @@ from paxos.native.protocol._types cimport HeartbeatReply, ReadIndex, ReadIndexRe
 
 # Called when a read on this node needs a read index. `token` identifies the read.
 cdef void read_index_ask(Replica *r, uint64_t token) noexcept nogil
-# Handles a READ_INDEX from another node.
-cdef void read_index_asked(Replica *r, uint32_t index, const ReadIndex *body) noexcept nogil
+# Handles a READ_INDEX from another node. Returns True if it needs no round. Then the caller calls read_index_answer_now.
+cdef bint read_index_asked(Replica *r, uint32_t index, const ReadIndex *body) noexcept nogil
+cdef void read_index_answer_now(Replica *r, uint32_t index) noexcept nogil
 # Handles a member's answer to a heartbeat of this leader.
 cdef void read_index_answered(Replica *r, uint32_t index, const HeartbeatReply *body) noexcept nogil
 # Handles the leader's answer to a READ_INDEX of this node.

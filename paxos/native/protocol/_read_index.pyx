@@ -15,6 +15,11 @@ read is not confirmed. The leader must also have chosen an instance under its ow
 everything that was acknowledged before the read arrived. Raft uses the same idea: Ongaro, "Consensus: Bridging Theory
 and Practice", 2014, section 6.4.
 
+**Without a round.** A voter's READ_INDEX names the ballot that the voter has promised. The voter sends it after its reads
+have arrived. So if that ballot is not above the leader's, the request says as much as an answer to a heartbeat, however late it
+arrives. If this voter and the leader are a quorum, the leader answers at once. The request confirms no other request, because
+that one's reads may have arrived later. It grants no lease.
+
 **Many reads.** One round of heartbeats confirms all reads that arrived before it, from all nodes. A node sends one
 READ_INDEX for all its reads that wait at that time. If it gets no answer, it sends the READ_INDEX again. A node may have
 several requests in flight; group/calls/reads.py limits their number. Each request keeps its own round and its own index. An
@@ -31,11 +36,11 @@ from libc.stdlib cimport free
 from libc.string cimport memset
 
 from paxos.native.protocol._codec cimport out_effect
-from paxos.native.protocol._membership cimport membership_led, remote_leader
+from paxos.native.protocol._membership cimport membership_led, remote_leader, votes
 from paxos.native.protocol._replica cimport Asked, ROLE_LEADER, Replica, frame_begin, frame_end, invariant, slack, slack_of_voters
 from paxos.native.protocol._types cimport (
     EFFECT_READ_INDEX, Effect, FRAME_READ_INDEX, FRAME_READ_INDEX_REPLY, HeartbeatReply, NO_ROW, ReadIndex,
-    ReadIndexReply, bit, is_quorum_of_all, incarnation_tag_of, xrealloc,
+    ReadIndexReply, ballot_compare, bit, is_quorum_of_all, incarnation_tag_of, xrealloc,
 )
 
 cdef enum:
@@ -66,18 +71,40 @@ cdef void _forget_earlier(Replica *r) noexcept nogil:
     r.earlier_count = 0
 
 
-cdef void read_index_asked(Replica *r, uint32_t index, const ReadIndex *body) noexcept nogil:
+cdef inline bint _may_confirm(const Replica *r) noexcept nogil:
+    """Whether this node leads, and its watermark covers all that earlier leaders have chosen."""
+    return r.role == ROLE_LEADER and r.leader_settled and membership_led(r)
+
+
+cdef bint _confirms_itself(const Replica *r, uint32_t index, const ReadIndex *body) noexcept nogil:
+    """Whether a request shows that a quorum had promised no higher ballot after its reads arrived. The quorum is its sender
+    and this leader, which would have stepped down before such a promise."""
+    if body.promised.round == 0 or ballot_compare(&body.promised, &r.ballot) > 0:
+        return False
+    return r.members.since[index] <= r.chosen and is_quorum_of_all(&r.members, r.chosen, bit(r.self) | bit(index))
+
+
+cdef bint read_index_asked(Replica *r, uint32_t index, const ReadIndex *body) noexcept nogil:
     cdef Asked *asked = &r.asked_reads[index]
     if r.role != ROLE_LEADER:
-        return
+        return False
     # A node may use the same tokens again after a restart. So the restart count and the incarnation tag are compared,
     # too.
-    if (body.restart_count == asked.read.restart_count and body.incarnation_tag == asked.read.incarnation_tag
-            and body.token <= asked.read.token):
-        if body.token == asked.read.token and asked.answered:
+    if (body.read.restart_count == asked.read.restart_count and body.read.incarnation_tag == asked.read.incarnation_tag
+            and body.read.token <= asked.read.token):
+        if body.read.token == asked.read.token and asked.answered:
             _tell_member(r, asked)  # the first answer was probably lost
-        return                      # a duplicate or stale request
-    _renew(r, index).read = body[0]
+        return False                # a duplicate or stale request
+    _renew(r, index).read = body.read
+    return _may_confirm(r) and _confirms_itself(r, index, body)
+
+
+cdef void read_index_answer_now(Replica *r, uint32_t index) noexcept nogil:
+    cdef Asked *asked = &r.asked_reads[index]
+    asked.index = r.chosen
+    asked.answered = True
+    r.quiet_since = r.now           # the request never waits, so sleep_due would take this group for idle
+    _tell_member(r, asked)
 
 
 cdef void read_index_elected(Replica *r) noexcept nogil:
@@ -119,7 +146,7 @@ cdef bint _wants_round(const Replica *r, const Asked *asked) noexcept nogil:
 
 cdef bint read_index_due(const Replica *r) noexcept nogil:
     cdef uint32_t i
-    if r.role != ROLE_LEADER or not r.leader_settled or not membership_led(r):
+    if not _may_confirm(r):
         return False
     if r.read_token != 0 and r.read_token != r.asked_reads[r.self].read.token:
         return True
@@ -209,9 +236,12 @@ cdef void read_index_pump(Replica *r) noexcept nogil:
         return
     if r.read_token != 0 and r.now >= r.read_due and leader != NO_ROW:
         body = <ReadIndex *>frame_begin(r, FRAME_READ_INDEX, bit(leader), 0, sizeof(ReadIndex))
-        body.token = r.read_token
-        body.restart_count = r.restart_count
-        body.incarnation_tag = incarnation_tag_of(r.inc_lo)
+        # The frame only says that this node has promised nothing higher. So it need not wait until the promise is durable.
+        if votes(r):
+            body.promised = r.promised
+        body.read.token = r.read_token
+        body.read.restart_count = r.restart_count
+        body.read.incarnation_tag = incarnation_tag_of(r.inc_lo)
         frame_end(r, NULL)
         r.read_due = r.now + r.options.resend + slack(r, leader) + slack_of_voters(r)
 

@@ -7,7 +7,7 @@ bit i stands for the member in row i.
 """
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from paxos.native.protocol._links cimport LinkState, link_slack
-from paxos.native.protocol._types cimport Ballot, Learn, Membership, NO_ROW, Outbox, Prepare, RING_INSTANCES, ReadIndex, Stamp, Value
+from paxos.native.protocol._types cimport Ballot, Learn, Membership, NO_ROW, Outbox, Prepare, RING_INSTANCES, ReadId, Stamp, Value
 
 cdef enum Role:
     ROLE_FOLLOWER = 0
@@ -83,11 +83,11 @@ cdef struct Origin:                 # the chunks that one incarnation has forwar
     uint64_t bits[1024]             # one bit for each of the last WINDOW_CHUNKS sequence numbers; 1: received
 
 cdef struct Asked:                  # a request of a member for a read index, as stored by the leader
-    ReadIndex read                  # token 0: no read
+    ReadId read                     # token 0: no read
     bint answered                   # true after the answer was sent; if the member asks again, the answer is repeated
     uint32_t member                 # row of the member
-    uint64_t round                  # number of the heartbeat round that confirms the read; 0: not sent yet
-    uint64_t index                  # chosen watermark of the leader when that round was sent
+    uint64_t round                  # number of the heartbeat round that confirms the read; 0: not sent yet, or not needed
+    uint64_t index                  # chosen watermark of the leader when that round was sent, or when the request arrived
 
 cdef struct Counters:
     uint64_t chosen_values

@@ -216,13 +216,17 @@ cdef struct AskTransfer:
     uint32_t reachable              # bits of the members from which the sender has received frames recently
     uint32_t busy                   # 1: the leader asks who could run its requests, or a voter offers to; see _requests
 
-cdef struct ReadIndex:
+cdef struct ReadId:                 # names one request for a read index
     uint64_t token
     uint32_t restart_count          # restart count of the node that asks
     uint32_t incarnation_tag        # incarnation tag of the node that asks
 
+cdef struct ReadIndex:
+    Ballot promised                 # highest ballot that the sender has promised; round 0: none, or the sender has no vote
+    ReadId read
+
 cdef struct ReadIndexReply:
-    ReadIndex read
+    ReadId read
     uint64_t index
 
 cdef struct Learn:
@@ -398,8 +402,8 @@ cdef inline int ballot_compare(const Ballot *a, const Ballot *b) noexcept nogil:
 # ---- constants of the protocol and its formats: changing one between releases can corrupt data ----
 cdef enum:
     # Frames and log records have separate versions. So a new frame version leaves existing data directories readable.
-    WIRE_VERSION = 11                # newest frame version that this release speaks
-    WIRE_OLDEST = 11                 # oldest frame version that this release speaks
+    WIRE_VERSION = 12                # newest frame version that this release speaks
+    WIRE_OLDEST = 12                 # oldest frame version that this release speaks
     RECORD_VERSION = 1
     SEGMENT_VERSION = 11             # version of a log segment; it also covers the library's records in values
     FRAME_MAGIC = 0x31465850        # "PXF1"

@@ -22,6 +22,7 @@ from paxos.group.group_runtime import GroupRuntime
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine._receiver import Callers
 from paxos.native.engine.engine_events import ReadAnswer
+from paxos.testing import Link, SimCluster
 from paxos.testing.cluster import MS
 from paxos.testing.cluster import Cluster as SimulatedCluster
 from scripted_engine import Script
@@ -624,7 +625,57 @@ def test_a_read_needs_one_round_trip_even_on_slow_links(at_the_leader: bool) -> 
         replica.read(call, b"key")
         assert cluster.run_until(call.done, 5)
         assert call.error is None
-        assert cluster.now - begun < (1 if at_the_leader else 2) * 2 * 60 * MS + 40 * MS
+        assert cluster.now - begun < 2 * 60 * MS + 40 * MS
+
+
+class Tally(paxos.Replicated):
+    count: int = 0
+
+    @paxos.command
+    def add(self) -> int:
+        self.count += 1
+        return self.count
+
+    @paxos.query
+    def get(self) -> int:
+        return self.count
+
+
+@pytest.mark.parametrize("writes", [False, True], ids=["idle", "writes"])
+@pytest.mark.parametrize("name", [None, "named"])
+@pytest.mark.parametrize(("round_trip", "longest"), [(0.04, 0.045), (0.002, 0.003)], ids=["far", "near"])
+def test_a_read_at_a_follower_takes_one_round_trip(
+    round_trip: float, longest: float, name: str | None, writes: bool
+) -> None:
+    """An idle named group sleeps before each read. Among writes, a read must not wait for the next notice."""
+
+    async def main() -> None:
+        if name is not None:
+            await sim.node(1).create_group(name, kind="tally")
+        groups = {i: sim.node(i) if name is None else sim.node(i).group(name) for i in (1, 2, 3)}
+        acknowledged = await groups[1].execute(Tally.add())
+        await sim.sleep(3)
+        leader = (await groups[1].status()).leader_id
+        assert leader is not None
+
+        async def write() -> None:
+            nonlocal acknowledged
+            while writes:
+                acknowledged = await groups[leader].execute(Tally.add())
+                await sim.sleep(sim.random.random() * round_trip)
+
+        writer = asyncio.create_task(write())
+        rounds = (await groups[leader].status()).read_rounds
+        for _ in range(40 if writes else 4):
+            await sim.sleep(sim.random.random() * round_trip if writes else 2)
+            begun, before = sim.now, acknowledged
+            assert await groups[leader % 3 + 1].read(Tally.get()) >= before
+            assert sim.now - begun <= longest
+        assert (await groups[leader].status()).read_rounds == rounds
+        writer.cancel()
+
+    with SimCluster(Tally, kinds={"tally": Tally}, seed=1, links=Link(round_trip=round_trip)) as sim:
+        sim.run(main())
 
 
 # ---- many reads ----

@@ -132,6 +132,7 @@ def test_a_body_of_a_wrong_length_is_refused(kind: int) -> None:
     [
         (PREVOTE_REPLY, {"promised": (1 << 48, 1, 1, 1)}),
         (PREPARE, {"ballot": (1 << 48, 1, 1, 1)}),
+        (frames.READ_INDEX, {"promised": (1 << 48, 1, 1, 1)}),
         (PREPARE, {"first": 1 << 56}),
         (ACCEPTED, {"last": 1 << 56}),
         (HEARTBEAT, {"chosen": 1 << 56}),
@@ -184,9 +185,9 @@ def test_two_nodes_use_the_highest_version_that_both_speak(
 @kinds
 def test_only_the_handshake_is_read_whatever_version_its_header_names(kind: int) -> None:
     frame = bytearray(valid(kind))
-    frame[12] = 12
+    frame[12] = 13
     assert check_frame(resealed(frame))[0] == (OK if kind in (HELLO, REFUSE) else VERSION)
-    assert check_frame(resealed(frame), version=12)[0] == OK
+    assert check_frame(resealed(frame), version=13)[0] == OK
 
 
 @pytest.mark.parametrize("kind", [HELLO, REFUSE])

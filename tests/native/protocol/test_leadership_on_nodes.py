@@ -317,14 +317,14 @@ async def test_reads_under_a_lease_send_no_messages(tmp_path: Path) -> None:
             assert await read == count
         assert await node.read_many([None, None], consistency="lease") == [count, count]
         assert (await node.status()).read_rounds == 1
-        # Other reads are confirmed by a round as before.
+        # Other reads are confirmed as without a lease: at a follower by its question, and at the leader by a round.
         follower = nodes[other(nodes, leader.node_id)]
         assert await follower.read(None, consistency="lease", timeout=DEADLINE) == count
         assert await node.read(None, timeout=DEADLINE) == count
-        await until(lambda: node.status().result().read_rounds == 3, "two more rounds")
+        await until(lambda: node.status().result().read_rounds == 2, "one more round")
         await node.admin.set_lease(0, timeout=DEADLINE)
         assert await node.read(None, consistency="lease", timeout=DEADLINE) == count
-        await until(lambda: node.status().result().read_rounds == 4, "one more round")
+        await until(lambda: node.status().result().read_rounds == 3, "one more round")
 
 
 @story

@@ -9,21 +9,25 @@ from frames import (
     ACCEPTED,
     HEARTBEAT,
     HEARTBEAT_REPLY,
+    LEAVING,
     NOOP,
     OTHER_INCARNATION,
+    PREPARE,
     PREVOTE_REPLY,
     PROMISE,
     READ_INDEX,
     READ_INDEX_REPLY,
     REJECT,
+    VOTER,
     Ballot,
     ballot,
     chain,
     frame,
     incarnation,
+    members,
     short,
 )
-from steps import ALPHA, MS, T, candidate, change, follower, kinds, leader, learned, node
+from steps import ALPHA, MS, T, agree, candidate, change, follower, kinds, leader, learned, node
 from steps import asked as replacement
 from verification._bare_core import Core
 
@@ -339,6 +343,81 @@ def test_a_token_of_0_is_refused() -> None:
     core = leader()
     core.receive(AT, ask(2, 0))
     assert core.pump(AT) == []
+
+
+# ---- questions that need no round ----
+
+
+def ask_as_voter(peer: int, token: int, promised: Ballot | None = None, inc: tuple[int, int] | None = None) -> bytes:
+    return frame(READ_INDEX, peer, promised=promised or ballot(1, 1), token=token, restart_count=1, inc=inc)
+
+
+def test_a_voter_and_the_leader_confirm_a_read_without_a_round() -> None:
+    core = leader()
+    watermark = ("send", "heartbeat", [2], 1, {"ballot": (1, 1), "settled": 1, "n": 1}, b"")  # it asks for no lease
+    assert short(core.receive(AT, ask_as_voter(2, 70))) == [watermark, told(2, 70, 1)]
+    assert core.pump(AT) == []
+    assert short(core.receive(AT, ask_as_voter(2, 70))) == [told(2, 70, 1)], "the first answer was lost"
+    assert core.receive(AT, ask_as_voter(2, 69)) == []
+
+
+def test_a_voter_that_knows_the_watermark_gets_only_the_answer() -> None:
+    core = leader()
+    level = {"chosen": 1, "chain": core.state()["chain"]}
+    question = frame(READ_INDEX, 2, promised=ballot(1, 1), token=70, restart_count=1, **level)
+    assert short(core.receive(AT, question)) == [told(2, 70, 1)]
+
+
+def test_a_question_with_a_higher_promise_needs_a_round() -> None:
+    core = leader()
+    assert core.receive(AT, ask_as_voter(2, 70, ballot(1, 3))) == []
+    assert short(core.pump(AT)) == [beat(AT)]
+
+
+@pytest.mark.parametrize("voters", [4, 5])
+def test_with_more_voters_a_question_needs_a_round(voters: int) -> None:
+    core = leader(voters)
+    assert core.receive(AT, ask_as_voter(2, 70)) == []
+    assert core.receive(AT, ask_as_voter(3, 71)) == [], "it may have been sent before the read of node 2 arrived"
+    assert kinds(core.pump(AT)) == ["heartbeat"]
+
+
+def test_while_voters_leave_a_question_needs_a_quorum_of_the_old_ones() -> None:
+    core = leader(5)
+    assert core.change(T, [(number, *own, VOTER if number <= 3 else LEAVING) for number, *own in members(5)])[0]
+    core.pump(T)
+    assert "chosen" in kinds(agree(core, 1, T, peers=(2, 3)))
+    assert core.receive(T, ask_as_voter(2, 70)) == []
+
+
+def test_a_question_waits_for_the_take_over() -> None:
+    assert leader(takeover=False).receive(T, ask_as_voter(2, 70)) == []
+
+
+@pytest.mark.parametrize(("since", "counts"), [(12, False), (11, True)])
+def test_the_question_of_a_new_voter_counts_after_its_change_is_in_force(since: int, counts: bool) -> None:
+    effects = leader_with_a_new_voter(since).receive(AT, ask_as_voter(3, 70, inc=OTHER_INCARNATION))
+    assert ("read_index_reply" in kinds(effects)) is counts
+
+
+def test_a_question_confirms_no_other_read() -> None:
+    """Rule 20: the question may be older than these reads, and its sender may have promised a higher ballot since."""
+    core = leader()
+    core.read(AT, 7)
+    core.receive(AT, ask(3, 71))
+    core.pump(AT)
+    assert short(core.receive(AT, ask_as_voter(2, 70)))[1:] == [told(2, 70, 1)]
+    assert core.pump(AT) == []
+    assert short(core.receive(AT, answer(2, AT))) == [("read_index", 1, 7), told(3, 71, 1)]
+
+
+def test_a_question_names_a_promise_that_is_not_durable_yet() -> None:
+    """Rule 2: the question depends on no record, so a read never waits for the disk of its node."""
+    core = follower()
+    core.receive(AT, frame(PREPARE, 3, ballot=ballot(2, 3), attempt=1))
+    core.read(AT, 7)
+    fields = {"promised": (2, 3), "token": 7, "restart_count": 1, "incarnation_tag": 11}
+    assert short(core.pump(AT)) == [("send", "read_index", [2], 0, fields, b"")]
 
 
 # ---- the other nodes ----

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from frames import FORWARD, HEARTBEAT_REPLY, REQUEST_ID, SLEEP, ballot, chunk, frame, short
+from frames import FORWARD, HEARTBEAT_REPLY, READ_INDEX, REQUEST_ID, SLEEP, ballot, chunk, frame, short
 from leading import reply, sent_at
 from steps import MS, T, follower, kinds, leader, node
 from verification._bare_core import Core
@@ -43,6 +43,17 @@ def test_a_leader_stays_awake_while_python_has_a_request() -> None:
     request = chunk(2, 1, [bytes(12), b"call"], machine=REQUEST_ID)
     with pytest.raises(AssertionError, match="does not fall asleep"):
         sleeping_leader(frame(FORWARD, 2, ballot=ballot(1, 1), restart_count=1, count=1, data=request))
+
+
+def test_a_leader_stays_awake_while_a_follower_reads() -> None:
+    core, now = sleeping_leader()
+    level = {"chosen": core.state()["chosen"], "chain": core.state()["chain"]}
+    for token in range(1, 21):
+        for peer in (2, 3):
+            question = frame(READ_INDEX, peer, promised=ballot(1, 1), token=token, **level)
+            assert kinds(core.receive(now, question)) == ["read_index_reply"]
+        now = core.deadline()
+        assert "sleep" not in kinds(core.tick(now))
 
 
 def test_a_sleeping_leader_wakes_if_others_know_more() -> None:
