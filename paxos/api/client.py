@@ -114,7 +114,8 @@ async def _linked(
     addresses: str | Sequence[str], timeout: float, cluster_identity: ClusterIdentity, credentials: UserCredentials
 ) -> ClientLink:
     """Returns a link that has reached a node."""
-    return await ClientLink(addresses, cluster_identity, credentials).follow_groups(Routes).reached(timeout)
+    link = ClientLink(addresses, cluster_identity, credentials)
+    return await link.follow_groups(Routes(link, once=False)).reached(timeout)
 
 
 def connect(
@@ -133,6 +134,7 @@ def connect(
 
     :param address: ``unix:PATH`` or ``HOST:PORT``, as in the option ``serve`` of the node. With a list of addresses, the client
         uses the first node that answers. If that node is lost later, the client fails over to the next address.
+        A busy client sends most writes and linearizable reads to the leader, if that is in the list.
     :param timeout: time in seconds for the first connection. A node that is starting may not answer at once.
     :param user: the user to authenticate as, if it is not ``default``. This and the next arguments apply only to TCP addresses.
     :param password: the password of the user.
@@ -197,7 +199,7 @@ class _ClientThread:
     def begin(self, call: Call) -> None:
         made = self._own()
         is_blocking_read = type(call.completion) is ThreadAnswer and call.name == "READ"
-        if not (is_blocking_read and (direct := made.direct.of(call.group)) and direct.begin(call)):
+        if not (is_blocking_read and made.direct.begin(call)):
             made.begin(call)
 
     def post(self, begin: Callable[..., None], done: Completion, /, *arguments: Any) -> None:
@@ -207,13 +209,9 @@ class _ClientThread:
             complete_with(done, error)
             return
         if type(done) is ThreadAnswer:  # this thread would block anyway, so try to send from it directly
-            if (
-                begin is writes.execute
-                and (direct := made.direct.of(arguments[0]))
-                and direct.execute(done, *arguments)
-            ):
+            if begin is writes.execute and made.direct.execute(done, *arguments):
                 return
-            if begin is writes.read and (direct := made.direct.of(arguments[0])) and direct.read(done, *arguments):
+            if begin is writes.read and made.direct.read(done, *arguments):
                 return
         made.post(begin, done, *arguments)
 

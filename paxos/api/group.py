@@ -261,7 +261,7 @@ class Group:
           lease, read as with ``"linearizable"``.
         - ``"stale"``: the answer shows the present state of this node, which may be old. No other node is needed. With
           ``max_staleness``, the node checks whether its state may be older than this limit. If so, it reads as with
-          ``"linearizable"``.
+          ``"linearizable"``. For a client, the node first waits for the values that the leader has shown to that client.
 
         If the query raises an exception, so does this call, as for a command; see :meth:`execute`. A client gets a copy of the
         exception. If the client has not imported the exception's class, the copy is an instance of the nearest base class.

@@ -134,7 +134,8 @@ class Target:
         return RequestFailed(f"{self.address}: {error}. {advice}")
 
     async def _connect(self) -> link.ClientLink:
-        made = link.ClientLink(self.address, ClusterIdentity(), self.credentials, STEP_SECONDS).follow_groups(Routes)
+        made = link.ClientLink(self.address, ClusterIdentity(), self.credentials, STEP_SECONDS)
+        made.follow_groups(Routes(made, once=True))
         try:
             return await made.reached(5 * STEP_SECONDS)
         except (NotAvailable, AccessDenied) as error:

@@ -37,11 +37,13 @@ from paxos.remote.client._lone_calls import LoneRead
 from paxos.remote.client.link import (
     GRACE_SECONDS,
     KEEPALIVE,
+    NO_LONGER_LEADS,
     STILL_WAITING,
     Arg,
     Call,
     ClientLink,
     DirectAttempt,
+    Lead,
     TargetGroup,
     Wire,
 )
@@ -115,7 +117,8 @@ class _DirectConnection:
     def exchange(self, call: Call, hand_over: _HandOver | None = None) -> Any:
         """Makes a call, and returns its outcome as in :class:`DirectAttempt`. Calls ``hand_over`` if it should leave the node."""
         # SQL repeats one read constantly, so reuse its bytes. Reusing its number is safe: a lost reply ends the connection.
-        request = call.arguments, call.name, call.group.wire_name, call.timeout
+        lead = call.lead  # the link resets it if it gets a copy of the call
+        request = call.arguments, call.name, call.group.wire_name, call.timeout, lead, call.after
         if call.changes or request != self._last_request:
             self._number += 1
             self._last_packed = call.packed(self._number, call.timeout)
@@ -137,6 +140,8 @@ class _DirectConnection:
                         pass  # only part of a TLS record has arrived
                     while (reply := next_reply(parser)) is not False:
                         if type(reply) is list and len(reply) > 1 and reply[0] == number:
+                            if lead is not None and len(reply) == 4 and type(reply[2]) is type(reply[3]) is int:
+                                lead.note(self.wire.node_id, (self.moves, reply[2], reply[3]))
                             return reply[1]
                         if reply == CUT_OFF and hand_over:
                             hand_over(call, self, begun, STILL_WAITING)
@@ -153,6 +158,8 @@ class _DirectConnection:
                     hand_over = None
                 if call.has_copy and call.completion.done():
                     return ConnectionError("another node has answered")
+                if lead is not None and lead.has_left(self.wire, monotonic() - begun):
+                    return ConnectionError(NO_LONGER_LEADS)
                 if link.closed or link.cluster_identity.moves != self.moves:
                     return ConnectionError("the client was closed, or has gone on in another cluster")
                 # As in `Wire.is_late`, each byte from the node restarts the timeout, up to the end of the extension.
@@ -183,13 +190,16 @@ class Direct:
         self._dial_at = 0.0  # the earliest time for the next dial
         # The connection of the link that this one doubles, if that is not `link.wire`.
         self._routed_wire: Wire | None = None
-        self._others: dict[int, Direct] = {}  # by node: for the groups that the link routes to other nodes
+        self._others: dict[int, Direct] = {}  # by node: for the calls that the link sends to other nodes
 
-    def of(self, group: TargetGroup) -> Direct | None:
-        """Returns the direct connection to the node of a group. None: the link must find that node first."""
-        if (routes := self._link.routes) is None or not group.wire_name:
+    def _of(self, group: TargetGroup, lead: Lead | None) -> Direct | None:
+        """Returns the direct connection to the leader, or else to the node of a group. None: the link must find it first."""
+        if lead is not None:
+            wire = lead.wire
+        elif (routes := self._link.routes) is None or not group.wire_name:
             return self
-        wire = routes.wire_of(group, requests=1)
+        else:
+            wire = routes.wire_of(group, requests=1)
         if wire is None:
             return None
         if wire is self._link.wire:
@@ -274,10 +284,13 @@ class Direct:
     def begin(self, call: Call) -> bool:
         """Makes the call READ with one query."""
         query: Any = call.arguments[-1]
-        if type(call.timeout) not in (int, float) or (conn := self._claim_connection(call.group, len(query))) is None:
+        self._link.choose_node(call)
+        if type(call.timeout) not in (int, float) or (direct := self._of(call.group, call.lead)) is None:
+            return False
+        if (conn := direct._claim_connection(call.group, len(query))) is None:
             return False
         begun = monotonic()
-        outcome = self._exchange(conn, call, self._hand_over)
+        outcome = direct._exchange(conn, call, self._hand_over)
         if call.forms and (refusal := call.refusal_in(outcome)) is not None:
             outcome = refusal
         if isinstance(outcome, Exception):
@@ -305,7 +318,9 @@ class Direct:
         timeout: float, machine: Arg,
     ) -> bool:  # fmt: skip
         """The same as :func:`writes.execute`."""
-        if (conn := self._claim_connection(group, len(value))) is None:
+        may_go_to_leader = key is None and not hasattr(owner, "_paxos_urgent")  # as in `ClientLink.choose_node`
+        lead = self._link.lead_of(group) if may_go_to_leader else None
+        if (direct := self._of(group, lead)) is None or (conn := direct._claim_connection(group, len(value))) is None:
             return False
         if conn.poller.poll(0):  # probably closed by the node. Sending now would make the outcome unknown for no reason
             conn.socket.close()
@@ -314,9 +329,11 @@ class Direct:
         write = LoneWrite(link, done, group, value, key, form, owner, timeout, machine, conn.moves)
         try:
             if (call := write.call(done)) is None:  # the link must first fetch the limits of the group
-                self._release_connection(conn)
+                direct._release_connection(conn)
                 return False
-            outcome = self._exchange(conn, call)
+            if lead is not None:
+                call = replace(call, lead=lead)
+            outcome = direct._exchange(conn, call)
         except BaseException:
             write.attempts.close()
             raise

@@ -1,9 +1,9 @@
 """A client's connection to a cluster. It sends RPCs to one of several nodes, and fails over to the next when that node is gone.
 
 The other modules of this package build a :class:`Call`, and give it to :meth:`ClientLink.begin`. The link dials a node, and sends
-the call on a :class:`Wire`, which is one connection with many calls in flight. The client need not find the leader, because a
-node forwards writes. If a group is only on other nodes, :mod:`paxos.remote.client.routes` chooses the wire. All objects belong to
-one event loop.
+the call on a :class:`Wire`, which is one connection with many calls in flight. Any node can serve a call, because it forwards
+writes. If a group is only on other nodes, :mod:`paxos.remote.client.routes` chooses the wire. A busy client sends some calls
+straight to the leader, by the same module. All objects belong to one event loop.
 
     begin --> waits for a wire --> in flight --+-- a result, or another error ------> ends with it
                      ^                         +-- no answer in time ---------------> ends (*)
@@ -100,6 +100,12 @@ _LARGE_WRITE_BYTES: Final = 4096
 _MOST_NAMES: Final = 10_000  # the maximum number of group names that a link caches
 _SLOW_NETWORK: Final = "has not answered in time, but data was still on its way. A slow network needs a longer timeout="
 _SILENT: Final = "no answer"
+NO_LONGER_LEADS: Final = "another node leads now"
+_HAND_OVER_SECONDS: Final = 0.1  # a former leader has this long for a call, because after a transfer it still answers
+#: The names of the classes that renew leases. Their commands stay at the own node, where a silent leader delays them least.
+LEASE_CLASSES: Final[set[str]] = set()
+#: After these refusals of a leader, the own node gets the call. It may have other users, budgets or code.
+_NODE_REFUSALS: Final = AccessDenied, DiskFull, NodeClosed, NotAvailable, Overloaded, VersionRefused
 _NO_TLS: Final = "this port needs TLS: give connect() tls_ca="
 
 _FORKED: Final = (
@@ -109,6 +115,8 @@ _FORKED: Final = (
 
 #: An argument of a call.
 Arg = str | bytes | int | float
+#: The state that a leader's answer has shown: the client's moves, the group's id, and its applied instances. Later is higher.
+Position = tuple[int, int, int]
 
 
 class ReportedLimits(msgspec.Struct, frozen=True, gc=False):
@@ -217,6 +225,28 @@ class KnownGroups:
             del self._targets[name]
 
 
+@dataclass(slots=True, eq=False)
+class Lead:
+    """What a client knows of the leader of the group with this name."""
+
+    name: str
+    node: int = 0  # the last leader that the own node has named
+    wire: Wire | None = None  # the connection to that leader, while new calls go there
+    requests: int = 0  # each request adds one, and each long poll for the leader takes some away
+    #: The highest position in an answer: for the link (0), and for the direct connection to each node. So no threads race.
+    positions: dict[int, Position] = field(default_factory=dict)
+
+    def turn_to(self, node: int) -> None:
+        self.node = node
+
+    def note(self, source: int, position: Position) -> None:
+        self.positions[source] = max(self.positions.get(source, position), position)
+
+    def has_left(self, wire: Wire, seconds: float) -> bool:
+        """Returns whether a call that has waited for ``seconds`` on ``wire`` should leave it, because another node leads."""
+        return self.node != wire.node_id and seconds >= _HAND_OVER_SECONDS + wire.round_trip
+
+
 class Call(msgspec.Struct, eq=False):
     """One RPC, with its options and its progress. Compiled code passes the fields up to ``is_repeated`` by position."""
 
@@ -244,6 +274,8 @@ class Call(msgspec.Struct, eq=False):
     wire: Wire | None = None  # of a long poll: the connection on which it was last sent
     forms: Sequence[Callable[[Any], object] | None] = ()  # of a typed read: the function that decodes each answer
     window_bytes: int = 0  # what the call takes of WRITE_WINDOW_BYTES while it is in flight
+    lead: Lead | None = None  # set while the call is at the leader, and not at the client's own node
+    after: Position | None = None  # of a stale read: what its node must have applied
 
     def __repr__(self) -> str:
         return f"<the call {self.name}>"  # without the arguments, because they may contain a password
@@ -256,7 +288,13 @@ class Call(msgspec.Struct, eq=False):
             limit = b"0 %.3f" % (timeout + self.extension)
         elif self.extension:
             limit = time_limits(timeout, self.extension)
-        return packed(("CALL", number, self.group.wire_name, self.name, limit, *self.arguments))
+        arguments = self.arguments
+        if self.after is not None:
+            moves, group_id, instances = self.after
+            if moves == self.group.moves:  # a restored cluster may never reach that instance
+                arguments = *arguments[:4], f"{arguments[4]!s} {group_id} {instances}", *arguments[5:]
+        command = "CALL" if self.lead is None else "LEADERCALL"
+        return packed((command, number, self.group.wire_name, self.name, limit, *arguments))
 
     def refusal_in(self, result: object) -> VersionRefused | None:
         """Returns an error if the result of a typed read lacks a stored value that the caller's class has (rule 85).
@@ -324,6 +362,9 @@ class DialFailures:
     reasons: dict[str, str] = field(default_factory=dict)  # why there is no connection
     foreign: dict[str, str] = field(default_factory=dict)  # the last foreign cluster that was logged
     denied: set[str] = field(default_factory=set)  # these nodes have refused the credentials
+    as_leader: dict[int, float] = field(
+        default_factory=dict
+    )  # by node: when it last refused or missed a call to the leader
 
 
 class Router(Protocol):
@@ -331,6 +372,8 @@ class Router(Protocol):
 
     def wire_of(self, group: TargetGroup, requests: int = 0) -> Wire | None: ...
     def send(self, call: Call, timeout: float) -> None: ...
+    def position_of(self, group: TargetGroup) -> Position | None: ...
+    def lead_of(self, group: TargetGroup) -> Lead | None: ...
     def avoid(self, group: TargetGroup, wire: Wire) -> int: ...
     def learned(self) -> list[tuple[str, int]]: ...
     def waiting(self) -> list[Call]: ...
@@ -386,12 +429,27 @@ class ClientLink:
         self.closed = False
         #: None until a node has said that a group is elsewhere.
         self.routes: Router | None = None
-        self._new_routes: Callable[[ClientLink, bool], Router] | None = None
+        self._router: Router | None = None  # finds the leaders, and becomes `routes`
 
-    def follow_groups(self, new_routes: Callable[[ClientLink, bool], Router] | None) -> ClientLink:
-        """Lets this link follow groups to other nodes, unless ``new_routes`` is None. Returns the link."""
-        self._new_routes = new_routes
+    def follow_groups(self, router: Router | None) -> ClientLink:
+        """Lets this link follow groups and leaders to other nodes, unless ``router`` is None. Returns the link."""
+        self._router = router
         return self
+
+    def lead_of(self, group: TargetGroup) -> Lead | None:
+        """Counts a request that could go to the leader. Returns the lead if it should. May be called on any thread."""
+        # With one address, the user has chosen the node.
+        return self._router.lead_of(group) if self._router and len(self.addresses) > 1 else None
+
+    def choose_node(self, call: Call) -> None:
+        """Sets the ``lead`` of a call, or the position that a stale read must wait for. May be called on any thread."""
+        if call.name == "BATCH":  # not KEYED: if the leader dies, the retry of a call with a key loses a large result
+            call.lead = None if call.arguments[2] in LEASE_CLASSES else self.lead_of(call.group)
+        elif call.name == "READ" and len(call.arguments) > 5:  # a read without queries makes the own node catch up
+            if call.arguments[2] != "stale":
+                call.lead = self.lead_of(call.group)
+            elif self._router:
+                call.after = self._router.position_of(call.group)
 
     def leave_if_forked(self) -> bool:
         """Returns whether this process is a forked child. If so, closes the link, but leaves the parent's connections open."""
@@ -422,7 +480,10 @@ class ClientLink:
             self._schedule_timeout_check()
         if call.pinned:
             self._return_to_given_node()
-        if call.follows is not None:
+        self.choose_node(call)
+        if call.lead is not None and call.lead.wire is not None:
+            call.lead.wire.send(call, call.timeout)
+        elif call.follows is not None:
             self._send_follow_up(call, call.follows.wire)
         # STATUS takes no route at first: it describes a node, so the node that the user gave should answer.
         elif self.routes and self._routes_for(call) and call.name != "STATUS":
@@ -547,15 +608,20 @@ class ClientLink:
 
     def reaches(self, group: TargetGroup) -> bool:
         """Whether a new call of a group is sent at once. May be called on any thread."""
-        wire = self.routes.wire_of(group) if self.routes and group.wire_name else self.wire
+        wire = self.own_wire(group)
         return wire is not None and wire.open
+
+    def own_wire(self, group: TargetGroup) -> Wire | None:
+        """Returns the connection for the calls of a group that do not go to its leader."""
+        return self.routes.wire_of(group) if self.routes and group.wire_name else self.wire
 
     def wires(self) -> dict[int, Wire]:
         """Returns the connections that take new calls, by node."""
         return {wire.node_id: wire for wire in reversed(self._wires) if wire.open and wire.node_id and not wire.retired}
 
     def _send_when_connected(self, call: Call) -> None:
-        """Sends a call as soon as there is a connection."""
+        """Sends a call to the client's own node, as soon as there is a connection."""
+        call.lead = None
         if routes := self._routes_for(call):
             routes.send(call, max(call.until - self.loop.time(), 0))
             return
@@ -576,6 +642,7 @@ class ClientLink:
         now -= self._step_timeout
         if self.routes:
             self.routes.end_late(now)
+        self.leave_former_leaders()
         for wire in list(self._wires):
             if wire.is_silent(now, self._has_other_nodes):
                 self._leave_silent(wire, self._take_repeatable(wire, list(wire.calls)))
@@ -597,10 +664,23 @@ class ClientLink:
     def _end_late(self, wire: Wire, call: Call, was_receiving: bool) -> None:
         """Ends a call that was sent and has no answer in time. ``was_receiving``: data was still on its way."""
         error_type = OutcomeUnknown if call.changes else NotAvailable
+        self.failures.as_leader[wire.node_id] = self.loop.time()
         self._retire(wire)  # the machine may be dead. This comes first, because the completion may retry at once
         self._retire_quiet_wires(wire, max(call.timeout, _DIAL_SECONDS))
         why = _SLOW_NETWORK if was_receiving else f"has not answered within {call.timeout:g} s"
         call.end(error_type(f"the node at {wire.address} {why}"))
+
+    def leave_former_leaders(self) -> None:
+        """Takes the calls back that wait at a node which no longer leads their group."""
+        now = self.loop.time()
+        for wire in list(self._wires):
+            numbers = [
+                number
+                for number, call in wire.calls.items()
+                if call.lead is not None and call.lead.has_left(wire, now - (call.until - call.timeout))
+            ]
+            if numbers:
+                self._fail_or_resend(wire, [wire.pop(number) for number in numbers], NO_LONGER_LEADS)
 
     # -- silent nodes
 
@@ -623,6 +703,7 @@ class ClientLink:
         """Fails ``calls`` over. New calls go to another node."""
         if not wire.retired:
             self._retire_quiet_wires(wire, SILENT_SECONDS)
+        self.failures.as_leader[wire.node_id] = self.loop.time()
         wire.limit_retransmission()
         self._fail_or_resend(wire, calls, "it has fallen silent")
 
@@ -684,7 +765,7 @@ class ClientLink:
             wire.end(refusal)
             return
         self.failures.foreign.pop(wire.address, None)
-        wire.cluster, wire.node_id = node.cluster_token, node.node_id
+        wire.cluster, wire.node_id, wire.crowded = node.cluster_token, node.node_id, node.crowded
         self.cluster_identity.enter(node, wire.address)
         for other in list(self._wires):
             if other.cluster not in (None, node.cluster_token):
@@ -699,7 +780,15 @@ class ClientLink:
         if call.forms and (refusal := call.refusal_in(result)) is not None:
             result = refusal
         # The test for a list only saves time: most results are lists, and `isinstance` costs more.
-        if type(result) is not list and isinstance(result, PaxosError) and call.may_try_other_node(result):
+        if type(result) is list or not isinstance(result, PaxosError):
+            call.end(result)
+        elif call.lead is not None and isinstance(result, _NODE_REFUSALS):
+            call.lead.wire, self.failures.as_leader[wire.node_id] = None, self.loop.time()
+            if self._may_resend(call) and not call.mixed and self.loop.time() < call.until:
+                self._send_when_connected(call)
+            else:
+                call.end(result)
+        elif call.may_try_other_node(result):
             self._fail_over(wire, call, result)
         else:
             call.end(result)
@@ -708,8 +797,8 @@ class ClientLink:
         """Resends a call that the node of ``wire`` has refused. Ends it if it has no node or no time left."""
         node_is_closing = isinstance(refusal, NodeClosed)
         group_is_elsewhere = isinstance(refusal, NotHere)
-        if group_is_elsewhere and self._new_routes and not self.routes:
-            self.routes = self._new_routes(self, bool(self._step_timeout))
+        if group_is_elsewhere and not self.routes:
+            self.routes = self._router
         is_routed = self._routes_for(call) is not None
         nodes = self._avoid_node(call, wire)
         if node_is_closing or (nodes > 1 and not is_routed):  # with routes, other groups still need the connection
@@ -737,7 +826,8 @@ class ClientLink:
         """Handles calls whose connection has broken. A write may have been executed, so only reads are resent."""
         self._retire(wire)
         for call in calls:
-            call.failed_tries += 1
+            if call.lead is None:  # the way to the leader uses up no try
+                call.failed_tries += 1
             nodes = self._avoid_node(call, wire)
             may_resend = not call.changes and self._may_resend(call)
             if may_resend and call.failed_tries <= nodes:
@@ -799,6 +889,8 @@ class ClientLink:
                     wire = await self.reach(*targets[self._next % len(targets)])
                     if wire is not None:
                         self.wire = wire
+                        if not self.routes and (earlier := self.wires().get(wire.node_id, wire)) is not wire:
+                            earlier.retire()  # it was for calls to the leader
                         waiting, self._waiting = self._waiting, {}
                         for call in waiting:
                             if call.name == "HELLO":  # the node has just answered a HELLO
@@ -913,7 +1005,7 @@ class ClientLink:
         self.end()
         if self._dialling is not None:
             await asyncio.wait([self._dialling])
-        if self.routes and (tasks := self.routes.end()):
+        if self._router and (tasks := self._router.end()):
             await asyncio.wait(tasks)
         while self._wires:
             await asyncio.sleep(0)
@@ -926,8 +1018,8 @@ class ClientLink:
         self.collector.send_all()  # the link is closed, so `begin` fails the collected calls
         if self._dialling is not None:
             self._dialling.cancel()
-        if self.routes:
-            self.routes.end()
+        if self._router:
+            self._router.end()
         waiting, self._waiting = self._waiting, {}
         for call in waiting:
             call.end(NodeClosed("this client was closed"))
@@ -950,6 +1042,7 @@ class Wire(asyncio.BufferedProtocol):
     The node sends:
 
     - ``[number, answer]``, or ``[number, answer, group id]``: the end of a call;
+    - ``[number, answer, group id, instances]``: the end of a call at the leader;
     - ``[0, identity]``: the cluster of the node;
     - ``0``: a sign of life, which shows that a request is arriving or that a write advances;
     - ``number``: this write has stalled, so its timeout is no longer extended; see :mod:`paxos.remote.server.life_signs`;
@@ -977,6 +1070,7 @@ class Wire(asyncio.BufferedProtocol):
         self.open = False
         self.cluster: str | None = None  # the node's cluster token. None: not reported yet; empty: not bootstrapped yet
         self.node_id = 0
+        self.crowded = False  # whether the node had many connections when it accepted this one
         self.end_reason = ""  # why this side has ended the connection
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -1127,11 +1221,13 @@ class Wire(asyncio.BufferedProtocol):
         earlier, self.received_at = self.received_at, self.link.loop.time()
         while self.open and (reply := next_reply(self._parser)) is not False:
             size = len(reply) if type(reply) is list else 0
-            if (size == 2 or (size == 3 and type(reply[2]) is int)) and type(reply[0]) is int:
+            if (size == 2 or (size in (3, 4) and type(reply[2]) is type(reply[-1]) is int)) and type(reply[0]) is int:
                 if reply[0] in self.calls:
                     call = self.pop(reply[0])
-                    if size == 3:
+                    if size > 2:
                         call.group.bind(reply[2])
+                    if size == 4 and call.lead is not None:
+                        call.lead.note(0, (call.group.moves, reply[2], reply[3]))
                     self.link.answered(self, call, reply[1])
                 elif reply[0] == 0:
                     try:

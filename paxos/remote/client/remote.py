@@ -33,10 +33,11 @@ from paxos.remote.client import writes
 from paxos.remote.client.admin_calls import Watch, ask, create_group, drop_group
 from paxos.remote.client.backups import FetchedBackup
 from paxos.remote.client.events import subscribe
-from paxos.remote.client.link import Call, TargetGroup
+from paxos.remote.client.link import LEASE_CLASSES, Call, TargetGroup
 from paxos.remote.rpc.replies import MAX_VALUE_BYTES, listed
 from paxos.remote.rpc.rpcs import BAD_REPLY, RPCS
 from paxos.status import Leader
+from paxos.typed.codec.classes import type_name
 
 _CALLS: Final = Command, Query
 _MOST_VALUES: Final = 90_000  # values in one call
@@ -162,6 +163,8 @@ class RemoteGroup:
             data, form, owner = value.data, method.result, method.owner
         else:
             data, form, owner = _encoded(value), None, None
+        if owner is not None and hasattr(owner, "_paxos_urgent"):
+            LEASE_CLASSES.add(type_name(owner))
         if len(data) > MAX_VALUE_BYTES:
             _checked_size((data,))  # raises
         key = None if key is None else required_key(key)

@@ -1,8 +1,8 @@
-"""Routes the calls of a client to the nodes that hold their groups, in a cluster where not every node holds every group.
+"""Routes the calls of a client to the nodes that hold their groups, and to the leaders of these groups.
 
-The link (:mod:`paxos.remote.client.link`) creates :class:`Routes` when a node first answers that a group is elsewhere. Until
-then, a client has one connection and asks nothing. Afterwards it caches a *route* for each named group, which is the connection
-(``Wire``) that gets its calls. Groups on the same node share a connection.
+The link (:mod:`paxos.remote.client.link`) uses one node for all groups, until a node answers that a group is elsewhere.
+Afterwards the client caches a *route* for each named group, which is the connection (``Wire``) to the group's *own node*. Groups
+on the same node share a connection.
 
     no connection --a call--> search: ask a node where the group is (LOCATE), and connect to the best of its nodes
           ^                      |  ^
@@ -14,6 +14,10 @@ ones, which nodes have named. It dials a learned address only if that is no less
 
 **Why a cache is enough.** A route is only a hint. Each node checks each call, and refuses it without effect if it cannot serve
 the group. So an outdated route costs time, but gives no wrong result.
+
+**The leader** gets the writes and the linearizable reads of a busy group, which saves a hop. Meanwhile the client watches the
+leader at the own node (NEXTLEADER). The own node gets every call that the leader refuses or loses. It may lag behind the leader's
+answers, so a stale read waits there for their position in the log (rule 94).
 """
 
 from __future__ import annotations
@@ -25,9 +29,10 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from paxos.errors import AccessDenied, NodeClosed, NotAvailable, PaxosError
-from paxos.remote.client.link import Call, ClientLink, TargetGroup, Wire
+from paxos.remote.client.link import Call, ClientLink, Lead, Position, TargetGroup, Wire
 from paxos.remote.rpc.addresses import objection_to
-from paxos.remote.rpc.rpcs import Place
+from paxos.remote.rpc.rpcs import RPCS, Place
+from paxos.status import Leader
 
 #: A client looks for the leader of a group again when both have passed. So a quiet group causes no questions.
 _RENEW_REQUESTS: Final = 64
@@ -38,6 +43,13 @@ _REDIAL_SECONDS: Final = 0.5  # the pause after a dial that has brought no new c
 _FIRST_PAUSE_SECONDS: Final = 0.02  # the pause between two rounds of a search; it doubles with each round
 _LONGEST_PAUSE_SECONDS: Final = 0.5
 _MOST_ROUTES: Final = 65_536
+#: The calls of a group go to its leader while it has counted so many requests. Each long poll takes as many away.
+BUSY_REQUESTS: Final = 16
+_ASK_SECONDS: Final = 1.0  # the timeout of the question who leads, and the pause after the end of a watch
+_AVOID_LEADER_SECONDS: Final = (
+    30.0  # after a refusal or a silence, the client neither dials nor uses a leader for this long
+)
+_DETOUR_SECONDS: Final = 0.02  # the round trip to a leader may exceed that to the own node by this much
 
 
 @dataclass(slots=True, eq=False)
@@ -54,7 +66,7 @@ class _Route:
 
 
 class Routes:
-    """The routes of the named groups of one link. With ``once``, a search gives up after it has tried each node."""
+    """The routes of one link. With ``once``, a search gives up after it has tried each node."""
 
     def __init__(self, link: ClientLink, once: bool) -> None:
         self._link, self._once = link, once
@@ -64,6 +76,8 @@ class Routes:
         self._dials: dict[tuple[str, int], asyncio.Task[None]] = {}  # by the arguments of `ClientLink.reach`
         self._redial_at: dict[tuple[str, int], float] = {}
         self._questions = 0  # counts the LOCATE requests of searches, so that the nodes take turns
+        self._leads: dict[str, Lead] = {}  # by the name of the group
+        self._watches: dict[Lead, asyncio.Task[None]] = {}
 
     def wire_of(self, group: TargetGroup, requests: int = 0) -> Wire | None:
         """Returns the connection for a group, if it has one, and counts ``requests``. May be called on any thread."""
@@ -130,7 +144,8 @@ class Routes:
             waiting, route.waiting = route.waiting, []
             for call in waiting:
                 call.end(NodeClosed("this client was closed"))
-        return [task for task in (*self._searches.values(), *self._dials.values()) if task.cancel()]
+        tasks = *self._searches.values(), *self._watches.values(), *self._dials.values()
+        return [task for task in tasks if task.cancel()]
 
     def _explain_unreachable(self, route: _Route) -> str:
         reasons = []
@@ -245,6 +260,89 @@ class Routes:
             if node in self._learned:
                 await self._connect(node)
                 return
+
+    # -- the leader
+
+    def position_of(self, group: TargetGroup) -> Position | None:
+        """Returns the highest position in the answers that leaders have given for a group. May be called on any thread."""
+        if (lead := self._leads.get(group.name)) is None or not lead.positions:
+            return None
+        _, group_id, _ = position = max(lead.positions.copy().values())
+        return position if group.wire_name in (lead.name, f"{lead.name}\0{group_id}") else None
+
+    def lead_of(self, group: TargetGroup) -> Lead | None:
+        """Counts a request. Returns the group's lead if that has a connection to the leader. May be called on any thread."""
+        if (lead := self._leads.get(name := group.name)) is None:
+            if len(self._leads) >= _MOST_ROUTES:  # none is dropped, because stale reads need its positions
+                return None
+            lead = self._leads.setdefault(name, Lead(name))
+        lead.requests += 1
+        if lead.requests < BUSY_REQUESTS:
+            return None
+        if (wire := lead.wire) is not None and wire.open and not wire.retired:
+            return lead
+        if lead not in self._watches:
+            with suppress(RuntimeError):  # another thread has closed the loop
+                self._link.loop.call_soon_threadsafe(self._watch_soon, lead)
+        return None
+
+    def _watch_soon(self, lead: Lead) -> None:
+        if lead not in self._watches and not self._link.closed:
+            self._watches[lead] = self._link.loop.create_task(self._watch(lead))
+
+    async def _watch(self, lead: Lead) -> None:
+        try:
+            with suppress(PaxosError):  # the group's calls go to the own node now, and their callers get the reason
+                await self._follow_leader(lead)
+            lead.wire, lead.requests = None, 0
+            await asyncio.sleep(_ASK_SECONDS)
+        finally:
+            lead.wire = None
+            del self._watches[lead]
+
+    async def _follow_leader(self, lead: Lead) -> None:
+        """Follows the leader that the own node names, for as long as the group is busy and the leader is of use."""
+        link, group, rpc = self._link, TargetGroup(lead.name), RPCS["NEXTLEADER"]
+        known: list[Leader | None] = []
+        while True:
+            reply, args = link.loop.create_future(), (rpc.encode({"known": known}),)
+            poll = Call(reply, group, "NEXTLEADER", _ASK_SECONDS, args, False, hold_seconds=rpc.hold, is_long_poll=True)
+            link.begin(poll)
+            leader = rpc.decode(await reply)
+            if [leader] != known:
+                known, lead.wire = [leader], None
+                if leader is not None:
+                    lead.turn_to(leader.node_id)
+                    link.leave_former_leaders()
+                    lead.wire = await self._reach_leader(leader.node_id, link.own_wire(group))
+                    if lead.wire is None:
+                        return
+            elif lead.wire is None or lead.wire.retired or lead.requests < BUSY_REQUESTS:
+                return
+            else:
+                lead.requests = min(lead.requests - BUSY_REQUESTS, BUSY_REQUESTS)
+
+    async def _reach_leader(self, node: int, own: Wire | None) -> Wire | None:
+        """Returns a connection to the leader, if it is better than the connection to the own node."""
+        link = self._link
+        has_failed = link.loop.time() < link.failures.as_leader.get(node, -math.inf) + _AVOID_LEADER_SECONDS
+        if own is None or own.node_id == node or has_failed:
+            return None
+        # A near follower answers a read after one round trip to a far leader. A call to that leader would need two.
+        if own.address.startswith("unix:") and not all(address.startswith("unix:") for address in link.addresses):
+            return None
+        if node not in link.wires():
+            await self._connect(node)
+        while node not in link.wires() and self._dials:
+            await asyncio.wait(self._dials.values(), return_when=asyncio.FIRST_COMPLETED)
+        for wire in link.wires().values():
+            if wire.crowded and wire is not link.wire and not link.routes:
+                wire.retire()  # other clients may need the connection more
+        leader = link.wires().get(node)
+        if leader is None:
+            link.failures.as_leader[node] = link.loop.time()
+            return None
+        return leader if leader.round_trip <= own.round_trip + _DETOUR_SECONDS else None
 
     # -- connecting
 

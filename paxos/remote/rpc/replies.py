@@ -24,7 +24,7 @@ from paxos.typed import outcomes
 from paxos.typed.codec.class_codec import ClassCodec
 
 #: Version of the calls in :mod:`paxos.remote.server.server`. A client sends it first.
-VERSION: Final = 13
+VERSION: Final = 14
 #: Largest total size of the values in one call, in bytes. It is the largest ``max_value`` that a node may have.
 MAX_VALUE_BYTES: Final = int(BOUNDS["max_value"].most)
 #: The name of a batch in the call BATCH: the id of the caller, the number, and the watermark.

@@ -12,6 +12,9 @@ error. For a named group, the group's id comes after the result. The client send
 zero byte. The server replies as soon as a result is ready. So a read need not wait for a proposal that was sent before it, and
 the replies may arrive out of order.
 
+A client that has left its own node for the leader sends LEADERCALL in place of CALL. The reply then ends with the group's id and
+the number of its applied instances. A later stale read at the own node names both, and waits for them (rule 94).
+
 The way of a call through one connection:
 
     socket --> _reader --> _todo --> _run --> handler in _CALLS --> the group --> _Reply --> outbox --> socket
@@ -104,6 +107,9 @@ _REPLY_BYTES: Final = 4 << 20
 _RESULT_BYTES: Final = 2 * MAX_VALUE_BYTES
 #: The argument ``shape`` of READ. ``read_many`` without a cursor sends b"0". A batch consists of separate calls of ``read``.
 _ONE_QUERY, _BATCH_OF_READS, _MANY_WITH_CURSOR = b"1", b"2", b"3"
+_WORDS: Final = b"CALL", b"LEADERCALL"  # the first word of a call
+#: The pauses of a stale read that waits for an instance. They double.
+_FIRST_PAUSE_SECONDS, _LONGEST_PAUSE_SECONDS = 0.0005, 0.05
 
 
 class Server(PortClients["_Connection"]):
@@ -450,7 +456,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
 
     def _run(self, args: list[bytes]) -> None:
         """Starts one command. For a CALL, it checks the user's limits and rights first. An error becomes the reply."""
-        if len(args) < _ARGUMENTS or args[0] != b"CALL" or args[_NAME] not in _CALLS or not args[_NUMBER].isdigit():
+        if len(args) < _ARGUMENTS or args[0] not in _WORDS or args[_NAME] not in _CALLS or not args[_NUMBER].isdigit():
             self._run_plain_command(args)
             return
         right, run = _CALLS[args[_NAME]]
@@ -468,6 +474,7 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             # A read or a write needs no further checks if the user has that right for all groups.
             if not (self.user.keys and right in (READ, WRITE) and right in self.user.unchecked):
                 self._authorize(right, args)
+            reply.names_position = args[0] != b"CALL" and right in (READ, WRITE)
             args[_TIMEOUT], _, more = args[_TIMEOUT].partition(b" ")
             timeout = float(args[_TIMEOUT])
             if right == WRITE:
@@ -509,6 +516,8 @@ class _Connection(PortConnection, asyncio.BufferedProtocol):
             reply.include_group_id(Reference(name, local.id))
             call(self, local, reply, timeout, *args[_ARGUMENTS:])
         elif id_ and (found := runtime.lookups.find(name, id_)) is not None:
+            if reply.names_position:
+                reply.include_group_id(Reference(name, id_))
             call(self, found, reply, timeout, *args[_ARGUMENTS:])
         else:
 
@@ -577,7 +586,7 @@ def _has_ended(reply: ref[_Reply]) -> bool:
 class _Reply:
     """Acts as the future of a call, and sends the result to the client."""
 
-    __slots__ = ("__weakref__", "_connection", "_cost", "_ended", "_number", "_reference")
+    __slots__ = ("__weakref__", "_connection", "_cost", "_ended", "_number", "_reference", "names_position")
 
     def __init__(self, connection: _Connection, number: bytes, cost: int) -> None:
         self._connection = connection
@@ -585,6 +594,7 @@ class _Reply:
         self._number = number
         self._ended = False
         self._reference: Reference | None = None
+        self.names_position = False
 
     def include_group_id(self, reference: Reference) -> Reference:
         """Makes the reply include the id of the group that answers the call. Returns ``reference``."""
@@ -636,10 +646,16 @@ class _Reply:
         cost, self._cost = self._cost, 0
         if self._connection.owes_cluster:
             self._connection.name_cluster()
-        if self._reference is None:
-            self._connection.outbox.answer(b"*2\r\n:%b\r\n%b" % (self._number, data), cost)
+        if self.names_position:
+            id_ = 0 if self._reference is None else self._reference.id
+            group = self._connection.server.runtime.groups.running.get(id_)
+            instances = 0 if group is None else group.applier.visible_instances()
+            data = b"*4\r\n:%b\r\n%b:%d\r\n:%d\r\n" % (self._number, data, id_, instances)
+        elif self._reference is None:
+            data = b"*2\r\n:%b\r\n%b" % (self._number, data)
         else:
-            self._connection.outbox.answer(b"*3\r\n:%b\r\n%b:%d\r\n" % (self._number, data, self._reference.id), cost)
+            data = b"*3\r\n:%b\r\n%b:%d\r\n" % (self._number, data, self._reference.id)
+        self._connection.outbox.answer(data, cost)
 
 
 class _CancellableReply(_Reply):
@@ -819,6 +835,14 @@ def _read(
     shape: bytes,
     *queries: bytes,
 ) -> None:
+    if len(shape) > 1:  # the position of a stale read follows
+        shape, id_, instances = shape.split()
+        if int(id_) > group.id:
+            raise NotAvailable("this node has not yet learned that the group was made again, so ask another one")
+        if int(id_) == group.id and group.applier.visible_instances() < int(instances):
+            arguments = machine, classes, consistency, staleness, shape, *queries
+            client.server.spawn(_read_after(client, group, reply, timeout, int(instances), arguments))
+            return
     into = _machine(group, machine, classes, queries)
     if has_built_in(group.proposals.machines.get(into), queries):
         client.authorize_built_in(BACKUP, group, classes)
@@ -835,6 +859,28 @@ def _read(
         timeout, client.server.here and not group.applier.applying,
         partial(_add_answers, most) if len(queries) > 1 else None, shape != _BATCH_OF_READS,
     )  # fmt: skip
+
+
+async def _read_after(
+    client: _Connection, group: GroupRuntime, reply: Completion, timeout: float, instances: int, args: Sequence[bytes]
+) -> None:
+    """Begins a read when the node has applied ``instances``. It waits apart, so that a wrong number delays no other read."""
+    now = client.server.loop.time
+    until, pause = now() + timeout, _FIRST_PAUSE_SECONDS
+    try:
+        while group.applier.visible_instances() < instances:
+            if reply.done():
+                return
+            if now() >= until or not group.state.serves:
+                raise group.state.refusal(None, "read") or NotAvailable(
+                    "this node lacks a value that the client has seen at the leader; nothing was read. Try again. A new "
+                    "client would read the older state"
+                )
+            await asyncio.sleep(min(pause, until - now()))
+            pause = min(2 * pause, _LONGEST_PAUSE_SECONDS)
+        _read(client, group, reply, max(until - now(), 0), *args)
+    except Exception as error:
+        reply.set_exception(error)
 
 
 def _events(client: _Connection, group: GroupRuntime, reply: Completion, timeout: float, request: bytes) -> None:

@@ -20,6 +20,7 @@ import paxos
 from fake_node import Fake, told
 from kv_certificates import certificate
 from nodes import DEADLINE, book
+from paxos.api.client import stay_at_node
 from paxos.group.tasks.loop_thread import LoopThread
 from paxos.machine.calls import WITHHELD_MARK
 from paxos.recipes import Counter
@@ -274,6 +275,7 @@ def test_a_read_leaves_a_node_whose_class_hides_a_value(tmp_path: Path) -> None:
             newer.wait_ready(DEADLINE)
             newer.execute_many([new["M"].set(*each) for each in orders.items()], timeout=DEADLINE)
             with paxos.connect_sync([*places.values()], timeout=DEADLINE) as client:
+                stay_at_node(client)  # either node may lead, but the reads must begin at the older one
                 line = with_line(client, lambda: client.read(get("absent")))
                 before = line._number
                 assert [client.read(get("marked")), client.read(get("hidden"))] == [orders["marked"], orders["hidden"]]

@@ -344,7 +344,7 @@ def test_calls_that_follow_another_stay_on_its_connection_and_speak_for_each_oth
 
 
 @pytest.mark.parametrize(
-    "reply", [[2], [2, b"", 1, 1], b"ab", PaxosError("odd"), AccessDenied("the user is gone")], ids=repr
+    "reply", [[2], [2, b"", 1, 1, 1], b"ab", PaxosError("odd"), AccessDenied("the user is gone")], ids=repr
 )
 def test_nothing_counts_after_a_reply_that_belongs_to_no_call(net: Net, reply: object) -> None:
     done = begin(net.connect(), changes=True)

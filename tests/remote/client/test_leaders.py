@@ -1,0 +1,338 @@
+"""A busy client sends its writes and its linearizable reads to the leader. Its stale reads still show them (rule 94)."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+import paxos
+from nodes import DEADLINE, Cluster, story
+from paxos.group.tasks.completion import NOBODY
+from paxos.recipes import Lock
+from paxos.remote.client.link import Call, TargetGroup, Wire
+from paxos.remote.client.routes import BUSY_REQUESTS
+from paxos.remote.server import server
+from paxos.testing import SimCluster
+from ports import free_port
+
+
+class Till(paxos.Replicated):
+    total: int = 0
+
+    @paxos.command
+    def add(self) -> int:
+        self.total += 1
+        return self.total
+
+    @paxos.query
+    def get(self) -> int:
+        return self.total
+
+
+class Scene:
+    """A client that knows all nodes, and begins at a follower."""
+
+    client: paxos.Client
+
+    def __init__(self, cluster: SimCluster[Any]) -> None:
+        self.cluster = cluster
+        self.sent: list[tuple[str, int]] = []  # the name and the node of each call
+
+    async def connect(self) -> None:
+        await self.cluster.settle()
+        leader = await self.cluster.node(1).leader()
+        assert leader is not None
+        self.leader = leader.node_id
+        self.own, self.third = (node for node in (1, 2, 3) if node != self.leader)
+        self.client = await self.cluster.connect(self.own, self.third, self.leader)
+
+    async def warm_up(self, group: paxos.Group) -> None:
+        for _ in range(BUSY_REQUESTS):
+            await group.read(Till.get())
+        await asyncio.sleep(0.1)
+
+    async def nodes_of(self, call: Callable[..., Awaitable[object]], *args: object, **options: object) -> list[int]:
+        """Returns the nodes that get the requests of a call."""
+        self.sent.clear()
+        await call(*args, **options)
+        return [node for name, node in self.sent if name not in ("NEXTLEADER", "LIMITS")]
+
+    async def lead_at(self, name: str, node: int) -> None:
+        group = self.cluster.node(node).group(name)
+        await group.wait_ready()
+        leader = await group.leader()
+        assert leader is not None
+        if leader.node_id != node:
+            await self.cluster.node(leader.node_id).group(name).admin.transfer(node)
+        await asyncio.sleep(0.1)
+
+    def wire(self, node: int) -> Wire:
+        return self.client._link.wires()[node]
+
+
+def simulate(main: Callable[[Scene], Awaitable[None]]) -> None:
+    def send(wire: Wire, call: Call, timeout: float) -> None:
+        scene.sent.append((call.name, wire.node_id))
+        original(wire, call, timeout)
+
+    async def run() -> None:
+        await scene.connect()
+        await main(scene)
+
+    original = Wire.send
+    with SimCluster(Till, kinds={"till": Till, "locks": Lock}, seed=0) as cluster, patch.object(Wire, "send", send):
+        scene = Scene(cluster)
+        cluster.run(run())
+
+
+def test_only_writes_and_fresh_reads_of_a_busy_client_go_to_the_leader() -> None:
+    async def main(scene: Scene) -> None:
+        client = scene.client
+        assert await scene.nodes_of(client.execute, Till.add()) == [scene.own]
+        assert scene.cluster.connections.hits["connections"] == 1
+        await scene.warm_up(client)
+        assert await scene.nodes_of(client.execute, Till.add()) == [scene.leader]
+        assert set(await scene.nodes_of(client.execute_many, [Till.add()] * 2)) == {scene.leader}
+        assert await scene.nodes_of(client.read, Till.get()) == [scene.leader]
+        assert await scene.nodes_of(client.read, Till.get(), consistency="lease") == [scene.leader]
+        assert await scene.nodes_of(client.propose, Till.add()) == [scene.own]
+        assert await scene.nodes_of(client.execute, Till.add(), key="k") == [scene.own]
+        assert await scene.nodes_of(client.read, Till.get(), consistency="stale") == [scene.own]
+        assert await scene.nodes_of(client.read_many, ()) == [scene.own]
+        together = await scene.nodes_of(lambda: asyncio.gather(*(client.read(Till.get()) for _ in range(9))))
+        assert together == [scene.leader] * 2  # the first call goes alone, and the others share a request
+        await asyncio.sleep(20)
+        assert not scene.wire(scene.own).calls  # a quiet client watches nothing
+        assert await scene.nodes_of(client.read, Till.get()) == [scene.own]
+        assert scene.cluster.connections.hits["connections"] == 3
+
+    simulate(main)
+
+
+def test_a_client_with_one_address_stays_there() -> None:
+    async def main(scene: Scene) -> None:
+        client = await scene.cluster.connect(scene.own)
+        assert set(await scene.nodes_of(scene.warm_up, client)) == {scene.own}
+        assert "NEXTLEADER" not in dict(scene.sent)
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("reason", ["far", "crowded", "other machine"])
+def test_a_client_stays_at_a_better_node(reason: str) -> None:
+    async def main(scene: Scene) -> None:
+        link = scene.client._link
+        if reason == "other machine":
+            link.addresses.append("10.0.0.1:1")
+        else:
+            wire = await link.reach(link.addresses[2])
+            assert wire is not None
+            wire.round_trip, wire.crowded = 0.04 * (reason == "far"), reason == "crowded"
+        await scene.warm_up(scene.client)
+        assert await scene.nodes_of(scene.client.read, Till.get()) == [scene.own]
+        assert (scene.leader in link.wires()) == (reason == "far")
+
+    simulate(main)
+
+
+def test_each_group_has_its_leader_and_leases_stay() -> None:
+    async def main(scene: Scene) -> None:
+        client = scene.client
+        tills = await client.create_group("tills", kind="till")
+        locks = await client.create_group("locks", kind="locks")
+        for name in "tills", "locks":
+            await scene.lead_at(name, scene.third)
+        for group in client, tills:
+            await scene.warm_up(group)
+        assert await scene.nodes_of(client.execute, Till.add()) == [scene.leader]
+        for group in tills, client.group("tills"):
+            assert await scene.nodes_of(group.execute, Till.add()) == [scene.third]
+        for _ in range(2 * BUSY_REQUESTS):
+            assert await scene.nodes_of(locks.execute, Lock.renew("door", 1)) == [scene.own]
+        assert scene.cluster.connections.hits["connections"] == 3
+
+    simulate(main)
+
+
+def test_a_group_on_other_nodes_follows_its_leader_at_once() -> None:
+    async def main(scene: Scene) -> None:
+        group = await scene.client.create_group("a", kind="till", voters=[scene.leader, scene.third])
+        for node in scene.leader, scene.third:
+            await scene.lead_at("a", node)
+            await asyncio.sleep(1)
+            await scene.warm_up(group)
+            assert await scene.nodes_of(group.execute, Till.add()) == [node]
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("name", ["", "a"])
+@pytest.mark.parametrize("writes", [True, False])
+def test_a_stale_read_waits_for_what_the_leader_has_shown(name: str, writes: bool) -> None:
+    async def main(scene: Scene) -> None:
+        cluster, group = scene.cluster, scene.client
+        at_leader: paxos.Group = cluster.node(scene.leader)
+        if name:
+            await group.create_group(name, kind="till")
+            at_leader = cluster.node(scene.leader).group(name)
+            await scene.lead_at(name, scene.leader)
+
+        def handle() -> paxos.Group:
+            return group.group(name) if name else group
+
+        await handle().execute(Till.add())
+        await scene.warm_up(handle())
+        cluster.partition([scene.own], [scene.leader, scene.third])
+        await (handle() if writes else at_leader).execute(Till.add())
+        assert writes or await handle().read(Till.get()) == 2
+        with pytest.raises(paxos.NotAvailable, match="lacks a value that the client has seen"):
+            await handle().read(Till.get(), consistency="stale", timeout=0.05)
+        await asyncio.sleep(0.01)
+        cluster.heal()
+        assert await handle().read(Till.get(), consistency="stale") == 2
+
+    simulate(main)
+
+
+def test_a_position_holds_only_in_its_group() -> None:
+    async def main(scene: Scene) -> None:
+        client = scene.client
+        group = await client.create_group("a", kind="till")
+        await scene.lead_at("a", scene.leader)
+        await scene.warm_up(group)
+        for _ in range(20):
+            await group.execute(Till.add())
+        await client.drop_group("a")
+        for each in await client.create_group("a", kind="till"), client.group("a"):
+            assert await each.read(Till.get(), consistency="stale") == 0
+
+    simulate(main)
+
+
+def test_a_position_holds_only_in_its_cluster() -> None:
+    call = Call(NOBODY, TargetGroup(), "READ", 1, ("", "", "stale", "", 1, b"q"), False, after=(0, 0, 77))
+    assert b"1 0 77" in call.packed(1, 1)
+    call.group.moves = 1
+    assert b"77" not in call.packed(1, 1)
+
+
+@pytest.mark.parametrize("fault", ["silent", "cut off", "killed", "transfer"])
+def test_no_call_fails_when_the_leader_changes(fault: str) -> None:
+    async def main(scene: Scene) -> None:
+        cluster, client = scene.cluster, scene.client
+        await client.execute(Till.add())
+        await scene.warm_up(client)
+        if fault == "silent":
+            scene.wire(scene.leader).transport.silence()
+        if fault in ("silent", "cut off"):
+            cluster.partition([scene.leader], [scene.own, scene.third])
+        calls = asyncio.gather(client.execute(Till.add()), client.read(Till.get()))
+        if fault == "killed":
+            await cluster.crash(scene.leader)
+        elif fault == "transfer":
+            await cluster.node(scene.leader).admin.transfer(scene.third)
+        while (leader := await cluster.node(scene.own).leader()) is None or leader.node_id == scene.leader:
+            await asyncio.sleep(0.005)
+        assert (await asyncio.wait_for(calls, 0.1))[0] == 2
+        await asyncio.sleep(1.1)
+        await scene.warm_up(client)
+        assert await scene.nodes_of(client.execute, Till.add()) == [leader.node_id]
+        assert await client.read(Till.get()) == 3
+
+    simulate(main)
+
+
+def test_a_leader_that_only_the_client_cannot_reach_is_left_alone() -> None:
+    async def main(scene: Scene) -> None:
+        await scene.warm_up(scene.client)
+        scene.wire(scene.leader).transport.silence()
+        assert await scene.client.execute(Till.add()) == 1
+        for _ in range(20):
+            assert set(await scene.nodes_of(scene.warm_up, scene.client)) == {scene.own}
+            await asyncio.sleep(1)
+
+    simulate(main)
+
+
+@pytest.mark.parametrize(
+    ("name", "error"), [(b"HELLO", paxos.AccessDenied), (b"BATCH", paxos.AccessDenied), (b"READ", paxos.Overloaded)]
+)
+def test_after_a_refusal_a_client_stays_at_its_node_for_long(name: bytes, error: type[Exception]) -> None:
+    async def main(scene: Scene) -> None:
+        right, run = server._CALLS[name]
+        refused = []
+
+        def refuse(client: Any, group: Any, *args: Any) -> None:
+            if group.node_id == scene.leader:
+                refused.append(scene.cluster.now)
+                raise error("not here")
+            run(client, group, *args)
+
+        with patch.dict(server._CALLS, {name: server._Call(right, refuse)}):
+            for total in range(1, 101):
+                assert await scene.client.execute(Till.add()) == await scene.client.read(Till.get()) == total
+                await asyncio.sleep(0.5)
+        assert len(refused) == 2
+        assert refused[1] - refused[0] >= 30
+
+    simulate(main)
+
+
+def test_a_client_whose_node_fails_keeps_one_connection_for_each_node() -> None:
+    async def main(scene: Scene) -> None:
+        await scene.warm_up(scene.client)
+        await scene.cluster.crash(scene.own)
+        assert await scene.client.execute(Till.add()) == 1
+        await asyncio.sleep(1)
+        assert sorted(wire.node_id for wire in scene.client._link._wires) == sorted([scene.third, scene.leader])
+        await scene.client.close()
+
+    simulate(main)
+
+
+@story
+async def test_threads_get_a_direct_connection_to_the_leader(tmp_path: Path) -> None:
+    def work() -> None:
+        with paxos.connect_sync(addresses, timeout=DEADLINE) as client:
+            made: Any = client._thread._made
+            total, end = 0, time.monotonic() + DEADLINE
+            is_direct = False
+            while not is_direct:
+                assert time.monotonic() < end
+                with patch.object(made, "_post", wraps=made._post) as post:
+                    assert client.execute(Till.add(), timeout=DEADLINE) == (total := total + 1)
+                    assert client.read(Till.get(), timeout=DEADLINE) == total
+                lead = made.link._router._leads[""]
+                is_direct = 2 in lead.positions and not post.called
+                assert client.read(Till.get(), consistency="stale", timeout=DEADLINE) == total
+
+            # The own node names another leader, while this one does not answer.
+            def swallow(client: Any, group: Any, *args: Any) -> None:
+                if group.node_id == 2:
+                    lead.node, lead.wire = 1, None
+                else:
+                    read.run(client, group, *args)
+
+            read = server._CALLS[b"READ"]
+            with patch.dict(server._CALLS, {b"READ": server._Call(read.right, swallow)}):
+                assert client.read(Till.get(), timeout=DEADLINE) == total
+        assert not made.direct.sockets()
+
+    cluster, addresses = Cluster(tmp_path, Till, 2, limits={}), [f"127.0.0.1:{free_port()}" for _ in range(2)]
+    try:
+        for id_, address in enumerate(addresses, 1):
+            await cluster.start(id_, serve=address)
+        await cluster.nodes[2].wait_ready(DEADLINE)
+        leader = await cluster.nodes[2].leader()
+        assert leader is not None
+        if leader.node_id == 1:
+            await cluster.nodes[1].admin.transfer(2, timeout=DEADLINE)
+        await asyncio.to_thread(work)
+    finally:
+        await cluster.stop()
