@@ -128,6 +128,10 @@ class Callers:
         self._dice = sim.random
         self._breaks = breaks
         self._majorities = Majorities(sim.cluster, sim.faults, changing=changing)
+        sim.connections.watch_requests(self._count_calls)
+
+    def _count_calls(self, data: bytes) -> None:
+        self.hits["requests to the leader"] += data.count(b"LEADERCALL")
 
     async def end_faults(self) -> None:
         """Ends the faults when their time is over."""

@@ -48,7 +48,7 @@ from paxos.testing.simlinks import Links
 from paxos.typed.commands import command, query
 from paxos.typed.replicated import Replicated
 
-__all__ = ["ClientCalls", "ClientsCluster", "Notes", "Request", "check", "check_history", "few_places"]
+__all__ = ["ClientCalls", "ClientsCluster", "Notes", "Request", "check", "check_history", "eager_clients", "few_places"]
 
 #: A call of a client must end within this many simulated seconds after its time limit.
 ENDED_WITHIN_SECONDS: Final = 1.5
@@ -288,6 +288,17 @@ def few_places(few: bool) -> AbstractContextManager[object]:
     return patch.multiple("paxos.group.system.caller_table", MOST_CALLERS=5, MOST_BATCHES=6) if few else nullcontext()
 
 
+def eager_clients(eager: bool) -> AbstractContextManager[object]:
+    """Lets all clients go to the leader at once, and soon again. Most would otherwise end before they do."""
+    if not eager:
+        return nullcontext()
+    return patch.multiple("paxos.remote.client.routes", BUSY_REQUESTS=1, _AVOID_LEADER_SECONDS=0.2)
+
+
+def has_eager_clients(seed: int) -> bool:
+    return seed % 3 == 2
+
+
 def has_overload(seed: int) -> bool:
     return seed % 2 == 0
 
@@ -343,6 +354,8 @@ class ClientCalls:
         self._groups = groups
         self._rate = rate
         breaks = dice.choice([0.06, 0.1, 0.16])
+        if has_eager_clients(sim.seed):
+            breaks /= 10  # so that a connection to the leader lasts for some calls
         # If keys have a short life, calls expire early. A second call with a key may then rightly be applied again.
         self._lifetime = dice.choice([None, None, None, 1, 2])
         self._kinds = {FIRST: sim.first_kind}
@@ -415,7 +428,7 @@ class ClientCalls:
         sim, dice = self._sim, self._dice
         operations = {
             self._execute: 6, self._execute_many: 2, self._propose: 1, self._propose_many: 1, self._with_key: 3,
-            self._share_key: 2, self._give_up: 2, self._read: 2,
+            self._share_key: 2, self._give_up: 2, self._read: 2, self._read_own_write: 4 * has_eager_clients(sim.seed),
         }  # fmt: skip
         while sim.now + (pause := dice.expovariate(self._rate / len(self._callers.all))) < sim.seconds:
             await asyncio.sleep(pause)
@@ -634,6 +647,25 @@ class ClientCalls:
             await self._entries(caller, group, 1 << 30, timeout)
         except Refused:
             self.hits["reads refused"] += 1
+
+    async def _read_own_write(self, caller: Caller, group: str, timeout: float) -> None:
+        """A stale read shows the client's earlier write, unless the client has changed its own node meanwhile (rule 94)."""
+        if caller.client is None:
+            return
+        link, request = caller.client._link, self._new_request(caller, group, "execute")
+        own = link.wire
+        await self._write(caller, group, "execute", [request], timeout)
+        if (place := _place_in(request.outcomes[-1], request)) is None:
+            return
+        query = Journal.since(1 << 30) if self._is_typed(group) else b"%d" % (1 << 30)
+        with suppress(Refused):
+            (length,) = await self._call(caller, group, "read", query, timeout, consistency="stale")
+            if own is not None and link.wire is own and not (link.routes or link.closed):
+                self.hits["stale reads after a write"] += 1
+                if length < place + (not isinstance(request.outcomes[-1], Declined)):
+                    raise Violation(
+                        f"a stale read of {caller.name} misses its write at place {place} of group {group!r}"
+                    )
 
     # -- after the last fault
 

@@ -178,7 +178,8 @@ def _print(options: SimOptions, total: Outcome, played: int, wall: float) -> Non
     if report["faults"]:
         console.print("faults: " + ", ".join(f"{kind} {count:,}" for kind, count in report["faults"].items()))
     if total.operations["connections"]:
-        names = [name for name in report["operations"] if name.startswith(("connections", "fail-overs", "batches"))]
+        of_clients = "connections", "fail-overs", "batches", "requests to the leader"
+        names = [name for name in report["operations"] if name.startswith(of_clients)]
         console.print("clients: " + ", ".join(f"{name} {total.operations[name]:,}" for name in names))
     if lives := total.world["lives with links"]:
         console.print(f"links: lives {lives:,}, bursts checked {total.operations['bursts checked']:,}")

@@ -37,7 +37,14 @@ from typing import Any, Final, TypeAlias
 from campaign.all_faults import AllFaults
 from campaign.archives import Archives, archiving, has_archive
 from campaign.callback import Callback
-from campaign.client_calls import ClientCalls, ClientsCluster, few_places, has_busy_tenants
+from campaign.client_calls import (
+    ClientCalls,
+    ClientsCluster,
+    eager_clients,
+    few_places,
+    has_busy_tenants,
+    has_eager_clients,
+)
 from campaign.events import Events, EventsCluster
 from campaign.inits import Inits
 from campaign.key_clients import KeyClient, check_tables
@@ -488,6 +495,7 @@ def _run_clients(plan: Plan, outcome: Outcome, inspect: Inspect | None, archives
     cluster, workload = _WITH_CLIENTS[workload_of(plan, seed)]
     with (
         few_places(workload is ClientCalls and seed % 5 == 1),
+        eager_clients(workload is ClientCalls and has_eager_clients(seed)),
         cluster(
             seed, first + plan.spares, first, plan.seconds, outcome.schedule, _links(plan, seed, first), _url(archives)
         ) as sim,
