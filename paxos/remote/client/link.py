@@ -362,9 +362,8 @@ class DialFailures:
     reasons: dict[str, str] = field(default_factory=dict)  # why there is no connection
     foreign: dict[str, str] = field(default_factory=dict)  # the last foreign cluster that was logged
     denied: set[str] = field(default_factory=set)  # these nodes have refused the credentials
-    as_leader: dict[int, float] = field(
-        default_factory=dict
-    )  # by node: when it last refused or missed a call to the leader
+    #: By node: when it last refused or missed a call to the leader.
+    as_leader: dict[int, float] = field(default_factory=dict)
 
 
 class Router(Protocol):

@@ -46,9 +46,8 @@ _MOST_ROUTES: Final = 65_536
 #: The calls of a group go to its leader while it has counted so many requests. Each long poll takes as many away.
 BUSY_REQUESTS: Final = 16
 _ASK_SECONDS: Final = 1.0  # the timeout of the question who leads, and the pause after the end of a watch
-_AVOID_LEADER_SECONDS: Final = (
-    30.0  # after a refusal or a silence, the client neither dials nor uses a leader for this long
-)
+#: After a refusal or a silence, the client neither dials nor uses a leader for this long.
+_AVOID_LEADER_SECONDS: Final = 30.0
 _DETOUR_SECONDS: Final = 0.02  # the round trip to a leader may exceed that to the own node by this much
 
 
