@@ -88,18 +88,31 @@ def check_complete(results: Results, loads: Mapping[str, Collection[str]]) -> No
                 )
 
 
+def complete_part(results: Results, loads: Mapping[str, Collection[str]]) -> Results | None:
+    """Returns the results of some systems, or None if the run has none of them."""
+    systems = {name: system for name, system in results.systems.items() if name in loads}
+    if not systems:
+        return None
+    check_complete(results, loads)
+    return msgspec.structs.replace(results, systems=systems, tpcc=None, workers=None)
+
+
 def write_documents(results: Results) -> None:
-    """Publishes TPC-C, the other loads, or both. If the run lacks one of the two, that one keeps its published figures."""
+    """Publishes TPC-C, the workers, the other loads, or several of these. What the run lacks keeps its published figures."""
     folder = TOP / "docs/explanation/peers"
     published = msgspec.json.decode((folder / "results.json").read_bytes(), type=Results)
     if tpcc := results.tpcc:
         if tpcc.problems:
             raise click.ClickException(f"The documents are unchanged: {tpcc.problems[0]}")
         check_complete(tpcc, {"tables": [ALONE], "client": [f"{warehouses}x1" for warehouses in WAREHOUSES]})
-    if results.systems:
-        check_complete(results, {name: system.loads for name, system in (OURS | PEERS).items()})
-        plots.draw(results, folder)
-    results = msgspec.structs.replace(results if results.systems else published, tpcc=tpcc or published.tpcc)
+    loads = {name: system.loads for name, system in (OURS | PEERS).items()}
+    workers = complete_part(results, {name: loads[name] for name in loads if "workers" in name})
+    others = complete_part(results, {name: loads[name] for name in loads if "workers" not in name})
+    if others:
+        plots.draw(others, folder)
+    results = msgspec.structs.replace(
+        others or published, tpcc=tpcc or published.tpcc, workers=workers or published.workers
+    )
     results.save(folder / "results.json")
     for page in (TOP / "README.md", folder.with_suffix(".md")):
         page.write_text(tables.fill(page.read_text(), results))

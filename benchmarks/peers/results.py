@@ -42,6 +42,8 @@ class Results(msgspec.Struct):
     """The size of a warehouse of TPC-C or of the workers' table, as a share of the full one."""
     tpcc: Results | None = None
     """TPC-C can be measured and published alone, so it has its own date and conditions."""
+    workers: Results | None = None
+    """So can the worker processes. Only the published file has them here, and not in ``systems``."""
 
     def save(self, path: Path) -> None:
         path.write_bytes(msgspec.json.encode(self) + b"\n")

@@ -29,9 +29,6 @@ SERVICES = (
     ("groups1000", "execute", "dragonboat-groups"),
     ("web1", "web", "postgresql"),
     ("web64", "web", "postgresql"),
-    ("workers", "workers", "postgresql-workers"),
-    ("workers-sync", "workers", "postgresql-workers"),
-    ("workers-slow", "workers", "postgresql-workers"),
 )
 #: The rows of the workers. Each has a title, a system with its load, and the disk.
 WORKER_ROWS = (
@@ -150,14 +147,31 @@ def summary(results: Results) -> str:
 
 
 def workers(results: Results) -> str:
+    run = results.workers or results
     columns = {
         "calls/s": "values_per_s", "read: p50 ms": "read_p50_ms", "read: p99 ms": "read_p99_ms",
         "write: p50 ms": "write_p50_ms", "write: p99 ms": "write_p99_ms",
     }  # fmt: skip
     rows = [["8 worker processes, each with one call", "sync", *columns]]
     for title, system, load, disk in WORKER_ROWS:
-        rows.append([title, disk, *(number(measured(results, system, load, figure)) for figure in columns.values())])
+        rows.append([title, disk, *(number(measured(run, system, load, figure)) for figure in columns.values())])
     return table(rows, texts=2)
+
+
+def workers_summary(results: Results) -> str:
+    run = results.workers or results
+    cells: dict[str, list[str]] = {}
+    for title, system, load, _ in WORKER_ROWS:
+        cells.setdefault(title, []).extend(
+            number(measured(run, system, load, each)) for each in ("values_per_s", "read_p50_ms")
+        )
+    head = ["system", "calls/s", "read: p50 ms", "slow disk: calls/s", "read: p50 ms"]
+    return table([head, *([title, *figures] for title, figures in cells.items())])
+
+
+def workers_details(results: Results) -> str:
+    run = results.workers or results
+    return "\n\n".join(part(run) for part in (details, conditions, versions))
 
 
 def floor(results: Results) -> str:
@@ -221,7 +235,21 @@ def tpcc_details(results: Results) -> str:
 
 def fill(document: str, results: Results) -> str:
     """Replaces the text between ``<!-- peers: NAME -->`` and ``<!-- end -->`` by what the function NAME returns."""
-    known = (calls, services, long, details, summary, workers, floor, conditions, versions, tpcc, tpcc_details)
+    known = (
+        calls,
+        services,
+        long,
+        details,
+        summary,
+        workers,
+        workers_summary,
+        workers_details,
+        floor,
+        conditions,
+        versions,
+        tpcc,
+        tpcc_details,
+    )
     parts = {part.__name__: part for part in known}
     return re.sub(
         r"(<!-- peers: (\w+) -->).*?(<!-- end -->)",
