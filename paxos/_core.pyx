@@ -71,7 +71,7 @@ from paxos.native.protocol._acceptor cimport acceptor_accept, acceptor_prepare
 from paxos.native.protocol._membership_changes cimport changes_ask, changes_join
 from paxos.native.protocol._codec cimport out_clear, out_free, value_check, value_copy, value_of_frame
 from paxos.native.protocol._election cimport (
-    election_collects, election_extend, election_give_up, election_has_quorum, election_leader_contact,
+    election_collects, election_disk_time, election_extend, election_give_up, election_has_quorum, election_leader_contact,
     election_leader_lost, election_leaps, election_prevote, election_prevote_reply, election_promise,
     election_promise_value, election_should_transfer, election_start, election_tick, election_transferred, election_won,
 )
@@ -186,13 +186,18 @@ cdef void _wake(Replica *r, int64_t now) noexcept nogil:
 
 # ---- work that involves several roles ----
 
+cdef void _await_election(Replica *r) noexcept nogil:
+    """Gives another node the time to win."""
+    r.election_deadline = r.now + r.options.election_max + slack_of_voters(r) + election_disk_time(r)
+
+
 cdef void _step_down(Replica *r) noexcept nogil:
     cdef Ballot none
     cdef bint was_leader = r.role == ROLE_LEADER
     r.role = ROLE_FOLLOWER
     r.hand_to = 0
     if was_leader:
-        r.election_deadline = r.now + r.options.election_max + slack_of_voters(r)   # the next leader needs time to win
+        _await_election(r)
         proposer_step_down(r)
         read_index_step_down(r)
         memset(&none, 0, sizeof(Ballot))
@@ -220,7 +225,7 @@ cdef void _receive_prepare(Replica *r, uint32_t index, const Prepare *body) noex
     leadership_freed(r, &body.released)
     if ballot_compare(&body.ballot, &r.promised) > 0:
         _step_down(r)
-        r.election_deadline = r.now + r.options.election_max + slack_of_voters(r)   # the candidate needs time to win
+        _await_election(r)
     r.promised_at = r.now
     acceptor_prepare(r, index, body)
 

@@ -65,6 +65,22 @@ BACKGROUND: Final[tuple[Mutant, ...]] = (
         hunt=f"{_TEST}test_the_durable_end_of_the_log_leaves_out_a_write_in_flight",
     ),
     Mutant(
+        "state-ahead-of-its-log",
+        "93: a state with marks gets a value that its log lacks",
+        "native/engine/_chosen_cache.pyx:may_deliver",
+        "g.has_marks",
+        "False",
+        hunt=f"{_TEST}test_a_state_with_marks_gets_a_value_only_after_its_own_log",
+    ),
+    Mutant(
+        "elections-ignore-slow-disks",
+        "93: candidates give up while the promises are being written",
+        "native/protocol/_election.pyx:election_disk_time",
+        "4 * min(",
+        "0 * min(",
+        hunt=f"{_TEST}test_an_election_ends_although_each_write_takes_about_an_election_timeout",
+    ),
+    Mutant(
         "stop-skips-the-seal",
         "93: a node that stops during a write does not seal its log",
         "native/engine/_round.pyx:round_steps",

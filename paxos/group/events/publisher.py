@@ -300,7 +300,7 @@ class Publisher:
     def update_wakeup_delay(self) -> None:
         """Lets a follower apply instances to an on-disk state in larger batches, unless that would delay a subscriber."""
         if self._applier.marked is not None:
-            self._engine.set_patient(not self.feeds)
+            self._engine.deliver_to_disk(not self.feeds)
 
     # -- new events
 

@@ -61,12 +61,17 @@ cdef void tail_pop(HostedGroup *g) noexcept nogil:
     value_unref(v)
 
 
+cdef inline bint may_deliver(Host *h, const HostedGroup *g) noexcept nogil:
+    """Whether Python may get the next instance now. After a crash, a state that is ahead of its log may have to be set aside."""
+    return queues_have_space(&h.queues) and not (g.has_marks and cache_awaits_write(h, g, g.cursor))
+
+
 cdef void deliver(Host *h, HostedGroup *g) noexcept nogil:
     while g.tail_count:
         if g.tail_first > g.cursor:
             return                  # the next instance is no longer in memory: cache_refill() reads it from the log
         if g.tail_first == g.cursor:
-            if not queues_have_space(&h.queues):
+            if not may_deliver(h, g):
                 return
             queues_chosen(&h.queues, g.id, g.cursor, index_chain(&g.index, g.cursor), g.tail[g.tail_first & (TAIL_VALUES - 1)])
             g.cursor += 1
@@ -110,7 +115,7 @@ cdef void cache_chosen(Host *h, HostedGroup *g, uint64_t instance, Value *value)
         if value.kind == VALUE_BATCH and has_own_chunk(h, value):
             queues_event(&h.queues, EVENT_AHEAD, g.id).instance = instance
         return
-    if instance == g.cursor and queues_have_space(&h.queues):
+    if instance == g.cursor and may_deliver(h, g):
         queues_chosen(&h.queues, g.id, instance, index_chain(&g.index, instance), value)
         h.queues.fresh[h.queues.fresh_count - 1].b = 1      # the value did not wait for space in the queue; see stamp_events
         if not awaited(g, instance):

@@ -238,8 +238,11 @@ class GroupEngine:
         """Delivers the chosen values after instance ``applied``, also those that were delivered before."""
     def pause_delivery(self) -> None:
         """Ends the delivery of the chosen values of this group, until ``deliver_after`` is called."""
-    def set_patient(self, patient: bool) -> None:
-        """Lets a follower delay the delivery of values by 20 ms instead of 2 ms, if no call is waiting for them."""
+    def deliver_to_disk(self, patient: bool) -> None:
+        """Says that the group has a state with marks. It then gets a value only after this node's log has it (rule 93).
+
+        ``patient`` lets a follower delay the delivery of values by 20 ms instead of 2 ms, if no call is waiting for them.
+        """
 
     def set_timestamps(self, version: int, wait: bool) -> None:
         """Sets the version in the timestamps of new batches while this node leads this group (rule 38).

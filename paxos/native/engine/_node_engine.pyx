@@ -19,7 +19,7 @@ from paxos.native.engine._meter cimport Meter, histogram_read
 from paxos.native.engine._queues cimport (
     GroupQueue, GroupStatus, ORDER_ABSTAIN, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT,
     ORDER_CORRUPT_SEGMENT, ORDER_DELIVER, ORDER_FORMER_MEMBERS, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL,
-    ORDER_LEASE, ORDER_MEMBERS, ORDER_OFFER, ORDER_PATIENT, ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ,
+    ORDER_LEASE, ORDER_MEMBERS, ORDER_OFFER, ORDER_MARKS, ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ,
     ORDER_STOP_VOTING, ORDER_TIMESTAMPS, ORDER_TRANSFER, ORDER_TRIM_LOG, ORDER_WALL, REASON_COUNT, Status, clock_now,
     queues_add, queues_alive, queues_disk_full, queues_forget, queues_gather, queues_group, queues_leased, queues_members,
     queues_membership, queues_order, queues_poke, queues_note_turn, queues_remove, queues_share_lease, queues_status,
@@ -685,9 +685,9 @@ cdef class GroupEngine:
         if not self.node.stopped:
             self.order(ORDER_DELIVER, 0, <uint64_t>(applied + 1), 0, NULL)
 
-    def set_patient(self, bint patient):
+    def deliver_to_disk(self, bint patient):
         if not self.node.stopped:
-            self.order(ORDER_PATIENT, patient, 0, 0, NULL)
+            self.order(ORDER_MARKS, patient, 0, 0, NULL)
 
     def set_timestamps(self, uint32_t version, bint wait):
         if not self.node.stopped:

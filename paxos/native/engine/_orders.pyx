@@ -17,7 +17,7 @@ from paxos.native.engine._prune cimport prune_base, prune_install
 from paxos.native.engine._queues cimport (
     EVENT_CHAIN, Event, ORDER_ADDRESS, ORDER_ALLOW_LEADING, ORDER_CHAIN, ORDER_CHANGE, ORDER_CHECKPOINT,
     ORDER_CORRUPT_SEGMENT, ORDER_DELIVER, ORDER_FORMER_MEMBERS, ORDER_GROUP_DROP, ORDER_GROUP_MAKE, ORDER_INSTALL,
-    ORDER_LEASE, ORDER_MEMBERS, ORDER_PATIENT, ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_TIMESTAMPS,
+    ORDER_LEASE, ORDER_MARKS, ORDER_MEMBERS, ORDER_PEER_MESSAGE, ORDER_PROMOTE_ONLY, ORDER_READ, ORDER_TIMESTAMPS,
     ORDER_STEP_LOG, ORDER_STOP_VOTING, ORDER_TRANSFER, ORDER_ABSTAIN, ORDER_OFFER, ORDER_WALL, ORDER_TRIM_LOG, Order,
     queues_event, queues_orders,
 )
@@ -146,8 +146,8 @@ cdef void _for_group(Host *h, HostedGroup *g, const Order *o) noexcept nogil:
         group_stand(h, g)
     elif o.type == ORDER_ABSTAIN:
         g.abstains = o.node != 0
-    elif o.type == ORDER_PATIENT:
-        g.patient = o.node != 0
+    elif o.type == ORDER_MARKS:
+        g.has_marks, g.patient = True, o.node != 0
     elif o.type == ORDER_TIMESTAMPS:
         g.timestamps_wait = o.node != 0
         g.version = o.chain

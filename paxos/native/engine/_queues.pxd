@@ -102,7 +102,7 @@ cdef enum OrderType:
     ORDER_WALL = 19                 # instance: Host.wall_offset
     ORDER_PROMOTE_ONLY = 20         # node: Replica.admitted
     ORDER_ABSTAIN = 21              # take no more values of this group into the log, until the process ends
-    ORDER_PATIENT = 22              # node: HostedGroup.patient
+    ORDER_MARKS = 22                # sets HostedGroup.has_marks; node: HostedGroup.patient
     ORDER_OFFER = 23                # the answer to EVENT_LEADER_BUSY
     ORDER_ADDRESS = 24              # the member `node`, which had no address, has one now. value: HOST:PORT, ended by 0
     ORDER_FORMER_MEMBERS = 25       # value: Host.former_members

@@ -554,6 +554,8 @@ cdef void flush(Host *h) noexcept nogil:
     if h.writing_since or h.store.writes != writes:
         histogram_add(&h.timings.log_write, h.now - begun)
         shared_set(&h.log_write, h.log_write + (h.now - begun - h.log_write) // 4)
+        if h.bootstrap.self != NO_ROW:
+            h.links[h.bootstrap.self].log_write = h.log_write
     h.writing_since = 0
     for i in range(h.busy_count):
         busy_ahead(h, i)
@@ -751,7 +753,7 @@ cdef void round_end(Host *h) noexcept nogil:
             continue
         if g.delivers and g.cursor < g.replica.chosen:
             cache_refill(h, g)
-            if g.cursor < g.replica.chosen:
+            if g.cursor < g.replica.chosen and not cache_awaits_write(h, g, g.cursor):
                 blocked = True
         for member in range(h.bootstrap.members.count if g.reading else 0):
             if g.reading & bit(member) and cache_serve(h, g, member):

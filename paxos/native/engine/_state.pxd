@@ -66,6 +66,7 @@ cdef struct HostedGroup:
     Replica *replica                # NULL until the cluster is bootstrapped
     bint begun                      # true after the replica was started
     bint delivers                   # true while chosen values are delivered to Python
+    bint has_marks                  # true if Python stores a state on disk, which must not get ahead of the log (rule 93)
     bint patient                    # true if a follower may collect more values before it wakes Python; see _queues
     bint may_lead                   # true if Python allows this replica to lead
     bint abstains                   # true if this replica neither votes nor learns, as if the log had no space

@@ -7,6 +7,8 @@ from paxos.native.protocol._types cimport (
 
 # Whether this node waits for promises: as a candidate, or as a leader that asks new voters.
 cdef bint election_collects(const Replica *r) noexcept nogil
+# Returns the ns that log writes may add to an election. Without them, candidates on slow disks would overtake each other for ever.
+cdef int64_t election_disk_time(const Replica *r) noexcept nogil
 cdef void election_start(Replica *r) noexcept nogil
 cdef void election_tick(Replica *r) noexcept nogil
 cdef void election_prevote(Replica *r, uint32_t index, const Frame *frame, const Prevote *body) noexcept nogil

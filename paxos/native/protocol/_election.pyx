@@ -76,6 +76,16 @@ cdef void _set_deadline(Replica *r) noexcept nogil:
                            + draw(r, r.options.election_min, r.options.election_max))
 
 
+cdef int64_t election_disk_time(const Replica *r) noexcept nogil:
+    # The candidate logs its promise, and then the others do. Each of them may first have to wait for a write in flight.
+    cdef int64_t slowest = 0
+    cdef uint32_t i
+    for i in range(r.members.count):
+        if electors(r) & ~r.down & bit(i) or i == r.self:
+            slowest = max(slowest, link_to(r, i).log_write)
+    return 4 * min(slowest, r.options.election_max)     # a disk that has hung reports a long time for a while
+
+
 cdef void election_start(Replica *r) noexcept nogil:
     """Sets an election deadline that is earlier than normal. It still leaves an existing leader one to three heartbeat
     intervals to send a message."""
@@ -190,6 +200,7 @@ cdef void _raise(Replica *r) noexcept nogil:
     r.report_until = 0
     r.counters.elections += 1
     _set_deadline(r)
+    r.election_deadline += election_disk_time(r)
     _begin_attempt(r, r.chosen)
 
 

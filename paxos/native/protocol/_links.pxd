@@ -18,7 +18,7 @@ cdef enum:
 
 cdef struct LinkState:
     int64_t round_trip              # without queueing delay; 0: not measured
-    int64_t log_write               # duration of a log write of the peer, as the peer says
+    int64_t log_write               # duration of a log write of the peer, as the peer says. A node's own row has its own
     # to the peer
     int64_t window                  # the lanes wait while this many bytes are in flight; 0: no limit
     bint thin                       # true after data has queued in the network

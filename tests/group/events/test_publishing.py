@@ -130,7 +130,7 @@ def group() -> Group:
 
 def test_a_state_on_disk_is_patient_only_without_subscribers(group: Group) -> None:
     told: list[bool] = []
-    group.marked, group.set_patient = Mock(), told.append
+    group.marked, group.deliver_to_disk = Mock(), told.append
     group.feed(), group.feed()
     group.confirm()
     assert told == [False]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -144,6 +145,31 @@ def test_a_disk_that_hangs_costs_its_node_the_lead(world: World) -> None:
     trio.second.submit(b"y")
     trio.ms_until(lambda: trio.leader.values == [b"x", b"y"])
     assert not trio.leader.engine.stuck()[0]
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_an_election_ends_although_each_write_takes_about_an_election_timeout(seed: int) -> None:
+    with closing(World(3, seed)) as world:
+        trio = Trio(world, 2)
+        for index in range(3):
+            world.disk(index, low=350 * MS, high=350 * MS)
+        for _ in range(4):
+            trio.leader.submit(b"x")
+            trio.run(1000)
+        trio.ms_until(lambda: any(node.leads() for node in trio.nodes))
+        others = sorted(trio.nodes, key=Node.leads)
+        world.crash(others.pop().index)
+        assert trio.ms_until(lambda: any(node.leads() for node in others)) < 4000
+
+
+def test_a_state_with_marks_gets_a_value_only_after_its_own_log(world: World) -> None:
+    trio = Trio(world, 2)
+    for node in trio.leader, trio.third:
+        node.group.deliver_to_disk(False)
+    world.disk(trio.leader.index, hang=100 * MS)
+    trio.leader.submit(b"x")
+    assert trio.ms_until(lambda: trio.third.values) < 10
+    assert 90 < trio.ms_until(lambda: trio.leader.values) < 105
 
 
 def test_the_health_checks_count_from_the_start_of_a_write(world: World) -> None:

@@ -102,11 +102,11 @@ def test_a_patient_follower_wakes_later_but_not_for_its_own_values(make_engines:
     c, leader = started(make_engines, 3, wake_every_ns=50_000_000)
     other = leader % 3 + 1
     for engine in c.running.values():
-        engine.group(0).set_patient(True)
+        engine.group(0).deliver_to_disk(True)
     c.until(lambda: not wakes_for_a_value(c, leader, other, 0.2))
     for at, node in (other, other), (other, leader):
         c.until(lambda at=at, node=node: all(wakes_for_a_value(c, at, node) for _ in range(4)))
-    c.running[other].group(0).set_patient(False)
+    c.running[other].group(0).deliver_to_disk(False)
     c.until(lambda: all(wakes_for_a_value(c, leader, other) for _ in range(4)))
 
 
