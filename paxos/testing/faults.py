@@ -96,6 +96,7 @@ ENDS: Final[dict[str, tuple[str, ...]]] = {
     "a chosen value is missing in the log": ("flip",),
     "the start failed": ("sync-fails", "read-fails", "disk-full", "kill"),
 }
+FAST_WRITE_NS: Final = 100_000, 400_000
 
 
 def draw(dice: random.Random, nodes: int, length: int, kinds: Sequence[str], mean_gap: int) -> list[Fault]:
@@ -220,7 +221,9 @@ class Faults:
         self.down_until: dict[int, int] = {}  # by node id: the earliest time of its restart
         self.held: set[int] = set()  # nodes that a test has stopped, and will start itself
         self.cut_number = 0  # the number of the newest partition
-        self.write_ns = 100_000, 400_000  # the shortest and the longest log write of a disk without a fault
+        self.write_ns = (
+            FAST_WRITE_NS  # the shortest and the longest log write of a disk without a fault, until ``stop``
+        )
         self.jumped = 0  # total ns by which steady clocks have jumped
         self.lasting: list[Callable[[], None]] = []  # ends the faults that would otherwise outlive ``stop``
         self._rot_limits: list[Callable[[SimReplica], bool]] = [self._is_minority]
@@ -249,7 +252,7 @@ class Faults:
         Running nodes get no other help. They are not even woken up, because this could hide a node that is stuck. So clocks keep
         their drift. Processes that exit are still restarted, as by a service manager.
         """
-        self.over = True
+        self.over, self.write_ns = True, FAST_WRITE_NS
         self.world.heal()
         self.world.picky({})
         self.world.sleepy(0.0, 0)
