@@ -76,9 +76,9 @@ class Group:
     ) -> Any:
         """Applies a command of a :class:`Replicated`, or a value in bytes, exactly once. Returns its result.
 
-        When the call returns, the value is on the disks of a majority, and applied on this node. The call retries after a leader
-        change. A client also fails over to its next node. Calls that begin together usually share a log write. Their order is
-        not defined; :meth:`execute_many` keeps an order. Cancelling a call does not withdraw its value.
+        When the call returns, the value is on the disks of a majority, and applied on the node that has served the call. The call
+        retries after a leader change. A client also fails over to its next node. Calls that begin together usually share a log
+        write. Their order is not defined; :meth:`execute_many` keeps an order. Cancelling a call does not withdraw its value.
 
         The leader runs a command, and logs its changes. A retry may run it again, but only one run counts.
 
@@ -248,7 +248,7 @@ class Group:
         machine: int | None = None,
         with_cursor: bool = False,
     ) -> Pending[Any]:
-        """Answers a query from the state machine of this node. With asyncio, the read begins at once, as for :meth:`propose`.
+        """Answers a query from this node's state, or at a client from a node's. With asyncio, the read begins at once, as for :meth:`propose`.
 
         A read writes nothing to the log. ``consistency`` is one of these:
 
@@ -261,7 +261,7 @@ class Group:
           lease, read as with ``"linearizable"``.
         - ``"stale"``: the answer shows the present state of this node, which may be old. No other node is needed. With
           ``max_staleness``, the node checks whether its state may be older than this limit. If so, it reads as with
-          ``"linearizable"``. For a client, the node first waits for the values that the leader has shown to that client.
+          ``"linearizable"``. So does a node that lacks a value which the leader has shown to this client.
 
         If the query raises an exception, so does this call, as for a command; see :meth:`execute`. A client gets a copy of the
         exception. If the client has not imported the exception's class, the copy is an instance of the nearest base class.

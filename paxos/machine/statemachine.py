@@ -297,6 +297,8 @@ class StateMachine:
         """Returns the :class:`paxos.node.cluster.extension.Extension` of a typed state machine, or None."""
         return None
 
+    _paxos_urgent: ClassVar[tuple[bytes, ...]] = ()  # see `urgent_calls`
+
     @classmethod
     def _paxos_calls(cls) -> Any:
         """Returns the :class:`paxos.machine.calls.TypedCalls` of a typed class."""

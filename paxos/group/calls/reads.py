@@ -240,7 +240,8 @@ class Reads(WaitingReads):
                 self._state.explain(
                     NotAvailable(
                         "no leader has confirmed the read in time, or this node is busy or has not caught up; nothing was "
-                        "read. Try again, or try another node. A read with consistency='stale' needs no other node"
+                        "read. Try again, or try another node. A read with consistency='stale' needs no other node, "
+                        "unless its client has seen a newer value at the leader"
                     )
                 ),
             )

@@ -151,8 +151,9 @@ class _DirectConnection:
                         if reply == number:  # the write has stalled; see `Wire` for the kinds of replies
                             extension = 0.0
                     received_at = monotonic()
-                elif hand_over and self._silence.lasts(
-                    received_at, monotonic(), self.wire.round_trip, self.socket.send
+                elif hand_over and (
+                    self._silence.lasts(received_at, monotonic(), self.wire.round_trip, self.socket.send)
+                    or call.is_slow_at_leader(monotonic() - begun)
                 ):
                     hand_over(call, self, begun, STILL_WAITING)
                     hand_over = None
@@ -318,7 +319,7 @@ class Direct:
         timeout: float, machine: Arg,
     ) -> bool:  # fmt: skip
         """The same as :func:`writes.execute`."""
-        may_go_to_leader = key is None and not hasattr(owner, "_paxos_urgent")  # as in `ClientLink.choose_node`
+        may_go_to_leader = key is None and not getattr(owner, "_paxos_urgent", ())  # as in `ClientLink.choose_node`
         lead = self._link.lead_of(group) if may_go_to_leader else None
         if (direct := self._of(group, lead)) is None or (conn := direct._claim_connection(group, len(value))) is None:
             return False

@@ -293,6 +293,11 @@ class Call(msgspec.Struct, eq=False):
         command = "CALL" if self.lead is None else "LEADERCALL"
         return packed((command, number, self.group.wire_name, self.name, limit, *arguments))
 
+    def is_slow_at_leader(self, seconds: float) -> bool:
+        """Returns whether a read that has waited for ``seconds`` should also go to the own node, which needs no Python there."""
+        is_read_at_leader = self.lead is not None and not self.changes and not self.has_copy
+        return is_read_at_leader and seconds >= max(self.timeout / 2, _HAND_OVER_SECONDS)
+
     def refusal_in(self, result: object) -> VersionRefused | None:
         """Returns an error if the result of a typed read lacks a stored value that the caller's class has (rule 85).
 
@@ -439,6 +444,8 @@ class ClientLink:
 
     def choose_node(self, call: Call) -> None:
         """Sets the ``lead`` of a call, or the position that a stale read must wait for. May be called on any thread."""
+        if len(self.addresses) == 1:
+            return
         if call.name == "BATCH":  # not KEYED: if the leader dies, the retry of a call with a key loses a large result
             call.lead = None if call.arguments[2] in LEASE_CLASSES else self.lead_of(call.group)
         elif call.name == "READ" and len(call.arguments) > 5:  # a read without queries makes the own node catch up
@@ -642,6 +649,10 @@ class ClientLink:
         for wire in list(self._wires):
             if wire.is_silent(now, self._has_other_nodes):
                 self._leave_silent(wire, self._take_repeatable(wire, list(wire.calls)))
+            elif slow := [
+                n for n, call in wire.calls.items() if call.is_slow_at_leader(now - call.until + call.timeout)
+            ]:
+                self._leave_silent(wire, self._take_repeatable(wire, slow))
             late = [number for number, call in wire.calls.items() if now > call.until and wire.is_late(call, now)]
             for number in late:
                 self._end_late(wire, wire.pop(number), was_receiving=now < wire.progress_at + GRACE_SECONDS)

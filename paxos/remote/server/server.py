@@ -108,8 +108,6 @@ _RESULT_BYTES: Final = 2 * MAX_VALUE_BYTES
 #: The argument ``shape`` of READ. ``read_many`` without a cursor sends b"0". A batch consists of separate calls of ``read``.
 _ONE_QUERY, _BATCH_OF_READS, _MANY_WITH_CURSOR = b"1", b"2", b"3"
 _WORDS: Final = b"CALL", b"LEADERCALL"  # the first word of a call
-#: The pauses of a stale read that waits for an instance. They double.
-_FIRST_PAUSE_SECONDS, _LONGEST_PAUSE_SECONDS = 0.0005, 0.05
 
 
 class Server(PortClients["_Connection"]):
@@ -840,9 +838,11 @@ def _read(
         if int(id_) > group.id:
             raise NotAvailable("this node has not yet learned that the group was made again, so ask another one")
         if int(id_) == group.id and group.applier.visible_instances() < int(instances):
-            arguments = machine, classes, consistency, staleness, shape, *queries
-            client.server.spawn(_read_after(client, group, reply, timeout, int(instances), arguments))
-            return
+            consistency, staleness = (
+                b"linearizable",
+                b"",
+            )  # shows all that the leader has shown, however high the number is
+            timeout /= 2  # if this node is cut off or its disk hangs, the client still has time for another one
     into = _machine(group, machine, classes, queries)
     if has_built_in(group.proposals.machines.get(into), queries):
         client.authorize_built_in(BACKUP, group, classes)
@@ -859,28 +859,6 @@ def _read(
         timeout, client.server.here and not group.applier.applying,
         partial(_add_answers, most) if len(queries) > 1 else None, shape != _BATCH_OF_READS,
     )  # fmt: skip
-
-
-async def _read_after(
-    client: _Connection, group: GroupRuntime, reply: Completion, timeout: float, instances: int, args: Sequence[bytes]
-) -> None:
-    """Begins a read when the node has applied ``instances``. It waits apart, so that a wrong number delays no other read."""
-    now = client.server.loop.time
-    until, pause = now() + timeout, _FIRST_PAUSE_SECONDS
-    try:
-        while group.applier.visible_instances() < instances:
-            if reply.done():
-                return
-            if now() >= until or not group.state.serves:
-                raise group.state.refusal(None, "read") or NotAvailable(
-                    "this node lacks a value that the client has seen at the leader; nothing was read. Try again. A new "
-                    "client would read the older state"
-                )
-            await asyncio.sleep(min(pause, until - now()))
-            pause = min(2 * pause, _LONGEST_PAUSE_SECONDS)
-        _read(client, group, reply, max(until - now(), 0), *args)
-    except Exception as error:
-        reply.set_exception(error)
 
 
 def _events(client: _Connection, group: GroupRuntime, reply: Completion, timeout: float, request: bytes) -> None:

@@ -191,11 +191,31 @@ def test_a_stale_read_waits_for_what_the_leader_has_shown(name: str, writes: boo
         cluster.partition([scene.own], [scene.leader, scene.third])
         await (handle() if writes else at_leader).execute(Till.add())
         assert writes or await handle().read(Till.get()) == 2
-        with pytest.raises(paxos.NotAvailable, match="lacks a value that the client has seen"):
-            await handle().read(Till.get(), consistency="stale", timeout=0.05)
-        await asyncio.sleep(0.01)
-        cluster.heal()
-        assert await handle().read(Till.get(), consistency="stale") == 2
+        assert await handle().read(Till.get(), consistency="stale", timeout=0.2) == 2  # from the next node
+
+    simulate(main)
+
+
+def test_a_stale_read_fails_if_no_node_can_get_what_the_leader_has_shown() -> None:
+    async def main(scene: Scene) -> None:
+        await scene.client.execute(Till.add())
+        await scene.warm_up(scene.client)
+        scene.cluster.partition([scene.own], [scene.leader, scene.third])
+        await scene.client.execute(Till.add())
+        await asyncio.gather(scene.cluster.crash(scene.leader), scene.cluster.crash(scene.third))
+        with pytest.raises(paxos.NotAvailable, match="its client has seen a newer value"):
+            await scene.client.read(Till.get(), consistency="stale", timeout=0.2)
+
+    simulate(main)
+
+
+def test_a_read_does_not_fail_because_python_is_busy_at_the_leader() -> None:
+    async def main(scene: Scene) -> None:
+        await scene.warm_up(scene.client)
+        scene.cluster.cluster.world.pause_python(scene.leader - 1, True)
+        assert await scene.nodes_of(scene.client.read, Till.get(), timeout=0.5) == [scene.leader, scene.own]
+        assert await scene.nodes_of(scene.client.read, Till.get(), timeout=0.5) == [scene.own]
+        scene.cluster.cluster.world.pause_python(scene.leader - 1, False)
 
     simulate(main)
 
