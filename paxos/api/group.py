@@ -248,7 +248,7 @@ class Group:
         machine: int | None = None,
         with_cursor: bool = False,
     ) -> Pending[Any]:
-        """Answers a query from this node's state, or at a client from a node's. With asyncio, the read begins at once, as for :meth:`propose`.
+        """Answers a query from the state machine of a node. With asyncio, the read begins at once, as for :meth:`propose`.
 
         A read writes nothing to the log. ``consistency`` is one of these:
 
