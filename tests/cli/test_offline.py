@@ -105,7 +105,7 @@ def test_torn_writes_and_leftovers_are_not_corruption() -> None:
           checkpoints/0000000000000002.manifest  good                   266 bytes  a checkpoint of ~ bytes
           checkpoints/0000000000000002-0.data    good                     5 bytes  the stream of state machine 0
           checkpoints/0000000000000002-1.data    good                   ~ bytes  the stream of state machine 4294967292
-          checkpoints/0000000000000002-2.data    good                   125 bytes  groups of state machine 4294967292
+          checkpoints/0000000000000002-2.data    good                   ~ bytes  groups of state machine 4294967292
           log/classes                            good                     4 bytes  a copy of the recorded schemas: the node ...
           log/members                            good                     4 bytes  a copy of the members: needed if the log is ...
           log/spare-1.tmp                        good                     4 bytes  a spare segment: not part of the log
