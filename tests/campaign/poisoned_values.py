@@ -52,9 +52,10 @@ class SkippingOperator:
         self._to_restart: list[int] = []  # the nodes that have raised the alarm restart-needed
 
     def hear(self, alarm: Alarm) -> None:
-        if alarm.cause == "apply-failed":
+        if alarm.cause == "apply-failed" and alarm.index is not None:
             self._failures.append(alarm)
-        elif alarm.cause == "value-skipped" and alarm.node_id not in self._to_restart:
+        # Without an index, the disk has failed to read a checkpoint. That alarm asks for a restart, too.
+        elif alarm.cause in ("apply-failed", "value-skipped") and alarm.node_id not in self._to_restart:
             self._to_restart.append(alarm.node_id)
 
     async def run(self, handle: Callable[[int, str], Group], hits: Counter[str]) -> None:
