@@ -236,6 +236,9 @@ class Lead:
     #: The highest position in an answer: for the link (0), and for the direct connection to each node. So no threads race.
     positions: dict[int, Position] = field(default_factory=dict)
 
+    def turn_to(self, node: int) -> None:
+        self.node = node
+
     def note(self, source: int, position: Position) -> None:
         self.positions[source] = max(self.positions.get(source, position), position)
 

@@ -311,7 +311,7 @@ class Routes:
             if [leader] != known:
                 known, lead.wire = [leader], None
                 if leader is not None:
-                    lead.node = leader.node_id
+                    lead.turn_to(leader.node_id)
                     link.leave_former_leaders()
                     lead.wire = await self._reach_leader(leader.node_id, link.own_wire(group))
                     if lead.wire is None:
