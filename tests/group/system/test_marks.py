@@ -817,6 +817,9 @@ def test_a_failed_group_votes_while_it_has_no_room_for_a_restore(name: str) -> N
         await sim.crash(2)
         await first.execute(b"with the vote of node 3", timeout=WAIT)
         full.clear()
+        await sim.start(
+            2
+        )  # after a fault of its disk, node 3 needs its checkpoint from another node, which may be this one
         await until(sim, lambda: not failed.state.stopped)
         assert await late.read(None, timeout=WAIT) == await first.read(None, timeout=WAIT)
 
