@@ -163,7 +163,7 @@ class RemoteGroup:
             data, form, owner = value.data, method.result, method.owner
         else:
             data, form, owner = _encoded(value), None, None
-        if owner is not None and getattr(owner, "_paxos_urgent", ()):
+        if owner is not None and getattr(owner, "_paxos_urgent", None):
             LEASE_CLASSES.add(type_name(owner))
         if len(data) > MAX_VALUE_BYTES:
             _checked_size((data,))  # raises
