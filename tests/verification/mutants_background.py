@@ -74,7 +74,7 @@ BACKGROUND: Final[tuple[Mutant, ...]] = (
     ),
     Mutant(
         "elections-ignore-slow-disks",
-        "93: candidates give up while the promises are being written",
+        "liveness: candidates give up while the promises are being written",
         "native/protocol/_election.pyx:election_disk_time",
         "4 * min(",
         "0 * min(",
