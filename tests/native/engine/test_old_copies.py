@@ -658,9 +658,9 @@ def test_an_only_voter_starts_although_a_removed_node_knows_its_newest_change() 
         assert cluster.run_until(change(ChangeKind.REMOVE, 2).done, 20)
         cluster.run(3)
         before = version(one)
-        cluster.world.disk(one.index, low=150 * MS, high=150 * MS)
+        cluster.world.disk(one.index, low=2000 * MS, high=2000 * MS)
         change(ChangeKind.ADD, 3)
-        assert cluster.run_until(lambda: version(two) > before, 5)
+        assert cluster.run_until(lambda: version(two) > before, 20)
         cluster.crash(one)
         assert one.start(), one.error
     finally:
