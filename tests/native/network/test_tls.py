@@ -304,10 +304,8 @@ def test_costly_certificates_are_not_decoded(c: Engines, authority: Authority, t
 
 
 @pytest.mark.long
-def test_a_lonely_node_believes_only_certificates_that_its_configuration_names(
-    c: Engines, authority: Authority
-) -> None:
-    """Node 9 stands for a node that was removed, and knows the cluster token. After ten seconds, node 1 believes node 8."""
+def test_a_lonely_node_believes_no_node_that_dials_it(c: Engines, authority: Authority) -> None:
+    """Both have a certificate, and know the cluster token. The configuration even names node 8 (rule 30)."""
     bootstrap(c, authority)
     c.stop()
     c.addresses[8] = ("127.0.0.8", c.addresses[2][1])
@@ -323,5 +321,5 @@ def test_a_lonely_node_believes_only_certificates_that_its_configuration_names(
         c.pump(1)
         return bool({8, 9} & set(c.running[1].group(0).status().peers))
 
-    c.until(believed)
-    assert set(c.running[1].group(0).status().peers) == {8}
+    for _ in range(12):
+        assert not believed()
