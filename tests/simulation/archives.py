@@ -21,7 +21,7 @@ from unittest.mock import patch
 from paxos.errors import RecoveryRefused
 from paxos.group.system.agreed import wall_of
 from paxos.node.archive import archive_format, archiver, checkpoint_uploads
-from paxos.node.archive.archive_format import GONE, Archive, ClusterArchive, Notice
+from paxos.node.archive.archive_format import GONE, Archive, ClusterArchive
 from paxos.node.archive.uploaders import Uploaders
 from paxos.offline.backups.archive_catalog import ArchivedGroup, Catalog, list_archive
 from paxos.offline.backups.archive_reader import ArchiveSource, group_in_archive
@@ -250,7 +250,7 @@ class Archives:
             for group, floor in notice.floors.items():
                 if self._is_needed(group, floor, begin) and (
                     self._is_needed(group, floor, begin + self._gain_of_both_clocks(begin, copy.at))
-                    or not self._is_old_by_its_dates(id_, notice, group)
+                    or not self._is_old_by_its_dates(id_, group, floor)
                 ):
                     raise Violation(f"at {copy.at / SECOND:.3f} s, group {group} has expired too early: {notice}")
 
@@ -268,13 +268,17 @@ class Archives:
         lowest = accumulate((min(each.skews) for each in clocks), min)
         return min(steady, max(max(each.skews) - low for each, low in zip(clocks, lowest, strict=True)))
 
-    def _is_old_by_its_dates(self, id_: str, notice: Notice, group: int) -> bool:
-        """Does not use ``Date.since``, because that is under test."""
-        ever = ClusterArchive(Archive(SimStore(self._ever | self._cluster.archived), 0), id_)
-        dates = [
-            each.date for each in ever.checkpoints() if (each.group, each.instance) == (group, notice.floors[group])
-        ]
-        if notice.floors[group] == GONE:
+    def _is_old_by_its_dates(self, id_: str, group: int, floor: int) -> bool:
+        """Judges the first notice that names a floor: later ones keep it, whatever their clocks say.
+
+        Does not use ``Date.since``, because that is under test.
+        """
+        objects = self._ever | self._cluster.archived  # in the order in which they were written
+        ever = ClusterArchive(Archive(SimStore(objects), 0), id_)
+        notices = {f"{id_}/{name}": each for name, each in ever.notices([]).items() if each.floors.get(group) == floor}
+        notice = next(notices[name] for name in objects if name in notices)
+        dates = [each.date for each in ever.checkpoints() if (each.group, each.instance) == (group, floor)]
+        if floor == GONE:
             dates = [notice.dropped[group]]
         ages = (min(notice.date.wall - each.wall, notice.date.steady - each.steady) for each in dates)
         return any(age > 1000 * self._window for age in ages)

@@ -208,3 +208,24 @@ async def test_the_checker_allows_an_early_expiry_only_by_what_both_clocks_have_
     await sim.until(lambda: "old" not in {each.name for each in list_archive(sim.archive)[0].groups}, within=8)
     with pytest.raises(Violation, match="expired too early") if is_refused else nullcontext():
         checker._check_window(checker.copy(), *sim.archive.clusters())
+
+
+@scene(nodes=1, window=10)
+async def test_the_checker_judges_a_floor_by_the_first_notice_that_names_it(sim: Archiving) -> None:
+    """Seeds 806420984 and 806420999: both clocks expire a group early. A later notice has a right date, and keeps the floor."""
+    checker = checker_of(sim)
+    checker._window = 10
+    for name in "old", "other":
+        await sim.nodes[0].create_group(name, kind="notes")
+        await sim.add(1, group=name, pause=3)
+    await sim.nodes[0].drop_group("old")
+    await sim.until(lambda: sim.names("expired"))
+    sim.cluster.world.clock(0, jump=9 * SECOND)
+    sim.faults.jumped += 9 * SECOND
+    sim.set_clock(1, 30)
+    await sim.until(lambda: "old" not in {each.name for each in list_archive(sim.archive)[0].groups}, within=8)
+    before = sim.names("expired")
+    sim.set_clock(1, 0)
+    await sim.nodes[0].drop_group("other")
+    await sim.until(lambda: sim.names("expired") != before)
+    checker._check_window(checker.copy(), *sim.archive.clusters())
