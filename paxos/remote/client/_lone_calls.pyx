@@ -10,7 +10,7 @@ from paxos.remote.client._attempts cimport AttemptState
 
 from paxos.errors import OutcomeUnknown
 from paxos.group.tasks.completion import complete_raised, complete_with, nanoseconds
-from paxos.remote.client.link import Call
+from paxos.remote.client.link import Call, class_argument
 from paxos.remote.client.write_attempts import Attempts
 from paxos.typed.codec.classes import type_name
 
@@ -35,7 +35,7 @@ cdef class FirstWrite:
 
     def __init__(self, link, completion, group, value, key, form, owner, timeout, machine, moves=None):
         self.completion, self.value, self.key, self.form = completion, value, key, form
-        self.args, self.begun = (machine, "" if owner is None else type_name(owner)), link.loop.time()
+        self.args, self.begun = (machine, class_argument(owner)), link.loop.time()
         self.attempts = <AttemptState?>Attempts(link, group, self.begun + _seconds(timeout), key is not None, moves)
 
     cpdef call(self, completion):

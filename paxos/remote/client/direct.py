@@ -46,6 +46,7 @@ from paxos.remote.client.link import (
     Lead,
     TargetGroup,
     Wire,
+    class_argument,
 )
 from paxos.remote.client.silence import ALIVE, CUT_OFF, Silence
 from paxos.remote.client.writes import LoneWrite
@@ -53,7 +54,6 @@ from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import Identity
 from paxos.remote.rpc.replies import VERSION, decode_error, next_reply
 from paxos.syscalls import keep_alive, show_in_top
-from paxos.typed.codec.classes import type_name
 
 #: A client opens its direct connection after this many calls. Most short programs thus need no second connection.
 WARM_UP_CALLS: Final = 16
@@ -320,7 +320,7 @@ class Direct:
         timeout: float, machine: Arg,
     ) -> bool:  # fmt: skip
         """The same as :func:`writes.execute`."""
-        lead = self._link.lead_of(group, type_name(owner) if owner else "") if key is None else None
+        lead = self._link.lead_of(group, class_argument(owner)) if key is None else None
         if (direct := self._of(group, lead)) is None or (conn := direct._claim_connection(group, len(value))) is None:
             return False
         if conn.poller.poll(0):  # probably closed by the node. Sending now would make the outcome unknown for no reason

@@ -77,6 +77,8 @@ from paxos.remote.rpc.tls_contexts import NEEDS_TLS, reason_of
 from paxos.remote.rpc.user_credentials import UserCredentials
 from paxos.status import id_of
 from paxos.syscalls import keep_alive, limit_retransmission
+from paxos.typed.codec.caching import cached
+from paxos.typed.codec.classes import type_name
 
 #: A call waits this many seconds beyond its timeout for the node's answer, because the node knows the outcome best.
 GRACE_SECONDS: Final = 0.5
@@ -102,8 +104,6 @@ _SLOW_NETWORK: Final = "has not answered in time, but data was still on its way.
 _SILENT: Final = "no answer"
 NO_LONGER_LEADS: Final = "another node leads now"
 _HAND_OVER_SECONDS: Final = 0.1  # a former leader has this long for a call, because after a transfer it still answers
-#: The names of the classes that renew leases. Their commands stay at the own node, where a silent leader delays them least.
-LEASE_CLASSES: Final[set[str]] = set()
 #: After these refusals of a leader, the own node gets the call. It may have other users, budgets or code.
 _NODE_REFUSALS: Final = AccessDenied, DiskFull, NodeClosed, NotAvailable, Overloaded, VersionRefused
 _NO_TLS: Final = "this port needs TLS: give connect() tls_ca="
@@ -117,6 +117,18 @@ _FORKED: Final = (
 Arg = str | bytes | int | float
 #: The state that a leader's answer has shown: the client's moves, the group's id, and its applied instances. Later is higher.
 Position = tuple[int, int, int]
+
+
+class LeaseClasses(str):
+    """The class names of commands that may renew leases. These stay at the own node, where a silent leader delays them least."""
+
+
+@cached
+def class_argument(owner: type | None) -> str:
+    """Returns the argument that names the class of a command. ``owner`` is None for bytes."""
+    if owner is None:
+        return ""
+    return LeaseClasses(type_name(owner)) if getattr(owner, "_paxos_urgent", None) else type_name(owner)
 
 
 class ReportedLimits(msgspec.Struct, frozen=True, gc=False):
@@ -453,7 +465,7 @@ class ClientLink:
     def lead_of(self, group: TargetGroup, command_class: Arg = "") -> Lead | None:
         """Counts a request that could go to the leader. Returns the lead if it should. May be called on any thread."""
         has_chosen_node = len(self.addresses) == 1
-        if self._router is None or has_chosen_node or command_class in LEASE_CLASSES:
+        if self._router is None or has_chosen_node or type(command_class) is LeaseClasses:
             return None
         return self._router.lead_of(group)
 

@@ -33,11 +33,10 @@ from paxos.remote.client import writes
 from paxos.remote.client.admin_calls import Watch, ask, create_group, drop_group
 from paxos.remote.client.backups import FetchedBackup
 from paxos.remote.client.events import subscribe
-from paxos.remote.client.link import LEASE_CLASSES, Call, TargetGroup
+from paxos.remote.client.link import Call, LeaseClasses, TargetGroup, class_argument
 from paxos.remote.rpc.replies import MAX_VALUE_BYTES, listed
 from paxos.remote.rpc.rpcs import BAD_REPLY, RPCS
 from paxos.status import Leader
-from paxos.typed.codec.classes import type_name
 
 _CALLS: Final = Command, Query
 _MOST_VALUES: Final = 90_000  # values in one call
@@ -163,8 +162,6 @@ class RemoteGroup:
             data, form, owner = value.data, method.result, method.owner
         else:
             data, form, owner = _encoded(value), None, None
-        if owner is not None and getattr(owner, "_paxos_urgent", None):
-            LEASE_CLASSES.add(type_name(owner))
         if len(data) > MAX_VALUE_BYTES:
             _checked_size((data,))  # raises
         key = None if key is None else required_key(key)
@@ -175,14 +172,11 @@ class RemoteGroup:
         data, forms, distinct = encoded_by_method(values, _encoded_with_form)
         # The values go in several batches, so each must only fit into a request alone.
         _checked_size([max(data, key=len, default=b"")])
-        self._post(
-            writes.execute_many,
-            ThenEach(done, forms),
-            self._target,
-            data,
-            timeout,
-            _machine_and_classes(machine, distinct),
-        )
+        into, classes = _machine_and_classes(machine, distinct)
+        owners = [each.method.owner for each in distinct if isinstance(each, _CALLS)]
+        if any(type(class_argument(owner)) is LeaseClasses for owner in owners):
+            classes = LeaseClasses(classes)
+        self._post(writes.execute_many, ThenEach(done, forms), self._target, data, timeout, (into, classes))
 
     def abandon(self, done: Completion, key: str | bytes, timeout: float) -> None:
         self._post(writes.abandon, done, self._target, required_key(key), timeout)

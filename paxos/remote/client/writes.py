@@ -59,7 +59,7 @@ from paxos.group.tasks.runner import Future, run_call
 from paxos.machine.calls import Outcome
 from paxos.remote.client._collector import CallList, collecting_reads, collecting_writes
 from paxos.remote.client._lone_calls import FirstWrite, LoneRead
-from paxos.remote.client.link import Arg, Call, ClientLink, TargetGroup
+from paxos.remote.client.link import Arg, Call, ClientLink, TargetGroup, class_argument
 from paxos.remote.client.write_attempts import Attempts
 from paxos.remote.rpc._packing import size_if_bytes
 from paxos.remote.rpc.replies import MAX_VALUE_BYTES, listed
@@ -201,7 +201,7 @@ def _new_write(
         callers = _Callers(link.known.of_name(group.wire_name), group.wire_name)
     else:
         callers = _Callers(group if group.reported else link.known.of_handle(group), "")
-    args = machine, type_name(owner) if owner else ""
+    args = machine, class_argument(owner)
     return callers, partial(_send_batch, Attempts(link, callers.group, until, has_keys), callers, args)
 
 

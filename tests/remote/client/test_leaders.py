@@ -160,6 +160,31 @@ def test_each_group_has_its_leader_and_leases_stay() -> None:
     simulate(main)
 
 
+def test_the_class_of_a_command_decides_its_node_and_no_earlier_call() -> None:
+    """A table of class names in the process once made a seed of the campaign depend on the seeds before it."""
+
+    def command_of_a_namesake() -> Any:
+        class Till(Lock):
+            @paxos.command
+            def nothing(self) -> None:
+                pass
+
+        return Till.nothing()
+
+    async def main(scene: Scene) -> None:
+        client = scene.client
+        locks = await client.create_group("locks", kind="locks")
+        await scene.lead_at("locks", scene.third)
+        await scene.warm_up(client)
+        for _ in range(2 * BUSY_REQUESTS):
+            assert set(await scene.nodes_of(locks.execute_many, [Lock.renew("door", 1)] * 2)) == {scene.own}
+        with pytest.raises(TypeError):
+            await locks.execute(command_of_a_namesake())
+        assert await scene.nodes_of(client.execute, Till.add()) == [scene.leader]
+
+    simulate(main)
+
+
 def test_a_group_on_other_nodes_follows_its_leader_at_once() -> None:
     async def main(scene: Scene) -> None:
         group = await scene.client.create_group("a", kind="till", voters=[scene.leader, scene.third])
