@@ -73,8 +73,9 @@ def check_state(cluster: Cluster, source: ArchiveSource, code: Any, settled: boo
     def compare_write_set(instance: int, write_set: WriteSet, is_valid: bool) -> None:
         states = write_sets_of(copy.state.system).states
         checksums = {id_: state.checksum() for id_, state in states.items()} if is_valid else None
-        hits["write sets compared"] += 1
-        if (old := cluster.write_sets.get((source.id, instance, write_set.id), checksums)) != checksums:
+        key = source.id, instance, write_set.id
+        hits["write sets compared"] += key in cluster.write_sets
+        if (old := cluster.write_sets.get(key, checksums)) != checksums:
             raise Violation(f"a write set of instance {instance} gives {checksums}, but the nodes had {old}")
 
     # With a revision, the replay also compares the checksums of results and states that the nodes have put into the log.

@@ -41,7 +41,8 @@ def test_restores_equal_the_history_under_all_faults(workload: str, spares: int,
     for seed in reversed(range(seeds)):
         total.add(outcome := run(plan, seed))
         assert outcome.violation is None, f"seed {seed}"
-    assert total.operations["archive: instances compared"]
+    compared = "write sets" if workload == "service" else "instances"  # the log of a typed group holds rows
+    assert total.operations[f"archive: {compared} compared"]
     assert total.operations["archive: failed requests"]
     assert run(plan, 0).hash == outcome.hash
 
