@@ -20,7 +20,7 @@ from paxos.alarm import Alarm
 from paxos.config import parse_address
 from paxos.group.members.member_table import ChangeKind, Members, MembershipChange
 from paxos.native.log._segments import LogStore
-from paxos.testing.cluster import MS, Cluster, SimReplica
+from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica
 from simulation.callback import Callback
 from simulation.runner import Plan, run
 from simulation.workload import Registers
@@ -740,7 +740,10 @@ def test_a_node_that_is_added_again_does_not_wait_for_a_removed_one(restarted: b
         cluster.world.heal()
         if restarted:
             assert late.start()
+        begun = cluster.now
         change(cluster, ChangeKind.ADD, 6)
+        if not restarted:  # the pauses between connections grow, so even a node that waits would get free in the end
+            assert cluster.now - begun < SECOND
     finally:
         cluster.close()
 
