@@ -716,6 +716,7 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
         "group/checkpoints/checkpoint_manager.py:_why_state_is_unfit",
         "            if instance > applied:\n",
         "            if False:\n",
+        hunt="test testing/test_campaign.py::test_no_checkpoint_is_made_while_one_state_machine_is_ahead",
     ),
     Mutant(
         "chain-unknown-taken-for-nought",
