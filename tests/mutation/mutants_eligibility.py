@@ -130,7 +130,7 @@ ELIGIBILITY: Final = (
         "node/cluster/extension.py:set_rank",
         "self._group.reads.wake_leader()",
         "pass",
-        hunt=f"{_TEST}a_sleeping_group_learns_that_a_long_check_has_passed",
+        hunt=f"{_TEST}a_new_rank_wakes_a_sleeping_group",
     ),
     Mutant(
         "ready-before-catching-up",

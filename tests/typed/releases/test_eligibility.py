@@ -431,6 +431,17 @@ def test_a_sleeping_group_learns_that_a_long_check_has_passed() -> None:
     Shops().play(story)
 
 
+def test_a_new_rank_wakes_a_sleeping_group() -> None:
+    async def story(sim: Shops) -> None:
+        await sim.sleep(30)  # the group falls asleep
+        follower = 2 if sim.leader_of("near") == 3 else 3
+        sim.runtime(follower, "near").leader_work.eligibility._host.set_rank(9)
+        await sim.sleep(5)
+        assert sim.leader_of("near") == follower
+
+    Shops().play(story)
+
+
 def test_writes_do_not_make_a_failed_scan_run_all_the_time() -> None:
     def scan(*_: object) -> Iterator[None]:
         yield
