@@ -292,6 +292,15 @@ def test_a_class_that_hides_its_module_is_refused_and_the_advice_works(
     assert_survives(load, patched.replace("#", "Task.__module__ = 'library._tasks'"))
 
 
+def test_a_missing_name_is_asked_for_in_the_module_that_defines_the_class(
+    load: Load, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    library(monkeypatch, f"@dataclass\n{TASK}    late: Late = 0\n")
+    with pytest.raises(paxos.ConfigError, match=r"top of the module library\._tasks") as refused:
+        assert_survives(load, WITH_TASK)
+    assert "__module__" not in str(refused.value)
+
+
 def test_the_rewritten_module_adds_names_but_replaces_none(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
     library(monkeypatch, f"@dataclass\n{TASK}    late: Late = 0\n")
     vars(sys.modules["library"]).update(Late=int, timedelta=str)

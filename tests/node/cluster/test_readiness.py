@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 import paxos
+from paxos.node.cluster.readiness import Readiness
 from paxos.recipes import Counter
 from paxos.testing import Link, SimCluster
 from paxos.testing.simbackground import hang_while
@@ -202,3 +204,14 @@ def test_a_node_needs_no_vote_in_a_group_that_has_moved_away() -> None:
 
     with SimCluster(Tally, kinds={"tally": Tally}, seed=1) as sim:
         sim.run(main())
+
+
+@pytest.mark.parametrize("factory_has_raised", [False, True])
+def test_a_node_with_a_broken_factory_waits_for_the_start_of_its_groups(factory_has_raised: bool) -> None:
+    """A group of that kind may be about to fail. A node that has been ready once looks at its groups no more."""
+    groups, versions = Mock(starting=True, failed=()), Mock(starting=False)
+    groups.first.leader_work.unready = ""
+    versions.classes.refusals, versions.classes.own = {}, {} if factory_has_raised else {"shop": None}
+    versions.classes.checksums.return_value = {"shop": 0}
+    unready = Readiness(groups, versions, Mock()).why_unready(groups.first)
+    assert (unready is not None) == factory_has_raised
