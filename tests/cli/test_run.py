@@ -345,6 +345,19 @@ def test_the_first_node_says_whether_it_waits_for_an_operator(
     assert words in said[0]
 
 
+def test_a_node_without_auto_init_is_ready_when_its_cluster_exists(tmp_path: Path) -> None:
+    options = {"node_id": "1", "cluster": f"1={book(1)[1]}", "path": f"{tmp_path}/1"}
+
+    def first_line(auto_init: str) -> str:
+        said: list[str] = []
+        stop, settings = asyncio.Event(), load(None, {**options, "auto_init": auto_init})
+        asyncio.run(serve(settings, {"state_machine": Shop}, lambda line: (said.append(line), stop.set()), stop))
+        return said[0]
+
+    assert "is ready" in first_line("true")
+    assert "is ready" in first_line("false")
+
+
 @story
 async def test_a_node_whose_class_applies_nothing_does_not_say_that_it_is_ready(tmp_path: Path) -> None:
     async with running(tmp_path) as client:
