@@ -269,7 +269,7 @@ class Archives:
         return min(steady, max(max(each.skews) - low for each, low in zip(clocks, lowest, strict=True)))
 
     def _is_old_by_its_dates(self, id_: str, group: int, floor: int) -> bool:
-        """Judges the first notice that names a floor: later ones keep it, whatever their clocks say.
+        """Checks the first notice that names a floor: later ones keep it, whatever their clocks say.
 
         Does not use ``Date.since``, because that is under test.
         """

@@ -212,7 +212,7 @@ async def test_the_checker_allows_an_early_expiry_only_by_what_both_clocks_have_
 
 
 @scene(nodes=1, window=10)
-async def test_the_checker_judges_a_floor_by_the_first_notice_that_names_it(sim: Archiving) -> None:
+async def test_the_checker_dates_a_floor_by_the_first_notice_that_names_it(sim: Archiving) -> None:
     """Seeds 806420984 and 806420999: both clocks expire a group early. A later notice has a right date, and keeps the floor."""
     checker = checker_of(sim)
     checker._window = 10
