@@ -269,7 +269,7 @@ def test_a_position_holds_only_in_its_group() -> None:
         await client.drop_group("a")
         new = await client.create_group("a", kind="till")
         await scene.cluster.node(scene.own).group("a").wait_ready()
-        scene.cluster.partition([scene.own], [scene.leader, scene.third])  # a node that lacks a position cannot answer now
+        scene.cluster.partition([scene.own], [scene.leader, scene.third])  # no linearizable read can succeed
         for each in new, client.group("a"):
             assert await scene.nodes_of(each.read, Till.get(), consistency="stale") == [scene.own]
             assert await each.read(Till.get(), consistency="stale") == 0
