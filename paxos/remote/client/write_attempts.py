@@ -26,16 +26,24 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Container, Sequence
-from typing import Any
+from typing import Any, Final
 
 from paxos.errors import NotAvailable, NotHere, OutcomeUnknown, PaxosError, Refused, ValueTooLarge
 from paxos.group.calls.deadlines import not_run_in_time
 from paxos.group.tasks.completion import BatchRefused
 from paxos.group.tasks.runner import Future
 from paxos.remote.client._attempts import AttemptState
-from paxos.remote.client.link import Arg, TargetGroup
+from paxos.remote.client.link import GRACE_SECONDS, Arg, TargetGroup
 from paxos.remote.rpc.replies import BEGUN, Limits
 from paxos.remote.rpc.rpcs import BAD_REPLY
+
+#: A write is refused if its limits arrive so many seconds after its deadline. Its attempt would get a second grace period.
+_LATE_LIMITS_SECONDS: Final = GRACE_SECONDS / 2
+
+
+def unanswered() -> NotAvailable:
+    """Returns the error of a write whose time is over before it was sent."""
+    return NotAvailable("no node has answered in time, and the call was not executed: try again")
 
 
 class _AfterFailure(enum.Enum):
@@ -94,6 +102,8 @@ class Attempts(AttemptState):
                 await self.handle_failure(error)
             else:
                 reported = self._note_limits(reply)
+                if self.link.loop.time() > self.retry.until + _LATE_LIMITS_SECONDS:
+                    raise self.retry.for_caller(unanswered())
         return self._set_expiry(reported, self.link.loop.time())
 
     async def send(

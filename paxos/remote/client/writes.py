@@ -60,7 +60,7 @@ from paxos.machine.calls import Outcome
 from paxos.remote.client._collector import CallList, collecting_reads, collecting_writes
 from paxos.remote.client._lone_calls import FirstWrite, LoneRead
 from paxos.remote.client.link import Arg, Call, ClientLink, TargetGroup, class_argument
-from paxos.remote.client.write_attempts import Attempts
+from paxos.remote.client.write_attempts import Attempts, unanswered
 from paxos.remote.rpc._packing import size_if_bytes
 from paxos.remote.rpc.replies import MAX_VALUE_BYTES, listed
 from paxos.remote.rpc.rpcs import BAD_REPLY
@@ -79,10 +79,6 @@ _Form = Callable[[Any], object] | None
 
 def _deadline_after(link: ClientLink, timeout: float) -> float:
     return link.loop.time() + nanoseconds(timeout) / 1e9
-
-
-def _unanswered() -> NotAvailable:
-    return NotAvailable("no node has answered in time, and the call was not executed: try again")
 
 
 def _has_errors(outcomes: list[Any]) -> bool:
@@ -235,7 +231,7 @@ def _send_batch(attempts: Attempts, callers: _Callers, args: tuple[Arg, ...]) ->
         # The batch lasts until its last deadline, so a timer ends the calls that are due earlier.
         # Without an expiry nothing is in flight, and `_fit_to_group` will leave out the calls that have ended.
         attempts.link.deadlines.watch(
-            callers, first, last, lambda: timed_out_in_flight() if attempts.expiry else _unanswered()
+            callers, first, last, lambda: timed_out_in_flight() if attempts.expiry else unanswered()
         )
         call = _split_if_refused(call, attempts, callers, args)
     if callers.name:
@@ -458,7 +454,7 @@ def propose_in_batches(
         nonlocal moves
         left = max(until - link.loop.time(), 0)
         if is_rest and not left:
-            raise _unanswered()
+            raise unanswered()
         reply: Future[list[object]] = Future()
         link.begin(Call(reply, group, "PROPOSEMANY", left, (*args, *batch), True, moves=moves))
         outcomes = await reply

@@ -112,6 +112,20 @@ def test_an_early_refusal_of_the_request_for_limits_ends_the_write() -> None:
         run(PlayedLink(NotAvailable("no"), [limits()]).write(cached=False).choose_expiry())
 
 
+@pytest.mark.parametrize(("late_seconds", "is_sent"), [(0.2, True), (0.3, False)])
+def test_a_write_whose_limits_arrive_long_after_its_deadline_is_refused(late_seconds: float, is_sent: bool) -> None:
+    """Seed 460667841: each of the two requests had its own grace, and the write began 0.8 s after its timeout."""
+    link = PlayedLink([limits()], [limits(), b"result"], latency=DEADLINE_SECONDS + late_seconds)
+    write = link.write(cached=False)
+    if is_sent:
+        assert send(write) == [b"result"]
+    else:
+        with pytest.raises(NotAvailable, match="was not executed"):
+            send(write)
+    assert [call.name for call in link.calls] == ["LIMITS"] + ["BATCH"] * is_sent
+    assert write.group.reported is not None, "the next write needs no request for the limits"
+
+
 def test_a_retry_keeps_its_name_and_its_expiry() -> None:
     link = PlayedLink(OutcomeUnknown("lost"), [limits(), b"result"])
     write = link.write()
