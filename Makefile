@@ -68,7 +68,7 @@ $(VENV)/.made:
 	@touch $@
 
 $(VENV)/.cython: $(VENV)/.made pyproject.toml
-	$(INSTALL) "setuptools>=77.0.3" "Cython>=3.3.2"
+	$(INSTALL) "setuptools>=84.2" "Cython>=3.3.2"
 	@touch $@
 
 # pip would hide the progress of the build. So it installs only the link to this tree.

@@ -1,8 +1,6 @@
 """Settings for tests and benchmarks: an option that chooses between the two, time limits, and the rules for leaving out
 tests that need network namespaces or file systems which this machine does not provide."""
 
-from __future__ import annotations
-
 import faulthandler
 import importlib
 import os
@@ -78,7 +76,7 @@ def pytest_exception_interact(node: pytest.Item | pytest.Collector) -> None:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, None, None]:
+def pytest_runtest_teardown(item: pytest.Item) -> Generator[None]:
     """Gives the teardown of a failed test its own watchdog, because pytest stops all timers when a test fails."""
     if FAILED in item.stash:
         _start_watchdog(item)

@@ -26,8 +26,6 @@ directory that ``PAXOS_BUILD_KEPT`` names, under a hash of everything that they 
 a wheel built from an sdist, and a variant that differs in few modules build nothing twice.
 """
 
-from __future__ import annotations
-
 import gc
 import hashlib
 import operator
@@ -62,7 +60,7 @@ CFLAGS = shlex.split(os.environ.get("CFLAGS", ""))
 COVERAGE = os.environ.get("PAXOS_DEBUG") == "coverage"
 DEBUG = os.environ.get("PAXOS_DEBUG", "") not in ("", "0", "coverage")
 VARIANT = "coverage" if COVERAGE else "debug" if DEBUG else "release"
-CORES = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+CORES = os.process_cpu_count() or 1
 JOBS = int(os.environ.get("PAXOS_BUILD_JOBS") or CORES)
 # Cython generates this module. It has the helper functions that each other module would repeat.
 SHARED = "paxos.native._cython_shared"
@@ -228,7 +226,7 @@ class BuildExt(build_ext):
         made_of.update(self.version)
         for source in (*ext.sources, *ext.extra_objects):
             made_of.update(Path(source).read_bytes())
-        return KEPT / VARIANT / f"{ext.name}.{made_of.hexdigest()}.so"
+        return KEPT / f"{VARIANT}-{sysconfig.get_config_var('SOABI')}" / f"{ext.name}.{made_of.hexdigest()}.so"
 
 
 def replace(source: Path, target: Path) -> None:
@@ -282,6 +280,7 @@ def extensions() -> list[Extension]:
     if not sources:
         raise SystemExit("no paxos/_*.pyx here: run setup.py from the top of the source tree")
     compile_args, link_args = flags()
+    compile_args.append("-std=gnu23")  # the code uses builtins of GNU C
     if CFLAGS:
         # setuptools puts CFLAGS before the flags of a module, and in place of those of Python. Two of these must stay.
         compile_args += ["-fwrapv", "-DNDEBUG", *CFLAGS]

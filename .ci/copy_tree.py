@@ -4,8 +4,6 @@ Only changed files are copied, and they keep their times, so that only changed m
 longer exist here are deleted there. Run this from the top of the source tree. The only argument is the other tree.
 """
 
-from __future__ import annotations
-
 import filecmp
 import shutil
 import sys

@@ -4,8 +4,6 @@ Nothing is linked or run. The headers of Python and of OpenSSL are those of this
 build. The arguments may name other targets.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

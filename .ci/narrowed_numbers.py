@@ -7,8 +7,6 @@ number is small enough.
 Reads the C files of the last build.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 Translates every ``_*.pyx`` below ``paxos`` again, to C files that are thrown away, and reads the output of Cython.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

@@ -3,8 +3,6 @@
 Run it after a change of the status page: ``.venv/bin/python .ci/picture.py``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import sys

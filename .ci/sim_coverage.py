@@ -10,8 +10,6 @@ A statement is covered if any of the C made from it ran. A branch is one directi
 and, or, cases) in the code of a statement. The branches of error checks that Cython adds are not counted.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -3,8 +3,6 @@
 Each file ``test_*.py`` of this folder has benchmarks. ``harness/`` has what they share, and ``peers/`` is ``make peers``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

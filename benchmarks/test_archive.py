@@ -3,8 +3,6 @@
 The archive is a folder on the disk of the nodes. Loads that are compared take turns, and the figures are medians.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

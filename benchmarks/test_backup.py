@@ -9,8 +9,6 @@ so flatter the ratio. So each round begins with a phase "recovery", which does n
 distrust a round whose phase "nothing" has a much higher p99 than in the other rounds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import statistics

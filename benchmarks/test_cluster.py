@@ -4,8 +4,6 @@ Each benchmark is one way to call the library, with values of 100 bytes. Its tim
 window, divided by the values that were completed in it. Its counts come from ``NodeStatus``, never from a formula.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The checks of bytes from the wire: crc32c alone, and whole frames with the values in them."""
 
-from __future__ import annotations
-
 import json
 import random
 

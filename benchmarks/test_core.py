@@ -5,8 +5,6 @@ So Python has a large share in the time per value: a call, a list, and for each 
 docs/internals/benchmarks.md says how much of the time Python takes.
 """
 
-from __future__ import annotations
-
 import gc
 import time
 import timeit

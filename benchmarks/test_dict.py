@@ -1,7 +1,5 @@
 """The recipe ``Dict``: its calls with a million keys, and idle watches."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import random

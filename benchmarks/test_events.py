@@ -1,7 +1,5 @@
 """The delay of an event, and what subscribers cost. Three nodes and a client of a follower run in four processes."""
 
-from __future__ import annotations
-
 import contextlib
 import statistics
 import time

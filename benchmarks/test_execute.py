@@ -1,7 +1,5 @@
 """The cost of ``execute`` where calls fail. The loads take turns, so other work slows down all of them."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Callable, Mapping
 from functools import partial

@@ -4,8 +4,6 @@ The goals: no write waits more than 200 ms, and neither the node nor the tool ne
 The extra memory of the tool is its peak, less that for an empty table.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

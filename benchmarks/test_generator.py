@@ -3,8 +3,6 @@
 The node is a stand-in that settles its futures in the next turn of the loop, so no disk hides the cost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 import time

@@ -4,8 +4,6 @@ The node that catches up has its own process, as in real use. The other nodes sh
 The reported time is that of the recovery, or of the checkpoint. For ``test_soak``, it is the time of one value.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import resource

@@ -4,8 +4,6 @@ The clients run at one node, and share the groups. ``--benchmark-checkout`` adds
 revision, which may be so old that it has no groups.
 """
 
-from __future__ import annotations
-
 import contextlib
 import statistics
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Compares nine nodes of ``paxos run`` with three: calls, memory and disk. Clients know only the first three nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -3,8 +3,6 @@
 One node and its client share an event loop, so no other work hides the cost. The two loads take turns in short rounds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import statistics

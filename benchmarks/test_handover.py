@@ -5,8 +5,6 @@ nodes. It is measured from just before the change until all nodes know the new l
 time from the kill until a write that was sent after it is acknowledged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -3,8 +3,6 @@
 The node and the hostile user have their own processes. The other user makes one write at a time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -3,8 +3,6 @@
 The groups lose their leaders, their nodes start again, or a node loses its disk. Three nodes run in three processes.
 """
 
-from __future__ import annotations
-
 import shutil
 import statistics
 import time

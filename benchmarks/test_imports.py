@@ -3,8 +3,6 @@
 Each import runs in a fresh interpreter. The times are processor times. They include asyncio, but not the start of Python.
 """
 
-from __future__ import annotations
-
 import statistics
 import subprocess
 import sys

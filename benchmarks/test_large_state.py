@@ -5,8 +5,6 @@ commits small transactions meanwhile. ``--benchmark-megabytes`` sets the size. T
 run takes up to ten times the size of the database on the disk. The reported time is that of the longest write.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

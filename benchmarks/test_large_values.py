@@ -5,8 +5,6 @@ follower small ones. No time decides whether the benchmark passes. It only check
 its way that takes longer than the window.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import time

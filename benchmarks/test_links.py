@@ -1,7 +1,5 @@
 """Three nodes with distance and thin links between them. ``harness/situations.py`` has the situations."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """1,000 waiters for one lock. Three nodes and a client of a follower run in four processes."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ the same number of bytes in the same way, over space that was written before. Th
 record: the time of a round, divided by the number of writers.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import statistics

@@ -1,7 +1,5 @@
 """The cost of a batch in a large table of callers."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import statistics

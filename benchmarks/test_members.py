@@ -5,8 +5,6 @@ the change took. Both are measured from just before the change until it is in fo
 reported times are the pauses of all changes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import statistics

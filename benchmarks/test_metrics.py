@@ -6,8 +6,6 @@ fills its two histograms, with one entry for each log write and at most one for 
 difference.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import statistics

@@ -13,8 +13,6 @@ The checks here hold at any speed:
 - The waiting calls are limited by the time that a call may wait.
 """
 
-from __future__ import annotations
-
 import statistics
 from dataclasses import dataclass, field, replace
 from pathlib import Path

@@ -12,8 +12,6 @@ The checks here hold at any speed:
 - Each acknowledged write was done exactly once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """The recipe ``Queue``: its commands with a million items, and idle workers."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import random

@@ -4,8 +4,6 @@ Windows of both kinds take turns, so that other work on the machine affects both
 of the default set.
 """
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 import time

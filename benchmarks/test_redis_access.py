@@ -3,8 +3,6 @@
 The server has a node in memory, so no disk hides the cost. The figures are processor time of the server's thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 import time

@@ -3,8 +3,6 @@
 The first two benchmarks run the client in the process of a single node. The others have a process for each node and client.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -3,8 +3,6 @@
 Times are processor times. Clusters that are compared run at the same time, because each needs only a part of a core.
 """
 
-from __future__ import annotations
-
 import contextlib
 import statistics
 from collections.abc import Callable, Sequence

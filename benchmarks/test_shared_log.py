@@ -3,8 +3,6 @@
 The cluster has one node, in this process. So a checkpoint that blocks the event loop shows in the latency of every write.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

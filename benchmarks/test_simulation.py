@@ -1,7 +1,5 @@
 """How much simulated time one real second covers. This decides how many seeds a campaign can afford."""
 
-from __future__ import annotations
-
 import pytest
 
 from harness.report import Report

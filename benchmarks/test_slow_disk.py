@@ -1,7 +1,5 @@
 """Durable writes take 2 or 10 ms longer, on all nodes or on one follower, which must not make the others slower."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -5,8 +5,6 @@ node. They keep their rate, whatever becomes of their calls. ``--benchmark-secon
 counts as the steady state.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import time

@@ -3,8 +3,6 @@
 Loads that are compared take turns, so that other work on the machine slows down all of them. The figures are medians.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

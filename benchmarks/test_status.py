@@ -4,8 +4,6 @@ Three nodes run in three processes. The command runs in a process of its own, so
 A thread makes the requests of the page, because an operator's browser does not use the processors of a node.
 """
 
-from __future__ import annotations
-
 import json
 import statistics
 import subprocess

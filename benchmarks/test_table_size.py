@@ -4,8 +4,6 @@ One thread plays a leader without a log: it runs each write set on the tentative
 with an index, under scattered keys. All times are processor times in µs.
 """
 
-from __future__ import annotations
-
 import itertools
 import statistics
 import time

@@ -3,8 +3,6 @@
 Figures with "cpu" are processor times, so other work on the machine changes them less.
 """
 
-from __future__ import annotations
-
 import itertools
 import shutil
 import statistics

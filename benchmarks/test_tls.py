@@ -1,7 +1,5 @@
 """The cost of TLS, and of an attacker at the port of the leader."""
 
-from __future__ import annotations
-
 import signal
 import statistics
 import subprocess

@@ -3,8 +3,6 @@
 Only the wall time includes waiting for the GIL, and for a core.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import itertools

@@ -1,7 +1,5 @@
 """Hooks that tell Sphinx about this project: the navigation, the public names, and the tables of options, metrics and alarms."""
 
-from __future__ import annotations
-
 import builtins
 import dataclasses
 import importlib
@@ -230,7 +228,7 @@ def exists(target: str) -> bool:
         target = f"builtins.{target}"
     try:
         pkgutil.resolve_name(target)
-    except (AttributeError, ImportError, ValueError):
+    except AttributeError, ImportError, ValueError:
         return False
     return True
 

@@ -8,8 +8,6 @@ that writes today's date into the dict does the job.
     python examples/cron.py --demo     a node, and three machines at the same moment
 """
 
-from __future__ import annotations
-
 import datetime
 import subprocess
 import sys

@@ -4,8 +4,6 @@ python examples/echo.py 1            in three terminals: 1, 2 and 3; then type l
 python examples/echo.py --demo       all three nodes in this process
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

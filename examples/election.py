@@ -11,8 +11,6 @@ lock; it could as well be a database or a device.
 A version repeats if you restore one backup twice. The token of paxos.recipes.run_on_leader rises even then, so prefer it.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

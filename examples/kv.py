@@ -7,8 +7,6 @@ The commands are: set NAME VALUE, get NAME, add NAME NUMBER. An "add" must not a
 even if the leader changes meanwhile.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

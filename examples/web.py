@@ -19,8 +19,6 @@ ends by itself, so uvicorn needs the timeout for its shutdown.
 With the addresses of real machines, bootstrap the cluster once, by hand: see `paxos init --help`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -143,7 +141,7 @@ async def follow(
                         yield ServerSentEvent(event="booked", data=event.value, id=event.cursor)
                     else:  # this id keeps up with the other shows, so it does not become too old
                         yield ServerSentEvent(id=events.cursor)
-        except (paxos.EventsLost, paxos.ConfigError):  # the id is too old, or garbled
+        except paxos.EventsLost, paxos.ConfigError:  # the id is too old, or garbled
             cursor = None
         except paxos.Refused as error:  # such as a node that is cut off; the browser connects again
             yield ServerSentEvent(event="failed", data=str(error))

@@ -4,8 +4,6 @@ python worker.py unix:/run/app/paxos.sock     a worker; the service has opened a
 python examples/worker.py --demo              a node, a worker that dies, and one that does not
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

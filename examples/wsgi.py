@@ -15,8 +15,6 @@ After a change of GuestBook, restart the nodes one by one. Then send SIGHUP to g
 With the addresses of real machines, bootstrap the cluster once, by hand: see `paxos init --help`.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 from collections.abc import Iterable

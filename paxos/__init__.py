@@ -27,8 +27,6 @@ This cluster has one node. ``paxos help tutorial`` goes on to three. For a name 
 """
 # ruff: noqa: F403, F405
 
-from __future__ import annotations
-
 import atexit
 import importlib
 import os

@@ -1,7 +1,5 @@
 """``python -m paxos``: the command line."""
 
-from __future__ import annotations
-
 import sys
 
 from paxos.cli import main

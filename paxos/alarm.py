@@ -4,8 +4,6 @@ The code raises an alarm with a *cause*, an internal name such as ``log-corrupt`
 The kinds are public, and causes with the same remedy share one.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 import signal

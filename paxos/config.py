@@ -1,7 +1,5 @@
 """The options of a node, and the addresses of a cluster."""
 
-from __future__ import annotations
-
 import inspect
 import ipaddress
 import os
@@ -9,13 +7,11 @@ import re
 import socket
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
-from typing import Any, Final, Literal, Self, TypedDict, TypeVar, Unpack
+from typing import Any, Final, Literal, Self, TypedDict, Unpack
 
 from paxos.alarm import Alarm
 from paxos.errors import ConfigError
 from paxos.logger import logger
-
-N = TypeVar("N", int, float)
 
 MAX_MEMBERS = 31
 MAX_ID = (1 << 32) - 2  # the largest node id
@@ -104,7 +100,7 @@ def _check_share(share: object) -> None:
             raise ConfigError(f"option share: {group!r} is neither the name nor the number of a Unix group")
 
 
-def _number(default: N, bounds: Bounds) -> N:
+def _number[N: (int, float)](default: N, bounds: Bounds) -> N:
     return field(default=default, metadata={"bounds": bounds})
 
 

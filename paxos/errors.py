@@ -8,8 +8,6 @@ The type of an error tells whether the proposal was executed:
 - :class:`OutcomeUnknown` and its subclasses: the proposal may have been executed, or may be executed later.
 """
 
-from __future__ import annotations
-
 import shlex
 import threading
 from collections.abc import Sequence

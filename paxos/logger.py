@@ -1,7 +1,5 @@
 """The logger ``paxos``, to which all parts of a node write. Each record names the node."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The status of a node, and of its groups."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 __all__ = ["BackupInfo", "GroupInfo", "Leader", "NodeStatus"]

@@ -4,8 +4,6 @@ No other module makes a Linux-only call. Each such call has a *portable* fallbac
 With ``PAXOS_PORTABLE=1`` in the environment, Linux uses the fallbacks too, so that they can be tested on Linux.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re
@@ -19,7 +17,7 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 PORTABLE: Final = sys.platform != "linux" or os.environ.get("PAXOS_PORTABLE", "") not in ("", "0")
 #: The name of the call that makes written bytes durable.
@@ -28,7 +26,6 @@ DATA_SYNC: Final = "F_FULLFSYNC" if sys.platform == "darwin" else "fdatasync"
 SOCKET_PATH_BYTES: Final = 107 if sys.platform == "linux" else 103
 _MONOTONIC_CLOCK: Final = getattr(time, "CLOCK_UPTIME_RAW", time.CLOCK_MONOTONIC)  # macOS uses the first
 
-_T = TypeVar("_T", bound=threading.Thread)
 _TIME_ERROR_CODE: Final = 5  # the result of adjtimex() if the clock is not synchronized
 
 
@@ -172,7 +169,7 @@ def process_work(pid: int) -> tuple[int, int]:
     cpu = sum(map(int, _stat(pid)[11:13]))  # utime and stime
     try:
         words = Path(f"/proc/{pid}/io").read_text().split()  # rchar: 5 wchar: 7 …
-    except (FileNotFoundError, PermissionError):
+    except FileNotFoundError, PermissionError:
         return cpu, cpu
     return int(words[1]) + int(words[3]), cpu
 
@@ -216,7 +213,7 @@ def process_name() -> str:
     return f"process {os.getpid()} on {ascii(os.uname().nodename)[1:-1]:.64}"
 
 
-def show_in_top(thread: _T) -> _T:
+def show_in_top[T: threading.Thread](thread: T) -> T:
     """Makes a new thread call :func:`name_thread` first. Python does this by itself only from 3.14 on.
 
     A subclass of Thread would not do: if gevent replaces Thread after this import, ``join`` of the subclass never returns.

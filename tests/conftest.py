@@ -1,8 +1,6 @@
 """Fixtures shared by the tests: checks that a test leaves nothing behind, the power-loss library, and clusters that are
 always ended."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import fcntl
@@ -77,7 +75,7 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, o
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_collection_modifyitems(config: pytest.Config) -> Generator[None, None, None]:
+def pytest_collection_modifyitems(config: pytest.Config) -> Generator[None]:
     """Lets only the first worker parse the package for the constants that Hypothesis tries. The others find its cache."""
     with _locked(SMALL_LOGS):
         if not (config.invocation_params.dir / ".hypothesis" / "constants").exists():

@@ -3,8 +3,6 @@
 With ``--without-extras``, it tries only the library.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import importlib.metadata

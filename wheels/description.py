@@ -7,8 +7,6 @@ version. Without that address they stay relative, so a local build works.
 As a program, this file refuses a release that would have broken links. Its argument is the address of the repository.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import tomllib

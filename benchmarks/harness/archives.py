@@ -1,7 +1,5 @@
 """Loads and faults for the benchmarks of the archive. The functions with a ``node`` run in the process of the node."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -3,8 +3,6 @@
 ``python -m harness.booking FOLDER`` uses the server that has its socket in FOLDER. It prints its port, and ends with stdin.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Three cores whose network and disks take no time. Every call is recorded, so that one core can be replayed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

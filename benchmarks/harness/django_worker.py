@@ -1,7 +1,5 @@
 """A worker of Django that reads a counter, and writes it back. The functions run in a process beside a node."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from concurrent.futures import ThreadPoolExecutor

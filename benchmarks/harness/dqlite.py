@@ -3,8 +3,6 @@
 It needs the library of dqlite. Debian: ``apt-get install libdqlite0``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

@@ -1,7 +1,5 @@
 """A state machine that emits events, and its writers and subscribers. The functions run in the process of a node or a client."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

@@ -6,8 +6,6 @@
   wait with epoll.
 """
 
-from __future__ import annotations
-
 import errno
 import mmap
 import multiprocessing

@@ -1,7 +1,5 @@
 """Calls for all groups of a node. They run in the process of the node."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence

@@ -4,8 +4,6 @@ The listener answers each HELLO as that node would, and then only reads. It read
 which has the same effect on the sender as a slow link. It notes when each heartbeat comes out of the stream.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import threading

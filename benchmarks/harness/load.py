@@ -3,8 +3,6 @@
 The clients of a ``Node`` are tasks, and the clients of a ``SyncNode`` are threads.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

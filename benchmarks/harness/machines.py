@@ -1,7 +1,5 @@
 """The state machines of the benchmarks. They do very little, so that the benchmarks measure the library."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass

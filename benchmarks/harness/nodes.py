@@ -1,7 +1,5 @@
 """Starts node processes, calls functions in them, and counts what a load costs for each value."""
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import json

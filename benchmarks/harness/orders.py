@@ -4,8 +4,6 @@ The workers of the library run in ``harness.worker``. ``python -m harness.orders
 that has its socket in FOLDER, and takes the same requests. ``--threads`` gives it a blocking driver.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 import time

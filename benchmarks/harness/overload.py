@@ -1,7 +1,5 @@
 """A load that makes a number of calls in each second, whatever becomes of them. It runs in the process of a node."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import time

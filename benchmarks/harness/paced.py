@@ -1,7 +1,5 @@
 """Loads that report each single call. They run in the process of a node. ``peers/go/driver`` has the same for etcd."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -1,7 +1,5 @@
 """Functions that observe a node. They run in the process of the node."""
 
-from __future__ import annotations
-
 import resource
 import time
 from pathlib import Path

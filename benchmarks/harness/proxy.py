@@ -4,8 +4,6 @@ It knows a caller by the process that owns the socket, so it works for TLS and f
 its kernel acknowledges bytes at once. So TCP itself sees no distance, and has no slow start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

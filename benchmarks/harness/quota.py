@@ -1,7 +1,5 @@
 """Limits the processor time of processes, as the quota of a container does. It needs no privileges."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """A small Redis client for the benchmarks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Gives the results of the benchmarks to pytest-benchmark, and formats them for the end of a run."""
 
-from __future__ import annotations
-
 import itertools
 import statistics
 from collections.abc import Iterable, Mapping, Sequence
@@ -95,7 +93,11 @@ def table(results: Mapping[str, Mapping[str, object]]) -> list[str]:
         return []
     rows.insert(0, ["load", *COLUMNS.values()])
     first, *widths = (max(map(len, column)) for column in zip(*rows, strict=True))
-    return [*("  ".join([name.ljust(first), *map(str.rjust, cells, widths)]) for name, *cells in rows), "", *LEGEND]
+    return [
+        *("  ".join([name.ljust(first), *map(str.rjust, cells, widths, strict=False)]) for name, *cells in rows),
+        "",
+        *LEGEND,
+    ]
 
 
 def links_table(results: Iterable[Mapping[str, Any]]) -> list[str]:
@@ -113,4 +115,7 @@ def links_table(results: Iterable[Mapping[str, Any]]) -> list[str]:
         rows.append(["" if title == last else title, name, *values.values()])
         last = title
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return ["  ".join([*map(str.ljust, row[:2], widths), *map(str.rjust, row[2:], widths[2:])]) for row in rows]
+    return [
+        "  ".join([*map(str.ljust, row[:2], widths, strict=False), *map(str.rjust, row[2:], widths[2:], strict=False)])
+        for row in rows
+    ]

@@ -1,7 +1,5 @@
 """Threads that insert one row in each transaction. The functions run in a process beside a node."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

@@ -1,7 +1,5 @@
 """One row with a Decimal, a datetime, a UUID and an enum, in each style of class, and a table for it."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import typing

@@ -1,7 +1,5 @@
 """Three processes of the key-value service."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterator

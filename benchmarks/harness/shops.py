@@ -1,7 +1,5 @@
 """A state machine with tables, and the functions that measure it in the process of a node."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import itertools

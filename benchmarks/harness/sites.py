@@ -1,7 +1,5 @@
 """Three nodes, each at a site of its own behind the proxy."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 from abc import ABC, abstractmethod

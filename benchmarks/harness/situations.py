@@ -3,8 +3,6 @@
 Each function starts the nodes of its sites. ``scale`` is 1, or less to shorten times and sizes for a tiny run.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import statistics

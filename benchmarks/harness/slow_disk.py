@@ -1,8 +1,6 @@
 """Makes durable writes of node processes slower, with the library ``slow_disk.c``. A file sets the delay of each
 node."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterable
 from pathlib import Path

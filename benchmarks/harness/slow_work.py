@@ -1,7 +1,5 @@
 """State machines whose work is ``time.sleep``, and their callers. The functions run in the process of a node or a client."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math
@@ -111,7 +109,9 @@ async def offer_to_groups(node: paxos.Node, groups: list[str], count: int, secon
         calls = await offer(node, count=each, seconds=seconds, group=group, **load)
         return [call._replace(began=call.began + late) for call in calls]
 
-    return [call for calls in await asyncio.gather(*map(tenant, range(len(groups)), groups)) for call in calls]
+    return [
+        call for calls in await asyncio.gather(*map(tenant, range(len(groups)), groups, strict=False)) for call in calls
+    ]
 
 
 async def hand_over(node: paxos.Node, group: str, leader: int) -> None:

@@ -1,7 +1,5 @@
 """A state machine with typed commands, like that of the README's example."""
 
-from __future__ import annotations
-
 import paxos
 
 #: The loads use this many different keys.

@@ -1,7 +1,5 @@
 """Watches of a ``Dict``. The functions run in the process of a node or a client."""
 
-from __future__ import annotations
-
 import asyncio
 
 import paxos

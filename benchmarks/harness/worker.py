@@ -5,8 +5,6 @@ package, and the process calls that function with the node. Requests and results
 the node when stdin ends. An error ends the process, with a traceback on stderr.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import inspect

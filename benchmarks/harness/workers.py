@@ -1,7 +1,5 @@
 """Idle workers of a ``Queue``. The functions run in the process of a node or a client."""
 
-from __future__ import annotations
-
 import asyncio
 
 import paxos

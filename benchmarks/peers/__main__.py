@@ -1,7 +1,5 @@
 """The command line of ``make peers``."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """Starts the processes of a system, and measures windows of load on them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import csv

@@ -1,7 +1,5 @@
 """``make peers ARGS=--links``: the library and etcd in the same situations, behind the same proxy."""
 
-from __future__ import annotations
-
 import json
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """The loads. A cluster gets them in this order, so large values have no effect on the figures of small ones."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

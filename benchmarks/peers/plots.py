@@ -1,7 +1,5 @@
 """Draws the plots from the results. A bar is the median, and its line goes from the lowest to the highest window."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

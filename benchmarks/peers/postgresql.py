@@ -1,7 +1,5 @@
 """Starts and stops the servers of PostgreSQL."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

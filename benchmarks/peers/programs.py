@@ -1,7 +1,5 @@
 """Finds or builds the programs of the systems. Most functions return a command and its version."""
 
-from __future__ import annotations
-
 import importlib.metadata
 import shutil
 import subprocess

@@ -4,8 +4,6 @@ Each callback makes the next call, so the load needs no hand-over between thread
 which would count as memory of this node.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import sys

@@ -1,7 +1,5 @@
 """The results of a run, as the JSON file has them."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Lets the systems take turns. Only one cluster runs at a time, so the background work of one cannot slow down another."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import importlib.metadata

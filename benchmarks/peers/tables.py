@@ -1,7 +1,5 @@
 """Makes Markdown tables from the results, for the terminal and for the documents."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import re

@@ -1,7 +1,5 @@
 """Two systems for ``harness.booking``. The HTTP clients run in this process, and their processor time does not count."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sys

@@ -1,7 +1,5 @@
 """Two systems for ``harness.orders``. Each caller has a process of its own, whose processor time counts."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import itertools

@@ -1,7 +1,5 @@
 """The administrative API, for asyncio and for threads. It is the same on a node and on a client."""
 
-from __future__ import annotations
-
 import io
 import math
 import os
@@ -9,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, BinaryIO, Concatenate
 
 from paxos.api.backend import GroupCalls, NodeCalls
-from paxos.api.waiting import P, Waiter, blocking, blocking_iterator, changes, unchanged
+from paxos.api.waiting import Waiter, blocking, blocking_iterator, changes, unchanged
 from paxos.config import voter_ids
 from paxos.errors import ConfigError, NotAvailable
 from paxos.group.members.member_table import ChangeKind, Members, MembershipChange
@@ -37,7 +35,7 @@ class _Admin:
             )
         return self._first
 
-    async def _ask(
+    async def _ask[**P](
         self,
         rpc: Callable[Concatenate[Completion, float, P], None],
         timeout: float,

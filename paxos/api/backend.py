@@ -6,8 +6,6 @@ may also raise an error directly, if the failure is already certain. Each method
 are in seconds.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol

@@ -5,8 +5,6 @@ caller's loop for :class:`Client`, and a loop on a thread of its own for :class:
 anyway may bypass that loop, and use a *direct* connection.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

@@ -1,7 +1,5 @@
 """The base of :class:`paxos.Node` and :class:`paxos.SyncNode`. It starts their metrics, and handles a fork."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ client. After an error, the source detaches the feed, and the next wait attaches
 (number, instance, id of the state machine, topic, value).
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 from collections.abc import Callable
@@ -66,7 +64,7 @@ class Event:
     def __repr__(self) -> str:
         try:
             value = repr(self.value)
-        except (TypeError, VersionRefused):
+        except TypeError, VersionRefused:
             value = "<unknown>"
         return f"Event(topic={self.topic!r}, value={value}, cursor={self.cursor!r})"
 

@@ -1,10 +1,8 @@
 """The interface of a group, for asyncio and for threads. It is the same at a node and at a client."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, Protocol, TypeAlias, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Literal, Protocol, cast, overload
 
 from paxos.api.admin import Admin, SyncAdmin
 from paxos.api.backend import GroupCalls, NodeCalls
@@ -23,10 +21,8 @@ if TYPE_CHECKING:
     from paxos.api.tables import SyncTables, Tables
     from paxos.typed.replicated import Replicated
 
-P = ParamSpec("P")
-R = TypeVar("R")
 #: A query for :meth:`StateMachine.read`. ``object`` would also allow a command, or a query that is not called.
-PlainQuery: TypeAlias = bytes | str | float | tuple[Any, ...] | list[Any] | dict[Any, Any] | None
+type PlainQuery = bytes | str | float | tuple[Any, ...] | list[Any] | dict[Any, Any] | None
 
 
 class Group:
@@ -59,7 +55,7 @@ class Group:
     # -- writes
 
     @overload
-    async def execute(
+    async def execute[R](
         self, value: Command[R], *, key: str | bytes | None = None, timeout: float = 30.0, machine: int | None = None
     ) -> R: ...
     @overload
@@ -114,7 +110,7 @@ class Group:
             raise
 
     @overload
-    async def execute_many(
+    async def execute_many[R](
         self, values: Sequence[Command[R]], *, timeout: float = 30.0, machine: int | None = None
     ) -> list[R]: ...
     @overload
@@ -151,7 +147,7 @@ class Group:
         return outcome
 
     @overload
-    def propose(self, value: Command[R], *, timeout: float = 5.0, machine: int | None = None) -> Pending[R]: ...
+    def propose[R](self, value: Command[R], *, timeout: float = 5.0, machine: int | None = None) -> Pending[R]: ...
     @overload
     def propose(self, value: bytes, *, timeout: float = 5.0, machine: int | None = None) -> Pending[Any]: ...
     def propose(self, value: Command[Any] | bytes, *, timeout: float = 5.0, machine: int | None = None) -> Pending[Any]:
@@ -170,7 +166,7 @@ class Group:
         return pending(done)
 
     @overload
-    def propose_many(
+    def propose_many[R](
         self, values: Sequence[Command[R]], *, timeout: float = 5.0, machine: int | None = None
     ) -> Pending[list[R]]: ...
     @overload
@@ -195,7 +191,7 @@ class Group:
     # -- reads
 
     @overload
-    def read(
+    def read[R](
         self,
         query: Query[R],
         *,
@@ -206,7 +202,7 @@ class Group:
         with_cursor: Literal[False] = False,
     ) -> Pending[R]: ...
     @overload
-    def read(
+    def read[R](
         self,
         query: Query[R],
         *,
@@ -285,7 +281,7 @@ class Group:
         return pending(done)
 
     @overload
-    def read_many(
+    def read_many[R](
         self,
         queries: list[Query[R]],
         *,
@@ -296,7 +292,7 @@ class Group:
         with_cursor: Literal[False] = False,
     ) -> Pending[list[R]]: ...
     @overload
-    def read_many(
+    def read_many[R](
         self,
         queries: list[Query[R]],
         *,
@@ -543,27 +539,27 @@ class FirstGroup(Group):
 # An editor finds the docstring of the method for asyncio through `P`.
 
 
-class _Write(Protocol[P]):
+class _Write[**P](Protocol):
     @overload
-    def __call__(self, value: Command[R], /, *args: P.args, **options: P.kwargs) -> R: ...
+    def __call__[R](self, value: Command[R], /, *args: P.args, **options: P.kwargs) -> R: ...
     @overload
     def __call__(self, value: bytes, /, *args: P.args, **options: P.kwargs) -> Any: ...
 
 
-class _WriteMany(Protocol[P]):
+class _WriteMany[**P](Protocol):
     @overload
-    def __call__(self, values: Sequence[Command[R]], /, *args: P.args, **options: P.kwargs) -> list[R]: ...
+    def __call__[R](self, values: Sequence[Command[R]], /, *args: P.args, **options: P.kwargs) -> list[R]: ...
     @overload
     def __call__(self, values: Sequence[Command[Any] | bytes], /, *args: P.args, **options: P.kwargs) -> list[Any]: ...
 
 
-class _Read(Protocol[P]):
+class _Read[**P](Protocol):
     @overload
-    def __call__(self, query: Query[R], /, *args: P.args, **options: P.kwargs) -> R: ...
+    def __call__[R](self, query: Query[R], /, *args: P.args, **options: P.kwargs) -> R: ...
     @overload
     def __call__(self, query: PlainQuery, /, *args: P.args, **options: P.kwargs) -> Any: ...
     @overload
-    def __call__(
+    def __call__[R](
         self,
         query: Query[R],
         /,
@@ -588,16 +584,16 @@ class _Read(Protocol[P]):
     ) -> tuple[Any, str]: ...
 
 
-class _ReadMany(Protocol[P]):
+class _ReadMany[**P](Protocol):
     # The overloads do not overlap, because `P` allows only with_cursor=False.
     @overload
-    def __call__(self, queries: list[Query[R]], /, *args: P.args, **options: P.kwargs) -> list[R]: ...  # type: ignore[overload-overlap]
+    def __call__[R](self, queries: list[Query[R]], /, *args: P.args, **options: P.kwargs) -> list[R]: ...  # type: ignore[overload-overlap]
     @overload
     def __call__(
         self, queries: Sequence[Query[Any] | PlainQuery], /, *args: P.args, **options: P.kwargs
     ) -> list[Any]: ...
     @overload
-    def __call__(
+    def __call__[R](
         self,
         queries: list[Query[R]],
         /,
@@ -622,31 +618,33 @@ class _ReadMany(Protocol[P]):
     ) -> tuple[list[Any], str]: ...
 
 
-def _write(method: Callable[Concatenate[Any, Any, P], Awaitable[Any]]) -> _Write[P]:
+def _write[**P](method: Callable[Concatenate[Any, Any, P], Awaitable[Any]]) -> _Write[P]:
     return cast("_Write[P]", blocking(method))
 
 
-def _write_many(method: Callable[Concatenate[Any, Any, P], Awaitable[Any]]) -> _WriteMany[P]:
+def _write_many[**P](method: Callable[Concatenate[Any, Any, P], Awaitable[Any]]) -> _WriteMany[P]:
     return cast("_WriteMany[P]", blocking(method))
 
 
-def _read(method: Callable[Concatenate[Any, Any, P], Awaitable[Any]]) -> _Read[P]:
+def _read[**P](method: Callable[Concatenate[Any, Any, P], Awaitable[Any]]) -> _Read[P]:
     return cast("_Read[P]", blocking(method))
 
 
-def _read_many(method: Callable[Concatenate[Any, Any, P], Awaitable[Any]]) -> _ReadMany[P]:
+def _read_many[**P](method: Callable[Concatenate[Any, Any, P], Awaitable[Any]]) -> _ReadMany[P]:
     return cast("_ReadMany[P]", blocking(method))
 
 
-def _subscribe(method: Callable[Concatenate[Any, P], Subscription]) -> Callable[Concatenate[Any, P], SyncSubscription]:
+def _subscribe[**P](
+    method: Callable[Concatenate[Any, P], Subscription],
+) -> Callable[Concatenate[Any, P], SyncSubscription]:
     return cast("Callable[Concatenate[Any, P], SyncSubscription]", then_blocking(method, Subscription.__aenter__))
 
 
-def _tables(method: Callable[Concatenate[Any, P], Tables]) -> Callable[Concatenate[Any, P], SyncTables]:
+def _tables[**P](method: Callable[Concatenate[Any, P], Tables]) -> Callable[Concatenate[Any, P], SyncTables]:
     return cast("Callable[Concatenate[Any, P], SyncTables]", method)
 
 
-def _of_threads(method: Callable[Concatenate[Any, P], Group]) -> Callable[Concatenate[Any, P], SyncGroup]:
+def _of_threads[**P](method: Callable[Concatenate[Any, P], Group]) -> Callable[Concatenate[Any, P], SyncGroup]:
     return cast("Callable[Concatenate[Any, P], SyncGroup]", method)
 
 

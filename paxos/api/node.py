@@ -1,7 +1,5 @@
 """The asyncio API: a node that runs inside the process of your service."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

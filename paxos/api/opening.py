@@ -1,23 +1,16 @@
 """The result of :meth:`paxos.Node.open`: a coroutine that is also an async context manager."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Coroutine, Generator
 from types import TracebackType
-from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar
-
-P = ParamSpec("P")
+from typing import Any, Concatenate, Protocol
 
 
 class _Closing(Protocol):
     async def close(self) -> None: ...
 
 
-N = TypeVar("N", bound=_Closing)
-
-
-class Opening(Coroutine[Any, Any, N], Generic[N]):
+class Opening[N: _Closing](Coroutine[Any, Any, N]):
     """A node that is being opened.
 
     ``await`` returns the node. ``async with`` closes it at the end. You may also give this object to
@@ -51,7 +44,7 @@ class Opening(Coroutine[Any, Any, N], Generic[N]):
             await self._node.close()
 
 
-def opening(
+def opening[N: _Closing, **P](
     method: Callable[Concatenate[type[N], P], Coroutine[Any, Any, N]],
 ) -> Callable[Concatenate[type[N], P], Opening[N]]:
     """Makes a method that opens a node usable with ``async with`` directly."""

@@ -1,7 +1,5 @@
 """A row that :class:`paxos.Tables` has read, and the changes that can be made from it."""
 
-from __future__ import annotations
-
 import copy
 from dataclasses import dataclass, field
 from typing import Any

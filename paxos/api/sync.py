@@ -1,7 +1,5 @@
 """The API for programs with threads: a node whose methods wait for their results."""
 
-from __future__ import annotations
-
 import os
 import select
 import threading

@@ -1,7 +1,5 @@
 """Reads and changes the rows of a typed class without its methods. :mod:`paxos.typed.table_calls` is the node's side."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable
 from typing import Any, NamedTuple
 

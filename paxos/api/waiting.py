@@ -4,8 +4,6 @@ A public method is written once, for asyncio. It asks its :class:`Waiter` for a 
 completion. :func:`blocking` derives the method for threads: it runs the same code, and waits wherever that code awaits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -16,8 +14,9 @@ import os
 import queue
 import re
 import threading
+from annotationlib import Format
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
-from typing import Any, BinaryIO, Concatenate, Final, ParamSpec, Protocol, TypeVar
+from typing import Any, BinaryIO, Concatenate, Final, Protocol
 
 from paxos.errors import NotAvailable, OutcomeUnknown, PaxosError, VersionRefused
 from paxos.group.tasks._pending import FutureMaker
@@ -26,9 +25,6 @@ from paxos.group.tasks.subscriptions import ENDED, NextChange
 from paxos.machine._calls import is_in_call
 from paxos.status import BackupInfo
 from paxos.syscalls import monotonic
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 #: A thread waits this many seconds beyond its timeout, so that the node can report the call's actual outcome first.
 GRACE_SECONDS: Final = 0.5
@@ -204,7 +200,7 @@ class ThreadWaiter:
             return save_backup(stream.read, to)
 
 
-def _finish(call: Awaitable[T]) -> T:
+def _finish[T](call: Awaitable[T]) -> T:
     """Runs a call to its end on this thread. The call may await only the completions of a :class:`ThreadWaiter`.
 
     Errors are raised here, not thrown into the coroutine, which would replace exceptions such as a command's StopIteration.
@@ -233,13 +229,14 @@ def _describe(derived: Any, method: Any) -> None:
     """Gives a method for threads the name, the signature and the docstring of the method for asyncio."""
     functools.update_wrapper(derived, method)
     derived.__qualname__ = f"Sync{method.__qualname__}"
-    result = re.sub(r"^Pending\[(.*)\]$", r"\1", method.__annotations__["return"]).removeprefix("Async")
-    derived.__signature__ = inspect.signature(method).replace(
+    signature = inspect.signature(method, annotation_format=Format.STRING)
+    result = re.sub(r"^Pending\[(.*)\]$", r"\1", signature.return_annotation).removeprefix("Async")
+    derived.__signature__ = signature.replace(
         return_annotation=f"Sync{result}" if result in ("Group", "Subscription") else result
     )
 
 
-def blocking(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Any, P], T]:
+def blocking[**P, T](method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Any, P], T]:
     """Derives a method for threads from the method for asyncio."""
 
     def derived(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -249,7 +246,7 @@ def blocking(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Co
     return derived
 
 
-def blocking_iterator(
+def blocking_iterator[**P, T](
     method: Callable[Concatenate[Any, P], AsyncIterator[T]],
 ) -> Callable[Concatenate[Any, P], Iterator[T]]:
     """Like :func:`blocking`, for a method that returns :func:`changes`."""
@@ -265,7 +262,7 @@ def blocking_iterator(
     return derived
 
 
-def then_blocking(
+def then_blocking[**P, T](
     method: Callable[Concatenate[Any, P], T], begun: Callable[[T], Awaitable[T]]
 ) -> Callable[Concatenate[Any, P], T]:
     """Like :func:`blocking`, for a method that only begins something. The derived method waits for ``begun(result)``."""
@@ -277,7 +274,7 @@ def then_blocking(
     return derived
 
 
-def unchanged(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
+def unchanged[**P, T](method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
     """Like :func:`blocking`, for a method that does not wait."""
     return method
 

@@ -17,8 +17,6 @@ Exit status:
 # config_option, app_option, target   the shared options -c, --app and --at
 # params, output, files               parsers for values, tables, and progress bars
 
-from __future__ import annotations
-
 import gc
 import importlib
 import sys

@@ -4,8 +4,6 @@ The *first group* has the name "", and messages call it the main state machine. 
 has. To *skip* a value means that all nodes leave out a chosen value at which their state machines fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math
@@ -154,7 +152,7 @@ async def _checkpoint_all(client: Operator, is_voter: dict[str, bool]) -> tuple[
         for name in waiting:
             try:
                 made[name] = await _checkpoint(client, name, patient=False)
-            except (NodeClosed, AccessDenied, OutcomeUnknown):  # the same would happen to each group
+            except NodeClosed, AccessDenied, OutcomeUnknown:  # the same would happen to each group
                 raise
             except UnknownGroup:  # the group was dropped meanwhile
                 continue

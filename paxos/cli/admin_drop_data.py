@@ -1,7 +1,5 @@
 """``paxos admin drop-data``: counts the values that no class uses any more, asks, and deletes them (rule 90)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """The command ``paxos`` itself: finds the subcommand, runs it, and reports its errors."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import re
@@ -76,7 +74,7 @@ def run(arguments: Sequence[str] | None, command: click.Command = cli) -> int:
         message = re.sub(r"(?<=:)(?!/)\S+@", "***@", message)  # click quotes an unexpected USER:PASSWORD@HOST
         complain(f"{path}: {message} (see {path} --help)")
         return 2
-    except (click.Abort, KeyboardInterrupt):
+    except click.Abort, KeyboardInterrupt:
         complain("paxos: interrupted")
         return 130
     except asyncio.CancelledError:

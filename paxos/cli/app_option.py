@@ -1,7 +1,5 @@
 """The option ``--app``, with which a tool gets the code of the user's state machines."""
 
-from __future__ import annotations
-
 import inspect
 import os
 import pkgutil

@@ -1,7 +1,5 @@
 """``paxos backup``: fetches a backup from a running node, and makes a new cluster from backups."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

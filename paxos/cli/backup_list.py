@@ -5,8 +5,6 @@ An *archive* is the continuous backup for point-in-time recovery. Valid checksum
 For a group that only other nodes hold, it relies on the archive lag that those nodes report.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import sys

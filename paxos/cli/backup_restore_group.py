@@ -1,7 +1,5 @@
 """``paxos backup restore --as``: brings one group back under a new name, in the running cluster."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import sys

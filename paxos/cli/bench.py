@@ -1,7 +1,5 @@
 """``paxos bench``: starts nodes on this machine, proposes values at one of them, and measures the speed."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib.util

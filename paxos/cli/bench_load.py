@@ -1,7 +1,5 @@
 """The load of ``paxos bench``. Tasks in the process of a node propose or read values. Each task has one call in flight."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

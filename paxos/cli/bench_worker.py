@@ -7,8 +7,6 @@ After the warm-up of a load, the process writes the event ``opened``. It starts 
 So the parent process can first ask all nodes for their status, which is slow if they have many groups.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import importlib

@@ -1,7 +1,5 @@
 """``paxos certs``: makes an authority and the certificates of nodes or clients, or a shared secret."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -4,8 +4,6 @@ A command reads the settings only for values that its own arguments do not suppl
 options as arguments. They are kept in the ``meta`` of click's context, which also caches the settings and the imported classes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

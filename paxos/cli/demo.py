@@ -1,7 +1,5 @@
 """``paxos demo``: runs a class on three nodes, writes, kills the leader, and checks that no write was lost."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect
@@ -14,7 +12,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 from rich.console import Console
@@ -26,8 +24,6 @@ import paxos
 from paxos.cli.demo_app import Shop
 from paxos.cli.demo_processes import NodeProcess, cancel_on_sigterm, write_settings
 from paxos.cli.params import json_option
-
-T = TypeVar("T")
 
 NODE_COUNT: Final = 3
 APP: Final = f"{Shop.__module__}:{Shop.__name__}"
@@ -230,7 +226,7 @@ class Demo:
             await self._read_statuses()
             await asyncio.sleep(_POLL_SECONDS)
 
-    async def _until(self, what: str, condition: Callable[[], T | None]) -> T:
+    async def _until[T](self, what: str, condition: Callable[[], T | None]) -> T:
         """Asks the nodes for their status until ``condition`` returns a true value. Returns this value.
 
         ``what`` describes the condition, for the error message.

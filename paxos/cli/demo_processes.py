@@ -1,7 +1,5 @@
 """The nodes of ``paxos demo``. They are child processes, and end together with the command."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

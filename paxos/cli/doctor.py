@@ -1,7 +1,5 @@
 """``paxos doctor``: checks whether a machine is fit to run a node."""
 
-from __future__ import annotations
-
 import json
 import logging
 import resource

@@ -1,7 +1,5 @@
 """``paxos export``: writes the tables of a group to a file that other programs can read."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import nullcontext
 from pathlib import Path

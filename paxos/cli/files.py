@@ -1,7 +1,5 @@
 """Progress bars, errors about paths, and clean-up for the subcommands that read or write large files."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Finds the user's typed classes for a group of a running cluster."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import redirect_stdout
 from typing import Any

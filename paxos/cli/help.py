@@ -1,7 +1,5 @@
 """``paxos help``: shows the guides that messages and alarms name."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 import click

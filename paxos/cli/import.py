@@ -1,7 +1,5 @@
 """``paxos import``: reads and checks a whole file, compares it with the cluster, and only then writes it in pages."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``paxos init``: bootstraps a new cluster."""
 
-from __future__ import annotations
-
 import click
 
 import paxos

@@ -5,8 +5,6 @@ sets*: the rows that each call has changed. They can be replayed without the use
 commands themselves, as bytes. A *moment* is an instance or a time.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

@@ -4,8 +4,6 @@
 The *chain checksum* covers all chosen values below an instance.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 from collections.abc import Iterator
@@ -305,7 +303,7 @@ def _change(value: Value) -> dict[str, Any]:
     """Returns the members after a change. The record does not contain the members before the change."""
     try:
         change = value.change()
-    except (ValueError, struct.error):
+    except ValueError, struct.error:
         return {"malformed": len(value.data)}
     for row in change["members"]:
         del row["since"]  # this field of a change is not used

@@ -6,8 +6,6 @@ A *typed* group runs a ``Replicated`` class. Any other group runs a *state machi
 themselves.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import sys

@@ -15,8 +15,6 @@
 :func:`_has_explicit_address` tells the two cases apart.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -227,7 +225,7 @@ def running_cluster() -> str | None:
     """Returns the cluster id that the configured node reports, or None if that node does not answer."""
     try:
         return id_of(own_node().run(Operator.cluster_token)) or None
-    except (PaxosError, click.UsageError):
+    except PaxosError, click.UsageError:
         return None
 
 

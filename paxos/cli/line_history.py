@@ -1,7 +1,5 @@
 """The history of the lines that a user types into a shell."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

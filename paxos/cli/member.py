@@ -1,7 +1,5 @@
 """``paxos member``: changes the members of a running cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import json

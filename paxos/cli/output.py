@@ -4,8 +4,6 @@ A write to stdout or stderr may block forever, for example if the reader of a pi
 thread, the node would block, too.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import queue
@@ -92,7 +90,7 @@ def complain(line: str) -> None:
 def columns(rows: Sequence[Sequence[str]]) -> list[str]:
     """Returns the lines of a table. Unlike a ``rich`` table, it truncates no cell, and is fast even with 10,000 rows."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+    return ["  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows]
 
 
 def member_cells(member: dict[str, Any]) -> list[str]:

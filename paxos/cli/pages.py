@@ -1,7 +1,5 @@
 """Finds the pages of ``paxos help``. It needs no extra, so an operator can read them wherever the library is installed."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import itertools

@@ -1,8 +1,6 @@
 """Parsers for the values of options, such as addresses and clusters. They raise ``ValueError`` for a wrong value.
 :class:`paxos.ConfigError` is a subclass of ``ValueError``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
@@ -66,7 +64,7 @@ def parse_moment(text: str) -> int | datetime:
             time = datetime.fromisoformat(text)
         has_zone = not ago and time.tzinfo is not None
         local, time = time.astimezone(), time.astimezone(UTC)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ValueError(
             f"{text!r} is not an instance or time, such as 1003, 2026-12-27T09:14:03Z or '90m ago'"
         ) from None

@@ -1,7 +1,5 @@
 """``paxos recover``: builds a new cluster after a majority of the nodes was lost for good."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """``paxos run``: runs a node with the user's classes, SQLite databases and the Redis service, in any combination."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

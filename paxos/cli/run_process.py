@@ -5,8 +5,6 @@ again in the same process; an alarm sets it. With the option ``stop_delay``, the
 node reports that it is not ready, and goes on serving until the delay has passed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -15,7 +13,7 @@ import resource
 import signal
 import sys
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
 import paxos
 from paxos.api.node import on_waiting
@@ -27,11 +25,10 @@ from paxos.remote.server.rpc_handlers import problems_of
 
 logger = logging.getLogger("paxos")
 
-T = TypeVar("T")
 #: Prints a line to stdout.
-Say: TypeAlias = Callable[[str], None]
+type Say = Callable[[str], None]
 #: Runs a service until the event is set.
-Service: TypeAlias = Callable[[Say, asyncio.Event], Coroutine[Any, Any, None]]
+type Service = Callable[[Say, asyncio.Event], Coroutine[Any, Any, None]]
 
 #: Seconds between two checks of the node.
 WATCH_EVERY_SECONDS: Final = 1.0
@@ -184,7 +181,7 @@ async def opened(
         await node.close()
 
 
-async def until(ends: Sequence[asyncio.Event], work: Coroutine[Any, Any, T]) -> T | None:
+async def until[T](ends: Sequence[asyncio.Event], work: Coroutine[Any, Any, T]) -> T | None:
     """Returns the result of ``work``, or None if one of the events is set earlier."""
     task = asyncio.create_task(work)
     waits = [asyncio.create_task(event.wait()) for event in ends]

@@ -1,7 +1,5 @@
 """The port of ``paxos run`` for Redis clients."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -4,8 +4,6 @@ The keys are the arguments and options of :meth:`paxos.Node.open`, plus a few th
 user code, so the other commands can read the same file.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import difflib
 import functools
@@ -188,7 +186,7 @@ def _typed(annotation: Any, value: Any) -> Any:
         if annotation is int and text[-1:].upper() in _UNITS:
             return int(text[:-1]) * _UNITS[text[-1].upper()]
         return _WORDS[text.lower()] if annotation is bool else annotation(text)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise wrong from None
 
 

@@ -1,7 +1,5 @@
 """``paxos run`` tells systemd that the node has started, and the level of each line. Without systemd, it tells nothing."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,7 +1,5 @@
 """``paxos shell``: Python with a connected client and the user's classes."""
 
-from __future__ import annotations
-
 import ast
 import code
 import contextlib

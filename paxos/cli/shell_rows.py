@@ -1,7 +1,5 @@
 """Draws rows as tables, for ``paxos shell``."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping, Sequence
 from types import GeneratorType

@@ -1,7 +1,5 @@
 """``paxos sim``: runs a test with ``@simulate``, without pytest."""
 
-from __future__ import annotations
-
 import contextvars
 import inspect
 import traceback

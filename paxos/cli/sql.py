@@ -1,7 +1,5 @@
 """``paxos sql``: the commands for replicated SQLite databases."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from typing import Any

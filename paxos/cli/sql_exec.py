@@ -1,7 +1,5 @@
 """``paxos sql exec``: runs an unchanged Python program with replicated databases in place of its SQLite files."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sqlite3

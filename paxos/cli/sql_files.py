@@ -1,7 +1,5 @@
 """``paxos sql import`` and ``export``: copy a plain SQLite file into a replicated database, and back."""
 
-from __future__ import annotations
-
 import functools
 import os
 import sqlite3
@@ -9,7 +7,7 @@ import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import click
 
@@ -30,7 +28,7 @@ from paxos.sql.file import last_writer
 from paxos.sql.protocol import PAGE_BYTES
 from paxos.syscalls import sync_data
 
-_Progress: TypeAlias = Callable[[str, int, int], None]
+type _Progress = Callable[[str, int, int], None]
 
 #: Pages that are copied between two updates of the progress bar.
 _STEP_PAGES: Final = 1024

@@ -1,7 +1,5 @@
 """``paxos sql shell``: runs statements on a replicated SQLite database, and prints their rows."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import csv

@@ -1,7 +1,5 @@
 """``paxos status``: shows a running cluster on one screen. :mod:`paxos.node.status.overview` describes the data."""
 
-from __future__ import annotations
-
 import json
 import textwrap
 import time

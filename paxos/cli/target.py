@@ -3,8 +3,6 @@
 No option takes a password itself, because all users of a machine can see the arguments of a process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import functools
@@ -14,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 
@@ -33,8 +31,6 @@ from paxos.remote.rpc.missing_rights import socket_advice
 from paxos.remote.rpc.rpcs import RPCS
 from paxos.remote.rpc.user_credentials import UserCredentials
 from paxos.remote.server.acl_file import read_password
-
-_T = TypeVar("_T")
 
 #: Timeout in seconds for each connection step, and the extra wait after a call's own timeout. It allows for a struggling node.
 STEP_SECONDS: Final = 10.0
@@ -93,10 +89,10 @@ class Target:
         """Returns the keyword arguments for :func:`paxos.connect`."""
         return asdict(self.credentials)
 
-    def run(self, work: Callable[[Operator], Awaitable[_T]], late: str = "") -> _T:
+    def run[T](self, work: Callable[[Operator], Awaitable[T]], late: str = "") -> T:
         """Connects, and returns the result of ``work``. Raises RequestFailed; appends ``late`` if the outcome is unknown."""
 
-        async def connected() -> _T:
+        async def connected() -> T:
             async with Operator(await self._connect()) as client:
                 try:
                     return await work(client)

@@ -17,8 +17,6 @@ so no instance overtakes another one.
   which only the leader runs code. ``guard(f)`` calls ``f``, and turns an unexpected exception into an alarm.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections import deque

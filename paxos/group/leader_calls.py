@@ -1,7 +1,5 @@
 """Calls that only the leader of a group can answer: the hand-over of its leadership, timestamps, and the length of leases."""
 
-from __future__ import annotations
-
 import contextlib
 from functools import partial
 

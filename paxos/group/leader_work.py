@@ -1,7 +1,5 @@
 """The work that the Python code of a node does for a group only while it leads. A group of bytes has none."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from paxos.errors import SchemaDiffers

@@ -9,7 +9,5 @@ the log. Clients get linearizable results at every node, unless the server was m
 # batcher, transactions                 pass the commands to the node
 # machine, snapshot_format              the replicated dictionary, and its checkpoints
 
-from __future__ import annotations
-
 from paxos.kv.machine import KvStateMachine as KvStateMachine
 from paxos.kv.server import KvServer as KvServer

@@ -1,7 +1,5 @@
 """Decides who may use the port for Redis clients."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from paxos.kv.command_table import RIGHTS

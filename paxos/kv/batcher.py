@@ -10,8 +10,6 @@ A read of a key whose deadline may have passed also becomes a transaction. The f
 decides whether the key has expired (rule 50).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

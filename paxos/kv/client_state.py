@@ -1,7 +1,5 @@
 """The state of one connection that its commands read and change: the user, the settings, and the transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol

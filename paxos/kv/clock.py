@@ -4,8 +4,6 @@ The last instance of an idle group is old, so its time does not say whether a ke
 only decides whether a read must wait for a new instance (rule 50).
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

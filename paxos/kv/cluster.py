@@ -8,8 +8,6 @@ Each node writes its own address to the state machine that has the keys, where t
 see :func:`offer_address`.
 """
 
-from __future__ import annotations
-
 from binascii import crc_hqx
 from typing import TYPE_CHECKING, Final, cast
 

@@ -12,14 +12,12 @@ of the connection, and the arguments of the command. The handler returns one of 
 The handlers find all errors that do not depend on the data. So a command with such an error is not written to the log.
 """
 
-from __future__ import annotations
-
 import fnmatch
 import re
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 from paxos.kv import cluster
 from paxos.kv import values as v
@@ -32,9 +30,9 @@ from paxos.kv.resp_replies import OK, PONG, ErrorReply, Local, Map, Reply, Statu
 from paxos.kv.transactions import NO_VERSION, Transaction
 from paxos.remote.server.users import CATEGORIES, DEFAULT, NOBODY
 
-Args: TypeAlias = list[bytes]
-Entry: TypeAlias = bytes | Local | Work | Transaction
-Handler: TypeAlias = Callable[[Session, Args], Entry]
+type Args = list[bytes]
+type Entry = bytes | Local | Work | Transaction
+type Handler = Callable[[Session, Args], Entry]
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,8 +12,6 @@ A connection's *account* is its entry in that budget, and its user's *share* is 
 behind* if their commands are still in flight after their connection has ended. The *tunnel* is the TLS layer, if there is one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

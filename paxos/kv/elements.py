@@ -1,7 +1,5 @@
 """The Redis list type."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Final

@@ -1,7 +1,5 @@
 """The text of ``INFO``: the sections that Redis clients read, and a section ``paxos`` about this node."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -1,7 +1,5 @@
 """The commands of Redis 7.0 that this service lacks. Errors distinguish them from typos, and ACL files may name them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _NAMES: Final = b"""

@@ -16,8 +16,6 @@ The *agreed time* is the wall-clock timestamp that the log records for an instan
 time* is its monotonic counterpart, which timers use.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice

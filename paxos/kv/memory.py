@@ -4,8 +4,6 @@ Each node must hold all data, so the smallest node decides. Each node proposes t
 take. The state machine keeps the smallest proposal, until an operator chooses a limit.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING, Final, cast
 

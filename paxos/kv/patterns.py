@@ -1,7 +1,5 @@
 """The patterns of ``SCAN … MATCH``, with the syntax of Redis."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import Final

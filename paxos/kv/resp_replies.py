@@ -6,10 +6,8 @@ the small classes here. Never change a reply after it was made, because several 
 A reply references large data without copying it. The reply is encoded only when the client is ready to receive it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 
 from paxos.kv.elements import Elements
 
@@ -67,7 +65,7 @@ class Unsure:
 
 
 #: The result of a command. None is the null reply.
-Reply: TypeAlias = "int | bytes | list[Reply] | Status | ErrorReply | Map | Part | Elements | NullArray | None"
+type Reply = int | bytes | list[Reply] | Status | ErrorReply | Map | Part | Elements | NullArray | None
 
 #: The reply of a command that has succeeded, and has no other result.
 OK: Final = Status(b"OK")

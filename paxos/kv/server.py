@@ -5,8 +5,6 @@ A command passes through :mod:`paxos.kv.connection` and :mod:`paxos.kv.batcher` 
 All objects belong to one event loop, and none of them is thread-safe.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket
@@ -130,7 +128,7 @@ class KvServer:
         uptime = time.monotonic() - self._started
         try:
             status = self.batcher.group.status().result()
-        except (NotAvailable, UnknownGroup):
+        except NotAvailable, UnknownGroup:
             # The group does not run on this node, so report no leader and no values.
             status = replace(
                 status_without_data(self.node.status().result()),

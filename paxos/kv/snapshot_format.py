@@ -20,11 +20,9 @@ Times are milliseconds since 1970. No bytes follow the last key. Equal states ha
 A later format gets a new version number.
 """
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass, field
-from typing import Final, TypeAlias
+from typing import Final
 
 from paxos import SnapshotReader, SnapshotWriter
 from paxos.kv.elements import Elements
@@ -47,7 +45,7 @@ _EXPIRES_FLAG: Final = 128
 #: Number of bytes to read or write at a time.
 _PIECE_BYTES: Final = 1 << 18
 
-Value: TypeAlias = bytes | bytearray | Elements
+type Value = bytes | bytearray | Elements
 
 #: Means "no memory limit". It is larger than any possible size.
 NO_LIMIT_BYTES: Final = (1 << 64) - 1

@@ -11,8 +11,6 @@ for these commands, and neither does a node that applies its log again after a r
 version of a key is a part of the transaction, and each node compares it with the version in its state.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from typing import Final

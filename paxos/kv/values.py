@@ -31,8 +31,6 @@ EXEC, an empty command marks the position of each read-only command; see :mod:`p
 A changed encoding needs a new version number.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Callable, Mapping, Sequence

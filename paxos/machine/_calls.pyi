@@ -2,13 +2,11 @@
 
 from collections.abc import Callable
 from types import GenericAlias
-from typing import Any, Generic, TypeVar, final
+from typing import Any, final
 
 from typing_extensions import disjoint_base
 
 __test__: dict[str, str]
-
-_R_co = TypeVar("_R_co", covariant=True)
 
 @disjoint_base
 class EncodedCall:
@@ -21,7 +19,7 @@ class EncodedCall:
     def data(self) -> bytes: ...
 
 @final
-class Query(EncodedCall, Generic[_R_co]):
+class Query[R](EncodedCall):
     """A call of a query, ready for ``node.read(Bank.balance("alice"))``."""
 
     def __class_getitem__(cls, item: Any, /) -> GenericAlias: ...

@@ -1,16 +1,12 @@
 """Random numbers that all nodes agree on (rule 37). The replay of old logs depends on these algorithms, so never change them."""
 
-from __future__ import annotations
-
 import bisect
 import hashlib
 import itertools
 import math
 import threading
 from collections.abc import Callable, Iterable, MutableSequence, Sequence
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 #: The threads that are in ``validate``. They must not draw numbers, or they would consume those of an instance on another thread.
 VALIDATING: Final[set[int]] = set()
@@ -67,13 +63,13 @@ class AgreedRandom:
         """Returns an integer from ``a`` to ``b``, inclusive."""
         return self.randrange(a, b + 1)
 
-    def choice(self, seq: Sequence[T]) -> T:
+    def choice[T](self, seq: Sequence[T]) -> T:
         """Returns one item. Raises IndexError if there is none."""
         if not len(seq):
             raise IndexError("cannot choose from an empty sequence")
         return seq[self._below(len(seq))]
 
-    def choices(self, population: Sequence[T], weights: Iterable[float] | None = None, *, k: int = 1) -> list[T]:
+    def choices[T](self, population: Sequence[T], weights: Iterable[float] | None = None, *, k: int = 1) -> list[T]:
         """Returns ``k`` items. An item may be drawn several times."""
         if weights is None:
             return [self.choice(population) for _ in range(k)]
@@ -82,7 +78,7 @@ class AgreedRandom:
             raise ValueError("each item needs one weight, and the sum of the weights must be finite and above 0")
         return [population[bisect.bisect(sums, self.random() * sums[-1], 0, len(sums) - 1)] for _ in range(k)]
 
-    def sample(self, population: Sequence[T], k: int) -> list[T]:
+    def sample[T](self, population: Sequence[T], k: int) -> list[T]:
         """Returns the items at ``k`` different indexes. Raises ValueError if there are fewer than ``k`` items."""
         if not isinstance(population, Sequence):
             raise TypeError(f"cannot draw from a {type(population).__name__}: give a list")

@@ -7,23 +7,19 @@ A *typed class* is a ``paxos.Replicated``: its methods are *commands*, which wri
 such a class. A *key* is the caller's idempotency key, and a *fingerprint* detects the reuse of a key for another value.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import cache
 from operator import itemgetter
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from paxos.alarm import ends_process
 from paxos.errors import ConfigError, InvalidValue, error_text
 from paxos.machine._calls import EncodedCall, Query, digests, key_bytes
 from paxos.machine.agreed_random import VALIDATING
 from paxos.machine.statemachine import NoMachine, StateMachine, calls_hook, command_check, unwrapped
-
-R_co = TypeVar("R_co", covariant=True)
 
 #: The key of a call, and its value as it was before ``validate``.
 Request = tuple[str | bytes, bytes]
@@ -40,7 +36,7 @@ class Permitted(bytes):
     """The query of a client that may make built-in queries."""
 
 
-class Command(EncodedCall, Generic[R_co]):
+class Command[R](EncodedCall):
     """A call of a command, ready for ``node.execute(Bank.transfer("alice", "bob", 10))``."""
 
     __slots__ = ()

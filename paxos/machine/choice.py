@@ -1,7 +1,5 @@
 """Finds the state machine for a call without ``machine``. A command or query goes to the state machine of its class."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from paxos.errors import ConfigError

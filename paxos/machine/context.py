@@ -1,7 +1,5 @@
 """The instance, the times, the version and the epoch of a group. A state machine reads them from ``self.paxos``."""
 
-from __future__ import annotations
-
 import decimal
 import uuid
 import weakref

@@ -1,11 +1,9 @@
 """Inspects a state machine class, for example for the versions that it supports, without calling its code."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import itertools
-import sys
+from annotationlib import Format, get_annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
@@ -54,22 +52,13 @@ def of_library(cls: type) -> bool:
 
 def signature_of(function: Callable[..., object]) -> inspect.Signature:
     """Returns the signature of a user's function, even if its annotations cannot be evaluated."""
-    if sys.version_info >= (3, 14):
-        import annotationlib
-
-        return inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
-    return inspect.signature(function)
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)
 
 
 @functools.lru_cache(maxsize=1024)
 def annotated_names(cls: type) -> frozenset[str]:
     """Returns the names that the body of one class annotates, even if their types cannot be evaluated."""
-    if sys.version_info >= (3, 14):  # annotations are no longer in the dict of the class
-        import annotationlib
-
-        return frozenset(annotationlib.get_annotations(cls, format=annotationlib.Format.FORWARDREF))
-    found = vars(cls).get("__annotations__")
-    return frozenset(found if isinstance(found, dict) else ())
+    return frozenset(get_annotations(cls, format=Format.FORWARDREF))
 
 
 def brief(value: object) -> str:

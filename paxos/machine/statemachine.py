@@ -1,13 +1,11 @@
 """The base class of state machines. Every node hands its state machine the same values in the same order."""
 
-from __future__ import annotations
-
 import inspect
 import io
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Never, Protocol, TypeAlias, get_args
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Never, Protocol, get_args
 from weakref import WeakSet
 
 from paxos.errors import ConfigError
@@ -28,7 +26,7 @@ class SnapshotWriter(Protocol):
 
 
 #: The guarantee of a read; see :meth:`paxos.Group.read`.
-Consistency: TypeAlias = Literal["linearizable", "lease", "stale"]
+Consistency = Literal["linearizable", "lease", "stale"]
 CONSISTENCIES: Final = get_args(Consistency)
 
 

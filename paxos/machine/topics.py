@@ -1,7 +1,5 @@
 """The topics and the limits of events, for typed classes and for state machines of bytes."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from paxos.machine.inspection import brief

@@ -18,8 +18,6 @@ Paxos, the log and the network. In a group, the main parts work together like th
 only through an :class:`Extension`. A state machine with *marks* keeps its state on disk, and stores its log position with it.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Mapping
 from functools import partial

@@ -4,8 +4,6 @@ The *coordinator* is the node with the lowest id. The *consent* is the request t
 and the XOR of the nodes' *incarnations*, which are the random ids of their data directories. The tool polls until all are done.
 """
 
-from __future__ import annotations
-
 import operator
 import os
 import socket

@@ -1,7 +1,5 @@
 """Warns that a certificate expires soon, and gives each port new certificates and secrets when their files change."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -1,7 +1,5 @@
 """Lets the calls that are in flight end before a node closes, so that their outcomes are known."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

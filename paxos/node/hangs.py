@@ -4,8 +4,6 @@ The engine notices that Python is stuck, and gives up its leaderships. But only 
 the GIL, this module cannot run, and the native thread names the call: see ``native/engine/_running.pyx``.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 import traceback

@@ -15,8 +15,6 @@ The request carries the *cluster token* (the random identity of a cluster) that 
 cluster never joins another one. Old data moves only after the cluster has admitted the node, and is never deleted (rule 63).
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

@@ -1,10 +1,8 @@
 """A shared time budget for background work: checks, balancing and statistics."""
 
-from __future__ import annotations
-
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Iterable, Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import Struct
 
@@ -20,7 +18,7 @@ SLICE_NS: Final = 2_000_000
 LONGEST_STEP_NS: Final = 5 * BUDGET_NS
 
 #: A kind of work. It does one step for a group, and returns whether the group needs another one, a second or more later.
-Work: TypeAlias = Callable[[GroupRuntime], bool | None]
+type Work = Callable[[GroupRuntime], bool | None]
 
 
 class _Step(Struct, frozen=True):

@@ -1,7 +1,5 @@
 """Checks the volume and the location of a data directory."""
 
-from __future__ import annotations
-
 import glob
 import os
 import re

@@ -16,8 +16,6 @@ Group 0 is the *first group*, which holds the members of the cluster and the tab
 ``f``, and turns an unexpected exception into an alarm.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections import deque

@@ -1,7 +1,5 @@
 """Opens a node on this machine: checks the environment, recovers the data directory, and starts the threads."""
 
-from __future__ import annotations
-
 import logging
 import os
 import resource

@@ -1,7 +1,5 @@
 """The parts that differ between a real node and a simulated one. :func:`paxos.node.assemble.assemble` builds both."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from mmap import mmap

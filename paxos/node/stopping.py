@@ -1,7 +1,5 @@
 """The steps before a node closes: it reports not ready, keeps serving for ``stop_delay``, and drains the calls in flight."""
 
-from __future__ import annotations
-
 from typing import Final
 from weakref import WeakKeyDictionary
 

@@ -1,7 +1,5 @@
 """Makes an authority and the certificates of nodes or clients, or a shared secret. It needs the extra ``cypaxos[cli]``."""
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 import os

@@ -1,7 +1,5 @@
 """Checks a machine before a node is deployed on it. Each check yields findings, and leaves nothing behind."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

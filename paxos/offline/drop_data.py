@@ -1,7 +1,5 @@
 """``paxos admin drop-data`` for a stopped lone node. It needs no class, and leaves the deletion to the next start (rule 90)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from paxos.errors import ConfigError

@@ -10,8 +10,6 @@ value lies in an instance in one of three ways:
 The nodes ignore a repeated call. This module tracks keys and batch numbers too, so that it can add a note to such a value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final

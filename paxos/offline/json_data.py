@@ -1,7 +1,5 @@
 """Turns a state, a row or a result, into data for JSON. The result is for people: it cannot be decoded."""
 
-from __future__ import annotations
-
 import array
 import enum
 import inspect
@@ -12,7 +10,7 @@ from collections import deque
 from collections.abc import Iterable, Mapping, Sequence, Set
 from contextlib import suppress
 from itertools import islice
-from typing import Any, TypeAlias
+from typing import Any
 
 from paxos.errors import ConfigError, listed
 from paxos.machine.statemachine import StateMachine
@@ -93,7 +91,7 @@ def _key(key: object) -> str:
 
 
 #: A path in a value: the path of its parent, and the last step. None is the whole value.
-_Path: TypeAlias = "tuple[_Path, object] | None"
+type _Path = tuple[_Path, object] | None
 
 
 def to_json(value: object, depth: int = MOST_LEVELS, rows: int | None = None, length: int | None = None) -> object:

@@ -1,8 +1,6 @@
 """Decodes and encodes the records of a log; see docs/internals/log-format.md. Recovery has already verified the
 checksums of the records."""
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -207,7 +205,7 @@ class Record:
         length."""
         try:
             return self._fields()
-        except (struct.error, ValueError):
+        except struct.error, ValueError:
             return {"malformed": len(self.body)}
 
     def _fields(self) -> dict[str, Any]:

@@ -4,8 +4,6 @@ The tools use this module to cut a history at a moment, or to list a range of it
 the leader's time in ns since 1970, or 0 if an instance has none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from os import PathLike

@@ -10,8 +10,6 @@ state. Its rehearsal replays the commands, and compares with these. The *revisio
 another revision are not compared. The *switch* is the upgrade to the newest version of the code.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager

@@ -8,8 +8,6 @@ state machines a group has. A *typed* group runs a ``Replicated`` class. Its log
 without that class. ``skips`` are the chosen values that an operator has told all nodes to leave out.
 """
 
-from __future__ import annotations
-
 import difflib
 import sys
 import tempfile
@@ -74,7 +72,7 @@ def _users_code(error_type: type[PaxosError], failure: str, advice: str = "") ->
     """Wraps exceptions of the user's code in ``error_type``. A ``sys.exit(0)`` in that code must not look like a success."""
     try:
         yield
-    except (PaxosError, KeyboardInterrupt):
+    except PaxosError, KeyboardInterrupt:
         raise
     except BaseException as error:
         if isinstance(error, SystemExit) and isinstance(error.code, int) and error.code > 128:  # from a signal

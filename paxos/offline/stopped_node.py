@@ -1,16 +1,12 @@
 """Reads the log of a stopped node: its segments, its records, and the state that the next start would find."""
 
-from __future__ import annotations
-
 import os
 import struct
 from array import array
-from collections.abc import Callable, Iterator
+from collections.abc import Buffer, Callable, Iterator
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, Final, Self
-
-from typing_extensions import Buffer
 
 from paxos.errors import ConfigError
 from paxos.group.checkpoints.files import freed_at

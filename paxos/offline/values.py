@@ -1,13 +1,10 @@
 """Reads chosen values by their instances, for programs. ``paxos inspect history`` prints the same values."""
 
-from __future__ import annotations
-
 import io
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TypeAlias
 
 from paxos.api.admin import open_values
 from paxos.api.group import FirstGroup, SyncFirstGroup
@@ -20,7 +17,7 @@ from paxos.offline.history import ONLY_THE_BEGINNING, HistoryEntry, history
 from paxos.offline.replay import GroupSource, StoredGroup
 from paxos.offline.stopped_node import StoppedNode
 
-_Source: TypeAlias = FirstGroup | SyncFirstGroup | str | os.PathLike[str]
+type _Source = FirstGroup | SyncFirstGroup | str | os.PathLike[str]
 
 
 def chosen_values(

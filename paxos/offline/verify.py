@@ -1,7 +1,5 @@
 """Reads every byte in a stopped node's directory. Reports all corruption, its effect at the next start, and what to do."""
 
-from __future__ import annotations
-
 import os
 import re
 from contextlib import closing

@@ -7,8 +7,6 @@ that they have changed. A chosen write set is *void*, and has no effect, if it w
 it follows. The *layout* is the schema in a state, which says how rows are encoded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial

@@ -10,8 +10,6 @@ has examples. The public commands and queries are those of ``Counter``, those of
 # base, handle                                       the base classes of the state machines, and of their callers
 # loop_or_thread                                     how a recipe waits, with asyncio or with threads
 
-from __future__ import annotations
-
 from paxos.recipes.counter import AsyncCounter, Counter, SyncCounter
 from paxos.recipes.dictionary import AsyncDict, AsyncWatch, Change, Dict, SyncDict, SyncWatch
 from paxos.recipes.jobs import Counts, DeadLetter, Job

@@ -4,13 +4,11 @@ A recipe is a ready-made replicated class, such as a lock or a queue. A state ma
 when it is due, and the node then calls ``wake``. So this module merges the timers of a class and of its recipes.
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 import typing
 from collections.abc import Iterator
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from paxos import InvalidValue, Replicated, Table, query
 from paxos.machine.inspection import annotated_names
@@ -18,8 +16,6 @@ from paxos.typed._calls import ANSWERING
 from paxos.typed.codec.hints import choices_of
 from paxos.typed.methods import Declaration
 from paxos.typed.tables.stored import copy_for
-
-K = TypeVar("K")
 
 #: Private names that several bases of a class may define without a conflict.
 _SHARED: Final = frozenset({"_abc_impl", "_became_ready", "_paxos_timers", "_paxos_urgent"})
@@ -60,7 +56,7 @@ class Recipe(Replicated):
         """Does nothing. :meth:`_item_bytes` encodes a call of this query to measure a value."""
 
 
-def schedule(times: Table[K, float], order: Table[tuple[float, K], None], key: K, at: float | None) -> None:
+def schedule[K](times: Table[K, float], order: Table[tuple[float, K], None], key: K, at: float | None) -> None:
     """Sets or removes the time of a key. ``order`` has the same content as ``times``, but the earliest time comes first."""
     if (before := times.get(key)) is not None:
         del order[before, key]

@@ -1,7 +1,5 @@
 """Named counters, replicated on all nodes."""
 
-from __future__ import annotations
-
 from typing import Final, overload
 
 from paxos import Group, SyncGroup, Table, command, query

@@ -4,18 +4,15 @@ Each change gets a rising number, and emits an event. A watch first lists the pr
 events since its first page; see ``_Listing``. Deadlines are in *steady time*, the monotonic clock that the log records.
 """
 
-from __future__ import annotations
-
 import base64
 import math
 import zlib
 from collections import deque
 from dataclasses import dataclass, replace
 from itertools import takewhile
-from typing import Annotated, Any, ClassVar, Final, Generic, Literal, Self, TypeAlias, cast, overload
+from typing import Annotated, Any, ClassVar, Final, Generic, Literal, Self, TypeVar, cast, overload
 
 import msgspec
-from typing_extensions import TypeVar
 
 from paxos import (
     ConfigError,
@@ -44,7 +41,7 @@ EXPIRED_KEYS_AT_ONCE: Final = 20
 _TOPIC: Final = "dict/"
 _NO_KEY: Final = "_"  # in a cursor; no key has this text in Base64
 
-Key: TypeAlias = Annotated[str, msgspec.Meta(max_length=1000)]
+Key = Annotated[str, msgspec.Meta(max_length=1000)]
 
 
 @dataclass(frozen=True)

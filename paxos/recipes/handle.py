@@ -1,9 +1,7 @@
 """The base class of the handles that call a recipe's state machine: at a node or at a client, with asyncio or with threads."""
 
-from __future__ import annotations
-
 import math
-from typing import Annotated, Any, Final, TypeAlias, TypeVar, cast
+from typing import Annotated, Any, Final, cast
 
 import msgspec
 
@@ -24,11 +22,9 @@ from paxos import (
 )
 from paxos.recipes.loop_or_thread import runner_for
 
-R = TypeVar("R")
-
-AnyGroup: TypeAlias = Group | SyncGroup
-AnySubscription: TypeAlias = Subscription | SyncSubscription
-Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0.1, le=365 * 86400)]
+type AnyGroup = Group | SyncGroup
+type AnySubscription = Subscription | SyncSubscription
+Seconds = Annotated[float, msgspec.Meta(ge=0.1, le=365 * 86400)]
 #: The errors after which a waiting recipe retries.
 TEMPORARY_ERRORS: Final = DiskFull, NotAvailable, OutcomeUnknown, Overloaded
 OVERLOAD_PAUSE_SECONDS: Final = 0.25
@@ -74,11 +70,11 @@ class Handle:
         self._machine = machine
         self._timeout = timeout
 
-    async def _execute(self, call: Command[R], key: str | bytes | None = None) -> R:
+    async def _execute[R](self, call: Command[R], key: str | bytes | None = None) -> R:
         called = self._group.execute(call, key=key, timeout=self._timeout, machine=self._machine)
         return cast("R", await self._runner.result(called))
 
-    async def _execute_patiently(self, call: Command[R]) -> R:
+    async def _execute_patiently[R](self, call: Command[R]) -> R:
         """For a caller that has come to wait, such as a worker. Overload ends it only at its timeout, with NotAvailable."""
         left, until = self._timeout, self._runner.now() + self._timeout
         while True:
@@ -91,11 +87,11 @@ class Handle:
                     raise NotAvailable(f"the group has had no capacity for {self._timeout:g} s: {error}") from error
             await self._runner.sleep(OVERLOAD_PAUSE_SECONDS)
 
-    async def _read(self, call: Query[R]) -> R:
+    async def _read[R](self, call: Query[R]) -> R:
         called = self._group.read(call, timeout=self._timeout, machine=self._machine)
         return cast("R", await self._runner.result(called))
 
-    async def _read_with_cursor(self, call: Query[R]) -> tuple[R, str]:
+    async def _read_with_cursor[R](self, call: Query[R]) -> tuple[R, str]:
         called: Any = self._group.read(call, timeout=self._timeout, machine=self._machine, with_cursor=True)
         return cast("tuple[R, str]", await self._runner.result(called))
 

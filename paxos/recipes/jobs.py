@@ -13,14 +13,11 @@ and a late ``take_job`` with it does nothing. Timers use *steady time*, the mono
 *paused* if it was restored as a copy; it then hands out no jobs.
 """
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import dataclass, field
-from typing import Annotated, Any, ClassVar, Final, Generic, TypeAlias
+from typing import Annotated, Any, ClassVar, Final, Generic, TypeVar
 
 import msgspec
-from typing_extensions import TypeVar
 
 from paxos import Table, command, query
 from paxos.recipes.base import Recipe, schedule
@@ -42,11 +39,11 @@ LONGEST_ERROR_CHARS: Final = 1000
 #: A list of dead letters stops once its items exceed this many bytes.
 LETTER_BYTES: Final = 1 << 20
 
-Name: TypeAlias = Annotated[str, msgspec.Meta(max_length=1000)]
-Ticket: TypeAlias = Annotated[str, msgspec.Meta(min_length=32, max_length=32)]
-Delay: TypeAlias = Annotated[float, msgspec.Meta(ge=0, le=365 * 86400)]
-Visibility: TypeAlias = Annotated[float, msgspec.Meta(ge=0.1, le=365 * 86400)]
-_Timer: TypeAlias = tuple[int, str]  # the kind, and the job, the ticket or the queue
+Name = Annotated[str, msgspec.Meta(max_length=1000)]
+Ticket = Annotated[str, msgspec.Meta(min_length=32, max_length=32)]
+Delay = Annotated[float, msgspec.Meta(ge=0, le=365 * 86400)]
+Visibility = Annotated[float, msgspec.Meta(ge=0.1, le=365 * 86400)]
+_Timer = tuple[int, str]  # the kind, and the job, the ticket or the queue
 _JOB, _TICKET, _WAIT_LIST, _RESUME = range(4)  # the kinds of timers
 
 

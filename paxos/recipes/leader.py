@@ -1,27 +1,23 @@
 """A job that runs on one node only."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 from paxos import ConfigError, Context, Group, Leader, NodeClosed, PaxosError, Refused, SyncGroup
 from paxos.machine.inspection import signature_of
 from paxos.recipes.handle import AnyGroup
 from paxos.recipes.loop_or_thread import finish, runner_for
 
-T = TypeVar("T")
-
 
 @overload
-def run_on_leader(
+def run_on_leader[T](
     node: Group, job: Callable[[int], Coroutine[Any, Any, T]], *, lease: float = 2.0
 ) -> Coroutine[Any, Any, T | None]: ...
 @overload
-def run_on_leader(node: SyncGroup, job: Callable[[int, threading.Event], T], *, lease: float = 2.0) -> T | None: ...
+def run_on_leader[T](node: SyncGroup, job: Callable[[int, threading.Event], T], *, lease: float = 2.0) -> T | None: ...
 def run_on_leader(node: AnyGroup, job: Callable[..., Any], *, lease: float = 2.0) -> Any:
     """Runs a job while this node is the leader. Call this function on every node. With asyncio, await it.
 

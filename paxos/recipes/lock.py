@@ -14,8 +14,6 @@ with each restore or recovery, and its fencing tokens are above those of earlier
 :class:`Lock` is the state machine. ``_Claim`` is the caller's side of one claim. ``_AnyLock`` maps ``with`` blocks to claims.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect
@@ -29,7 +27,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from itertools import islice
 from types import FrameType, TracebackType
-from typing import Annotated, Any, ClassVar, Final, TypeAlias, overload
+from typing import Annotated, Any, ClassVar, Final, overload
 
 import msgspec
 
@@ -58,8 +56,8 @@ from paxos.recipes.handle import (
 )
 from paxos.recipes.loop_or_thread import finish, runner_for
 
-Name: TypeAlias = Annotated[str, msgspec.Meta(max_length=1000)]
-ClaimId: TypeAlias = Annotated[bytes, msgspec.Meta(max_length=32)]
+Name = Annotated[str, msgspec.Meta(max_length=1000)]
+ClaimId = Annotated[bytes, msgspec.Meta(max_length=32)]
 
 #: The holder relies on only this fraction of the lease. The rest is a margin for the holder's clean-up and for clock drift.
 SURE_SHARE: Final = 0.75

@@ -4,8 +4,6 @@ A recipe is written once, as coroutines that await only a :class:`Runner`. The r
 suspending. So :func:`finish` can run such a coroutine to its end on the thread of the caller, without an event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -14,15 +12,12 @@ import math
 import os
 import threading
 import time
+from annotationlib import Format
 from collections.abc import Callable, Coroutine
-from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar, cast
+from typing import Any, Concatenate, Final, Protocol, cast
 
 from paxos import Group, SyncGroup
 from paxos.syscalls import monotonic, process_name, show_in_top
-
-P = ParamSpec("P")
-S = TypeVar("S")
-T = TypeVar("T")
 
 _tasks: Final[set[asyncio.Task[None]]] = set()  # an event loop refers to its tasks only weakly
 
@@ -141,7 +136,7 @@ def runner_for(group: Group | SyncGroup) -> Runner:
     raise TypeError(f"a recipe takes a node, a client or one of their groups, not {group!r:.80}")
 
 
-def finish(work: Coroutine[Any, Any, T]) -> T:
+def finish[T](work: Coroutine[Any, Any, T]) -> T:
     """Runs a coroutine to completion on this thread. The coroutine may await only the thread-based :class:`Runner`."""
     try:
         awaited = work.send(None)
@@ -151,12 +146,14 @@ def finish(work: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError(f"a recipe for threads has awaited {awaited!r:.80}, which needs an event loop")
 
 
-def blocking(method: Callable[Concatenate[S, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
+def blocking[S, **P, T](
+    method: Callable[Concatenate[S, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[Any, P], T]:
     """Derives a method for threads from the method for asyncio. ``blocking(AsyncDict[V].get)`` keeps the type of the values."""
 
     @functools.wraps(method)
     def derived(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return finish(method(self, *args, **kwargs))
 
-    derived.__signature__ = inspect.signature(method)  # type: ignore[attr-defined]
+    derived.__signature__ = inspect.signature(method, annotation_format=Format.STRING)  # type: ignore[attr-defined]
     return derived

@@ -6,8 +6,6 @@ repeats these steps for each group, which it calls a *tenant*:
     event -> _want_search -> _search -> _on_taken -> _carry_out (each effect) -> _on_success -> _acknowledge (in batches)
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import heapq
@@ -19,9 +17,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, overload
-
-from typing_extensions import TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, overload
 
 from paxos import (
     ConfigError,
@@ -421,7 +417,7 @@ class _Delivery:
             pass
         try:
             counts: Counts = await result(tenant.group.read(Outbox.count_jobs(_NAME), timeout=_TIMEOUT_SECONDS))
-        except (TypeError, VersionRefused):  # the group has no outbox, but a release may bring one
+        except TypeError, VersionRefused:  # the group has no outbox, but a release may bring one
             return 0
         return counts.ready
 

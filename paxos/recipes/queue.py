@@ -1,13 +1,9 @@
 """Named queues. Each item is delivered at least once: it is redelivered unless its worker acknowledges it in time."""
 
-from __future__ import annotations
-
 import math
 import os
 from types import TracebackType
-from typing import Any, Generic, Self, overload
-
-from typing_extensions import TypeVar
+from typing import Any, Generic, Self, TypeVar, overload
 
 from paxos import Group, SyncGroup, command
 from paxos.recipes.handle import AnyGroup, wait_limit

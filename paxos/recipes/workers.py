@@ -5,8 +5,6 @@ withdrawn, so that no job stays hidden. It is *unsure* if its ``take_job`` may s
 process or the leader cannot decode its item, as during a rolling upgrade.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math
@@ -14,9 +12,7 @@ import traceback
 import weakref
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final, Generic
-
-from typing_extensions import TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from paxos import (
     Applied,

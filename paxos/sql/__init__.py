@@ -5,8 +5,6 @@
 # session, write_lock, protocol           how a connection takes the write lock, and sends its changed pages
 # database, page_store, _tree             the state machine on each node, and its file of pages
 
-from __future__ import annotations
-
 from paxos.sql.connection import Connection, connect, uri
 from paxos.sql.database import Database
 from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable

@@ -1,12 +1,11 @@
 from collections.abc import Sequence
-from typing import TypeAlias
 
 from typing_extensions import disjoint_base
 
 from paxos.sql.store_file import StoreFile
 
 #: A tree: its hash, its location in the file, and the number of its pages. Only the location differs between nodes.
-_Root: TypeAlias = tuple[int, int, int]
+type _Root = tuple[int, int, int]
 
 @disjoint_base
 class Trees:

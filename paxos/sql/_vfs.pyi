@@ -1,12 +1,10 @@
 import sqlite3
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from typing_extensions import disjoint_base
 
 from paxos.sql._tree import Trees
-
-_F = TypeVar("_F", bound=Callable[..., Any])
 
 ROUTINES: dict[str, int]
 
@@ -106,7 +104,7 @@ def finalize(cursor: sqlite3.Cursor) -> None:
     If the reset commits the cursor's own statement and that commit fails, the next call raises the error.
     """
 
-def guarded(method: _F, gate_of: Callable[[Any], ConnectionGate]) -> _F:
+def guarded[F: Callable[..., Any]](method: F, gate_of: Callable[[Any], ConnectionGate]) -> F:
     """Wraps a method of sqlite3: it passes the gate, and raises the exception of the layer in place of "disk I/O error"."""
 
 def by_statement(query: Callable[..., Any], other: Callable[..., Any]) -> Any:

@@ -1,7 +1,5 @@
 """Group commit: autocommit writes of one process that build on each other, and are sent as one commit (rule 70)."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Sequence
 

@@ -5,8 +5,6 @@ admits one thread at a time. The wrapper ``guarded`` also replaces "disk I/O err
 has recorded. A *plain* connection is a ``sqlite3.Connection`` without these wrappers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import os
@@ -16,7 +14,7 @@ import sys
 from collections.abc import Callable
 from concurrent.futures import Future
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, Self
 from urllib.parse import quote, urlencode
 from weakref import WeakSet
 
@@ -26,7 +24,6 @@ from paxos.sql.file import OPTIONS, READS, DatabaseFile, opening
 from paxos.sql.protocol import LEASE_SECONDS
 from paxos.sql.write_thread import Definitions, WriteThread
 
-T = TypeVar("T")
 Reads = Literal["linearizable", "lease", "request", "stale"]
 _WRITES = re.compile(r"\s*(insert|update|delete|replace)\b", re.IGNORECASE).match
 _PRAGMA = re.compile(r"\s*pragma\b", re.IGNORECASE).match
@@ -88,7 +85,7 @@ def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: A
     if (limit := options.get("lock_timeout")) is not None:
         try:
             valid = LEASE_SECONDS[0] <= float(limit) <= LEASE_SECONDS[1]  # options from a SQLAlchemy URL are strings
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             valid = False
         if not valid:
             raise ValueError(
@@ -141,7 +138,7 @@ def _subclass(factory: type, ours: type) -> type:
     return type(factory.__name__, (factory, ours), names)
 
 
-def _guard(gate: str, names: str) -> Callable[[type[T]], type[T]]:
+def _guard[T](gate: str, names: str) -> Callable[[type[T]], type[T]]:
     """Returns a class decorator that routes the named methods, which call into SQLite, through the connection's gate."""
 
     def decorate(cls: type[T]) -> type[T]:
@@ -323,7 +320,7 @@ class Connection(sqlite3.Connection):
             if runner := self._paxos_runners.pop(os.getpid(), None):
                 runner.close()
 
-    async def run(self, function: Callable[..., T], /, *arguments: object) -> T:
+    async def run[T](self, function: Callable[..., T], /, *arguments: object) -> T:
         """Calls ``function(db, *arguments)`` on another thread, and returns its result after its changes are committed.
 
         All functions queued on this connection share one transaction, so many small writes need only one commit. Each has a
@@ -342,7 +339,7 @@ class Connection(sqlite3.Connection):
         """
         return await asyncio.wrap_future(self.submit(function, *arguments))
 
-    def submit(self, function: Callable[..., T], /, *arguments: object) -> Future[T]:
+    def submit[T](self, function: Callable[..., T], /, *arguments: object) -> Future[T]:
         """Like :meth:`run`, but for threads: returns a future.
 
         Call it from several threads only with ``check_same_thread=False``.

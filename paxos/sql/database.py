@@ -18,8 +18,6 @@ Each command changes the queue inside ``_changing``, which afterwards starts the
 ``_renew`` sets an owner's deadline and the ``busy`` flag. ``_note_contact`` records that the owner itself has sent a command.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -1,7 +1,5 @@
 """The SQLAlchemy driver ``sqlite+paxos``: the SQLite dialect, with replicated connections and transactions that cover reads."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The errors of a replicated database. Code that catches the errors of ``sqlite3`` catches these, too."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 

@@ -13,8 +13,6 @@ connection as a *guest*, which is a group commit (rule 70). A *plain* connection
 *gate* that serializes the calls of ours.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import errno
@@ -102,7 +100,7 @@ def _sql_error(what: str, error: Exception, address: str = "") -> sqlite3.Databa
 def _identity(file: int | str) -> tuple[int, int] | None:
     try:
         status = os.stat(file)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     return status.st_dev, status.st_ino
 

@@ -4,8 +4,6 @@ A store between transactions may lose its descriptors, and reopens them at its n
 one process cannot decide the result of a command.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import threading

@@ -1,7 +1,5 @@
 """Settings for Django and SQLAlchemy. Importing this module imports neither of them."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from paxos.remote.rpc.addresses import parse_endpoint

@@ -12,8 +12,6 @@ its slots are not reused. A sync writes a *durable head* to slot 1 or 2 in turn,
 Syncing and shrinking are generators, which :meth:`PageStore.step` advances in the background.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -1,7 +1,5 @@
 """The file at a redirected path. SQLite can neither read nor write it, and its error says why (rule 71)."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

@@ -8,8 +8,6 @@ An *owner* is such a process, named by a random number. Its *site* identifies th
 process's side. :class:`Watcher` is the node's side: it polls the bytes, and proposes ``renew`` or ``leave`` for their owners.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

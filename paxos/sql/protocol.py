@@ -4,8 +4,6 @@ A *base* identifies a state of the database; see :func:`following`. A *position*
 described at the method of the same name in :mod:`paxos.sql.database`.
 """
 
-from __future__ import annotations
-
 import enum
 import hashlib
 import struct

@@ -1,7 +1,5 @@
 """Turns the arguments of ``sqlite3.connect`` for a redirected path into those for its database."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos.sql._vfs import register

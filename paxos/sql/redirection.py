@@ -3,8 +3,6 @@
 The arguments of ``sqlite3.connect`` are rewritten for that path. Any other access to the path finds a placeholder.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from typing import Any

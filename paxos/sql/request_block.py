@@ -1,7 +1,5 @@
 """Blocks whose transactions share one linearizable read of each database (rule 68)."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -8,8 +8,6 @@ succeeds only on the base that it has read. A large commit is sent in *parts*. A
 writes of one process may share a commit: a *chain*, which the others join as *guests*; see :mod:`paxos.sql.commit_chain`.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import logging
@@ -20,7 +18,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from paxos.api.client import SyncClient, connect_sync, stay_at_node
 from paxos.errors import (
@@ -62,7 +60,6 @@ from paxos.sql.protocol import (
 from paxos.sql.write_lock import UNASKED_PAGES, WriteLocks
 from paxos.syscalls import has_greenlets
 
-T = TypeVar("T")
 _REFUSALS: Final = {
     WriteOutcome.OUTDATED: (
         "the database has changed since this transaction has read it, or the write lock was lost halfway. "
@@ -146,7 +143,7 @@ class _Shared:
         try:
             try:
                 answer = self.group.read(query, consistency="stale")  # a stale reader needs no majority
-            except (UnknownGroup, NotAvailable):  # this node may not know of a new group yet
+            except UnknownGroup, NotAvailable:  # this node may not know of a new group yet
                 answer = self.group.read(query)
         except (ConfigError, InvalidValue) as error:
             return str(error)
@@ -388,7 +385,7 @@ class SqlSession:
             time.sleep(_PAUSE_SECONDS)
         return again
 
-    def _patiently(self, call: Callable[..., T], *arguments: object) -> T:
+    def _patiently[T](self, call: Callable[..., T], *arguments: object) -> T:
         """Retries a call while the node is unavailable, even after an unknown outcome. So the call must change no page."""
         since = time.monotonic()
         while True:

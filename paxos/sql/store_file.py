@@ -1,7 +1,5 @@
 """The system calls of a store, the file of a database's pages. The simulator has a subclass with faults, and without threads."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -14,8 +14,6 @@ The active connection may invite waiting autocommit (*lone*) writes as *guests* 
 does not depend on the write lock: each commit names the state that it has read, its *base*, and fails if that is outdated.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import logging

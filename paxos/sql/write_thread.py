@@ -1,7 +1,5 @@
 """Many small writes in one transaction: the thread behind ``Connection.run``."""
 
-from __future__ import annotations
-
 import concurrent.futures  # load ThreadPoolExecutor lazily: unlike a client, it cannot load after main thread exit
 import sqlite3
 from collections import deque

@@ -10,8 +10,6 @@ imports each name on its first use, because a program that only runs a node does
 # _sim, _world, _wires, _simdisk       simulated time, network and disks, in native code
 # _checker, determinism                check the rules of the protocol, and the user's state machine
 
-from __future__ import annotations
-
 import importlib
 from typing import TYPE_CHECKING
 

@@ -12,8 +12,6 @@ only the leader runs commands, and logs their changes as a *write set*. So those
 write set is *void*, and has no effect, unless it is applied to its *base*, the state from which it was computed.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 from collections import Counter
@@ -22,7 +20,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, cast
 
 from paxos.alarm import Alarm, Alarms
 from paxos.config import MAX_MEMBERS, ArchiveUrl, Options, Tuning
@@ -88,12 +86,12 @@ MARK_SNAPSHOT_AFTER_BYTES: Final = (1 << 12, 1 << 15, 1 << 22)
 SHARED_OPTIONS: Final = {"max_value": 1 << 16, "batch_bytes": 1 << 16, "batch_values": 4096}
 
 #: One state machine, or a mapping from ids to state machines.
-Machines: TypeAlias = StateMachine | Mapping[int, StateMachine]
+type Machines = StateMachine | Mapping[int, StateMachine]
 #: A function that returns the state machines for a node that is starting. Its arguments are the id of the node and the
 #: state machines that the node had before the restart (None at the first start).
-Factory: TypeAlias = Callable[[int, Any], Machines]
+type Factory = Callable[[int, Any], Machines]
 #: The files of a simulated disk: (name, content).
-Disk: TypeAlias = list[tuple[str, bytes]]
+type Disk = list[tuple[str, bytes]]
 
 
 class Diverged(Violation):

@@ -4,8 +4,6 @@ A connection is a TCP-like stream: the bytes of each direction arrive in order, 
 write. The directions fail independently, so a request may reach its node long after its client has disconnected.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import math

@@ -6,8 +6,6 @@ each with a different seed for ``hash()``. The results of all replicas must be e
 ``digest()``, the digests must be equal too.
 """
 
-from __future__ import annotations
-
 import base64
 import importlib
 import importlib.util
@@ -311,7 +309,7 @@ def _load(name: str, file: str) -> ModuleType:
     if name != "__main__":
         try:
             spec = importlib.util.find_spec(name)
-        except (ImportError, ValueError):
+        except ImportError, ValueError:
             spec = None
         if spec is not None and spec.origin is not None and os.path.abspath(spec.origin) == file:
             return importlib.import_module(name)

@@ -9,14 +9,12 @@ clears this for the nodes that vote again as a new *incarnation*, that is, with 
 rotten. In ``GROUPS``, a group is a family of faults. Elsewhere in :class:`Faults`, it is a consensus group.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from paxos.errors import ConfigError, CorruptCheckpoint, PaxosError
 from paxos.group.leader_calls import hand_over
@@ -24,8 +22,6 @@ from paxos.group.system.folders import is_full_disk
 from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica, Violation
 from paxos.testing.simfolders import Image, image_of
 
-T = TypeVar("T")
-R = TypeVar("R")
 #: The maximum number of runs in the search for the faults that cause a failure.
 MAX_RUNS: Final = 200
 
@@ -149,7 +145,7 @@ def _transfers(dice: random.Random, length: int, mean_gap: int) -> list[Fault]:
     return [fault for fault in found if fault.at < length]
 
 
-def fewest(faults: Sequence[T], fails: Callable[[list[T]], R | None]) -> R | None:
+def fewest[T, R](faults: Sequence[T], fails: Callable[[list[T]], R | None]) -> R | None:
     """Looks for fewer faults that still cause a failure.
 
     ``fails`` runs the simulation with some of the faults, and returns the failure, or None. Returns the failure with the

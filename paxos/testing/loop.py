@@ -7,8 +7,6 @@ timeout has passed in simulated time. So nothing ever sleeps, and a run depends 
 There are no threads and no real file descriptors. ``asyncio.to_thread`` runs its function at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -19,17 +17,15 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Executor
 from operator import attrgetter
-from typing import Any, Final, TypeAlias, TypeVar, TypeVarTuple
+from typing import Any, Final
 
 from paxos.errors import PaxosError
 from paxos.group.tasks.completion import complete_with
 from paxos.testing._sim import World
 from paxos.testing.simthread import RUNNING, SimThread
 
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 #: Connects a new protocol to a path. Returns the transport and the protocol, or None if the path is not a simulated one.
-Connect: TypeAlias = Callable[[Callable[[], Any], str], Awaitable[tuple[Any, Any] | None]]
+type Connect = Callable[[Callable[[], Any], str], Awaitable[tuple[Any, Any] | None]]
 
 SECOND: Final = 1_000_000_000
 #: The shortest simulated time (ns) that one iteration of the loop takes. Because of this minimum, time also passes
@@ -255,7 +251,9 @@ class SimLoop(asyncio.SelectorEventLoop):
             raise NotSimulated(f"a simulated event loop has no socket {path!r}; get a client from cluster.connect()")
         return made
 
-    def run_in_executor(self, executor: Executor | None, func: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
+    def run_in_executor[*Ts, T](
+        self, executor: Executor | None, func: Callable[[*Ts], T], *args: *Ts
+    ) -> asyncio.Future[T]:
         """Runs the function at once, without a thread. With threads, the order of events would not depend only on the
         seed."""
         future: asyncio.Future[T] = self.create_future()

@@ -4,12 +4,10 @@ pytest loads this module in every project where the package is installed. So the
 The first test that uses the simulator loads it.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterator
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -19,7 +17,7 @@ if TYPE_CHECKING:
     from paxos.testing.simcluster import SimCluster
     from paxos.testing.simulation import Report
 
-    MakeSimCluster: TypeAlias = Callable[..., SimCluster]
+    type MakeSimCluster = Callable[..., SimCluster]
 
 SETTINGS = pytest.StashKey[Settings]()
 

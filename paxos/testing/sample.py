@@ -1,7 +1,5 @@
 """The simulation that ``paxos sim`` runs by default. Use it as a template for your own class."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 

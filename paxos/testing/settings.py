@@ -3,8 +3,6 @@
 This module is separate from the simulator, so that the plugin can import it quickly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass

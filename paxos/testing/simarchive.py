@@ -1,7 +1,5 @@
 """The store of a simulated archive. It is in memory, whatever location the option ``archive`` names."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager

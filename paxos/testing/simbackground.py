@@ -1,7 +1,5 @@
 """The background work of a simulated node: timers, the threads of state machines, and the mirror."""
 
-from __future__ import annotations
-
 import itertools
 from collections import deque
 from collections.abc import Callable, Sequence

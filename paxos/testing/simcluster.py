@@ -7,8 +7,6 @@ Time, the network, the disks and process exits are simulated. All other code is 
 the same seed are equal, unless the test or a command uses real clocks, real chance or threads, or depends on the order of a set.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
@@ -16,7 +14,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack, cast
+from typing import TYPE_CHECKING, Any, Final, Self, Unpack, cast
 
 from paxos.alarm import Alarm
 from paxos.api.client import Client
@@ -56,7 +54,6 @@ if TYPE_CHECKING:
     from paxos.testing._sim import SimEngine
     from paxos.testing.cluster import Watched
 
-T = TypeVar("T")
 #: A function that is called with the cluster and the id of a node that has just applied an instance. It raises an error
 #: or returns False if the invariant does not hold.
 Invariant = Callable[["SimCluster", int], object]
@@ -347,7 +344,7 @@ class SimCluster:
 
     # -- running
 
-    def run(self, work: Coroutine[Any, Any, T], *, limit: float | None = None) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T], *, limit: float | None = None) -> T:
         """Runs a coroutine to its end in simulated time, and returns its result.
 
         Before the first coroutine begins, the cluster is bootstrapped and elects a leader. Then the faults begin.
@@ -642,7 +639,7 @@ class SimCluster:
             if self._nodes and left > 0:
                 try:
                     return await write(self._dice.choice(self.nodes), left)
-                except (InvalidValue, Fenced, KeyReused):
+                except InvalidValue, Fenced, KeyReused:
                     raise
                 except OutcomeUnknown as error:
                     if not repeatable:

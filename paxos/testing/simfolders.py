@@ -4,8 +4,6 @@ The log and the checkpoints are on the simulated disk. The faults of that disk d
 loss of power and the loss of the whole disk.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import shutil
@@ -13,10 +11,10 @@ import tempfile
 import weakref
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 #: The content of a folder: the bytes of each file by its relative path. None stands for a folder.
-Image: TypeAlias = dict[str, bytes | None]
+type Image = dict[str, bytes | None]
 
 #: A folder in memory. A sync takes no time there.
 MEMORY: Final = "/dev/shm"

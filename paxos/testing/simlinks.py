@@ -1,11 +1,8 @@
 """The links between simulated nodes, as a test describes them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from itertools import permutations
-from typing import TypeAlias
 
 from paxos.errors import ConfigError
 
@@ -33,7 +30,7 @@ class Link:
 
 
 #: One link for all pairs of nodes, or links by pairs of node ids.
-Links: TypeAlias = Link | Mapping[tuple[int, int], Link]
+type Links = Link | Mapping[tuple[int, int], Link]
 
 
 def each_direction(links: Links, nodes: int) -> dict[tuple[int, int], Link]:

@@ -1,7 +1,5 @@
 """The Python thread of a simulated node. It does no work while it is paused, or while slow code keeps it busy."""
 
-from __future__ import annotations
-
 import asyncio
 from contextvars import Context, ContextVar, copy_context
 from typing import Final

@@ -10,15 +10,13 @@ Each seed is one run of a new cluster. Faults occur while the test runs. After t
 must catch up and agree. The report of a failure contains the command that repeats the failure.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Concatenate, ParamSpec, Protocol, Unpack, cast, runtime_checkable
+from typing import Any, Concatenate, Protocol, Unpack, cast, runtime_checkable
 
 from paxos.config import NodeOptions
 from paxos.errors import ConfigError, error_parts
@@ -31,8 +29,7 @@ from paxos.testing.simcluster import Invariant, SimCluster, fault_kinds, schedul
 from paxos.testing.simlinks import Links
 from paxos.testing.trace import write as write_trace
 
-P = ParamSpec("P")
-Body = Callable[Concatenate[SimCluster, P], Coroutine[Any, Any, object]]
+type Body[**P] = Callable[Concatenate[SimCluster, P], Coroutine[Any, Any, object]]
 
 
 @dataclass(slots=True)
@@ -90,7 +87,7 @@ class SimulationFailed(AssertionError):
 
 
 @runtime_checkable
-class Simulated(Protocol[P]):
+class Simulated[**P](Protocol):
     """A test that was decorated with ``@simulate``. pytest runs it like any test function, and you can call it
     yourself."""
 
@@ -282,7 +279,7 @@ def _seeds(seeds: int | Iterable[int]) -> Sequence[int]:
     return found
 
 
-def simulate(
+def simulate[**P](
     machine: StateMachineFactory | None = None,
     *,
     kinds: Mapping[str, StateMachineFactory] | None = None,

@@ -4,8 +4,6 @@ Each node has a track with its log writes, messages, elections and chosen instan
 message with its arrival. Another track shows the faults. Times are simulated.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,5 +1,5 @@
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar, final
+from typing import Any, final
 
 from typing_extensions import disjoint_base
 
@@ -9,8 +9,6 @@ from paxos.typed.codec.errors import Malformed
 from paxos.typed.declarations import ClassRules
 from paxos.typed.methods import Method
 from paxos.typed.tables._transaction import TableTransaction
-
-_T = TypeVar("_T")
 
 #: The queries that are running, by the id of their state machine.
 ANSWERING: dict[int, Method]
@@ -87,7 +85,7 @@ class CommandRunner:
     def wake(self, name: str, call: Callable[[], object]) -> None:
         """Runs a timer. Raises its exception after the undo, or NotUndone."""
 
-    def ask(self, call: Callable[[], _T]) -> _T:
+    def ask[T](self, call: Callable[[], T]) -> T:
         """Runs ``wake_at`` like a query."""
 
 @final

@@ -13,8 +13,6 @@ Two registries use the ``id()`` of the object as their key. ``bind`` fills ``TRA
 transaction. :func:`prepare` then fills ``BOOKKEEPING``. Both entries are removed when the object is collected.
 """
 
-from __future__ import annotations
-
 import weakref
 from typing import Any, Final
 

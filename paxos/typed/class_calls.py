@@ -1,7 +1,5 @@
 """Answers the kernel's questions about the calls of one class; see :class:`paxos.machine.calls.TypedCalls`."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

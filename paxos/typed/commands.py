@@ -5,10 +5,8 @@ makes a typed value for :meth:`paxos.Group.execute` or :meth:`paxos.Node.read`. 
 commands can call each other, and unit tests need no node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Generic, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, overload
 
 from paxos.errors import InvalidValue
 from paxos.machine._calls import Query
@@ -19,9 +17,6 @@ from paxos.typed.codec.errors import Malformed, MissingResource
 from paxos.typed.declarations import rules_of
 from paxos.typed.methods import Declaration
 from paxos.typed.tables.binding import bind
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 
 def command_in(machine_class: type[StateMachine], data: bytes) -> Command[Any]:
@@ -34,7 +29,7 @@ def command_in(machine_class: type[StateMachine], data: bytes) -> Command[Any]:
         raise InvalidValue(f"{data[:40]!r} is not a command of {machine_class.__name__}: {error}") from None
 
 
-class _Descriptor(Declaration, MethodOrMaker, Generic[P, R]):
+class _Descriptor[**P, R](Declaration, MethodOrMaker):
     """Called on the class, this method returns a description of the call. Called on an object, it runs as a plain method."""
 
     _makes: ClassVar[type]
@@ -59,7 +54,7 @@ class _Descriptor(Declaration, MethodOrMaker, Generic[P, R]):
         return self.in_transaction.__get__(machine)
 
 
-class CommandMethod(_Descriptor[P, R]):
+class CommandMethod[**P, R](_Descriptor[P, R]):
     _makes = Command
     is_query = False
 
@@ -72,7 +67,7 @@ class CommandMethod(_Descriptor[P, R]):
         def __get__(self, machine: Any, owner: type | None = None, /) -> Any: ...
 
 
-class QueryMethod(_Descriptor[P, R]):
+class QueryMethod[**P, R](_Descriptor[P, R]):
     _makes = Query
     is_query = True
 
@@ -86,9 +81,9 @@ class QueryMethod(_Descriptor[P, R]):
 
 
 @overload
-def command(function: Callable[Concatenate[Any, P], R], /) -> CommandMethod[P, R]: ...
+def command[**P, R](function: Callable[Concatenate[Any, P], R], /) -> CommandMethod[P, R]: ...
 @overload
-def command(
+def command[**P, R](
     *, raises: type[Exception] | tuple[type[Exception], ...] = ()
 ) -> Callable[[Callable[Concatenate[Any, P], R]], CommandMethod[P, R]]: ...
 def command(function: Any = None, /, *, raises: Any = ()) -> Any:
@@ -118,7 +113,7 @@ def command(function: Any = None, /, *, raises: Any = ()) -> Any:
     return lambda function: CommandMethod(function, declared)
 
 
-def query(function: Callable[Concatenate[Any, P], R], /) -> QueryMethod[P, R]:
+def query[**P, R](function: Callable[Concatenate[Any, P], R], /) -> QueryMethod[P, R]:
     """Makes a method of a :class:`Replicated` a query, which reads the state and must not change it.
 
     The parameters and the result need annotations. The caller of ``read`` gets a copy of the result.

@@ -8,8 +8,6 @@ classes on its allowlist. There are three such lists, each of which includes the
     known     and the classes of queries, results and exceptions              for results and queries
 """
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 from collections.abc import Collection, Iterator

@@ -1,11 +1,9 @@
 """The events of a typed state machine: their classes, and their bytes."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from paxos.machine.statemachine import StateMachine
 from paxos.machine.topics import Unfit, checked_data, checked_topic
@@ -16,7 +14,7 @@ from paxos.typed.codec.texts import path_to
 from paxos.typed.declarations import ClassRules, own_events, rules_of, subclasses
 
 #: The (module, name) of a state machine class, followed by those of its bases.
-ClassNames: TypeAlias = Sequence[tuple[str, str]]
+type ClassNames = Sequence[tuple[str, str]]
 
 _SCRIPT: Final = "__main__", "__mp_main__"
 

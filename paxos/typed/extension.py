@@ -1,7 +1,5 @@
 """This module is the :class:`paxos.node.cluster.extension.Extension` through which the kernel reaches typed classes."""
 
-from __future__ import annotations
-
 import decimal
 from collections.abc import Callable
 

@@ -7,8 +7,6 @@ for the *labels*: the encoded names of parameters and fields. They come from the
 ``pay(account,amount)``, and from the *layout* of an object, which names its class and its fields.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from functools import lru_cache
 from typing import Final

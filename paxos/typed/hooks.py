@@ -3,8 +3,6 @@
 A *hook* is a plain public method that a typed state machine inherits from the library, such as ``validate``.
 """
 
-from __future__ import annotations
-
 import inspect
 from typing import Final
 

@@ -13,8 +13,6 @@ It supplies its own default for a parameter that the call lacks. It ignores an u
 that at its default.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence

@@ -15,8 +15,6 @@ The *parts* of an exception are a plain tuple; see :func:`_exception_parts`. The
 be forged. So the decoder checks the parts, imports nothing, and rebuilds an exception only from classes that are already loaded.
 """
 
-from __future__ import annotations
-
 import builtins
 import contextlib
 import itertools
@@ -382,7 +380,7 @@ def _rebuild_exception(
             try:
                 values = {key: value(each) for key, each in attributes.items()}
                 return _new_exception(cls, arguments if is_raised_class else [text], values)
-            except (TypeError, ValueError, AttributeError, OverflowError):
+            except TypeError, ValueError, AttributeError, OverflowError:
                 continue  # a compiled class may need more than its arguments
     raise _NoResult(f"it has raised {classes[0][1]}: {text}. This process does not know that class")
 

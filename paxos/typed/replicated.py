@@ -1,7 +1,5 @@
 """State machines with typed methods instead of bytes; see :mod:`paxos.typed.commands`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from types import MappingProxyType

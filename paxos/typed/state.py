@@ -1,7 +1,5 @@
 """The state of a typed state machine: what it may contain, and its bytes in a checkpoint (rule 46)."""
 
-from __future__ import annotations
-
 import inspect
 import struct
 import sys

@@ -1,7 +1,5 @@
 """Lets a tool apply the write sets of a typed group without the user's code."""
 
-from __future__ import annotations
-
 from paxos.node.cluster.extension import Extension
 from paxos.typed import extension
 from paxos.typed.tables.applied_state import AppliedState

@@ -7,8 +7,6 @@ The *stored name* is the name in the data, which stays when the code renames a t
 returns a checksum with each row, and a change names the checksum that it expects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime
 from hashlib import blake2b

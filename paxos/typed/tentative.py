@@ -4,8 +4,6 @@ write_sets/_branch.pyx has one for each state machine. The *layout* is the store
 that go into the next write set.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """``Options`` declares each option. These tests try its checks, and compare it with the places that name options again."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import re

@@ -1,7 +1,5 @@
 """The type of an error tells the outcome, at a node and at a client. Errors can go to other processes."""
 
-from __future__ import annotations
-
 import asyncio
 import binascii
 import copy

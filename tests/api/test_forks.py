@@ -1,7 +1,5 @@
 """Processes that fork with an open node: the child cannot use the node, and does it no harm."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

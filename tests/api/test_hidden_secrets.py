@@ -1,7 +1,5 @@
 """No error quotes a password in an address, or a key that was given in place of its path."""
 
-from __future__ import annotations
-
 import base64
 import re
 import traceback

@@ -1,7 +1,5 @@
 """The public interface: its size, the classes for threads, and the event loop of a node."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import math

@@ -1,7 +1,5 @@
 """The logger ``paxos``: its records name the node, and other programs cannot silence it by accident."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Mistakes of new users: each works, or is one clear sentence at the place where it was made."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from pathlib import Path

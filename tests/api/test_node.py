@@ -1,7 +1,5 @@
 """The asyncio API on real engines: outcomes of proposals, calls to the state machine, and replay after a restart."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -1,7 +1,5 @@
 """The package as it is imported: what an import loads, and what happens where the package cannot be loaded."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

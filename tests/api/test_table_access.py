@@ -1,15 +1,12 @@
 """``group.tables``: rows are read and changed without the methods of their class."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, override
 
 import pytest
-from typing_extensions import override
 
 import paxos
 from drawn_values import module_of

@@ -1,7 +1,5 @@
 """Each exception of the user's code ends its call, on each path. No path takes it for an error of the library."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import uuid

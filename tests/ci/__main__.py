@@ -10,8 +10,6 @@
 When a step with sources has passed, its line in .ci/base changes. Commit that file, so that CI need not repeat the step.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import signal

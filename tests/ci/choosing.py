@@ -1,7 +1,5 @@
 """Decides which long steps a run takes. Only the contents of files count, so a checkout needs no history."""
 
-from __future__ import annotations
-
 import hashlib
 import subprocess
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Runs steps, stops them at a deadline or at Ctrl-C, and sums up what has happened."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

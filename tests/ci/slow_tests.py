@@ -3,8 +3,6 @@
 Cheap tests stay. The rest of the time goes to the tests that reach the most new lines of Python for their cost.
 """
 
-from __future__ import annotations
-
 import argparse
 import heapq
 import json

@@ -1,7 +1,5 @@
 """All work of CI: the steps that each check runs, and the one list of the long steps."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """The harness of ``make peers``. These tests do not build the Go drivers, because that takes minutes."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import os

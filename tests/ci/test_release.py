@@ -1,7 +1,5 @@
 """The parts of a release: its version, its dependencies, its notices, its wheels, and the workflows that build them."""
 
-from __future__ import annotations
-
 import ast
 import email
 import fnmatch

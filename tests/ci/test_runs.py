@@ -1,7 +1,5 @@
 """``.ci/run`` in a small tree, with steps that only note their names."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from dataclasses import replace

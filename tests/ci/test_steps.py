@@ -3,8 +3,6 @@
 The tests run each step with a ``make`` that only prints its commands, and look at these commands.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import shlex

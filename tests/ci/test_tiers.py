@@ -1,7 +1,5 @@
 """Each test is in one tier and in one part, and the quick tier has what it promises."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

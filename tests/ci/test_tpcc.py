@@ -1,7 +1,5 @@
 """The example of TPC-C, and the checks of its benchmark. ``test_peers.py`` runs it beside PostgreSQL."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The plugin of pytest that divides the tests: into the tiers of ``make test`` and ``make test-all``, and into parts for CI."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import shlex

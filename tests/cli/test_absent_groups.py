@@ -1,7 +1,5 @@
 """Each command works at a node that lacks a group, or names the nodes to ask."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

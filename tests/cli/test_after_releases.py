@@ -1,7 +1,5 @@
 """The commands that read old data, on a cluster that has an archive and has had three classes."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The command line itself: options, usage errors in one line, exit statuses, and help with an example."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """The commands authenticate and use TLS, and say what is missing if they cannot."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``paxos backup create``, ``paxos backup restore``, and the call ``BACKUP``."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

@@ -1,7 +1,5 @@
 """The commands find a node, its credentials, its data and its classes in the settings of ``paxos run``."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable

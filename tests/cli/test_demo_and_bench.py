@@ -1,7 +1,5 @@
 """The parts of demo and bench that need no processes."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

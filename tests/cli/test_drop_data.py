@@ -1,7 +1,5 @@
 """``paxos admin drop-data`` at a running node, and at a lone node that no longer starts (rule 90)."""
 
-from __future__ import annotations
-
 import io
 import os
 import shlex

@@ -1,7 +1,5 @@
 """``paxos export`` from each source, and what it leaves behind after an error."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """``paxos inspect verify``, ``paxos inspect log`` and ``INFO`` for a node with several groups."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -1,7 +1,5 @@
 """``paxos help`` shows each page that a message names, also from a wheel and without extras."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import re

@@ -1,7 +1,5 @@
 """Commands name a cluster by its id, and not by its whole token."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``paxos inspect state`` and ``paxos inspect history``: at a running node, on a directory, and on a backup."""
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import dataclasses

@@ -1,7 +1,5 @@
 """The tools that look at a state, with tables."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

@@ -1,7 +1,5 @@
 """``paxos status`` and ``paxos member`` against served clusters."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

@@ -1,7 +1,5 @@
 """``paxos member`` for a cluster with many groups."""
 
-from __future__ import annotations
-
 import concurrent.futures
 import contextlib
 from pathlib import Path

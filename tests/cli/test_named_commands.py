@@ -1,7 +1,5 @@
 """Each command and flag that a message, a help text or a page names exists. Otherwise its advice cannot be followed."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

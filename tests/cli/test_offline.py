@@ -1,7 +1,5 @@
 """``paxos inspect verify``, ``paxos inspect log`` and ``paxos admin checkpoint``, with good and with bad input."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

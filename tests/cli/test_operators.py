@@ -1,7 +1,5 @@
 """The commands for operators reach every group, and print what they have done."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

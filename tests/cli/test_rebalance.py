@@ -1,7 +1,5 @@
 """``paxos member rebalance``. tests/node/cluster/test_placing.py has the moves themselves."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

@@ -1,7 +1,5 @@
 """``paxos inspect rehearse``, on the data of a real node."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -12,10 +10,9 @@ import tempfile
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 import pytest
-from typing_extensions import override
 
 import paxos
 from commands import complaint, printed, session, shows

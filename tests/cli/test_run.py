@@ -1,7 +1,5 @@
 """The commands as a user runs them, with real processes, sockets and files."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import http.client
@@ -499,7 +497,7 @@ def processes_that_name(path: Path) -> list[int]:
         try:
             if entry.name.isdigit() and str(path).encode() in (entry / "cmdline").read_bytes():
                 found.append(int(entry.name))
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue  # it has ended since it was listed
     return found
 

@@ -1,7 +1,5 @@
 """What ``paxos run`` tells systemd. ``make test-pages`` tries the same with the real one."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

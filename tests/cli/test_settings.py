@@ -1,7 +1,5 @@
 """The settings of ``paxos run``: their sources, their names, and the mistakes that are refused."""
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 import re

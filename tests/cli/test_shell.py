@@ -1,7 +1,5 @@
 """``paxos shell``."""
 
-from __future__ import annotations
-
 import io
 import os
 import pty

@@ -1,7 +1,5 @@
 """``paxos sim`` as a user runs it."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``paxos status`` against real nodes. ``tests/node/status/test_overview.py`` has the verdicts."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

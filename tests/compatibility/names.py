@@ -5,8 +5,6 @@ A member of a class is public if the reference shows it. The directives in docs/
 To write ``names.txt`` again, run ``python tests/compatibility/names.py``.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import functools
@@ -15,6 +13,8 @@ import inspect
 import re
 import types
 import typing
+from annotationlib import Format, get_annotations
+from collections import ChainMap
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -82,13 +82,11 @@ def written(annotation: object) -> object:
     """An annotation as the source has it. Each Python prints evaluated annotations in its own way."""
     if annotation is inspect.Signature.empty:
         return annotation
-    text = getattr(annotation, "__forward_arg__", annotation)
-    assert isinstance(text, str), f"{annotation!r}: its module needs `from __future__ import annotations`"
-    return Text(text)
+    return Text(annotation)
 
 
 def signature(function: typing.Any) -> str:
-    found = inspect.signature(function)
+    found = inspect.signature(function, annotation_format=Format.STRING)
     parameters = [
         each.replace(
             annotation=written(each.annotation),
@@ -104,7 +102,7 @@ def member(found: typing.Any) -> str:
     if isinstance(found, classmethod | staticmethod):
         return f"{signature(found.__func__)} [{type(found).__name__}]"
     if isinstance(found, property):
-        return f": {written(found.fget.__annotations__['return'])} [property]"
+        return f": {written(get_annotations(found.fget, format=Format.STRING)['return'])} [property]"
     if isinstance(found, Declaration):
         return f"{signature(found.function)} [replicated]"
     if inspect.isdatadescriptor(found) or isinstance(found, types.WrapperDescriptorType):
@@ -168,15 +166,16 @@ def of_class(path: str, cls: type) -> Iterator[str]:
             if written_init if name == "__init__" else is_public and not any(hasattr(base, name) for base in foreign):
                 lines[name] = member(found)
         lines = dict.fromkeys(assigned(own), "") | lines
-        for name, annotation in inspect.get_annotations(own).items():
+        for name, annotation in get_annotations(own, format=Format.STRING).items():
             if not name.startswith("_"):
                 lines[name] = f": {written(annotation)}{lines.get(name, '')}"
     if dataclasses.is_dataclass(cls):
         fields = [field for field in dataclasses.fields(cls) if not field.name.startswith("_")]
         lines["__init__"] = f"({', '.join(field.name + '=' * field.kw_only for field in fields if field.init)})"
+        hints = ChainMap(*(get_annotations(each, format=Format.STRING) for each in cls.__mro__))
         for field in fields:
             if field.default is not dataclasses.MISSING:
-                lines[field.name] = f": {written(field.type)} = {shown(field.default)}"
+                lines[field.name] = f": {hints[field.name]} = {shown(field.default)}"
     promised = [name for name in sorted(lines) if is_shown(path, name) and not is_provisional(cls, name)]
     yield from (f"{path}.{name}{lines[name]}" for name in promised)
 

@@ -3,8 +3,6 @@
 ``record.py`` stores this for each release. A later build must give the same answers.
 """
 
-from __future__ import annotations
-
 import inspect
 import lzma
 import random

@@ -3,8 +3,6 @@
 Run it once for each release: ``PYTHONPATH=tests:tests/support .venv/bin/python -m promise.record``.
 """
 
-from __future__ import annotations
-
 import json
 import tarfile
 from pathlib import Path

@@ -4,8 +4,6 @@ This module stands for the code of a user, which a new release must run unchange
 new feature, add a kind, and check it only in the files of the releases that have it.
 """
 
-from __future__ import annotations
-
 import enum
 import sqlite3
 from collections.abc import Iterator

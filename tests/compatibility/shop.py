@@ -3,8 +3,6 @@
 The data of a release were written by ``FIRST``. A later release must serve them with that class, and with the next one.
 """
 
-from __future__ import annotations
-
 import queue
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

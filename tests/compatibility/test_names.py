@@ -1,7 +1,5 @@
 """No public name and no signature changes unnoticed."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Real processes of this release and of the next one share a cluster."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -3,8 +3,6 @@
 If a test here fails, nodes of two releases could not serve one group. CONTRIBUTING.md shows how to change a recipe.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import sys

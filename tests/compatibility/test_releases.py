@@ -3,8 +3,6 @@
 If a test here fails, your change would lock users out of their data. Keep the code that reads the old format.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -3,8 +3,6 @@
 So change neither these classes nor ``schema.json``. They have the forms that ``service.py`` lacks.
 """
 
-from __future__ import annotations
-
 import enum
 import json
 from collections import Counter, defaultdict, deque
@@ -12,20 +10,19 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
 from pathlib import Path
-from typing import Annotated, Any, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, NewType, NotRequired, TypeAliasType, TypedDict, TypeVar
 from uuid import UUID
 
 import attrs
 import msgspec
 import pydantic
-from typing_extensions import TypeAliasType
 
 import paxos
 from paxos.typed.releases.schema import Schema, declarations_of
 
 T = TypeVar("T", int, str)
 Id = NewType("Id", UUID)
-Pair = TypeAliasType("Pair", tuple[T, T], type_params=(T,))
+Pair = TypeAliasType("Pair", tuple[T, T], type_params=(T,))  # noqa: UP040 (as it was recorded)
 
 
 class Right(enum.Flag):

@@ -1,7 +1,5 @@
 """The versions in which this build talks to other nodes and to clients."""
 
-from __future__ import annotations
-
 import re
 
 from paxos.native.engine import formats

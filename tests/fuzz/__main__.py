@@ -1,7 +1,5 @@
 """The command behind ``make fuzz``. It runs one target after the other, each on one core."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

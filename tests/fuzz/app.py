@@ -63,7 +63,7 @@ class Refusal(Exception):
     pass
 
 
-class Naming(paxos.Replicated, Generic[TypeVar("T")]):
+class Naming(paxos.Replicated, Generic[TypeVar("T")]):  # noqa: UP046 (users also write this)
     """Its argument names classes, without a table."""
 
 

@@ -1,7 +1,5 @@
 """Inputs for the targets that run the state machines of ``app``. Those named ``large_`` have up to a megabyte."""
 
-from __future__ import annotations
-
 import array
 import enum
 import io

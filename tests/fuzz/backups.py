@@ -1,7 +1,5 @@
 """The target ``backups``."""
 
-from __future__ import annotations
-
 import io
 import struct
 import tempfile

@@ -3,8 +3,6 @@
 The C files of the library are those of ``make build``. So the fuzzer tests the code of a release.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import subprocess

@@ -3,8 +3,6 @@
 The first byte chooses the call, and the second one chooses how the client sends it. ``CUT`` separates the replies.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re
@@ -53,7 +51,7 @@ def _is_whole(data: bytes, number: int) -> bool:
     (parser := hiredis.Reader()).feed(data)
     try:
         parsed = parser.gets()
-    except (hiredis.ProtocolError, TypeError, MemoryError):
+    except hiredis.ProtocolError, TypeError, MemoryError:
         return False
     return type(parsed) is list and len(parsed) in (2, 3) and parsed[0] == number and not parser.has_data()
 

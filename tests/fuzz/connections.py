@@ -3,8 +3,6 @@
 The node serves many inputs, because a start takes as long as hundreds of them. So a failure may need earlier inputs, too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import shutil

@@ -1,7 +1,5 @@
 """Checks the time and the memory that one input takes, and makes large inputs from small ones."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from random import Random

@@ -3,8 +3,6 @@
 Arguments: harness, target, the settings as JSON, the path of the script, and the arguments of libFuzzer.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import importlib.util

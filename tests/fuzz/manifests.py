@@ -1,7 +1,5 @@
 """The target ``manifests``."""
 
-from __future__ import annotations
-
 import struct
 
 from paxos.errors import CorruptCheckpoint, StorageError
@@ -16,7 +14,7 @@ def manifests(data: bytes) -> None:
         data = data[:4] + struct.pack("<I", checksum(covered)) + covered
     try:
         manifest = Manifest.decode(data)
-    except (CorruptCheckpoint, StorageError):
+    except CorruptCheckpoint, StorageError:
         return
     assert manifest.encode() == data, "a manifest is written as it was read"
     manifest.inflated()

@@ -1,7 +1,5 @@
 """Valid inputs, from which the fuzzer starts. They follow a change of a format, and the corpus does not."""
 
-from __future__ import annotations
-
 import struct
 
 import frames as f

@@ -1,7 +1,5 @@
 """The fuzz targets. docs/internals/simulation.md says what each of them checks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

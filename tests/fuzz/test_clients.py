@@ -1,7 +1,5 @@
 """No reply crashes a client, or lets a call hang. ``make fuzz ARGS=replies`` tries more replies than these."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """CI does not run ``make fuzz ARGS=--planted``. These tests keep its bugs, and the nightly targets, up to date."""
 
-from __future__ import annotations
-
 import itertools
 from contextlib import closing
 from types import SimpleNamespace

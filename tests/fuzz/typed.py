@@ -1,7 +1,5 @@
 """The targets ``arguments``, ``values``, ``tables`` and ``changes``."""
 
-from __future__ import annotations
-
 import io
 from contextlib import suppress
 from functools import partial
@@ -101,7 +99,7 @@ def tables(data: bytes) -> None:
         assert all(each.rows.get(key) == row for key, row in found[:100]), "each row is found by its key"
     try:
         shop.restore(_stream(FORMAT, head, *pages))
-    except (ValueError, MissingResource):
+    except ValueError, MissingResource:
         return
     shop.snapshot(io.BytesIO())
     _use(shop.orders)

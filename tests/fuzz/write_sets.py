@@ -1,7 +1,5 @@
 """The target ``write_sets``. The target ``changes`` goes deeper into the rows of a write set."""
 
-from __future__ import annotations
-
 from functools import cache
 
 import paxos
@@ -32,7 +30,7 @@ def write_sets(data: bytes) -> None:
     restore(node, _first_checkpoint())
     try:
         node.apply(1, [(WRITE_SETS_ID, data.split(CUT))])
-    except (ValueError, paxos.ConfigError, paxos.UnknownVersion):
+    except ValueError, paxos.ConfigError, paxos.UnknownVersion:
         assert node.failed is not None, "an operator can skip the record"
         return
     restore(restored, saved(node))

@@ -1,7 +1,5 @@
 """Alarms: each is a line in the log, a count in the status and a call of `on_alarm`, even if that call fails."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import dataclasses

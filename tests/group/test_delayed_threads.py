@@ -4,8 +4,6 @@ Each run opens a node, calls it on many threads or tasks, and closes it. In each
 line.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import shutil

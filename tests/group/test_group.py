@@ -1,7 +1,5 @@
 """Bugs that once occurred between the core and the service, each with the smallest case that shows it."""
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import concurrent.futures

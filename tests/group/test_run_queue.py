@@ -1,7 +1,5 @@
 """The typed groups of a node share its thread fairly, and leases wait behind one command at most (rule 91)."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """Runs tests that call ``with_server`` on both event loops, because their transports differ in details."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Passwords, rights, the limits for unauthenticated clients, and protected mode."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import socket

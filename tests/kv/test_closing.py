@@ -1,7 +1,5 @@
 """The server closes while a client connects."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Clients of Redis Cluster: each node has all slots, and names the other nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Keys with deadlines: only an applied instance expires a key, and for good (rule 50). Also the other commands for caches."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

@@ -1,7 +1,5 @@
 """A few bytes of one client must not freeze the server, or use up its memory."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -1,7 +1,5 @@
 """The service on a real node, beside a real Redis, and below Django."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """How the key-value service accepts its clients."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """The state machine of the key-value service, and the values that it applies."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 

@@ -1,7 +1,5 @@
 """The memory limit: all nodes count the same, writes are refused in time, and the data can always be deleted."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The order of keys, and the patterns of SCAN, against models."""
 
-from __future__ import annotations
-
 import fnmatch
 import random
 import sys

@@ -1,7 +1,5 @@
 """The server on a real socket, with a fake node: order, errors, limits, and the first commands of real clients."""
 
-from __future__ import annotations
-
 import asyncio
 
 import hiredis

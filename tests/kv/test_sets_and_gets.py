@@ -1,7 +1,5 @@
 """The fast path of the service must behave like the general path."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sys

@@ -1,8 +1,6 @@
 """Snapshots of the key-value service: all types are restored, equal states give equal bytes, and wrong bytes are
 refused."""
 
-from __future__ import annotations
-
 import io
 import random
 import struct
@@ -156,7 +154,7 @@ def test_each_changed_bit_gives_another_state_or_an_error() -> None:
             changed = data[:at] + bytes([data[at] ^ 1 << bit]) + data[at + 1 :]
             try:
                 machine = restored(changed)
-            except (MalformedSnapshot, UnsupportedSnapshot):
+            except MalformedSnapshot, UnsupportedSnapshot:
                 continue
             assert snapshot(machine) == changed
 
@@ -172,7 +170,7 @@ def test_random_bytes_are_refused_and_leave_the_state_unchanged(data: bytes) -> 
     for start in (b"", head(0)[:8], head(2)):
         try:
             KvStateMachine().restore(io.BytesIO(start + data))
-        except (MalformedSnapshot, UnsupportedSnapshot):
+        except MalformedSnapshot, UnsupportedSnapshot:
             with pytest.raises((MalformedSnapshot, UnsupportedSnapshot)):
                 machine.restore(io.BytesIO(start + data))
             assert snapshot(machine) == snapshot(WHOLE)

@@ -1,7 +1,5 @@
 """TLS on the port for Redis clients."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

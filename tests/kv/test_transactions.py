@@ -1,7 +1,5 @@
 """Transactions: all or nothing, at one place of the log, and not if a watched key has changed."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

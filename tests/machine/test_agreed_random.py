@@ -1,7 +1,5 @@
 """``self.paxos.random`` and ``self.paxos.uuid4()`` (rule 37)."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import io

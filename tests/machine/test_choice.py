@@ -1,7 +1,5 @@
 """A command or query finds its state machine by its class, in the same way at a node and at a client."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The digest of a typed state finds each difference, and never accuses a correct node (rule 19)."""
 
-from __future__ import annotations
-
 import enum
 import io
 import uuid
@@ -11,12 +9,11 @@ from decimal import Decimal
 from fractions import Fraction
 from functools import cached_property
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 import attrs
 import pydantic
 import pytest
-from typing_extensions import override
 
 import paxos
 from other_pythons import OTHERS, output_of

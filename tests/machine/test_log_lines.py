@@ -1,11 +1,9 @@
 """A replay does not repeat the log lines of commands and timers."""
 
-from __future__ import annotations
-
 import logging
+from typing import override
 
 import pytest
-from typing_extensions import override
 
 import paxos
 from paxos.testing import SimCluster

@@ -1,11 +1,9 @@
 """A replica and a bootstrap for tests, without a running node. Python calls each step."""
 
-from collections.abc import Iterable, Sequence
-from typing import Any, Self, TypeAlias, final
+from collections.abc import Buffer, Iterable, Sequence
+from typing import Any, Self, final
 
-from typing_extensions import Buffer
-
-_Effect: TypeAlias = tuple[Any, ...]
+type _Effect = tuple[Any, ...]
 
 def highest_common_version(one: tuple[int, int], other: tuple[int, int]) -> int:
     """Returns the highest version that two nodes both speak, or 0 if there is none. Each argument is

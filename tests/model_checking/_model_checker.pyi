@@ -1,9 +1,9 @@
 """Breadth-first search over all states of three real cores in a small scope. Use it through ``model_checking.explore``."""
 
 from collections.abc import Sequence
-from typing import Self, TypeAlias, final
+from typing import Self, final
 
-_Step: TypeAlias = tuple[int, str, int, bytes | None, list[tuple[int, bytes]], dict[int, bytes], bool]
+type _Step = tuple[int, str, int, bytes | None, list[tuple[int, bytes]], dict[int, bytes], bool]
 
 WRONGS: dict[int, str | None]
 SHORTCUTS: dict[int, str]

@@ -5,19 +5,16 @@ so the others know nothing of it. The talk is often cut after a few frames or in
 depose a leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from random import Random
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from model_checking._bare_cluster import FRAMES, BareCluster, Node
 from model_checking.schedules import Move, Schedule, play
 
 __all__ = ["Adversary", "Plot", "Tactics", "draw_tactics"]
 
-T = TypeVar("T")
 
 #: A leader with a read loses these frames, because they would tell it what it has missed.
 NEWS: Final = "accept,accepted,learn,learned,prepare"
@@ -273,7 +270,7 @@ class Adversary:
     def _chance(self, share: float) -> bool:
         return self._dice.random() < share
 
-    def _any(self, choices: Iterable[T], otherwise: T) -> T:
+    def _any[T](self, choices: Iterable[T], otherwise: T) -> T:
         listed = list(choices)
         return self._dice.choice(listed) if listed else otherwise
 

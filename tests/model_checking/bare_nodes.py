@@ -1,7 +1,5 @@
 """Real engines with their logs in the simulator, for schedules with several groups."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 

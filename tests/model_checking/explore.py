@@ -89,8 +89,6 @@ The model has no timers besides the events above. It also has no checkpoints, le
 either complete or missing. The tests of the log cover corrupt and incomplete files.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import struct

@@ -13,8 +13,6 @@ A scope has not passed if it exceeds the limit of states, or never completes the
 search continues with its voters.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import sys

@@ -14,8 +14,6 @@ The search is exhaustive only in the faults. One seed decides on the delays, and
 docs/internals/simulation.md lists what is checked and what is left out.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections import Counter, deque

@@ -8,8 +8,6 @@ separates alternatives, and the search of ``explore_groups`` plays all their com
 The checks use only what the state machines compute, what the nodes send, and what callers see. They count majorities themselves.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable

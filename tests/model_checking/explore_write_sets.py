@@ -6,8 +6,6 @@ list of steps, and each step names a method ``do_...`` of ``World``. A step that
 tries each fault before each step. ``Walks`` draws long stories at random, and shortens one that fails.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass

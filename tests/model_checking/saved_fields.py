@@ -12,8 +12,6 @@ functions use:
 * If neither use a field, ``LEFT_OUT`` must say why the field does not matter. Otherwise the import fails.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from pathlib import Path

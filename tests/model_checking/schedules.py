@@ -8,8 +8,6 @@
 The first line has the arguments of ``BareCluster``, and each other line calls one of its methods: see _bare_cluster.pyi.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple

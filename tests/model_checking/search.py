@@ -10,8 +10,6 @@ does not spend its time on the states that are easy to reach. The idea is that o
 A violation shrinks to a short schedule, which ``schedules.replay`` plays in a test.
 """
 
-from __future__ import annotations
-
 import argparse
 import secrets
 import sys

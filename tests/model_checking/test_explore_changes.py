@@ -1,7 +1,5 @@
 """The generated scopes: each sequence of two changes of the voters among three nodes."""
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The scopes with two groups on one log, and those of the votes. The lists of mutants have the bugs that they must find."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The model checker of write sets. ``mutants_explored_write_sets`` has the bugs that it must find."""
 
-from __future__ import annotations
-
 import pytest
 
 from marks import long_cases, nightly

@@ -3,8 +3,6 @@
 explore.py describes the model.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

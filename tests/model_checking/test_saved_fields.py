@@ -1,7 +1,5 @@
 """The model checker reports every new field of a core that it does not save, in each struct of the core."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

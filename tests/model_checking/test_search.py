@@ -1,7 +1,5 @@
 """The guided search finds nothing in the real core, reaches each rare state, and finds the bugs that are put in on purpose."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from pathlib import Path

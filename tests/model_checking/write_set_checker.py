@@ -1,7 +1,5 @@
 """Checks the log of ``explore_write_sets``. It runs each call of a valid write set again, on plain objects."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, field

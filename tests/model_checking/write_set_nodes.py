@@ -3,8 +3,6 @@
 A node has the real code of write sets, between a fake engine and a fake log.
 """
 
-from __future__ import annotations
-
 import io
 from collections import deque
 from collections.abc import Callable

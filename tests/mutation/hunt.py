@@ -14,8 +14,6 @@ The simulator ignores the invariants of the core here, unless PAXOS_HUNT_INVARIA
 first, and nothing would test the checker.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import os
 import re

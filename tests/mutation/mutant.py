@@ -1,7 +1,5 @@
 """A mutant is a bug put in on purpose. ``mutants`` lists them, and ``mutating`` builds them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 __all__ = ["Mutant"]

@@ -4,8 +4,6 @@ Real systems had many of these bugs. If no test catches a mutant, some behaviour
 mutants.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

@@ -1,7 +1,5 @@
 """Mutants of the agreed time, the versions of the rules, and keys."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

@@ -1,7 +1,5 @@
 """Mutants that the workload ``events`` must catch: of the client, of the publisher and of the recipes."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

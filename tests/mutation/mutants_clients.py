@@ -1,7 +1,5 @@
 """Mutants of the writes and the rights of clients."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

@@ -1,7 +1,5 @@
 """Mutants of the checkpoints of large states."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

@@ -1,7 +1,5 @@
 """Bugs in the table of classes, and in the verdict on a new class."""
 
-from __future__ import annotations
-
 from mutation.mutant import Mutant
 
 _TEST = "test node/cluster/test_known_schemas.py::test_"

@@ -1,7 +1,5 @@
 """Mutants of the recipe Dict."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

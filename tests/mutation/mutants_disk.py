@@ -1,7 +1,5 @@
 """Mutants of states on disk that the workloads ``files`` and ``sql`` must catch."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The mutants of dropped data (rule 90)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

@@ -1,7 +1,5 @@
 """The mutants of the class that leads a group (rules 84 and 89)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

@@ -1,7 +1,5 @@
 """Mutants of events and their subscribers."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

@@ -1,7 +1,5 @@
 """Mutants of the expiry of keys in the key-value service."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

@@ -1,7 +1,5 @@
 """The mutants that ``explore_write_sets`` must find."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The mutants of flow control, and of the timers that follow it."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

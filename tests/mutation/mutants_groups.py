@@ -1,7 +1,5 @@
 """Mutants of the code for many groups on one node."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

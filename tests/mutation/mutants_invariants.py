@@ -1,7 +1,5 @@
 """Mutants that remove a refusal in front of an invariant. ``test_invariants.py`` shows that the invariant then stops them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

@@ -1,7 +1,5 @@
 """Mutants of the leadership: its version, leases and hand-overs."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

@@ -1,7 +1,5 @@
 """Mutants of the recipes ``Lock`` and ``run_on_leader``."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

@@ -1,7 +1,5 @@
 """Mutants of states on disk and their marks."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

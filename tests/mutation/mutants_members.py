@@ -1,7 +1,5 @@
 """Mutants of the membership: who votes, changes of the voters, and replaced nodes."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

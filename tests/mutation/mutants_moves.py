@@ -1,7 +1,5 @@
 """Mutants of the groups that leave a node, and return to it."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

@@ -1,7 +1,5 @@
 """Mutants of rules 88 and 91: slices, deadlines and admission control."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

@@ -1,7 +1,5 @@
 """Mutants of the state machine of ``paxos.sql``, and of its sessions."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

@@ -1,7 +1,5 @@
 """Mutants of reads without a log write (rule 20)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

@@ -1,7 +1,5 @@
 """Mutants of rules 87 and 78: requests, their receipts, and a busy leader."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

@@ -1,7 +1,5 @@
 """Mutants of running nodes: their checks, how promptly they answer, and bugs that only large clusters or long runs show."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

@@ -1,7 +1,5 @@
 """Bugs by which a release changes the meaning of a stored value, or loses it."""
 
-from __future__ import annotations
-
 from mutation.mutant import Mutant
 
 _CHANGES = "test typed/releases/test_schema_changes.py::test_"

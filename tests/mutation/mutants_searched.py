@@ -1,7 +1,5 @@
 """Mutants of the core that were planted to test the guided search. It must find each without a schedule made by hand."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

@@ -1,7 +1,5 @@
 """Mutants of the groups that come back under a new name."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

@@ -1,7 +1,5 @@
 """Mutants of the log that matter only at the end of a segment."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

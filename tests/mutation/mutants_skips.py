@@ -1,7 +1,5 @@
 """Mutants of the ways out of a failed state machine, such as skipping a value."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

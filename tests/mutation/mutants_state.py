@@ -1,7 +1,5 @@
 """Mutants of typed state machines: their state in checkpoints."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

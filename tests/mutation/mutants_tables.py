@@ -1,7 +1,5 @@
 """Bugs in tables and in their transactions."""
 
-from __future__ import annotations
-
 from mutation.mutant import Mutant
 
 _MODEL = "test typed/tables/test_table_model.py::test_"

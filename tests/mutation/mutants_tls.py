@@ -1,7 +1,5 @@
 """Mutants of TLS between nodes."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

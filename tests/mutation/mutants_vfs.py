@@ -1,7 +1,5 @@
 """Mutants of the layer below SQLite, and of the connections of ``paxos.sql``."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mutation.mutant import Mutant

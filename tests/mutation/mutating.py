@@ -3,8 +3,6 @@
 A built mutant is a copy of the package with some changed files. Changed Cython files are compiled.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

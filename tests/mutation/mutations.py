@@ -1,7 +1,5 @@
 """Lists all small changes of a Python file, by fixed rules. ``sampling`` draws some of them, and runs the tests on them."""
 
-from __future__ import annotations
-
 import ast
 import copy
 from collections.abc import Iterator

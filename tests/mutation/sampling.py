@@ -1,7 +1,5 @@
 """Draws a sample of generated mutants, runs the related tests of `make test-all` on each, and lists the survivors."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import hashlib

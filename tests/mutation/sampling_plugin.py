@@ -3,8 +3,6 @@
 Both use files in the working directory, which is a copy of the project.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import resource

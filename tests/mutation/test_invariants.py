@@ -1,7 +1,5 @@
 """Each invariant of the core stops a mutant. It ends a real process, but fails only the test in the simulator."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """``make faults`` must fail if the disks have a bug."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from pathlib import Path
 

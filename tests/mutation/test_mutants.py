@@ -1,7 +1,5 @@
 """The simulator, the model checker or a test must find every bug put in on purpose. ``make mutants`` runs all hunts."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The generator of mutants, and its verdicts."""
 
-from __future__ import annotations
-
 import zlib
 from pathlib import Path
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Calls that only Linux has lie in one place, and have replacements. ``PAXOS_PORTABLE=1 make test-all`` tests those."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

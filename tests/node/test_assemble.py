@@ -1,7 +1,5 @@
 """The consequences of groups that are all alike."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

@@ -1,7 +1,5 @@
 """A node that closes lets its calls end."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -1,7 +1,5 @@
 """Broken clusters, for somebody who has only the status: it names the cause on both sides, and its advice works."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shutil

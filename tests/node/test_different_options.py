@@ -1,7 +1,5 @@
 """Nodes of one cluster may have different options. No difference stops a node, or the cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

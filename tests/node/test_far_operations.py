@@ -1,7 +1,5 @@
 """The calls of an operator and the recipes work with their default time limits, on far links and on thin ones."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

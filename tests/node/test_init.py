@@ -1,7 +1,5 @@
 """``paxos init`` and the option ``auto_init``: no empty cluster by accident (rule 66)."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections import Counter

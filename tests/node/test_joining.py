@@ -1,7 +1,5 @@
 """The option ``join``: a node needs only the address of one member (rules 62 and 63)."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

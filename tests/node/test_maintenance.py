@@ -1,7 +1,5 @@
 """The budget of time for the maintenance of a node."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from types import SimpleNamespace

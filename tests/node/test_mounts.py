@@ -1,7 +1,5 @@
 """A node does not start without the volume of its data directory."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

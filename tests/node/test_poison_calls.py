@@ -1,7 +1,5 @@
 """Real processes of ``paxos run`` under a supervisor, with calls that block or end them."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

@@ -1,7 +1,5 @@
 """Three real processes with real sockets and files take writes and reads, with and without a majority."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

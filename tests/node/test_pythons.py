@@ -3,8 +3,6 @@
 ``make test-newest`` gives this test another Python; see ``other_pythons``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import subprocess

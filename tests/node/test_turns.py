@@ -1,7 +1,5 @@
 """A node that catches up leaves the event loop to its host. Only the state machine and the test advance the clock."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A node says what it waits for: the other nodes of a new cluster, or a state machine that hangs."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

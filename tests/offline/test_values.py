@@ -1,7 +1,5 @@
 """``chosen_values`` returns all values of a range of instances, whole, or says why it cannot."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The tools read, check and recover a log of write sets without the user's class (rule 86)."""
 
-from __future__ import annotations
-
 import dataclasses
 import datetime
 import enum
@@ -10,10 +8,9 @@ import re
 import shutil
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 
 import pytest
-from typing_extensions import override
 
 import paxos
 from leftovers import NOOP, Leftovers

@@ -1,7 +1,5 @@
 """The history gives each call its own outcome and its own changes, whatever else is in its write set."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any

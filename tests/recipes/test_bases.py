@@ -1,13 +1,10 @@
 """Recipes as bases of a class, and in its state. Each keeps working, also in a deployment, or the class is refused."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, override
 
 import pytest
-from typing_extensions import override
 
 import paxos
 from paxos.recipes import Counter, Dict, Effect, Lock, Outbox, Queue, run_outbox

@@ -1,7 +1,5 @@
 """The replicated dict and the counters of ``paxos.recipes`` (rule 51)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import datetime

@@ -1,7 +1,5 @@
 """A fork in the block of a recipe."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``run_on_leader``: a job that runs on one node only."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import queue

@@ -1,7 +1,5 @@
 """Locks as their callers see them: in the simulator, and with threads."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

@@ -1,7 +1,5 @@
 """The state machine of the locks, without a node."""
 
-from __future__ import annotations
-
 import io
 from dataclasses import dataclass
 from typing import Any

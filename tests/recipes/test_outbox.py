@@ -1,7 +1,5 @@
 """The recipe ``Outbox``. It shares its state and its worker with ``Queue``, so ``test_queue.py`` has the model of the state."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

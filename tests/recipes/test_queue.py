@@ -1,7 +1,5 @@
 """The recipe ``Queue``: its state machine against a model, and its workers (rule 53)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import datetime

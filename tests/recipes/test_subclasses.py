@@ -1,7 +1,5 @@
 """Classes that are derived from recipes, as somebody writes them who has not read the page."""
 
-from __future__ import annotations
-
 import enum
 import math
 from dataclasses import dataclass

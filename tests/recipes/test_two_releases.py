@@ -1,7 +1,5 @@
 """Two releases of a recipe in one simulated cluster. tests/compatibility/test_next_release.py has real processes."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from typing import Any

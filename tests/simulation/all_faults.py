@@ -1,7 +1,5 @@
 """Adds the faults that test only the library itself, and that the package therefore lacks."""
 
-from __future__ import annotations
-
 from model_checking._sim_access import forge
 from paxos.testing.cluster import SimReplica
 from paxos.testing.faults import Fault, Faults

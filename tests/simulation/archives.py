@@ -4,8 +4,6 @@ The run copies the archive at random times. At its end, it restores random momen
 Only then is the history complete: an archive may have values that no node has applied yet.
 """
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_left
 from collections import Counter

@@ -3,8 +3,6 @@
 A value or a query has the name and the arguments of a method. These, the results and the events are in MessagePack.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cache
 from typing import Any, Final, cast, get_type_hints
@@ -63,10 +61,15 @@ class _Handle:
     async def execute_many(self, calls: Sequence[Any], **options: Any) -> list[Any]:
         try:
             return [
-                *map(_decoded, calls, await self._group.execute_many([*map(_encoded, calls)], machine=0, **options))
+                *map(
+                    _decoded,
+                    calls,
+                    await self._group.execute_many([*map(_encoded, calls)], machine=0, **options),
+                    strict=False,
+                )
             ]
         except PartialOutcome as error:
-            error.outcomes = [*map(_decoded, calls, error.outcomes)]
+            error.outcomes = [*map(_decoded, calls, error.outcomes, strict=False)]
             raise
 
     async def read(self, call: Any, **options: Any) -> Any:
@@ -74,7 +77,14 @@ class _Handle:
         return (_decoded(call, answer[0]), answer[1]) if options.get("with_cursor") else _decoded(call, answer)
 
     async def read_many(self, calls: Sequence[Any], **options: Any) -> list[Any]:
-        return [*map(_decoded, calls, await self._group.read_many([*map(_encoded, calls)], machine=0, **options))]
+        return [
+            *map(
+                _decoded,
+                calls,
+                await self._group.read_many([*map(_encoded, calls)], machine=0, **options),
+                strict=False,
+            )
+        ]
 
     def events(self, prefix: str, machine: object = None, **options: Any) -> Subscription:
         return cast("Subscription", self._group.events(prefix, machine=None if machine is None else 0, **options))

@@ -1,7 +1,5 @@
 """A part of the workload ``service``: a group comes back under a new name, during the faults (rule 73)."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """The completion with which a test makes a call without an event loop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

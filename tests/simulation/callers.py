@@ -3,13 +3,11 @@
 The workloads ``clients``, ``events`` and ``rows`` use them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from paxos import Tuning
 from paxos.alarm import Alarm
@@ -26,7 +24,6 @@ from simulation.upset_leaders import upset_leaders
 
 __all__ = ["FIRST", "MAX_VALUE_BYTES", "PART_BYTES", "SERVED_WITHIN_SECONDS", "Caller", "Callers", "CallersCluster"]
 
-T = TypeVar("T")
 
 #: The name by which these workloads know the first group.
 FIRST: Final = ""
@@ -141,7 +138,7 @@ class Callers:
     async def upset_leaders(self) -> None:
         await upset_leaders(self.sim, self.groups, self.hits)
 
-    async def repeat(self, what: str, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def repeat[T](self, what: str, attempt: Callable[[], Awaitable[T]]) -> T:
         """Repeats a call until it succeeds."""
         pause = 0.02
         while True:

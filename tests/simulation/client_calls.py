@@ -8,8 +8,6 @@ Half of the runs also have overload: bursts of slow calls with short timeouts, a
 Some of these have it in many groups at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random
@@ -414,7 +412,7 @@ class ClientCalls:
                     await self._callers.handle(self._callers.at_nodes, name).admin.set_key_lifetime(
                         self._lifetime, timeout=1
                     )
-            except (Refused, OutcomeUnknown):
+            except Refused, OutcomeUnknown:
                 self.hits["groups not prepared"] += 1
 
     # -- the processes of the callers
@@ -626,7 +624,7 @@ class ClientCalls:
         assert request.key is not None
         try:
             outcome = await self._call(caller, group, "abandon", request.key, timeout)
-        except (Refused, OutcomeUnknown):
+        except Refused, OutcomeUnknown:
             return
         self.hits["keys abandoned too late" if outcome.applied else "keys abandoned"] += 1
         self._notes[group].abandoned.append((request.key, outcome.applied))

@@ -1,7 +1,5 @@
 """``make simulate``: simulates clusters with many seeds, or repeats the run of one seed."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import secrets

@@ -1,7 +1,5 @@
 """Changes the log of a node so that its newest write contradicts earlier records, although all checksums are correct."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """A part of the workload ``events``: watches of a dict. Each one keeps a copy of its keys."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 from functools import partial

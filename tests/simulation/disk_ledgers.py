@@ -1,7 +1,5 @@
 """The workload ``files``: the service with its ledgers in SQLite databases. They are state machines of bytes."""
 
-from __future__ import annotations
-
 import random
 import sqlite3
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ Each group has the state machines of some features. A :class:`Scene` has the use
 faults, all users must recover. Then each change must reach them at once, so that no timer can cover for a lost wake-up.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random
@@ -146,7 +144,7 @@ class Events:
         for number in range(self._groups):
             try:
                 await callers.make_group(f"g{number}", KIND)
-            except (Refused, OutcomeUnknown):
+            except Refused, OutcomeUnknown:
                 self.hits["groups not prepared"] += 1
         group = self._dice.choice(callers.groups)
         for make in scenes_of(self._sim.seed):

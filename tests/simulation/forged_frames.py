@@ -11,13 +11,11 @@ Each entry has four parts:
   receiver into a HELLO frame.
 """
 
-from __future__ import annotations
-
 import struct
-from typing import Final, TypeAlias
+from typing import Final
 
 #: type, body, own, header
-Forged: TypeAlias = tuple[int, bytes, bool, dict[str, int]]
+type Forged = tuple[int, bytes, bool, dict[str, int]]
 
 HELLO, REFUSE, BOOTSTRAP = 1, 2, 3
 PREPARE, PROMISE_VALUE, ACCEPT, HEARTBEAT = 18, 19, 22, 24

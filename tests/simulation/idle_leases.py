@@ -3,8 +3,6 @@
 ``python -m simulation.idle_leases SECONDS [SEED]`` simulates SECONDS seconds (``make simulate-leases``).
 """
 
-from __future__ import annotations
-
 import random
 import sys
 import time

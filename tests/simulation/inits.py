@@ -1,7 +1,5 @@
 """Clusters that need ``paxos init``, with crashes, cuts and lost disks during their bootstrap (rule 66)."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """A part of the workload ``events``: the workers of queues, and the handlers of outboxes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

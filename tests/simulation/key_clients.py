@@ -5,8 +5,6 @@ sometimes make the same call at two nodes.
 applied must never be applied, and a value reported as applied must be applied.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from functools import partial

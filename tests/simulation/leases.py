@@ -9,8 +9,6 @@ after every event that at most one node holds a lease, and that this node knows 
 that reads under a lease are linearizable.
 """
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from typing import Final

@@ -3,8 +3,6 @@
 So the events meet upgrades, skipped values, groups that move, and restores.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
@@ -57,7 +55,7 @@ class LedgerReader:
         while True:
             try:
                 await self._follow(*await self._reach())
-            except (Refused, OutcomeUnknown):
+            except Refused, OutcomeUnknown:
                 await asyncio.sleep(0.2)
             except EventsLost as error:
                 if not self._has_skipped():

@@ -1,7 +1,5 @@
 """The state machines of the workload ``service``. A ledger lists all that it has applied."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """A part of the workload ``events``: the users of locks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

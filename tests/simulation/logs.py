@@ -12,8 +12,6 @@ corruption instead. Records that were recycled or cut off must never come back.
 an interrupted write leaves.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter

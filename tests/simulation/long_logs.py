@@ -1,7 +1,5 @@
 """The checker of the length of all logs, and a tenant of the workload ``service`` that fills them while it fails or hangs."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -6,8 +6,6 @@ part of the nodes only. Each group has its own clients. Some groups have so few 
 This module has its own random generator, so that it does not change the runs of seeds without groups.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Collection, Sequence

@@ -9,8 +9,6 @@ For example, the old and the new voters have no node in common, a leader removes
 instances yet.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ The seeds are divided into small groups, called lots. The result of a lot is a s
 the total does not depend on the order in which the lots finish.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import multiprocessing

@@ -4,8 +4,6 @@ The operator knows only the alarms, and follows docs/how-to/repair.md slowly. Be
 restarts failed nodes. The service checks that the groups then serve again, and have lost nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter
@@ -82,7 +80,7 @@ class SkippingOperator:
         try:
             group = handle(alarm.node_id, alarm.group or "")
             await group.admin.skip(alarm.instance, alarm.index, alarm.checksum, timeout=self._dice.choice([0.2, 3]))
-        except (ConfigError, UnknownGroup):
+        except ConfigError, UnknownGroup:
             hits["old alarms"] += 1  # the node has restarted or recovered, or the group is gone
         except PaxosError:
             self._failures.append(alarm)

@@ -4,8 +4,6 @@ Before each step the operator pauses, and often restarts a node. Each step must 
 procedure, all groups must have the voters that they want.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -3,8 +3,6 @@
 The ledgers themselves notice a lost value or a wrong index; see :mod:`simulation.table_ledgers`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import random

@@ -1,7 +1,5 @@
 """Replays a group from an archive, and compares its values, its results and its state with what the nodes have applied."""
 
-from __future__ import annotations
-
 import io
 from collections import Counter
 from collections.abc import Iterator, Sequence

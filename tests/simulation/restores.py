@@ -6,8 +6,6 @@ token and the epochs of that cluster do not follow from the seed. The safety che
 not know the history. All checkers of the service work.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import itertools

@@ -4,8 +4,6 @@ Each answer of such a group tells its epoch. So clients know which of the groups
 handles and old ones, and check rules 41 to 43.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -3,8 +3,6 @@
 Each scene aims at some of the states in ``model_checking._rare_states``. Half of the runs with spare nodes have these scenes.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final

@@ -4,8 +4,6 @@ Each write has a number, and appends it to the *marks* of all cards that it chan
 lost, repeated or torn. In most runs, the nodes go back and forth between two releases, of which only one knows all fields.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Mapping, Sequence

@@ -21,8 +21,6 @@ There are ten workloads. ``registers`` proposes bytes below the public API, and 
 A run in which nothing happens proves nothing, so an outcome also reports what happened.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import random
@@ -32,7 +30,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from time import perf_counter
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from model_checking import _rare_states
 from model_checking._sim_access import is_sealed, log_bytes
@@ -82,7 +80,7 @@ from simulation.zones import ZONES, ZonedService, with_lost_zones
 __all__ = ["Outcome", "Plan", "run", "schedule_of", "shrink", "workload_of"]
 
 #: A function that gets the cluster and its faults at the end of a run.
-Inspect: TypeAlias = Callable[[Cluster, Faults], None]
+type Inspect = Callable[[Cluster, Faults], None]
 
 #: Time limits in simulated seconds. CHOSEN_WITHIN_SECONDS: after the last fault, each node must get a value chosen within this
 #: time. LEVEL_WITHIN_SECONDS: then, all nodes must catch up within this time.

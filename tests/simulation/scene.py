@@ -1,10 +1,8 @@
 """The base class of the parts of the workload ``events``. Each part has the users of one feature in one group."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import ClassVar, Final, TypeVar
+from typing import ClassVar, Final
 
 from paxos.api.group import Group
 from paxos.errors import DiskFull, EventsLost, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, UnknownGroup
@@ -15,7 +13,6 @@ from simulation.sites import round_trips
 
 __all__ = ["KIND", "NEVER_SECONDS", "NOTICED_WITHIN_SECONDS", "PASSING", "Scene"]
 
-T = TypeVar("T")
 
 #: The kind of all groups.
 KIND: Final = "features"
@@ -154,7 +151,7 @@ class Scene:
                 raise self.violation(f"{otherwise} after {seconds:g} s")
             await asyncio.sleep(pause := min(2 * pause, 1))
 
-    async def surely(self, what: str, call: Callable[[Group], Awaitable[T]], group: str | None = None) -> T:
+    async def surely[T](self, what: str, call: Callable[[Group], Awaitable[T]], group: str | None = None) -> T:
         """Repeats a call at random nodes until it succeeds. ``group`` replaces the group of this scene."""
 
         async def attempt() -> T:

@@ -10,8 +10,6 @@ The workload ``files`` is the same service with its state on disk: see :mod:`sim
 :mod:`simulation.upgrades`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math
@@ -21,7 +19,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 from zlib import crc32
 
 from paxos import Tuning
@@ -85,7 +83,6 @@ from simulation.upset_leaders import upset_leaders
 
 __all__ = ["FIRST", "Answers", "Service", "ServiceCluster", "check"]
 
-T = TypeVar("T")
 
 #: The name by which this workload knows the first group.
 FIRST: Final = ""
@@ -378,7 +375,7 @@ class Service:
         self.hits["calls through a client"] += 1
         return self._sim.ledger(self._connected, group), AnyLedger  # it fits each node
 
-    async def repeat(self, group: str, what: str, attempt: Callable[[], Awaitable[T]]) -> T | None:
+    async def repeat[T](self, group: str, what: str, attempt: Callable[[], Awaitable[T]]) -> T | None:
         """Repeats a call until it succeeds. Returns None if the group is dropped first."""
         pause, begun = (
             0.02,
@@ -471,7 +468,7 @@ class Service:
                 await self._execute(group, request, payload + b"other", request)  # ``check`` finds it if it is applied
             except KeyReused:
                 self.hits["keys reused"] += 1
-            except (Refused, OutcomeUnknown):
+            except Refused, OutcomeUnknown:
                 self.hits["unknown"] += 1
 
     async def _give_up(self, group: str) -> None:
@@ -481,7 +478,7 @@ class Service:
         async def call() -> None:
             try:
                 await self._execute(group, request, payload, request)
-            except (Refused, OutcomeUnknown):
+            except Refused, OutcomeUnknown:
                 self.hits["unknown"] += 1
 
         async def ask() -> Outcome:
@@ -742,7 +739,7 @@ class Service:
                 await self._sim.ledger(node, "unknown").read(AnyLedger.length(), timeout=60)
         except Refused:
             self.answers[group].refused.append(request)
-        except (PaxosError, OSError):  # a checkpoint passes on the errors of its disk
+        except PaxosError, OSError:  # a checkpoint passes on the errors of its disk
             self.hits["unknown"] += 1
 
     # -- the operator

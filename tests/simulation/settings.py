@@ -3,8 +3,6 @@
 The first write set has the fee of its leader. All answers must show this fee, whichever node leads later.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """The links of the seeds whose nodes are at different sites. They stay for the whole life, also after the last fault."""
 
-from __future__ import annotations
-
 import random
 from itertools import combinations
 from typing import Final

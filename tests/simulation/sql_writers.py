@@ -4,8 +4,6 @@ They use the commands of the database, and read the stores of the nodes, as :mod
 run no SQL, and have no threads. Some writers die, some are too slow, and some ignore the write lock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import itertools
@@ -15,9 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple
-
-from typing_extensions import override
+from typing import Any, Final, NamedTuple, override
 
 from paxos import SnapshotWriter, Tuning
 from paxos.api.group import Group

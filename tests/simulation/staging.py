@@ -5,8 +5,6 @@ meanwhile. The checker fails the run if a real node takes a value or a checkpoin
 members. A third of the runs with spare nodes have such a cluster.
 """
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from typing import Final

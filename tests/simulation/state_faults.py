@@ -1,7 +1,5 @@
 """Faults that hit the state on disk. The workloads ``files`` and ``sql`` add them to the faults of their schedule."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """The disk below the real stores of the workload ``sql``. It has faults, and does background work in simulated time."""
 
-from __future__ import annotations
-
 import errno
 import os
 import random

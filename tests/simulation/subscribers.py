@@ -4,8 +4,6 @@ Each event has its place in a list of its state machine. A subscriber notes the 
 compares these notes with the list.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, field

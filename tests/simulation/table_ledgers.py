@@ -5,8 +5,6 @@ entries, and each read checks that. So any trace of a command that was undone en
 release has changed or lost: each release checks all that it has ever written.
 """
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 from typing import Any, Final

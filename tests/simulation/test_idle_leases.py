@@ -1,7 +1,5 @@
 """An idle cluster with leases, for a long time. Clocks outside the allowed drift must be found."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos.testing.cluster import Violation

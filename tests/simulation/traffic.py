@@ -1,7 +1,5 @@
 """Loads that fill the links of a cluster of ``Registers``, and their checkers: bytes, elections and reads."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """A part of the workload ``service``: commands and timers that meet an error of the host, or the time limit (rule 64)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 Each entry names the release that has made it. The checker knows only what the operator has done, and when.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

@@ -1,7 +1,5 @@
 """A part of the workloads with typed classes: records that make the write sets of a leader void, and blocked leaders."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

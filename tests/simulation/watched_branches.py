@@ -1,7 +1,5 @@
 """Lets a test step in between a leader and the requests that it runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from unittest.mock import patch

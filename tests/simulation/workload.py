@@ -4,8 +4,6 @@ The state machine has one register for each key. Every value is different, so ``
 value, and notices if a value is applied twice.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter, defaultdict

@@ -5,8 +5,6 @@ Some changes remove a file or cut it short. Other changes edit a header or the n
 checksum. For each change, a table below says what the next start must report.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from typing import Final

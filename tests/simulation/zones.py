@@ -4,8 +4,6 @@ An operator rebalances, and moves groups away and back. Some faults hit a whole 
 and must find the others. After the faults, each group must serve without any one zone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator, Sequence

@@ -3,8 +3,6 @@
 Usage: cpython_suite.py OUTCOMES [ADDRESS]. Each database that a test opens is a plain file, or with an address a replicated one.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

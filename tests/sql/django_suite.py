@@ -4,8 +4,6 @@
 takes some minutes. The exit status is 1 if an outcome differs.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

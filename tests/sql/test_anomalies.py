@@ -3,8 +3,6 @@
 SQLite is the checker: some serial order of the committed transactions must give the same rows, and leave the same table.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import sqlite3

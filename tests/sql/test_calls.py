@@ -1,7 +1,5 @@
 """The calls that sessions and connections send, with a fault at each of them. There is no node, and the time is virtual."""
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 import os

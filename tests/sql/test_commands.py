@@ -1,7 +1,5 @@
 """``paxos sql``: the shell, import and export, and the node without code."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

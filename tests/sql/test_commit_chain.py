@@ -1,7 +1,5 @@
 """Lone writes of one process share a commit (rule 70)."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Connections to a replicated database: errors, stale reads, corruption, restores, waits, forks and ``run``."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars
@@ -145,20 +143,13 @@ def test_a_signal_after_a_failed_commit_does_not_make_it_a_success(site: Site) -
     assert values(db) == []
 
 
-class Older(sqlite3.Connection):
-    autocommit = False
-
-
-NO_AUTOCOMMIT: dict[str, Any] = {"autocommit": False} if sys.version_info >= (3, 12) else {"factory": Older}
-
-
 def test_a_plain_connection_refuses_what_is_not_safe(site: Site) -> None:
     table(site, 1)
     with pytest.raises(sqlite3.NotSupportedError, match=r"may hang.*factory=paxos\.sql\.Connection"):
         plain(site, check_same_thread=False)
     plain(site, check_same_thread=False, factory=paxos.sql.Connection).execute("attach ? as same", [site.uri()])
     sqlite3.connect(":memory:", check_same_thread=False).close()
-    db = plain(site, **NO_AUTOCOMMIT)
+    db = plain(site, autocommit=False)
     db.execute("attach ? as same", [site.uri()])
     for name in ("main", "same"):
         with pytest.raises(sqlite3.OperationalError):
@@ -169,7 +160,7 @@ def test_a_plain_connection_refuses_what_is_not_safe(site: Site) -> None:
 
 def test_a_failed_commit_does_not_switch_autocommit_on(site: Site) -> None:
     table(site)
-    db = site.connect(**NO_AUTOCOMMIT)
+    db = site.connect(autocommit=False)
     db.executescript(INSERT if db.in_transaction else f"begin; {INSERT}")
     site.fail_commits()
     with pytest.raises(NotCommitted):
@@ -558,7 +549,7 @@ def test_a_commit_does_not_get_the_error_of_another_connection(site: Site) -> No
         with pytest.raises(sqlite3.OperationalError):
             other.execute(INSERT)
 
-    db, other = table(site), plain(site, **NO_AUTOCOMMIT)
+    db, other = table(site), plain(site, autocommit=False)
     during_commits(site, fail)
     db.execute(INSERT)
     assert values(db) == [2]

@@ -1,7 +1,5 @@
 """CPython's own tests of ``sqlite3`` have the same outcomes with replicated databases as with plain files."""
 
-from __future__ import annotations
-
 import importlib.util
 import json
 import subprocess
@@ -31,9 +29,8 @@ DIFFERENT = {
     "test_dbapi.ThreadTests.test_check_connection_thread": IN_MEMORY,
 }
 WARNING = "the DeprecationWarning comes, but names a line of paxos.sql"
-if sys.version_info >= (3, 12):
-    DIFFERENT |= {f"test_types.DateTimeTests.test_sqlite_{kind}": WARNING for kind in ("date", "timestamp")}
-if (3, 13) <= sys.version_info < (3, 15):  # later, these calls are errors
+DIFFERENT |= {f"test_types.DateTimeTests.test_sqlite_{kind}": WARNING for kind in ("date", "timestamp")}
+if sys.version_info < (3, 15):  # later, these calls are errors
     AUTHORIZERS = "", "IllegalType", "LargeInteger", "RaiseException"
     DEPRECATED = (
         "test_factory.ConnectionFactoryTests.test_connection_factory_as_positional_arg",

@@ -1,7 +1,5 @@
 """The state machine of a database, without a node: against a model, with hostile writers, and with a corrupt store."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

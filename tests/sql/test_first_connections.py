@@ -1,7 +1,5 @@
 """The first connections of a process register our layer with SQLite."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """A reader needs only the right to read. Its pins must neither fill the disk nor hold up the node (rule 59)."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import io

@@ -1,7 +1,5 @@
 """A replicated database behaves like a plain file: the same statements give the same results, errors and bytes."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import secrets

@@ -1,7 +1,5 @@
 """What CPython's tests of ``sqlite3`` miss: pragmas, classes of the program, failed commits and forks."""
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import functools

@@ -1,7 +1,5 @@
 """A running node finds the writes that its store has lost, and repairs itself."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from pathlib import Path

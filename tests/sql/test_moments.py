@@ -1,7 +1,5 @@
 """The state of a database as it was at an earlier moment."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A process has more databases than descriptors."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

@@ -1,7 +1,5 @@
 """Databases are groups like all others: they are dropped, backed up and restored, and they move to new members."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sqlite3

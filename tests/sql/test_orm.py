@@ -1,7 +1,5 @@
 """Django and SQLAlchemy on a replicated database."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 import subprocess

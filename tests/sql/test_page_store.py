@@ -1,7 +1,5 @@
 """The side of a store that no reader sees: its bytes, its syncs, and the use of its slots."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import hashlib

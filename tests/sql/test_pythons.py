@@ -1,7 +1,5 @@
 """The layer finds the SQLite of the module sqlite3, however that is linked, and agrees with the headers of SQLite."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """``paxos sql exec`` and ``redirect`` give an unchanged program a replicated database (rule 71)."""
 
-from __future__ import annotations
-
 import _sqlite3
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A restart of its node is only a pause for a program."""
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor

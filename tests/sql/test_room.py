@@ -1,7 +1,5 @@
 """A database stays within its quota, and within the room of the nodes."""
 
-from __future__ import annotations
-
 import sqlite3
 from types import SimpleNamespace as Fake
 from typing import Any

@@ -1,7 +1,5 @@
 """The ways to save a linearizable read: a lone write, a block of ``request``, and the lease (rules 67, 68 and 69)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

@@ -1,7 +1,5 @@
 """Sessions at a real node. Sessions with different values of ``lock_timeout`` act like those of different processes."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Programs of other users and in containers: the option ``share``, and a store that they see under another path."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes

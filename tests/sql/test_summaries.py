@@ -1,7 +1,5 @@
 """Each commit names the kinds of its statements and their tables."""
 
-from __future__ import annotations
-
 import sqlite3
 from typing import Any
 

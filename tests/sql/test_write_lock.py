@@ -1,7 +1,5 @@
 """The calls that get, keep and give up the write lock, and their times. The numbers are milliseconds of virtual time."""
 
-from __future__ import annotations
-
 import math
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """A simulated cluster with an archive, and the states that the archive gives back."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable

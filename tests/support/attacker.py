@@ -3,8 +3,6 @@
 SOURCE is the loopback address that he connects from. FOLDER has the certificate that he presents.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Backups that tests put together by hand, and options for nodes that start fast."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

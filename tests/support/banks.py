@@ -1,7 +1,5 @@
 """Two releases of one state machine, for tests of versions."""
 
-from __future__ import annotations
-
 import paxos
 
 

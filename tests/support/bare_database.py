@@ -1,7 +1,5 @@
 """The state machine of a database without a node, and sessions that reach it in virtual time."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import math

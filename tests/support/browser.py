@@ -1,7 +1,5 @@
 """Drives a real Chromium through ChromeDriver. The few calls of WebDriver that the tests need are plain HTTP."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json

@@ -1,7 +1,5 @@
 """A process that speaks the protocol of S3, and a proxy that puts faults before it."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import socket

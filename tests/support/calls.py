@@ -1,7 +1,5 @@
 """A proposal and the leader, for tests of simulated clusters."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from paxos.group.members.member_table import ChangeKind, Members, MembershipChange

@@ -7,8 +7,6 @@ An await has two *moments*: the task begins to wait, and the awaited result has 
 of the tasks that the call starts count, too. Only the task of the call is cancelled.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import itertools

@@ -1,7 +1,5 @@
 """Checkpoints for tests: writes known contents and checks that they can be read back."""
 
-from __future__ import annotations
-
 import errno
 import random
 from collections.abc import Container, Mapping

@@ -5,8 +5,6 @@ Meanwhile all other threads go on. A test that repeats the same work for every l
 any two lines.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable, Iterator

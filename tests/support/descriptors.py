@@ -1,7 +1,5 @@
 """Uses up the descriptors of this process, as a service with many clients does."""
 
-from __future__ import annotations
-
 import errno
 import os
 import resource

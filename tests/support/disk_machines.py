@@ -1,13 +1,10 @@
 """State machines that keep their state in SQLite, in the folder that the node gives them."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable
 from contextlib import closing
 from pathlib import Path
-
-from typing_extensions import override
+from typing import override
 
 import paxos
 

@@ -1,7 +1,5 @@
 """Nodes whose chain checksums or results differ."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import cast
 

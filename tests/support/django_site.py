@@ -1,7 +1,5 @@
 """A program that uses Django's cache and its sessions. The argument is the address of a Redis server."""
 
-from __future__ import annotations
-
 import sys
 import time
 

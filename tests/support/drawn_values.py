@@ -1,7 +1,5 @@
 """Draws a module with classes and a state machine, and values of these classes."""
 
-from __future__ import annotations
-
 import array
 import io
 import ipaddress

@@ -1,7 +1,5 @@
 """Three releases of a shop: one has some names, the next retires them, and the last gives them other types."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import paxos

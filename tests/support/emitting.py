@@ -1,7 +1,5 @@
 """State machines that emit events, and ways to subscribe to them in a simulated cluster. A mirror can import this module."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable

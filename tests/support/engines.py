@@ -1,7 +1,5 @@
 """Several engines in one process, driven by one thread, for the tests of the engine."""
 
-from __future__ import annotations
-
 import select
 import time
 from collections.abc import Callable, Iterable

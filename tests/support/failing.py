@@ -1,7 +1,5 @@
 """A simulated cluster whose state machines may fail, for tests of the ways out of such failures."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

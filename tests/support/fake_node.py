@@ -1,7 +1,5 @@
 """A server that listens like a node, and answers as a test says."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

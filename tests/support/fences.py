@@ -1,7 +1,5 @@
 """The code blocks of a Markdown page, with their marks; see tests/end_to_end/docs/test_docs.py."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

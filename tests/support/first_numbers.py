@@ -4,8 +4,6 @@ A log can begin at any instance, with a BASE record. So a test need not choose f
 when a counter no longer fits into 32 bits.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Clusters whose members change while clients write all the time, for tests of membership."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """A second implementation of the frames and records of the core, for tests. docs/reference/ describes both formats."""
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Calls of nodes and clients in forms that only tests need."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Self-signed certificates for the Redis port. Each one is its own authority."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path

@@ -1,17 +1,12 @@
 """A fake node for the tests of the service. It applies values at once in this process, or fails on request."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from paxos.kv import KvStateMachine
 from paxos.kv.clock import Clock
-
-T = TypeVar("T")
 
 
 @dataclass
@@ -49,7 +44,7 @@ class FakeStatus:
     alarms: Mapping[str, int] = field(default_factory=lambda: {"data-corrupt": 1, "disk-full": 2})
 
 
-def known(fact: T) -> asyncio.Future[T]:
+def known[T](fact: T) -> asyncio.Future[T]:
     """Returns a fact as a node gives it."""
     future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
     future.set_result(fact)

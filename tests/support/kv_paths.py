@@ -1,7 +1,5 @@
 """Compares the fast path of the service with the general path. Tests and the fuzzer call these functions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """The key-value service on a real socket, and a client that sends bytes."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import gc

@@ -1,7 +1,5 @@
 """Helpers for the tests of leadership, leases and hand-overs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from frames import (

@@ -1,7 +1,5 @@
 """A small typed class that ``paxos run`` can import."""
 
-from __future__ import annotations
-
 import paxos
 
 

@@ -1,8 +1,6 @@
 """Logs of a former cluster, written by the test with the log writer of the library. The test decides what each node
 promised, accepted and learned."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import struct

@@ -1,7 +1,5 @@
 """Tells conftest.py whether the tests with the marker ``linux_calls`` can run."""
 
-from __future__ import annotations
-
 from paxos.syscalls import PORTABLE
 
 

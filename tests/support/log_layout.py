@@ -1,7 +1,5 @@
 """Computes the bytes of a log. This second implementation follows only docs/internals/log-format.md."""
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The leader of a typed state machine, without a node. Each write set is applied at once."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos.machine.context import Context

@@ -4,8 +4,6 @@
 checkpoints, and fetches checkpoints from other nodes. The checker of the simulator knows only the first group.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable
@@ -88,7 +86,7 @@ class ManyGroups:
             handle = SimEngine(
                 self.world, node.index, segment_size=SEGMENT_BYTES, log_budget=4 * SEGMENT_BYTES, log_hold=self.hold
             )
-        except (OSError, StorageError):  # the process has ended while it read its log
+        except OSError, StorageError:  # the process has ended while it read its log
             self._on_ended(node.index)
             return
         node.life += 1

@@ -1,7 +1,5 @@
 """Divides the cases of a slow test between ``make test-all`` and the long steps of CI."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

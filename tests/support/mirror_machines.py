@@ -1,7 +1,5 @@
 """State machines for the tests of the mirror, which a child process can import."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """A node for tests/node/test_pythons.py. Its state has the values whose text or names depend on the version of Python."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import decimal

@@ -4,8 +4,6 @@ It is mounted in a mount namespace, which ends with the process. ``inside`` give
 needs root and ``unshare``.
 """
 
-from __future__ import annotations
-
 import functools
 import subprocess
 from collections.abc import Sequence

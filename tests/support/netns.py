@@ -13,8 +13,6 @@ A guard process waits until this process closes a pipe, and then removes everyth
 ``kill -9``. All names contain the id of this process. This needs root and ``ip`` of iproute2.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import shutil

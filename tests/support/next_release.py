@@ -1,7 +1,5 @@
 """The next release of the library, with the new table and command of ``Counter`` that CONTRIBUTING.md teaches."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import shutil

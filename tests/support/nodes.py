@@ -3,22 +3,18 @@
 The leader can change at any time. So a test gets it from ``wait_leader`` or ``leader_of``, once, and keeps the answer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
 import struct
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import mirror_machines
 import paxos
 from handles import leads
 from ports import free_port
-
-T = TypeVar("T")
 
 DEADLINE = 30.0
 #: With the default timeout, a disk that stands still for 0.3 s causes an election, and proposals end with OutcomeUnknown.
@@ -69,7 +65,7 @@ def book(count: int = 3) -> dict[int, str]:
     return {i: f"127.0.0.1:{free_port()}" for i in range(1, count + 1)}
 
 
-async def until(condition: Callable[[], T | None], what: str, deadline: float = DEADLINE) -> T:
+async def until[T](condition: Callable[[], T | None], what: str, deadline: float = DEADLINE) -> T:
     """Waits until the condition returns a true value, and returns that. Raises AssertionError after the deadline."""
     loop = asyncio.get_running_loop()
     end = loop.time() + deadline

@@ -11,8 +11,6 @@
 ``paxos/native/protocol/_types.pxd`` defines the formats.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import defaultdict
 from collections.abc import Iterator, Sequence

@@ -4,8 +4,6 @@
 ``make test-newest`` sets it. Without it, the other interpreter is this one, with another hash seed.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Calls that end or block a real process."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import re

@@ -1,7 +1,5 @@
 """Ports for nodes that are started later, killed and started again. No other process gets them in between."""
 
-from __future__ import annotations
-
 import atexit
 import random
 import re

@@ -8,8 +8,6 @@
 No code here sleeps for a fixed time. Every wait is for a condition, and only a broken node reaches the deadline.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random
@@ -153,7 +151,7 @@ class Node:
             with contextlib.closing(self.client(timeout=5.0)) as client:
                 fields: dict[str, str] = client.execute_command("INFO", "paxos")
                 return fields
-        except (redis.RedisError, OSError):
+        except redis.RedisError, OSError:
             return None
 
     def last_words(self) -> str:
@@ -276,7 +274,7 @@ class Cluster:
         try:
             with contextlib.closing(node.client()) as client:
                 return bool(client.set("ready", str(time.monotonic_ns())))
-        except (redis.RedisError, OSError):
+        except redis.RedisError, OSError:
             return False
 
     def wait_level(self, deadline: float = DEADLINE) -> dict[int, dict[str, str]]:

@@ -1,7 +1,5 @@
 """The source tree of a user, which a test edits and imports again, as a new process would."""
 
-from __future__ import annotations
-
 import importlib
 import pkgutil
 import sys

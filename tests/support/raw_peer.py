@@ -1,7 +1,5 @@
 """A peer that writes frames to a plain socket, good ones and bad ones."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import struct

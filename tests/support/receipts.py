@@ -1,7 +1,5 @@
 """Customers that buy seats all the time, and keep a receipt for each acknowledged write."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

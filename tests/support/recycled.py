@@ -1,7 +1,5 @@
 """A log whose segments are recycled while they are read."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 from paxos.errors import CorruptLog

@@ -1,7 +1,5 @@
 """Several releases of a typed class in one module."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 

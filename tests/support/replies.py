@@ -1,7 +1,5 @@
 """Changes what a node sends on one connection."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Compares two values by their types, their order and the identity of their mutable parts. It uses nothing of the codec."""
 
-from __future__ import annotations
-
 import array
 import datetime
 import enum

@@ -1,7 +1,5 @@
 """Reads the metrics and the health pages of nodes."""
 
-from __future__ import annotations
-
 import http.client
 from contextlib import closing
 

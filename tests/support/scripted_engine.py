@@ -1,7 +1,5 @@
 """A node with a scripted engine: the test determines the events of the engine, and sees the calls to it."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A client whose nodes are played by the test, request by request, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import math

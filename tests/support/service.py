@@ -4,8 +4,6 @@ The nodes run a booking class for tenants, and the database of the Django site i
 archive, and a proxy puts distance between them. This needs what ``mounts`` needs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json
@@ -47,7 +45,7 @@ def request(port: int, method: str, path: str) -> bytes | None:
             connection.request(method, path)
             answer = connection.getresponse()
             body = answer.read()
-        except (ConnectionError, http.client.IncompleteRead):
+        except ConnectionError, http.client.IncompleteRead:
             return None
     assert answer.status in (200, 503), f"{method} {path}: {answer.status} {body!r}"
     return body if answer.status == 200 and body else None

@@ -7,8 +7,6 @@ that was synced. Of the rest it keeps nothing (``seed=None``), or a random part 
 ``tests/support/shim/shim.h`` defines what counts as durable.
 """
 
-from __future__ import annotations
-
 import bisect
 import os
 import random

@@ -1,7 +1,5 @@
 """Simulated disks that become full."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from calls import Call

@@ -1,7 +1,5 @@
 """The source files as text, for tests that check rules about them."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Waits for the thread that prepares spare segments."""
 
-from __future__ import annotations
-
 import time
 
 from paxos.native.log._segments import LogStore

@@ -1,7 +1,5 @@
 """Clusters of ``paxos run`` processes for databases."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

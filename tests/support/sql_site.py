@@ -1,7 +1,5 @@
 """One node with a replicated database, in the process of the test."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Helpers for the tests of single steps: messages bring a replica into a role."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from frames import (

@@ -1,7 +1,5 @@
 """Looks into the store of a database, and corrupts it."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple

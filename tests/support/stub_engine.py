@@ -1,7 +1,5 @@
 """The base class of the objects that stand in for an engine in tests."""
 
-from __future__ import annotations
-
 from typing import Self
 
 from paxos.native.engine._meter import Meter

@@ -1,7 +1,5 @@
 """Drops the packets of a socket, and tells conftest.py whether the tests with the marker ``tcp_filters`` can run."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

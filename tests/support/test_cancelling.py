@@ -1,7 +1,5 @@
 """The helper that cancels a call at each of its awaits."""
 
-from __future__ import annotations
-
 import asyncio
 
 from cancelling import at_every_await

@@ -1,7 +1,5 @@
 """Tests of the power-loss library itself, with small programs: which changes it keeps, and which it undoes."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """A small typed state machine for the tests of clients. Its command and its queries can be made to fail."""
 
-from __future__ import annotations
-
 import paxos
 
 

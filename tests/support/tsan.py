@@ -4,8 +4,6 @@ Cython functions of one module call those of another through pointers, which the
 pointers become declarations, and the linker connects the modules. The program must not touch a Python object.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 import shutil

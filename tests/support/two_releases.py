@@ -1,7 +1,5 @@
 """Two releases of a class ``M`` from one text, in which ``«old→new»`` marks the changes. They need no files and no cluster."""
 
-from __future__ import annotations
-
 import io
 import itertools
 import re
@@ -20,7 +18,6 @@ from paxos.typed.tables.state_check import check_rows
 from paxos.typed.tables.view import view_of
 
 HEAD = """
-from __future__ import annotations
 import collections, copy, datetime, enum, functools, http, uuid, attrs, msgspec, paxos, pydantic
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A bank with typed commands."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import paxos

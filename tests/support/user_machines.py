@@ -1,7 +1,5 @@
 """State machines and a client as users would write them, for the tests of paxos.testing."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """A background without threads, on virtual time, for the tests of single parts."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 from typing import Any, NoReturn

@@ -1,7 +1,5 @@
 """One node in a process of its own. It reads one JSON command per line from stdin, and answers with one JSON line."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import dataclasses

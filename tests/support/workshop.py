@@ -1,7 +1,5 @@
 """A simulated cluster whose calls take time, for the tests of split batches and of overload."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable

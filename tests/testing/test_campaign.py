@@ -1,7 +1,5 @@
 """Whole nodes in the simulated world: campaigns, single schedules, and a check that a seed determines everything."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

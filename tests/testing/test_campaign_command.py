@@ -1,7 +1,5 @@
 """``make simulate`` as a contributor runs it."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

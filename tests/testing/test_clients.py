@@ -1,7 +1,5 @@
 """Clients in the simulator: their connections, the workload ``clients``, and its checker."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

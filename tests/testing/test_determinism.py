@@ -1,7 +1,5 @@
 """check_determinism finds differences between replicas before they occur in a cluster."""
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess

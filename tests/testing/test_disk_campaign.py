@@ -1,7 +1,5 @@
 """The workloads ``files`` and ``sql`` of campaigns, and the checker of a database."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos.sql.protocol import WriteLock

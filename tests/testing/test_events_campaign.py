@@ -1,7 +1,5 @@
 """The workload ``events`` and its checkers. ``mutation/mutants_campaign.py`` has the bugs that they must find."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

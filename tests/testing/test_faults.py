@@ -1,7 +1,5 @@
 """Each fault of the simulator must have its effect. A campaign would also pass with faults that do nothing."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from fnmatch import fnmatchcase
 from functools import partial

@@ -1,7 +1,5 @@
 """The simulator and ``check_determinism`` run state machines that keep their state in files."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import runpy
@@ -9,12 +7,11 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import nullcontext
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 from unittest.mock import patch
 
 import pytest
 from msgspec import msgpack
-from typing_extensions import override
 
 import paxos
 from paxos.group.system.folders import Folders

@@ -1,7 +1,5 @@
 """Leases in the simulation: random runs use them, and read under them."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Several groups on one log in the simulation. Rules 7 to 10, 15, 20 and 21 must hold for each of them."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Simulated clusters whose members change all the time (``simulation.member_changes``)."""
 
-from __future__ import annotations
-
 import pytest
 
 from marks import long_cases

@@ -1,7 +1,5 @@
 """The pytest plugin, seen from outside: pytest runs a test file as a user would write it."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

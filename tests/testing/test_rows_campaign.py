@@ -1,7 +1,5 @@
 """The workload ``rows`` and its checker."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos.testing.cluster import Violation

@@ -1,7 +1,5 @@
 """The workload ``service`` of campaigns: all features above the protocol together, and the checks of its answers."""
 
-from __future__ import annotations
-
 import pytest
 
 from marks import long_cases, nightly

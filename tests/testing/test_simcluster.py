@@ -1,7 +1,5 @@
 """SimCluster and its event loop: real nodes in simulated time, and what a test can do with them."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket as socketlib

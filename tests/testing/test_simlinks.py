@@ -1,7 +1,5 @@
 """The links of the simulator: they cost the time that a user has asked for, and they behave like TCP."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The Python thread of a simulated node does no work while it is paused, and slow code takes simulated time."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """``@simulate`` as users see it: seeds, faults, failures that are shrunk, and wrong use."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -3,8 +3,6 @@
 The safety checker checks each group by itself. So a test also fails if the broken rule has no effect here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

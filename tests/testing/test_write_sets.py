@@ -1,7 +1,5 @@
 """The simulator finds wrong write sets of a typed class, and says if real chance has caused a failure."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 from uuid import UUID, uuid4

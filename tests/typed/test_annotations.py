@@ -1,7 +1,5 @@
 """Each Python evaluates annotations in its own way. A class must have one schema on all of them, or be refused at once."""
 
-from __future__ import annotations
-
 import sys
 import types
 from collections.abc import Callable
@@ -16,13 +14,10 @@ from paxos.typed.releases.schema import declarations_of
 
 Load = Callable[[str], Any]
 FUTURE = "from __future__ import annotations\n"
-#: With this first line, annotations are evaluated late. From Python 3.14 on they always are.
-LATE = FUTURE * (sys.version_info < (3, 14))
 TOP = """
 from dataclasses import dataclass, field
 from datetime import date
 from typing import *
-from typing_extensions import ReadOnly, TypeAliasType
 import msgspec, paxos, paxos.recipes, paxos.testing
 """
 SHOP = """
@@ -86,13 +81,8 @@ def test_it_does_not_count_when_annotations_are_evaluated(load: Load, source: st
         "Item = int" + SHOP + "    def list(self): ...\n    @paxos.command\n    def clear(self) -> list: ...",
     ],
 )
-def test_a_class_that_python_has_lost_is_not_guessed(load: Load, source: str) -> None:
-    right = schema(load(FUTURE + source))
-    if LATE:
-        with pytest.raises(Exception, match=f"hides the class.*{FUTURE.strip()}"):
-            schema(load(source))
-    else:
-        assert schema(load(source)) == right
+def test_a_member_hides_no_class_of_its_name(load: Load, source: str) -> None:
+    assert schema(load(source)) == schema(load(FUTURE + source))
 
 
 def test_an_annotation_may_use_the_names_of_its_class(load: Load) -> None:
@@ -118,23 +108,17 @@ def test_a_key_is_optional_below_other_marks(load: Load, first: str, hint: str) 
 )
 def test_annotations_are_not_evaluated_without_need(load: Load, source: str) -> None:
     """Such names come later, or are imported only for type checkers."""
-    load(LATE + source)
+    load(source)
 
 
 def test_the_annotations_of_a_job_are_not_evaluated(load: Load) -> None:
-    _check_job(load(LATE + "async def job(token: Absent): ...").job, False)
+    _check_job(load("async def job(token: Absent): ...").job, False)
 
 
-# -- the syntax of Python 3.12
+# -- aliases and type parameters
 
 
-def alias(name: str, value: str) -> str:
-    return (
-        f"type {name} = {value}\n" if sys.version_info >= (3, 12) else f"{name} = TypeAliasType({name!r}, {value!r})\n"
-    )
-
-
-MESSAGES = "class Mail: ...\nclass Sms: ...\n" + alias("Message", "Mail | Sms")
+MESSAGES = "class Mail: ...\nclass Sms: ...\ntype Message = Mail | Sms\n"
 
 
 @pytest.mark.parametrize(
@@ -152,41 +136,30 @@ def test_an_alias_names_events_and_effects(load: Load, head: str) -> None:
 
 def test_an_alias_of_an_absent_class_names_the_way_out(load: Load) -> None:
     with pytest.raises(Exception, match=r"'Absent' is not defined.*TYPE_CHECKING"):
-        schema(load(alias("Item", "list[Absent]") + SHOP))
+        schema(load("type Item = list[Absent]" + SHOP))
 
 
 def test_an_inherited_command_knows_the_type_parameters_of_its_class(load: Load) -> None:
-    if sys.version_info >= (3, 12):
-        base = SHOP.replace("Shop", "Base[Item: int]")
-    else:
-        base = SHOP.replace("Shop", "Base") + "    __type_params__ = (TypeVar('Item', bound=int),)\n"
-    heir = "class Shop(Base): __type_params__ = ()"  # as from Python 3.12 on
+    base, heir = SHOP.replace("Shop", "Base[Item: int]"), "class Shop(Base): ..."
     assert schema(load(FUTURE + base + heir))["command put/parameter item"] == "int"
 
 
 def test_a_typed_dict_knows_the_type_parameters_of_its_base(load: Load) -> None:
-    if sys.version_info >= (3, 12):
-        base = "class Base[T: int](TypedDict):\n a: T\n"
-    else:
-        base = "class Base(TypedDict, Generic[TypeVar('T', bound=int)]):\n a: T\nBase.__type_params__ = Base.__parameters__\n"
+    base = "class Base[T: int](TypedDict):\n a: T\n"
     assert schema(load(FUTURE + base + "class Item(Base[int]): ..." + SHOP))["class Item/field a"] == "int"
 
 
 @pytest.mark.parametrize("limit", ["Later", "(Later, int)"])
 def test_the_bound_of_a_type_variable_may_come_later(load: Load, limit: str) -> None:
     old = "bound='Later'" if limit == "Later" else "'Later', int"
-    sources = [f"Item = TypeVar('Item', {old})" + SHOP]
-    if sys.version_info >= (3, 12):
-        sources.append(SHOP.replace("Shop", f"Shop[Item: {limit}]"))
-    for source in sources:
+    for source in f"Item = TypeVar('Item', {old})" + SHOP, SHOP.replace("Shop", f"Shop[Item: {limit}]"):
         assert "class Later" in schema(load(source + "class Later: ..."))
         with pytest.raises(Exception, match=r"'Later' is not defined.*TYPE_CHECKING"):
             schema(load(source))
 
 
 def test_the_bound_of_a_type_variable_may_be_recursive(load: Load) -> None:
-    new = sys.version_info >= (3, 12)
-    source = SHOP.replace("Shop", "Shop[Item: Json]") if new else "Item = TypeVar('Item', bound=Json)" + SHOP
+    source = SHOP.replace("Shop", "Shop[Item: Json]")
     load("Json = Union[int, list['Json']]\n" + source).Shop.put([[1]])
 
 

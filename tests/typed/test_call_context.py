@@ -1,7 +1,5 @@
 """A call sees no ``ContextVar`` of other code, and has its own copy of the ``decimal`` context."""
 
-from __future__ import annotations
-
 import _pydecimal
 import decimal
 from collections.abc import Callable, Iterator

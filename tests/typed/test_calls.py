@@ -1,7 +1,5 @@
 """Arguments, results and exceptions arrive exactly, and no argument that is accepted breaks anything later."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import enum
@@ -19,7 +17,6 @@ from typing import Annotated, Any, Literal, NamedTuple, TypedDict
 import msgspec
 import pydantic
 import pytest
-from typing_extensions import TypeAliasType
 
 import paxos
 from nodes import DEADLINE, Cluster, run
@@ -211,9 +208,9 @@ def test_a_small_argument_cannot_stand_for_a_huge_one() -> None:
         Box.keep(nested(60, wrap=lambda value: [value, value]))
 
 
-Tree = TypeAliasType("Tree", "int | Sequence[Tree] | Collection[Tree]")
-Circle = TypeAliasType("Circle", "int | Circle")
-Words = TypeAliasType("Words", "Sequence[Words] | Collection[Words] | str")
+type Tree = int | Sequence[Tree] | Collection[Tree]
+type Circle = int | Circle
+type Words = Sequence[Words] | Collection[Words] | str
 
 
 def test_the_check_of_a_recursive_type_ends() -> None:

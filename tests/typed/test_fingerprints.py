@@ -1,7 +1,5 @@
 """Equal requests have one fingerprint, and other requests have other ones (rule 39)."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import enum

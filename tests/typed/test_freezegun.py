@@ -1,7 +1,5 @@
 """freezegun replaces the classes of dates and the clocks in a user's tests. See tests/support/frozen_diary.py."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,12 +1,9 @@
 """No method or attribute replaces a hook by accident."""
 
-from __future__ import annotations
-
 import types
-from typing import Any
+from typing import Any, override
 
 import pytest
-from typing_extensions import override
 
 import paxos
 from paxos.machine.statemachine import make_machines

@@ -1,7 +1,5 @@
 """A typed state after each order of commands, checkpoints, restarts and upgrades. There is no node."""
 
-from __future__ import annotations
-
 import io
 from itertools import product
 

@@ -1,7 +1,5 @@
 """State machines with typed commands."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

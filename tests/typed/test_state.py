@@ -1,7 +1,5 @@
 """A class is refused early, with advice that works, or a checkpoint gives back exactly its state (rule 46)."""
 
-from __future__ import annotations
-
 import io
 import sys
 import types

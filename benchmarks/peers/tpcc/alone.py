@@ -1,7 +1,5 @@
 """The mix without replication: plain calls of the class, beside sqlite3 in memory."""
 
-from __future__ import annotations
-
 import time
 
 from examples.tpcc import UnknownItem

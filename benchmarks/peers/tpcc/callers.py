@@ -1,7 +1,5 @@
 """The callers of all replicated systems. Each one waits for its call, and then makes the next one."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """Checks that the systems do the same work, and that their data stay consistent."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from datetime import datetime
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """The transactions on sqlite3 in memory. Money is an integer and a time is a float, which is sqlite3's best case."""
 
-from __future__ import annotations
-
 import sqlite3
 import time
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Lets the systems take turns. An import takes long, so both clusters stay for all rounds."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

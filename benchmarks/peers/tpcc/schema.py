@@ -1,7 +1,5 @@
 """The SQL that PostgreSQL and sqlite3 share."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from .checks import flat

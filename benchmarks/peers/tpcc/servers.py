@@ -1,7 +1,5 @@
 """Three nodes with tables, and three servers of PostgreSQL. Their clients run in this process, and use Unix sockets."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Sequence

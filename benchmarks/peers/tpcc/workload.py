@@ -1,7 +1,5 @@
 """The population (clause 4.3 of the specification) and the mix of calls (clauses 2 and 5.2)."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Iterable, Iterator

@@ -25,15 +25,13 @@ If a state machine raises an exception, the group stops applying but still votes
 which record its applied position; see :mod:`paxos.group.system.marked_machines`.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import threading
 from collections.abc import Callable, MutableMapping, Sequence
 from functools import partial
 from types import MethodType
-from typing import ClassVar, Final, NamedTuple, TypeVar
+from typing import ClassVar, Final, NamedTuple
 
 from paxos.alarm import Alarms
 from paxos.errors import CorruptState
@@ -50,8 +48,6 @@ from paxos.machine.statemachine import StateMachine
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine._receiver import Receiver
 from paxos.native.engine.engine_events import UNKNOWN_CODE, EngineEvent, Intake, Settled
-
-T = TypeVar("T")
 
 #: After this many ns of applying, the event loop gets its turn, between two instances.
 TURN_NS: Final = 10_000_000
@@ -146,11 +142,11 @@ class Applier(Receiver):
 
     # -- the thread of the state machines
 
-    def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
+    def run[T](self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
         """Calls ``work``, which uses the state machines, and then ``done``. An error of ``work`` is raised here."""
         done(work(), None)
 
-    def run_on_worker(
+    def run_on_worker[T](
         self,
         work: Callable[[], T],
         done: Callable[[T | None, BaseException | None], object],

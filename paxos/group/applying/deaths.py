@@ -9,8 +9,6 @@ A call is identified by ``(instance, phase, part, index)``: the phase tells valu
 state machine, and the index is that of the value.
 """
 
-from __future__ import annotations
-
 import mmap
 import threading
 from collections.abc import Callable

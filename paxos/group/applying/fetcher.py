@@ -21,8 +21,6 @@ refused if it is from another cluster, or may contain the effects of a skipped v
 :mod:`paxos.group.applying.group_recovery`.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from functools import partial

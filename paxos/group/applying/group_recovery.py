@@ -21,8 +21,6 @@ A *stopped* group has failed, and applies no more values. It leaves out steps 1 
 the cluster, such as the decision to skip a value.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections import deque

@@ -22,8 +22,6 @@ it resumes. A restore counts as hung only after ``stuck_limit`` without progress
 A state on disk or in large tables may take minutes to restore. So its restores run on these threads even without ``own_thread``.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque
@@ -32,7 +30,7 @@ from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from paxos.alarm import Alarms
 from paxos.errors import group_title
@@ -47,8 +45,6 @@ from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine.engine_events import Chosen, ChunkFailed, EngineEvent, Intake, Settled
 from paxos.syscalls import show_in_top
-
-T = TypeVar("T")
 
 #: The largest number of state machines that run at the same time. The methods of further ones wait for a thread.
 MOST_THREADS: Final = 32
@@ -83,7 +79,7 @@ class WorkerThreads:
         self._begun: dict[threading.Thread, float] = {}  # the time at which each running method began
         self._check_is_scheduled = False  # whether `_replace_slow_threads` is scheduled
 
-    def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
+    def run[T](self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
         """Runs ``work`` on a thread. Then runs ``done(result, None)`` or ``done(None, error)`` on the applying thread.
 
         If the system refuses a new thread, ``work`` waits for an existing one. If none exists, ``done`` gets the error.
@@ -219,14 +215,14 @@ class ThreadApplier(Applier):
         self._before_callbacks: Callable[[], object] | None = None  # runs before the callbacks in `_callbacks`
         self._after_callbacks: Callable[[], object] | None = None  # runs after the callbacks in `_callbacks`
 
-    def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
+    def run[T](self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
         """Calls ``work``, which uses the state machines, on a worker. Then calls ``done`` on the applying thread.
 
         Until then the group does nothing else.
         """
         self.run_on_worker(work, done)
 
-    def run_on_worker(
+    def run_on_worker[T](
         self,
         work: Callable[[], T],
         done: Callable[[T | None, BaseException | None], object],

@@ -5,8 +5,6 @@ empties or reopens the files, and moves the applied position back. group_recover
 log. The *table of groups* is the first group's list of all groups.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Verifies a backup while it arrives, and writes it to a new file or to a stream."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import io

@@ -3,12 +3,10 @@
 A backup is a series of records, so it can be written and read in one pass. The reader treats it as untrusted input.
 """
 
-from __future__ import annotations
-
 import itertools
 import struct
 from collections.abc import Callable, Iterable, Iterator
-from typing import Annotated, Final, Literal, TypeVar
+from typing import Annotated, Final, Literal
 
 import msgspec
 
@@ -20,8 +18,6 @@ from paxos.group.system.group_table import MAX_GROUPS
 from paxos.native.log.disk_formats import unknown_version
 from paxos.native.protocol._codec import checksum
 from paxos.status import BackupInfo, id_of
-
-T = TypeVar("T")
 
 VERSION: Final = 12
 MAGIC: Final = b"PXBACKUP"
@@ -213,7 +209,7 @@ class BackupReader:
             raise self.corruption_error(f"the checksum of this record of {FRAME.size + size} bytes is wrong")
         return body
 
-    def _decode(self, body: bytes, cls: type[T]) -> T:
+    def _decode[T](self, body: bytes, cls: type[T]) -> T:
         try:
             return msgspec.json.decode(body, type=cls)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

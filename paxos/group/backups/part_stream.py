@@ -1,13 +1,9 @@
 """Reads a backup part by part, at a node or at a client."""
 
-from __future__ import annotations
-
 import io
 import threading
-from collections.abc import Callable
+from collections.abc import Buffer, Callable
 from concurrent.futures import Future
-
-from typing_extensions import Buffer
 
 from paxos.errors import NodeClosed, PaxosError
 from paxos.group.tasks._forks import ProcessBound

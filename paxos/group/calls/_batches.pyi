@@ -4,7 +4,7 @@
 """
 
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias, final
+from typing import Any, Final, final
 
 from typing_extensions import disjoint_base
 
@@ -14,7 +14,7 @@ from paxos.machine.calls import Request
 __test__: dict[str, str]
 
 #: Makes the result of a command from its bytes, or raises its exception. None: the result stays as it is.
-_Form: TypeAlias = Callable[[Any], object] | None
+type _Form = Callable[[Any], object] | None
 
 @disjoint_base
 class FastSender:

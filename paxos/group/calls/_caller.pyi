@@ -1,14 +1,14 @@
 """Numbers the batches of ``execute``, and delivers their results. Nodes and clients both use this module."""
 
 from collections.abc import Callable
-from typing import Any, TypeAlias, final
+from typing import Any, final
 
 from paxos.group.tasks.completion import Completion
 
 __test__: dict[str, str]
 
 #: Makes the result of a command from its bytes, or raises its exception. None: the result stays as it is.
-_Form: TypeAlias = Callable[[Any], object] | None
+type _Form = Callable[[Any], object] | None
 
 @final
 class Series:

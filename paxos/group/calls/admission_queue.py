@@ -17,8 +17,6 @@ that splits a batch, its *rest* comes back here as a BEGUN chunk. So does the re
 Slow disks and links are the subject of native/engine/_admission.pxd. They never fill the window, because waiting costs no work.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections import deque

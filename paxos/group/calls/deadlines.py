@@ -4,8 +4,6 @@ Such a *mixed* batch lasts until its last deadline, so no call fails another one
 Retries leave the ended calls out. Otherwise a call that crashes the leader would crash each next leader, too (rule 64).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Final

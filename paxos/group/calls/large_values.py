@@ -14,8 +14,6 @@ other slices. :mod:`paxos.group.system.part_table` explains how the nodes join t
 The window adapts to the latency of the parts, like a congestion window; see ``_adjust_window``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import threading

@@ -18,8 +18,6 @@ another proposal. A *completion* is the caller's future. In a *typed* group only
 changes as a *write set*; see :class:`RequestProposals`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import sys

@@ -21,8 +21,6 @@ The queries of a group run in time slices, so that other groups go on. A read th
 limits. If the state changes all the same, the read begins again (rule 20).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial

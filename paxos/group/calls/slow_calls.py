@@ -4,8 +4,6 @@ Compiled code compares the time of each call with ``Meter.limit``, so this modul
 the engine's clock. So in the simulator, only simulated time is measured.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import sys

@@ -41,8 +41,6 @@ The manager reads these conditions of the group:
 - *differs*: this node has diverged from other nodes.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

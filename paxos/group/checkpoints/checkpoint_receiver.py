@@ -1,7 +1,5 @@
 """Receives a checkpoint from another node piece by piece. A transfer can be continued after a restart."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from paxos.errors import CorruptCheckpoint, StorageError

@@ -10,19 +10,16 @@ them. So a crash never leaves half a checkpoint, only files that ``clean`` remov
 This module has no policy: ``schedule`` decides when checkpoints are made, and ``retention`` decides which are kept.
 """
 
-from __future__ import annotations
-
 import builtins
 import io
 import struct
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Buffer, Callable, Container, Iterable, Iterator
 from contextlib import closing, contextmanager
 from functools import partial
 from typing import Final
 
 import zstandard
 from msgspec.structs import replace
-from typing_extensions import Buffer
 
 from paxos.errors import CheckpointFailed, CorruptCheckpoint, StorageError
 from paxos.group.checkpoints.checkpoint_receiver import CheckpointReceiver as CheckpointReceiver
@@ -227,7 +224,7 @@ class CheckpointStore:
         corrupt, or if ``progress`` aborts the work. For ``progress``, see :meth:`verify`."""
         try:
             self.verify(manifest, progress)
-        except (CorruptCheckpoint, OSError, CheckpointFailed):
+        except CorruptCheckpoint, OSError, CheckpointFailed:
             self.remove(manifest.instance)
             raise
         return manifest
@@ -328,7 +325,7 @@ class CheckpointStore:
             return None
         try:
             return read_manifest(self.files, file_name(instance, MANIFEST_PART))
-        except (FileNotFoundError, StorageError):
+        except FileNotFoundError, StorageError:
             # There are three possible reasons. Another thread has removed the manifest. A later version of this library
             # has written it. Or an earlier process ended while it wrote the manifest, before any piece arrived.
             return None

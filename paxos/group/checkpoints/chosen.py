@@ -6,8 +6,6 @@ Those files hold the instances that were cut from the log before a checkpoint co
 makes checkpoints. The *chain checksum* covers all values up to an instance.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path

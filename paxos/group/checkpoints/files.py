@@ -4,17 +4,14 @@ A checkpoint has a data file for each stream, and a *manifest*, which lists a ch
 exists once its manifest has the final name. The files of an unfinished transfer end in ``part``.
 """
 
-from __future__ import annotations
-
 import io
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Buffer, Callable, Iterator
 from errno import EBADMSG, EIO
 from functools import partial
 from typing import Final, NamedTuple
 
 import zstandard
-from typing_extensions import Buffer
 
 from paxos.errors import CorruptCheckpoint
 from paxos.group.checkpoints.manifest import MAX_MANIFEST_BYTES, PIECE_BYTES, UNCOMPRESSED, Manifest, ManifestEntry

@@ -16,8 +16,6 @@ Each way ends by reading the new checkpoint back from the disk. Only then is it 
 the log (rule 26).
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import sys
@@ -26,7 +24,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -60,9 +58,6 @@ _NO_STATE: Final = (type, ModuleType, FunctionType, BuiltinFunctionType, MethodT
 CLOSED: Final = "the node was closed"
 
 
-T = TypeVar("T")
-
-
 class AppliedMachines(Protocol):
     """The state machines of a group, and their progress. :class:`paxos.group.applying.applier.Applier` explains the fields."""
 
@@ -86,7 +81,7 @@ class AppliedMachines(Protocol):
     def unverified(self) -> bool: ...
     def own_check(self) -> Check | None: ...
     def last(self) -> Mapping[int, int]: ...
-    def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None: ...
+    def run[T](self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None: ...
     def repair_if_corrupt(self, error: BaseException) -> bool: ...
 
 

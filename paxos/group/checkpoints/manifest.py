@@ -3,8 +3,6 @@
 docs/internals/checkpoint-format.md describes the format. This module does not access the disk.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from typing import Any, Final

@@ -26,8 +26,6 @@ always imports the main script, and refuses to work in daemonic processes. Only 
 ``multiprocessing``.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import runpy
@@ -207,7 +205,7 @@ class Mirror:
             with theirs:
                 self._start(theirs)
             return self._exchange_messages(ours)
-        except (EOFError, BrokenPipeError, ConnectionResetError):
+        except EOFError, BrokenPipeError, ConnectionResetError:
             raise self._failure(self._how_it_ended()) from None
         finally:
             ours.close()

@@ -1,7 +1,5 @@
 """Watches the checkpoint that is being made, and reports checkpoints that fail or hang."""
 
-from __future__ import annotations
-
 import logging
 import re
 import time

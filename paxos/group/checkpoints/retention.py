@@ -20,8 +20,6 @@ a later instance exists (rule 26).
 The *archive* is the continuous backup of the log. If it lags behind, a trim is deferred for it while the log has space.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from functools import partial
 from typing import Final

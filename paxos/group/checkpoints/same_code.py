@@ -4,8 +4,6 @@ A mirror is a new interpreter, so it imports the files that are on the disk now.
 the node's code, and the checkpoint would have a state that no node ever had.
 """
 
-from __future__ import annotations
-
 import operator
 import os
 import sys
@@ -78,7 +76,7 @@ def loaded_code() -> CodeFiles:
     """Returns the code of this process. Call this when a node opens."""
     # A large program has thousands of modules. Checking them all takes milliseconds, so later nodes reuse the result.
     modules = list(sys.modules.values())
-    if len(modules) != len(_modules) or not all(map(operator.is_, modules, _modules)):
+    if len(modules) != len(_modules) or not all(map(operator.is_, modules, _modules, strict=False)):
         for file in _files(modules):
             if file not in _seen:
                 _seen[file] = _identity(file)

@@ -8,8 +8,6 @@ seconds.
 The nodes of a cluster use slightly different thresholds, so that they do not all make their checkpoints at the same time.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final, Self
 

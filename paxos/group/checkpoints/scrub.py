@@ -11,8 +11,6 @@ values in memory, and only the copy on the disk is corrupt. So the node repairs 
 The node replaces a corrupt checkpoint with a new one, and rebuilds a corrupt database (rule 58).
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import closing
 from functools import partial

@@ -4,18 +4,15 @@ The node uses this module, and so does the *mirror*, a child process that makes 
 instead of writing it: it then returns a function, which writes that frozen state later, while new values are applied.
 """
 
-from __future__ import annotations
-
 import io
 import os
 from collections import deque
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Buffer, Callable, Container, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, Self
 
 from msgspec import Struct
-from typing_extensions import Buffer
 
 from paxos.errors import ConfigError
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest, StreamWriter

@@ -13,11 +13,9 @@ another source. The receiver does not request pieces that are already on its dis
 where it stopped, even after a restart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from paxos.errors import CorruptCheckpoint, StorageError
 from paxos.group.checkpoints.checkpoint_store import CheckpointReceiver, CheckpointStore
@@ -37,9 +35,6 @@ from paxos.group.tasks.messages import (
 from paxos.group.tasks.peers import TRICKLE_BYTES, Peers
 from paxos.group.tasks.runner import Future, Tasks
 from paxos.logger import logger
-
-T = TypeVar("T")
-A = TypeVar("A", bound=AnswerMessage)
 
 #: Size of the parts of a manifest in bytes. The last part may be shorter. A part and its header must fit into one
 #: message between two nodes (at most PEER_MESSAGE_MAX_BYTES).
@@ -320,7 +315,7 @@ class Fetch:
                 raise _SourceFailed("it no longer has this checkpoint")
             await self._use_files(partial(incoming.put, entry, piece, answer.data))
 
-    async def _ask(self, source: int, question: Message, answer: type[A], size: int) -> A:
+    async def _ask[A: AnswerMessage](self, source: int, question: Message, answer: type[A], size: int) -> A:
         """Waits until the rate limit allows ``size`` more bytes. Then retries a request until the source answers it.
 
         A busy source drops some requests. So the source is considered failed only if it answers no request at all.
@@ -346,7 +341,7 @@ class Fetch:
 
     # -- the files; this work runs on a background thread
 
-    async def _use_files(self, work: Callable[[], T]) -> T:
+    async def _use_files[T](self, work: Callable[[], T]) -> T:
         """Runs ``work`` after all earlier work on the files. If it fails, another source is tried."""
         outcome: Future[T] = Future()
         self._files.run(

@@ -22,8 +22,6 @@ all values so far, and its values in *runs*. A run is a list of consecutive valu
 The *end* of a range is the instance after its last one.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import re
@@ -94,7 +92,7 @@ def _unpack(data: bytes) -> tuple[int, int, Runs]:
     return instance, chain, runs
 
 
-def _blocks(files: Files, name: str, at: int = 0) -> Generator[bytes, None, None]:
+def _blocks(files: Files, name: str, at: int = 0) -> Generator[bytes]:
     """Reads and verifies a file, block by block. The first of these blocks begins at the offset ``at``."""
     with files.open(name) as file:
         size = file.size

@@ -7,8 +7,6 @@ node could never vote in the group. So the new node fetches the last checkpoint 
 values. Its log continues after these files, as it would after a checkpoint.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from functools import partial

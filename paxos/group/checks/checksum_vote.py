@@ -22,8 +22,6 @@ Each node gets all answers, and so can tell by itself whether it is the wrong on
 that it saved at shutdown (its *tail*) stops, and sends the tail to the others. A node that saved no tail can then check itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final

@@ -20,8 +20,6 @@ If no majority agrees, all nodes stop applying, because it is not known which no
 still lead to a majority, a node first waits for them, for at most 10 comparisons.
 """
 
-from __future__ import annotations
-
 import enum
 import itertools
 from collections import Counter

@@ -20,8 +20,6 @@ value only after a restart. The alarm ``restart-needed`` says which nodes must b
 If all nodes have failed, one of them leads, so that the record can be chosen: see :mod:`paxos.group.life_cycle.last_resort`.
 """
 
-from __future__ import annotations
-
 import enum
 import logging
 import math

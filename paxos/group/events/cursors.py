@@ -4,8 +4,6 @@ A cursor is ``group-history-number-check``. The first two fields are its *origin
 group, and one of everything that can change what an event number means. ``check`` is a checksum of the text before it.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from typing import Final

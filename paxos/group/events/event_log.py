@@ -3,8 +3,6 @@
 State machines emit events while they apply values. An entry is ``(number, instance, state machine, topic, data)``.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterator
 from typing import Final

@@ -7,19 +7,17 @@ events. So a slow subscriber costs bounded memory, and delays nobody.
 The two sides may run on different threads. There is no lock, so the order of the steps in each method matters.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 from paxos.group.events.cursors import cursor_text, parse_cursor
 from paxos.group.tasks.completion import NOBODY, Completion, UserError, complete
 from paxos.group.tasks.runner import Future, run_call
 
 #: An event: (number, instance, id of its state machine, topic, value).
-Entry: TypeAlias = tuple[int, int, int, bytes, bytes]
+type Entry = tuple[int, int, int, bytes, bytes]
 #: The overhead of an event in bytes: the memory for its objects, besides its topic and its value.
 EVENT_OVERHEAD_BYTES: Final = 200
 #: A feed is full while it buffers this many bytes.

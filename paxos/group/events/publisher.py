@@ -17,8 +17,6 @@ events bypass the event log, so a feed of a quiet topic loses no events, however
 Waiting subscribers cause no extra messages between the nodes. The group relies on the usual liveness check of its leader.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from typing import Final, NamedTuple

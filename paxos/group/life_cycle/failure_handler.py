@@ -6,8 +6,6 @@ A *witness* is a member that has applied that value, and so may have acknowledge
 its state on disk. A failed first group still updates the *table of groups*, and ``table_at`` says how far.
 """
 
-from __future__ import annotations
-
 import logging
 
 from paxos.alarm import Alarms, ends_process

@@ -7,11 +7,9 @@
 The *first group* holds the cluster's metadata, including the *table of groups*. A *tombstone* ends the log of a dropped group.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Collection
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from paxos.errors import (
     ConfigError,
@@ -28,8 +26,6 @@ from paxos.errors import (
 )
 from paxos.group.members.member_table import MembershipTable
 from paxos.native.engine._node_engine import GroupEngine
-
-E = TypeVar("E", bound=PaxosError)
 
 
 class State(enum.Enum):
@@ -314,7 +310,7 @@ class GroupState:
         error.__cause__ = self.error
         return error
 
-    def explain(self, error: E) -> E:
+    def explain[E: PaxosError](self, error: E) -> E:
         """Adds the name of the group to an error. If the group has lost its majority, also names the unreachable nodes."""
         if self.name:
             error.args = (f"group {self.name!r}: {error}{self._silent() if type(error) is NotAvailable else ''}",)

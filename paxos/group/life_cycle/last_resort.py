@@ -4,8 +4,6 @@ Even a failed group needs a leader for the library's own records: to change its 
 protocol does not need the state machine of the leader. So healthy nodes are preferred for better service, not for safety.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from paxos.group.life_cycle.group_state import GroupState

@@ -3,8 +3,6 @@
 The engine of the leader asks by itself, because its Python code may be blocked. See native/protocol/_requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sized
 from typing import Final
 

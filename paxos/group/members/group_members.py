@@ -10,8 +10,6 @@ the leader of a group announces each learner in the table before it adds the lea
 that have announced it. An *observer* gets all values, but never votes. ``row.instead`` is the voter that a learner replaces.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import Final

@@ -1,11 +1,9 @@
 """The members of one group, as far as this node knows them."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from functools import lru_cache, partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from paxos.alarm import Alarms
 from paxos.errors import ConfigError
@@ -21,7 +19,6 @@ from paxos.native.engine.known_members import keep
 
 NO_MEMBERS = Members(0, (), False)
 RETRY_SECONDS: Final = 10.0  # seconds until the node writes its copy again after a failure
-T = TypeVar("T")
 
 
 @lru_cache(maxsize=256)
@@ -192,7 +189,7 @@ class Voters(NamedTuple):
     def majority(self) -> int:
         return len(self.nodes) // 2 + 1
 
-    def votes(self, own: T, answers: Mapping[int, T]) -> list[T]:
+    def votes[T](self, own: T, answers: Mapping[int, T]) -> list[T]:
         """Returns the answers of the voters. ``own`` is the answer of this node, and ``answers`` has the others by node."""
         return [answer for node, answer in {**answers, self.own: own}.items() if node in self.nodes]
 

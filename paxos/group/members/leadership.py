@@ -6,8 +6,6 @@ this node.
 A new leader writes its *leadership* into the log: its node id, with a version that rises at each change.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Final

@@ -17,8 +17,6 @@ The functions have no side effects. Their results depend only on their arguments
 which ``native/protocol/_membership.pyx`` reads and writes, too.
 """
 
-from __future__ import annotations
-
 import enum
 import functools
 import struct

@@ -15,8 +15,6 @@ from the present table. So requests are idempotent. A node retries a request unt
 out. A leader that steps down forgets all requests. The leader begins no change while an earlier one is not in force.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import threading

@@ -3,8 +3,6 @@
 The *incarnation* of a member is the random id of its log. A node with a new data directory has a new incarnation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

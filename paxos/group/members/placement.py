@@ -5,8 +5,6 @@ A *zone* is a set of nodes that may fail together. The *hosts* of a group are it
 Only the results go into the log. So a later release may choose differently, and still replay old logs.
 """
 
-from __future__ import annotations
-
 import itertools
 import zlib
 from collections import Counter

@@ -1,7 +1,5 @@
 """Explains what pending membership changes are waiting for. Errors and the command line show these sentences."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 

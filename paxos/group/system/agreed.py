@@ -19,8 +19,6 @@ read it through ``self.paxos``, the *context*. machines.py applies an instance i
   as a *write set*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import ClassVar, Final, NamedTuple
 

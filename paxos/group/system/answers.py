@@ -8,8 +8,6 @@ A *record* is a value of the library itself; see records.py. A *run* is a list o
 :class:`Given` and :class:`GivenMany` are placeholders for answers. They say where in ``Step.runs`` the unwrapped values are.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final

@@ -14,8 +14,6 @@ user and the caller's id. Only the id identifies a caller, because a client may 
 Whether a batch is applied never depends on a stored result.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from functools import partial

@@ -10,8 +10,6 @@ set-aside/<number>/           a folder that the node no longer trusts, as state/
 .../<number>/replaced         says that a repair has built all of that state again, so the next repair may delete it
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,7 +1,5 @@
 """The part of :mod:`paxos.group.system.group_table` that clients need. It is separate, so they need not import the table."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from paxos.errors import ConfigError

@@ -15,8 +15,6 @@ Each group gets the next free number as its id. No id is used twice: the log of 
 group, and these records must never belong to a new group.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence

@@ -11,8 +11,6 @@ for each call. An entry of the store is ``(fingerprint, kept until, state, resul
 value with it is applied any more.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Sequence
 from functools import partial

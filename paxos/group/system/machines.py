@@ -24,8 +24,6 @@ groups*, which lists all groups of the cluster, is part of the first group's sta
 records are applied even in a failed instance, and the other groups are not affected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Mapping, MutableMapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial

@@ -28,8 +28,6 @@ aside, and builds the state again from a checkpoint and the log. Reads wait unti
     full disk:       require_repair --> reopen ---------------------------> load_system -> replay -> finish_replay
 """
 
-from __future__ import annotations
-
 import io
 import logging
 import operator
@@ -38,7 +36,7 @@ from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, MutableMapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -58,8 +56,6 @@ from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.protocol._codec import checksum
 from paxos.status import id_of
 from paxos.syscalls import show_in_top
-
-T = TypeVar("T")
 
 FORMAT: Final = 1
 #: A mark includes the system state after this many bytes of values and marks, or twice that state's size if that is more.
@@ -172,7 +168,7 @@ class _Files:
                 marks[operator.index(instance)] = (
                     bytes(mark) if isinstance(mark, bytes | bytearray | memoryview) else b""
                 )
-            except (TypeError, ValueError):
+            except TypeError, ValueError:
                 raise ConfigError(f"marks() must return pairs of an int and bytes, but gave {pair!r:.60}") from None
         return dict(sorted(marks.items()))
 
@@ -766,7 +762,7 @@ class MarkedMachines(Machines):
         self.ended = True
 
 
-def watched(method: Callable[..., T], *arguments: object) -> T:
+def watched[T](method: Callable[..., T], *arguments: object) -> T:
     """Calls a state machine. If the state machine has caught a CorruptState, raises that error again."""
     caught_corruption()
     result = method(*arguments)

@@ -8,8 +8,6 @@ Each node proposes one large value at a time in a group. So the first record of 
 that was never joined.
 """
 
-from __future__ import annotations
-
 import io
 import struct
 from collections.abc import Callable

@@ -11,8 +11,6 @@ Schemas that differ only in the values of their defaults are *variants*, and sha
 each start of one release is another variant. A *drop* is an operator's order to delete the stored values of a name.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import Counter
 from collections.abc import Collection, Mapping

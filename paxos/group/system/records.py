@@ -23,8 +23,6 @@ Each record begins with four bytes: 1, a number for its type, and two zeros. The
 A new record or a new field needs a new format of the cluster; see :mod:`paxos.native.engine.formats`.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Sequence
 from typing import Annotated, Any, ClassVar, Final, NamedTuple
@@ -637,14 +635,14 @@ def decode(data: bytes) -> Record | None:
     if prefix in _PACKED:
         try:
             return _PACKED[prefix](memoryview(data)[4:])
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             return None
     if prefix == RARE:
         try:
             rare: Record = _decode_json(data[4:])
         except msgspec.ValidationError as error:
             raise _unknown(f"{data[4:84]!r}: {error}") from error
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             return None
         return rare
     if len(prefix) == 4 and prefix == _prefix(prefix[1]) and prefix != RECEIPT:

@@ -11,8 +11,6 @@ The code that applies, checks and saves a state calls this object, and does not 
 tools all use it. :mod:`paxos.node.cluster.extension` has the rest of the interface, which only nodes need.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, Protocol
 

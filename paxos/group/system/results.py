@@ -23,8 +23,6 @@ them after the restart.
 A checksum is None if this copy of the state cannot know it. None is never compared.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 

@@ -8,8 +8,6 @@ PATH.share/<name>/<machine>.lease      a hard link, too
 The folders stay when the node stops, because a container may have mounted them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import grp

@@ -9,8 +9,6 @@ and whether the state of this node contains the value. Before the record is chos
 Other lines name the *witnesses* of a value at which this node has failed: the members that have applied it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple, cast

@@ -7,8 +7,6 @@ A *record* is a value of the library itself. The state consists of the time, the
 client sessions (``callers``), the parts of large values (``parts``), checksums of results (``results``), and ``events``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import struct
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Helpers for the timers of both kinds of state machines. Each node runs those of bytes; only the leader runs typed ones."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping
 from typing import Final

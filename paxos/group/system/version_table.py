@@ -5,8 +5,6 @@ has a version, which rises only to one that all members know (rule 38). A *span*
 member knows. A typed kind has *schemas* instead, the releases of its code (rule 84); see recorded_schemas.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ A restart discards a wrong state in memory. A stored state would outlive the res
 again. So the node writes the file ``wrong-state`` beside its checkpoints, with the reason.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,6 +1,6 @@
 import asyncio
 from collections.abc import Callable, Coroutine, Generator, Sequence
-from typing import Any, Generic, TypeVar, final
+from typing import Any, final
 
 from typing_extensions import disjoint_base
 
@@ -8,21 +8,19 @@ from paxos.group.tasks._forks import ProcessBound
 from paxos.group.tasks.completion import Completion
 from paxos.native.engine._wakeups import TaskFuture
 
-_T = TypeVar("_T")
-
 @final
-class Pending(asyncio.Future[_T], Coroutine[Any, Any, _T]):
+class Pending[T](asyncio.Future[T], Coroutine[Any, Any, T]):
     """A call that is in flight. It is a future, and also a coroutine for ``create_task`` and ``TaskGroup``.
 
     After it was put into a set, or used as a key, it is only a future. ``asyncio.wait`` needs that.
     """
 
-    def __await__(self) -> Generator[Any, None, _T]: ...
+    def __await__(self) -> Generator[Any, None, T]: ...
     def send(self, value: Any, /) -> Any: ...
     def throw(self, *error: Any) -> Any: ...
     def close(self) -> None: ...
 
-def pending(future: asyncio.Future[_T]) -> Pending[_T]:
+def pending[T](future: asyncio.Future[T]) -> Pending[T]:
     """Wraps ``future`` as the return value of a public method that is not an ``async def``."""
 
 @final
@@ -40,7 +38,7 @@ def is_foreign(loop: asyncio.AbstractEventLoop) -> bool:
     """Returns False if the caller runs in this loop, or between two runs of it."""
 
 @disjoint_base
-class CallFuture(Generic[_T]):
+class CallFuture[T]:
     """The compiled base of :class:`paxos.group.tasks.runner.Future`, which defines ``_wake_tasks()``."""
 
     @classmethod
@@ -57,19 +55,19 @@ class CallFuture(Generic[_T]):
     def done(self) -> bool:
         """Returns whether the future needs no outcome: it has one, or the call that awaits it was cancelled."""
 
-    def set_result(self, result: _T, /) -> None: ...
-    def set_results(self, answers: Sequence[_T], /) -> None:
+    def set_result(self, result: T, /) -> None: ...
+    def set_results(self, answers: Sequence[T], /) -> None:
         """Completes the future from the answers to a batch record and its values. The first answer contains all results."""
 
     def set_raised(self, error: BaseException, /) -> None: ...
     def set_exception(self, error: BaseException, /) -> None: ...
-    def settle(self, result: _T | None, error: BaseException | None) -> None:
+    def settle(self, result: T | None, error: BaseException | None) -> None:
         """Completes the future. The signature matches the ``done`` callback of ``Background.run``."""
 
-    def result(self) -> _T:
+    def result(self) -> T:
         """Returns the result, or raises the error. The future must have its outcome."""
 
-    def __await__(self) -> Generator[Any, Any, _T]: ...
+    def __await__(self) -> Generator[Any, Any, T]: ...
 
 def run_call(call: Coroutine[Any, Any, object], completion: Completion) -> None:
     """Runs the coroutine of a call, at a node or at a client. ``completion`` gets its result or its error.

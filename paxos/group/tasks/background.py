@@ -3,8 +3,6 @@
 The simulator has its own version of the class ``Threads``.
 """
 
-from __future__ import annotations
-
 import concurrent.futures  # loads ThreadPoolExecutor lazily: that import fails after the main thread ends
 import heapq
 import threading
@@ -12,13 +10,11 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
 from functools import partial
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from paxos.alarm import Alarms, ends_process
 from paxos.logger import logger
 from paxos.syscalls import monotonic, name_thread, show_in_top
-
-T = TypeVar("T")
 
 #: A mirror occupies one thread. Checkpoints of small groups are I/O-bound, and the disk can sync several files in parallel.
 WORKER_THREADS: Final = 6
@@ -27,7 +23,7 @@ WORKER_THREADS: Final = 6
 class Background(Protocol):
     """Runs work outside the applying thread, and brings the outcome back to that thread."""
 
-    def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
+    def run[T](self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
         """Runs ``work``. Afterwards, ``deliver`` calls ``done(result, None)`` or ``done(None, error)``."""
 
     def soon(self, call: Callable[[], object]) -> None:
@@ -54,7 +50,7 @@ class NodeBackground(Background, Protocol):
 class Workers(Protocol):
     """Runs methods of state machines outside the applying thread. The simulator has workers without threads."""
 
-    def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
+    def run[T](self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
         """Runs ``work``. Then runs ``done(result, None)`` or ``done(None, error)`` on the applying thread."""
 
     def close(self, seconds: float) -> None:
@@ -130,7 +126,7 @@ class Threads:
         self._clock: threading.Thread | None = None  # the timer thread; started with the first timer
         self._closed = False
 
-    def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
+    def run[T](self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
         def worker() -> None:
             result: T | None = None
             error: BaseException | None = None
@@ -238,7 +234,7 @@ class Serial:
         self._waiting: deque[Callable[[], None]] = deque()
         self._busy = False
 
-    def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
+    def run[T](self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
         """Like ``Background.run``, but ``work`` starts only after the earlier work of this object has ended."""
 
         def ended(result: T | None, error: BaseException | None) -> None:
@@ -268,7 +264,7 @@ class Shared:
         self._when_idle = when_idle
         self._closed = False
 
-    def run(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
+    def run[T](self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
         """Like ``Background.run``. After ``close``, nothing runs and nobody gets a result."""
         if not self._closed:
             self._node.run(work, lambda result, error: self._deliver(partial(done, result, error)))

@@ -4,8 +4,6 @@ By default, ``python -m`` searches the current folder first. That folder may con
 checkout that is not built. A child process inherits stdin, stdout and stderr, so these must be open.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from multiprocessing.process import ORIGINAL_DIR  # type: ignore[attr-defined]

@@ -6,8 +6,6 @@ of a ``propose_many`` call that goes into one proposal. The leader may run only 
 *rest*, and are sent again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import contextlib
@@ -15,7 +13,7 @@ import threading
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import InvalidStateError
 from dataclasses import dataclass
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from paxos.alarm import ends_process
 from paxos.errors import (
@@ -30,8 +28,6 @@ from paxos.group.tasks._lists import cuts as cuts
 from paxos.group.tasks._lists import formed
 from paxos.native.engine._wakeups import complete as complete
 
-T = TypeVar("T")
-
 #: asyncio treats these exceptions as the end of a coroutine. A caller would wait for ever, get None, or seem cancelled.
 _SIGNALS: Final = StopIteration, GeneratorExit, asyncio.CancelledError
 GROWTH_FACTOR: Final = 4  # after a split, the next batch of a list has about this many times as many values as have run
@@ -45,7 +41,7 @@ def nanoseconds(timeout: float) -> int:
         return FOREVER_NS if ns > FOREVER_NS else -FOREVER_NS if ns < -FOREVER_NS else int(ns)
     except TypeError:
         raise TypeError(f"timeout={timeout!r} must be a number of seconds") from None
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ConfigError(f"timeout={timeout!r} must be a number of seconds") from None
 
 
@@ -136,7 +132,7 @@ def complete_raised(completion: Completion, error: BaseException) -> None:
             set_raised(error)
 
 
-class ThreadFuture(concurrent.futures.Future[T]):
+class ThreadFuture[T](concurrent.futures.Future[T]):
     """A future for threads whose ``result`` raises even a falsy exception, for which the base class would return None."""
 
     def set_raised(self, error: BaseException, /) -> None:

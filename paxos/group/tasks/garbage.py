@@ -1,7 +1,5 @@
 """Keeps the garbage collector from walking a large state again and again, in the processes that the library owns."""
 
-from __future__ import annotations
-
 import gc
 import sys
 import time

@@ -4,8 +4,6 @@ asyncio tracks the running loop and task per OS thread, and all greenlets share 
 our loop for their own. Django would then refuse to work, and no second loop could start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import os

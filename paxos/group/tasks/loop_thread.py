@@ -1,17 +1,13 @@
 """An event loop on a thread of its own, for programs that use threads."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import threading
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from paxos.group.tasks.greenlets import greenlet_loop
 from paxos.syscalls import has_greenlets, monotonic, show_in_top
-
-T = TypeVar("T")
 
 
 def _new_loop() -> asyncio.AbstractEventLoop:
@@ -35,7 +31,7 @@ class LoopThread:
         finally:
             self.loop.close()
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Runs a coroutine in the loop, and returns its result. Call this on another thread."""
         future = asyncio.run_coroutine_threadsafe(coroutine, self.loop)
         self._running.add(future)

@@ -14,11 +14,9 @@ fields belong to the wire format. A later release may append fields that have a 
 Every number and every length has a bound here. The decoder checks a length before it allocates memory.
 """
 
-from __future__ import annotations
-
 import functools
 import operator
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final
 
 import msgspec
 from msgspec import Meta
@@ -146,7 +144,7 @@ class Objection(AskResults, frozen=True):
 #: The largest number of groups in each field of a message with the latest checksums.
 MOST_CHECKSUMS: Final = 2048
 #: The id, the next instance, the chain checksum, the beginning of the open range, and ``Results.totals``.
-GroupChecksums: TypeAlias = tuple[U32, U64, U32 | None, U64, U32 | None, U32 | None, U32 | None]
+type GroupChecksums = tuple[U32, U64, U32 | None, U64, U32 | None, U32 | None, U32 | None]
 
 
 class LatestChecksums(Message, frozen=True):

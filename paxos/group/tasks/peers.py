@@ -1,20 +1,15 @@
 """Sends and receives the messages of :mod:`paxos.group.tasks.messages`, and retries requests."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from paxos.group.tasks.completion import nanoseconds
 from paxos.group.tasks.messages import AnswerMessage, Message, decode, encode
 from paxos.group.tasks.runner import Signal
 from paxos.logger import logger
 from paxos.native.engine.engine_status import EngineLink
-
-M = TypeVar("M", bound=Message)
-A = TypeVar("A", bound=AnswerMessage)
 
 #: A message and its answer may take this many round trips of an idle link, because they wait behind the bytes in flight.
 ROUND_TRIPS: Final = 3
@@ -68,7 +63,7 @@ class Peers:
         self._repeats = 0  # how often that message was repeated
         self._warned = False
 
-    def on(self, message_type: type[M], handler: Callable[[int, M], object]) -> None:
+    def on[M: Message](self, message_type: type[M], handler: Callable[[int, M], object]) -> None:
         """Makes ``receive`` call ``handler(node, message)`` for each message of this type."""
         assert message_type not in self._handlers, f"{message_type.__name__} has a handler already"
         self._handlers[message_type] = handler
@@ -105,7 +100,9 @@ class Peers:
         """Like :meth:`stretch`, but returns an absolute deadline, in ns on the node's clock."""
         return self._engine.now() + nanoseconds(self.stretch(seconds, exchanges))
 
-    async def ask(self, nodes: Collection[int], question: Message, answer: type[A], deadline: int) -> dict[int, A]:
+    async def ask[A: AnswerMessage](
+        self, nodes: Collection[int], question: Message, answer: type[A], deadline: int
+    ) -> dict[int, A]:
         """Sends a question to ``nodes``. Returns their answers by node, after all have answered or at ``deadline`` (ns).
 
         A late answer to an earlier, identical question is accepted, too.
@@ -114,7 +111,7 @@ class Peers:
             await inquiry.answered.until(lambda: len(inquiry.answers) == len(nodes), deadline)
             return inquiry.answers
 
-    async def fetch(self, node: int, question: Message, answer: type[A]) -> A | None:
+    async def fetch[A: AnswerMessage](self, node: int, question: Message, answer: type[A]) -> A | None:
         """Asks for a large answer, and waits while it may be in flight. Returns None if two attempts have failed."""
         with self._inquiry([node], question) as inquiry:
             if await self._seems_lost(inquiry, node, STALL_SECONDS[0]):

@@ -1,7 +1,5 @@
 """Decides which failed write attempts are retried, and which error the caller gets (rules 18 and 39)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from paxos.errors import Applied, CommandFailed, DiskFull, Fenced, KeyReused, NotAvailable, OutcomeUnknown, Overloaded

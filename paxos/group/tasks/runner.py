@@ -9,11 +9,9 @@ instances. A task can await only the awaitables of this module.
 User calls must not wait for these steps, and clients have no ``Background``. So :func:`run_call` runs the coroutines of calls.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable
 from functools import partial
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 from paxos.alarm import ends_process
 from paxos.errors import PaxosError
@@ -23,8 +21,6 @@ from paxos.group.tasks.background import Background
 from paxos.group.tasks.completion import FOREVER_NS, Completion, complete, complete_with
 from paxos.group.tasks.retry import FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS
 from paxos.logger import logger
-
-T = TypeVar("T")
 
 #: A task that catches the error of ``Tasks.close`` may await this many more times. Then it is ended by force.
 MOST_AWAITS_AFTER_CLOSE: Final = 100
@@ -67,7 +63,7 @@ def _wake(waiters: list[_Wait]) -> None:
             task.wake(wait)
 
 
-class Future(CallFuture[T]):
+class Future[T](CallFuture[T]):
     """An outcome that tasks, or one call, can await. It is a ``Completion``, and may be completed on any thread.
 
     A waiting task continues in a later step, never inside ``set_result``. Outcomes after the first are ignored.
@@ -316,14 +312,14 @@ class Tasks:
         """Waits for at least ``seconds``."""
         await _Wait(seconds=seconds)
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         """Calls ``work``, which may block, on a background thread. Returns its result, or raises its error.
 
         If the task ends meanwhile, ``work`` still runs to its end.
         """
         return await self.submit(work)
 
-    def submit(self, work: Callable[[], T]) -> Future[T]:
+    def submit[T](self, work: Callable[[], T]) -> Future[T]:
         """Like ``run``, but begins ``work`` now, and needs no task. After ``close``, ``work`` does not run."""
         future: Future[T] = Future()
         if not self.closed:

@@ -1,24 +1,20 @@
 """Callbacks that a program registers, for example to learn of a new leader."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
-from typing import Final, Generic, TypeAlias, TypeVar
+from typing import Final
 
 from paxos.alarm import Alarms
 from paxos.group.tasks.completion import Completion
-
-T = TypeVar("T")
 
 #: A sentinel that tells a waiting caller that there will be no more changes.
 ENDED: Final = object()
 #: ``next_change(done, known)`` completes ``done`` with the watched value as soon as it differs from ``known``, or with ``ENDED``.
 #: It returns a function that cancels the wait.
-NextChange: TypeAlias = Callable[[Completion, object], Callable[[], None]]
+type NextChange = Callable[[Completion, object], Callable[[], None]]
 
 
-def checked_callback(call: Callable[[T], object]) -> Callable[[T], object]:
+def checked_callback[T](call: Callable[[T], object]) -> Callable[[T], object]:
     """Returns a callback of the user. Raises TypeError if it is not callable, or is an ``async def`` function."""
     if not callable(call) or inspect.iscoroutinefunction(call):
         raise TypeError(
@@ -28,7 +24,7 @@ def checked_callback(call: Callable[[T], object]) -> Callable[[T], object]:
     return call
 
 
-class Subscriptions(Generic[T]):
+class Subscriptions[T]:
     """The callbacks for changes of one value, such as the leader. ``what`` names the value in log messages.
 
     ``add`` may be called on any thread. Only one thread at a time may call ``tell``.

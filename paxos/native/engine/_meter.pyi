@@ -1,11 +1,11 @@
 """Counts and times the work of the Python side of a node, for its metrics and its slow calls."""
 
-from typing import TypeAlias, final
+from typing import final
 
 __test__: dict[str, str]
 
 #: For each bucket, its bound in seconds and the number of durations up to this bound. Then the sum of all durations.
-_Histogram: TypeAlias = tuple[list[tuple[float, int]], float]
+type _Histogram = tuple[list[tuple[float, int]], float]
 
 @final
 class Meter:

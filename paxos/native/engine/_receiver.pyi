@@ -2,7 +2,7 @@
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from typing_extensions import disjoint_base
 
@@ -13,10 +13,7 @@ from paxos.native.engine._timeline import Timeline
 from paxos.native.engine.engine_events import GivenRequest, Intake, Settled
 
 __test__: dict[str, str]
-_E = TypeVar("_E", bound=BaseException)
-_R = TypeVar("_R")
-_T = TypeVar("_T")
-_AfterValues: TypeAlias = Callable[[int, int, list[bytes], list[object]], object]
+type _AfterValues = Callable[[int, int, list[bytes], list[object]], object]
 
 def json_records(runs: Sequence[tuple[int, list[bytes]]]) -> list[tuple[int, bytes]]:
     """Returns the library's rare records in an instance, each with its reserved id. Most instances have none."""
@@ -68,7 +65,7 @@ class Callers:
     @property
     def meter(self) -> Meter:
         """If the meter has limits, a subclass needs ``slow_apply``, ``slow_write``, ``slow_queries`` and ``slow_read``."""
-    def counted(self, error: _E) -> _E:
+    def counted[E: BaseException](self, error: E) -> E:
         """Counts a proposal that ends with this error. Returns the error."""
     def submit_fast_path(self, completion: Any, value: object, timeout: float, machine: int) -> bool:
         """Proposes bytes that need no check. Returns False if the value needs checks. Raises Overloaded."""
@@ -125,11 +122,11 @@ class Receiver:
     after_stamp: Callable[[int], object] | None
     #: Called after each instance with its number, chain checksum, values and results. None: no timer, and no marks.
     after_values: _AfterValues | None
-    def timed(self, apply: Callable[[int, _R], _T], instance: int, runs: _R, on_worker: bool = False) -> _T:
+    def timed[R, T](self, apply: Callable[[int, R], T], instance: int, runs: R, on_worker: bool = False) -> T:
         """Returns ``apply(instance, runs)``, and tells the meter how long it took. ``on_worker``: on another thread."""
     def give_requests_to(self, inbox: deque[GivenRequest], ask_for_turn: Callable[[], object]) -> None:
         """Lets the fast path append requests to ``inbox``, and call ``ask_for_turn`` while some wait."""
-    def timed_calls(self, work: Callable[[_R], _T], argument: _R) -> _T:
+    def timed_calls[R, T](self, work: Callable[[R], T], argument: R) -> T:
         """Returns ``work(argument)``, which runs calls at the leader. Tells the meter of slow commands."""
     def raised(
         self, instance: int, values: list[bytes], position: int | None, error: BaseException, settled: Settled

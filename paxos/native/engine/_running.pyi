@@ -1,12 +1,9 @@
 """Notes which calls run now, where the native thread and the next process can read it. This costs no system call."""
 
-from collections.abc import Callable
-from typing import Any, Final, TypeVar, final
-
-from typing_extensions import Buffer
+from collections.abc import Buffer, Callable
+from typing import Any, Final, final
 
 __test__: dict[str, str]
-_T = TypeVar("_T")
 SIZE: Final[int]
 #: Stands for the instance of the calls and timers of a typed class. They run before they are in any log.
 UNLOGGED_INSTANCE: Final[int]
@@ -45,9 +42,9 @@ class RunningCall:
         """The name of the typed class whose timer runs, if one does."""
     def prove(self, end: int) -> None:
         """Notes that the instances below ``end`` have succeeded, so that they may take any time."""
-    def run(
-        self, instance: int, work: Callable[..., _T], arguments: tuple[Any, ...] = (), on_worker: bool = False
-    ) -> _T:
+    def run[T](
+        self, instance: int, work: Callable[..., T], arguments: tuple[Any, ...] = (), on_worker: bool = False
+    ) -> T:
         """Calls ``work``, which may ``begin`` calls. ``on_worker``: this is a worker, not the applying thread."""
     def begin(self, phase: int, part: int = 0, calls: int = 1) -> int:
         """Notes a call of the state machine or the version ``part``. Raises an error if it must not run again."""

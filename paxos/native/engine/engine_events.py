@@ -5,8 +5,6 @@ and proposes their changes as a write set. A *receipt* in the same instance tell
 *chain checksum* after an instance covers all values up to that instance.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 from typing import Literal

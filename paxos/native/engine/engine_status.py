@@ -1,7 +1,5 @@
 """The state of a group and of its node, as the engine reports it to Python."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 

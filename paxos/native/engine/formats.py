@@ -5,8 +5,6 @@ member has said that it knows the new format (rule 38). A node writes nothing in
 each node can go back to the older release until the format is raised.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 #: The oldest and the newest format that this build knows.

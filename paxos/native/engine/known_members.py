@@ -8,8 +8,6 @@ the copy shortly after each change, so after a crash the copy may be old. So thi
 the intact part of the log, and the logs in ``quarantine/``.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 import struct

@@ -1,10 +1,10 @@
 """The data directory of a node. The log finds, reads and removes its segment files through this class."""
 
 import os
-from collections.abc import Sequence
+from collections.abc import Buffer, Sequence
 from typing import final
 
-from typing_extensions import Buffer, disjoint_base
+from typing_extensions import disjoint_base
 
 from paxos.native.log._python_files import Files
 

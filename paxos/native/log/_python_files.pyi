@@ -1,8 +1,7 @@
 """Access to the files of one directory from Python. Checkpoints use it, on real and on simulated disks."""
 
+from collections.abc import Buffer
 from typing import Final, final
-
-from typing_extensions import Buffer
 
 __test__: dict[str, str]
 

@@ -1,11 +1,9 @@
 """Checks the bytes of a log: which records it contains, where it ends, and whether it is corrupt."""
 
-from collections.abc import Iterable
-from typing import TypeAlias, final
+from collections.abc import Buffer, Iterable
+from typing import final
 
-from typing_extensions import Buffer
-
-_Range: TypeAlias = tuple[int, int, int]
+type _Range = tuple[int, int, int]
 
 @final
 class RecoveredLog:

@@ -1,11 +1,8 @@
 """A reserve of descriptors for the nodes of this process."""
 
 from collections.abc import Callable
-from typing import TypeVar
 
-_T = TypeVar("_T")
-
-def with_reserve(call: Callable[[], _T]) -> _T:
+def with_reserve[T](call: Callable[[], T]) -> T:
     """Calls a function that opens files or starts a process, and returns its result.
 
     If no descriptor is free, calls the function a second time. The reserve is free during that call.

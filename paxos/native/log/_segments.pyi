@@ -1,7 +1,6 @@
 import os
+from collections.abc import Buffer
 from typing import Self, final
-
-from typing_extensions import Buffer
 
 from paxos.native.log._data_dir import DataDir
 from paxos.native.log._python_files import Files

@@ -4,8 +4,6 @@ Without this check, a node could mistake unknown formats for corruption. It woul
 the checkpoints. All versions of one kind of file keep the magic, the checksum and the version at the same offsets.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ Some file systems discard all blocks of a deleted file at once. For a 1 GB file,
 second, including log writes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

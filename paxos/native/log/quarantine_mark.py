@@ -8,8 +8,6 @@ At its next start, the node reads the marker, treats the log as corrupt and move
 as a new incarnation. The marker is removed last. So if a crash interrupts these steps, the next start repeats them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final

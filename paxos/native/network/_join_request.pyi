@@ -2,24 +2,21 @@
 
 from collections.abc import Callable
 from socket import socket
-from typing import TypeVar
 
 from paxos.native.network.credentials import Credentials
 
-_T = TypeVar("_T")
-
 __test__: dict[str, str]
 
-def ask(
+def ask[T](
     sock: socket,
     credentials: Credentials | None,
     node: int,
     address: str,
     cluster_token: bytes,
     seconds: float,
-    take: Callable[[int, bytes], _T | None],
+    take: Callable[[int, bytes], T | None],
     trial: bool = False,
-) -> _T:
+) -> T:
     """Sends a HELLO, addressed to any member, on a connected socket. Returns the first result of ``take`` that is not None.
 
     ``cluster_token`` names the cluster whose data the node has, or is empty. ``take`` gets the reason and the text of a refusal,

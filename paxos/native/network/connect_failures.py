@@ -3,8 +3,6 @@
 All texts are constants, so a remote process cannot inject advice into the status.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 OTHER_CLUSTER_CODE: Final = 2

@@ -1,7 +1,5 @@
 """Reads the certificates and secrets of all ports from their files, and checks that they can be used."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

@@ -1,6 +1,6 @@
 """Computes crc32c."""
 
-from typing_extensions import Buffer
+from collections.abc import Buffer
 
 CRC_BY: str
 

@@ -1,7 +1,5 @@
 """The cluster token: 5 bytes of creation time in seconds, and 11 random bytes."""
 
-from __future__ import annotations
-
 import os
 import time
 

@@ -16,8 +16,6 @@ volume so far. So a reader finds the values of one group with few requests. A *c
 an instance, so it shows whether a run continues a checkpoint or another run. The *window* is the retention period.
 """
 
-from __future__ import annotations
-
 import hashlib
 import io
 import os
@@ -27,7 +25,7 @@ from functools import partial
 from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 import zstandard
@@ -40,7 +38,6 @@ from paxos.group.system.skip_list import ValueId
 from paxos.native.log.disk_formats import unknown_version
 from paxos.node.archive.stores import ObjectStore, in_parallel, open_store
 
-T = TypeVar("T")
 #: The ids of the state machines of each typed kind. They never change, and a replay needs nothing else.
 TypedKinds = dict[str, tuple[int, ...]]
 
@@ -291,7 +288,7 @@ class ClusterArchive:
             parts += framer.frame(data), data
         self.store.put(name, b"".join(parts))
 
-    def head(self, name: str, cls: type[T]) -> T | None:
+    def head[T](self, name: str, cls: type[T]) -> T | None:
         """Returns the head of an object, or None if the object does not exist."""
         data = self.store.get(f"{self.id}/{name}", USUAL_HEAD_BYTES)
         if data is not None and len(data) == USUAL_HEAD_BYTES:  # the head may be longer
@@ -300,13 +297,13 @@ class ClusterArchive:
                 data = self.store.get(f"{self.id}/{name}", min(size, LARGEST_OBJECT_BYTES))
         return None if data is None else self._decode(name, data, 0, cls)
 
-    def body(self, name: str, cls: type[T]) -> T:
+    def body[T](self, name: str, cls: type[T]) -> T:
         """Verifies a whole object, and returns its body."""
         if (data := self.store.get(f"{self.id}/{name}", LARGEST_OBJECT_BYTES)) is None:
             raise self.corruption_error(name, "it is missing")
         return self._decode(name, data, 1, cls)
 
-    def _decode(self, name: str, data: bytes, number: int, cls: type[T]) -> T:
+    def _decode[T](self, name: str, data: bytes, number: int, cls: type[T]) -> T:
         """Verifies and decodes one record of an object. ``number`` is 0 for the head, and 1 for the body."""
         stream = io.BytesIO(data)
         full = f"{self.id}/{name}"
@@ -357,12 +354,12 @@ class ClusterArchive:
                 raise
             self._undeleted.append(str(error))
 
-    def _heads(self, folder: str, cls: type[T], corruption: list[str]) -> dict[str, T]:
+    def _heads[T](self, folder: str, cls: type[T], corruption: list[str]) -> dict[str, T]:
         names = [f"{folder}/{name}" for name in self.names(folder)]
         heads = in_parallel(self.store, lambda name: self.sound_head(name, cls, corruption), names)
         return {name: head for name, head in zip(names, heads, strict=True) if head is not None}
 
-    def sound_head(self, name: str, cls: type[T], corruption: list[str]) -> T | None:
+    def sound_head[T](self, name: str, cls: type[T], corruption: list[str]) -> T | None:
         """Like :meth:`head`, but for a corrupt object it adds the error to ``corruption`` and returns None."""
         try:
             return self.head(name, cls)

@@ -20,8 +20,6 @@ alarm, and the group begins again with a checkpoint. Each run has chain checksum
 The group with the id 0 is the *first group*, which has the cluster's metadata. Its uploader also prunes the archive.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from contextlib import suppress

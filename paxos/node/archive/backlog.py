@@ -10,8 +10,6 @@ A *pack* is an object with values, and a *chain checksum* covers all values up t
 the archive; see uploaders.py. A group's *row* is its entry in the cluster's table of groups.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple

@@ -15,8 +15,6 @@ each later restore would begin with its wrong state. So a checkpoint is uploaded
 If an attempt fails, this node leaves the group to the other nodes for a while; see uploaders.py.
 """
 
-from __future__ import annotations
-
 import enum
 import itertools
 from collections.abc import Callable, Iterable, Iterator

@@ -7,8 +7,6 @@ A notice first names the expired objects, and new restores ignore them. The dele
 in progress keeps its files, and needs no write permission. archive_format.py describes the objects, such as volumes and parts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The variables with a bucket's credentials and options. They come from the file in ``credentials=``, and the environment."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -4,13 +4,11 @@ The *archive* is the continuous backup in an object store. While requests fail o
 uploaders, so that another node takes over. The *typed kinds* say which state machines log write sets in place of plain values.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import logging
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from paxos.errors import StorageError
 from paxos.group.group_runtime import GroupRuntime
@@ -20,7 +18,6 @@ from paxos.node.archive.stores import FolderStore
 from paxos.node.archive.uploaders import Uploaders
 from paxos.status import id_of
 
-T = TypeVar("T")
 #: Like ``Background.run``.
 Offload = Callable[[Callable[[], Any], Callable[[Any, BaseException | None], object]], object]
 
@@ -60,7 +57,7 @@ class StoreRequests:
         """Returns a number that no other process uses, for naming an object."""
         return int.from_bytes(hashlib.sha256(f"{self._process} {next(self._numbers)}".encode()).digest()[:7])
 
-    async def once(self, request: Callable[[ClusterArchive], T], size: int | None = None) -> T:
+    async def once[T](self, request: Callable[[ClusterArchive], T], size: int | None = None) -> T:
         """Makes one attempt. ``size`` is the number of bytes; None: no timeout. Raises StorageError."""
         archive = ClusterArchive(self._archive, id_of(self._engine.cluster_token()), self.undeleted)
         archive.window = max(self._uploaders.windows.values())
@@ -78,7 +75,7 @@ class StoreRequests:
             self._hanging.discard(ended)
         return await ended
 
-    async def make(self, request: Callable[[ClusterArchive], T], size: int | None = None) -> T:
+    async def make[T](self, request: Callable[[ClusterArchive], T], size: int | None = None) -> T:
         """Retries :meth:`once` until it succeeds."""
         pauses = iter(PAUSE_SECONDS)
         try:

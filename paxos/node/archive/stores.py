@@ -7,8 +7,6 @@ A node retries failed requests itself, in store_requests.py. A tool such as a re
 then waits here for a bucket that is unreachable.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import threading
@@ -19,7 +17,7 @@ from concurrent.futures import Future, wait
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from paxos.config import ArchiveUrl
 from paxos.errors import ConfigError, StorageError
@@ -29,9 +27,6 @@ from paxos.logger import logger
 from paxos.native.log._data_dir import sync_directory
 from paxos.node.archive.store_credentials import read_store_credentials, store_options
 from paxos.syscalls import show_in_top
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 #: A FolderStore leaves a quarter of its volume free, up to this many bytes and inodes, because a node may share the volume.
 RESERVE_BYTES, RESERVED_INODES = 8 << 30, 1 << 18
@@ -214,7 +209,7 @@ class Bucket:
         if self.get(name, 1) is None:  # an object lock may reject the retry of an upload whose response was lost
             raise StorageError(". Then: ".join(dict.fromkeys(refusals)))
 
-    def _read(self, request: Callable[[], R]) -> R:
+    def _read[R](self, request: Callable[[], R]) -> R:
         """Makes a read request. A patient store retries it after transient failures, for up to ``OUTAGE_SECONDS``."""
         deadline = time.monotonic() + OUTAGE_SECONDS
         while True:
@@ -293,7 +288,7 @@ def _explained(error: str, credentials: dict[str, str]) -> str:
     return ": ".join(filter(None, pieces))
 
 
-def _in_thread(work: Callable[..., R], *arguments: object) -> Future[R]:
+def _in_thread[R](work: Callable[..., R], *arguments: object) -> Future[R]:
     """Runs ``work`` on a daemon thread. A thread pool is joined at exit, so a hung store would keep the process alive."""
     future: Future[R] = Future()
 
@@ -310,7 +305,7 @@ def _in_thread(work: Callable[..., R], *arguments: object) -> Future[R]:
     return future
 
 
-def in_parallel(store: ObjectStore, request: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
+def in_parallel[T, R](store: ObjectStore, request: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
     """Like ``map``, with up to ``store.parallel`` requests in flight."""
     in_flight: deque[Future[R]] = deque()
     for item in items:
@@ -330,7 +325,7 @@ class RequestThreads:
     def __init__(self, background: Background) -> None:
         self._background = background
 
-    def __call__(self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
+    def __call__[T](self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], object]) -> None:
         def ended(future: Future[T]) -> None:
             error = future.exception()
             self._background.soon(lambda: done(None if error else future.result(), error))

@@ -22,8 +22,6 @@ archive. Pruning uses it beside the wall clock, so that a wrong wall clock delet
 with its monotonic clock, and jumps forward to any higher time that it finds in the archive or in an update.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from itertools import chain, islice
 from typing import Final, NamedTuple

@@ -3,8 +3,6 @@
 A group first does a linearizable read. So its checkpoint has all values that any node has acknowledged before.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Generator, Iterator
@@ -12,7 +10,7 @@ from concurrent import futures
 from concurrent.futures import Future
 from contextlib import ExitStack
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -40,7 +38,6 @@ from paxos.group.system.group_table import GroupRow
 from paxos.node.backups.excerpt import excerpt_of
 from paxos.node.cluster.groups import Groups
 
-T = TypeVar("T")
 Wait = Callable[[list[Future[Any]]], None]
 
 _PARTIAL: Final = (
@@ -223,7 +220,7 @@ class _Taking:
 
         return saved_group(id_, group.name, manifest, read)
 
-    def _read(self, group: GroupRuntime, instance: int, read: Callable[[], T]) -> T:
+    def _read[T](self, group: GroupRuntime, instance: int, read: Callable[[], T]) -> T:
         try:
             return read()
         except (CorruptCheckpoint, OSError, CheckpointFailed) as error:

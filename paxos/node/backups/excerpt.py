@@ -7,8 +7,6 @@ An excerpt is a series of records. Each is prefixed with its size in four bytes.
 checkpoints may follow, and then instances. An empty record is the end.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Generator, Iterator
 from concurrent import futures
@@ -164,6 +162,6 @@ def _instances(
                 yield instance, runs
                 first = instance + 1
             return
-        except (StorageError, FileNotFoundError):
+        except StorageError, FileNotFoundError:
             if log.oldest(group.engine.first_instance()) == oldest:
                 raise

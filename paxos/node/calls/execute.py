@@ -22,8 +22,6 @@ A ``Together`` is a batch of calls from this process. A ``Ticket`` reserves its 
 values that are proposed together. Its first value is the *record*, which has the name and the expiry of the batch.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial

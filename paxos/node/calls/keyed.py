@@ -16,8 +16,6 @@ A call is *in doubt* once one of its attempts has ended with an unknown outcome.
 refusal does not prove that the value was not executed, and ``Retry.for_caller`` turns it into OutcomeUnknown (rule 18).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final

@@ -4,8 +4,6 @@ Each call ends by completing ``done``. ``execute``, ``propose`` and ``read`` fir
 one. ``into`` is the id of the target state machine, and a *form* is the function that decodes the result of a typed call.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 from collections.abc import Callable, Sequence

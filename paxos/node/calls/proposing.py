@@ -14,8 +14,6 @@ clock, which never advances more than real time did. So all replicas agree on wh
 A *record* is a log value that the library itself applies. Here it carries the identity and the expiry of the user's values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 

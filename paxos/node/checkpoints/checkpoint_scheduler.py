@@ -7,8 +7,6 @@ All groups share one log, and a segment can be deleted only when no group needs 
 groups, and begins the checkpoints that are due. Other checkpoints are begun by a timer, or to shorten the replay at a restart.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import deque
 from collections.abc import Collection, Mapping

@@ -6,8 +6,6 @@ node split an allowance equally. The allowance is as large as the log budget.
 A group *differs* if its replica on this node has diverged. A node that *abstains* neither votes nor learns in that group.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from typing import Final

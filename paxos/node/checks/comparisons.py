@@ -8,8 +8,6 @@ The nodes compare three checksums: the *chain* of all chosen values, the totals 
 the state. group/checks/ has the checks themselves. The group 0 carries the messages, and its own checks are always urgent.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Mapping
 from typing import Final
@@ -100,7 +98,7 @@ class Comparisons:
             same_end = ahead == 0 and not applier.applying
             same_range = ahead >= 0 and results.first == first and results.revision == message.revision
             if (same_end and _differ(applier.chain, chain)) or (
-                same_range and any(map(_differ, results.totals(end), totals))
+                same_range and any(map(_differ, results.totals(end), totals, strict=False))
             ):
                 found.append(id_)
         self._mismatches.update(found)  # report these to the peers, because only the leader can begin a check

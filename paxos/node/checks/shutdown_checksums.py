@@ -11,8 +11,6 @@ them.
 A *tail* is the :class:`Check` with the checksums of the last instances of one group. A *digest* is a checksum of a whole state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial

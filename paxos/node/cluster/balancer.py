@@ -15,8 +15,6 @@ groups they lead. A node gives away at most half of a difference. So it never fa
 come to an end. A leader that an operator has *appointed* stays, unless its score has become much worse.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Mapping

@@ -14,8 +14,6 @@ work on to the parts in this folder. The module itself has two jobs:
   It and ``drop_group`` also outlive a change of the leader (rule 92).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Proposes the records of an operator's call in the first group, until their outcome is known."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, PaxosError

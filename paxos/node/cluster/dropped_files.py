@@ -4,8 +4,6 @@ The ids of groups only rise. So an id up to the table's ``newest`` that has no r
 counts the moves of a group. Before the state of a moved group is deleted, the file ``freed-<placement>`` records that.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from functools import partial

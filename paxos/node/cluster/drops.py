@@ -10,8 +10,6 @@ A drop has three steps. Each is a record in a log, so the nodes finish a drop by
 A forced drop has only the last step.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Final
 

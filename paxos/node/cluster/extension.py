@@ -9,8 +9,6 @@ The node finds the ``Extension`` through a hook of the state machine. It has two
 those for bytes: see :mod:`paxos.group.system.replication` and :mod:`paxos.group.leader_work`.
 """
 
-from __future__ import annotations
-
 import decimal
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Protocol

@@ -11,8 +11,6 @@ The tool calls ``plan``, ``begin``, ``offer``, ``put`` for each piece, and ``fin
 group* has the table of groups, and a *kind* names the state machines of a group. Committing ``EMPTY`` is a no-op barrier.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field

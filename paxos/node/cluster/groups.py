@@ -15,8 +15,6 @@ The table on this node may lag behind the cluster, or go back to an older checkp
 deleted for that reason. It is dropped only if the table shows that its id was used and dropped (rule 35).
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable

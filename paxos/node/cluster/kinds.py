@@ -4,8 +4,6 @@ A *kind* is a name for a factory of state machines. The *first group*, with the 
 kind is the schema of its typed state machines, which the cluster must record; see known_schemas.py.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Mapping
 

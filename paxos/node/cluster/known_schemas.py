@@ -21,8 +21,6 @@ A *drop* is an operator's order to delete the stored values of a table or a fiel
 a stopped lone node, the command writes the drops to a file. The node proposes these before its schema.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

@@ -7,19 +7,17 @@ Lower scores are better. Every few seconds, the node compares itself with the ot
 in a row, ``better`` names the nodes to hand over to. A *rest* follows: for that time, the node declines to lead these groups.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Collection
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec.structs import replace
 
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.tasks.messages import AskDelays, Delays
 
-Voters: TypeAlias = tuple[int, ...]
+type Voters = tuple[int, ...]
 
 #: A score beats another one if it is lower by this factor, and by this many seconds.
 BETTER_FACTOR, MARGIN_SECONDS = 2, 0.01

@@ -4,8 +4,6 @@ The engine knows only whether a learner has the log. So the learner tells the vo
 all of them, because a leader that is being replaced leaves the promotion to the next leader.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Finds out for a client which nodes serve a group, and at which addresses. None of this goes into the log."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Mapping
 from typing import Final

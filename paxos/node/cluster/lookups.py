@@ -7,8 +7,6 @@ every create and drop that returned before the call.
 The *first group* holds the table of groups. A *tombstone* is the last record in the log of a dropped group; see drops.py.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from paxos.errors import NotAvailable, OutcomeUnknown, Overloaded, StateMachineFailed, UnknownGroup
@@ -49,7 +47,7 @@ class Lookups(FastLookups):
         """Returns the group for a new handle, or None if this node cannot identify the group yet."""
         try:
             return self._groups.find(checked_name("group", name), id_)
-        except (NotAvailable, UnknownGroup):
+        except NotAvailable, UnknownGroup:
             return None  # as with a client, creating the handle succeeds, and only its calls fail
 
     def find(self, name: str, id_: int) -> GroupRuntime | None:

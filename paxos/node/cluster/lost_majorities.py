@@ -4,8 +4,6 @@ A voter that has lost its disk gets its vote back only from a majority of the gr
 a removed voter. A group may lack that majority although all its nodes run, so its errors alone would not show the cause.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Final
 

@@ -36,8 +36,6 @@ The only exception is a group that the operator has *given up* by name.
 Each step is computed again from the replicated state. So a lost proposal or a new leader only delays the work.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 from collections.abc import Callable, Collection, Mapping

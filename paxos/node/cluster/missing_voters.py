@@ -1,7 +1,5 @@
 """Finds the groups that have fewer voters than they want, for the alarm ``few-voters`` and for the metrics."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final, NamedTuple
 

@@ -11,8 +11,6 @@ The invariant: a node deletes its state only if a majority of the new voters has
 A *row* is the group's entry in the table of groups, which the *first group* replicates. To *free* a group is to delete its state.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from functools import partial

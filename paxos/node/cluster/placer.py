@@ -13,8 +13,6 @@ group's row, and the table refuses the move if the counter has changed. A *pinne
 has named, is not moved.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager

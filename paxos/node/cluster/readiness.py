@@ -10,8 +10,6 @@ A *class* is the schema of this node's typed state machines for one *kind* of gr
 the cluster's metadata, has recorded it (known_schemas.py), and the groups can run it (typed/releases/eligibility.py).
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Final, NamedTuple
 

@@ -7,8 +7,6 @@ time*, which follows the wall clocks, and the *steady time*, which never advance
 a new *version* of a state machine's rules into force. An idle group needs one for such a version, and when a timer is due.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, NamedTuple, Protocol

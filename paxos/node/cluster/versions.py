@@ -18,8 +18,6 @@ Each other group learns of a new version through the timestamps in its own log: 
 kinds have recorded schemas in place of versions: see :mod:`paxos.node.cluster.known_schemas`. ``Versions`` owns both parts.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """The *build* of a node names the code that it runs. It decides nothing: only the status and the metrics show it."""
 
-from __future__ import annotations
-
 import hashlib
 import inspect
 import sys
@@ -40,5 +38,5 @@ def _source_of(cls: type) -> bytes | None:
         source = Path(file).read_bytes()
         # After a deployment, the file has code that this process does not run. Its hash would hide an outdated node.
         return None if replaced_since_start(Path(file)) else source
-    except (OSError, TypeError):  # the class has no file
+    except OSError, TypeError:  # the class has no file
         return None

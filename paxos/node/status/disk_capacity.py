@@ -1,7 +1,5 @@
 """Estimates how much the states on disk may still grow. Only the status shows this, so no state machine can depend on it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

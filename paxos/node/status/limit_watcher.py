@@ -1,7 +1,5 @@
 """Measures the limits that refuse writes. The alarms, the status and the metrics are all derived from ``Alarms.limits``."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import suppress

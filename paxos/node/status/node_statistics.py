@@ -3,8 +3,6 @@
 The node does not pause for a snapshot. So two values may be from slightly different moments.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial

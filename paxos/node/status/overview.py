@@ -14,8 +14,6 @@ those of them whose answer is recent.
 ``paxos help monitor`` describes the form of the data in JSON. All texts are printable, but they are not escaped for HTML.
 """
 
-from __future__ import annotations
-
 import functools
 import shlex
 from collections import defaultdict

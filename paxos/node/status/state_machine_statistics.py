@@ -1,7 +1,5 @@
 """Asks state machines for their own statistics and warnings."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection, Mapping
 from typing import Final

@@ -15,8 +15,6 @@ at some time. Many alarms are never ended explicitly, so ``_is_active`` checks w
 the id 0 is the *first group*, which every node runs.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter, deque
 from collections.abc import Callable

@@ -6,8 +6,6 @@ in a pack. A *volume* is the series of packs from one process, and a *span* desc
 is a range of instances that can be restored: it begins at a checkpoint or at instance 0, and ends at the first gap.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 from collections import defaultdict

@@ -17,8 +17,6 @@ Invariants:
 - The values are read lazily from the spool. It must stay open, like the files, until the new cluster is written.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Iterable

@@ -10,8 +10,6 @@ Runs from several nodes overlap. For a state, a run is used only if its *chain c
 continues the values so far. Timestamps can go back after ``reset_time``; ``Moment`` says which instance a time then stands for.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import os

@@ -4,8 +4,6 @@ An *excerpt* is the stream in which a node sends its stored data of one group; s
 has one checkpoint for each group, and no log.
 """
 
-from __future__ import annotations
-
 import io
 import shutil
 import tempfile

@@ -6,8 +6,6 @@ A stream can be read only once. So the checkpoints are first unpacked into the u
 The *first group* (id 0) comes first in each backup. Its checkpoint has the *table of groups*, which lists all other groups.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import shutil

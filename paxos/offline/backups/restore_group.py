@@ -14,8 +14,6 @@ The new group is *paused*: its timers, outbox and queues wait for ``paxos admin 
 each new history, is above that of the old state.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future

@@ -5,8 +5,6 @@ A table has these columns: ``_key``, or ``_key_1`` and so on for a tuple; one fo
 original data as JSON, so that an import loses nothing. A *hint* is the class that a field's annotation names (stored_types.py).
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import math
@@ -184,5 +182,5 @@ def _has_tag(data: object) -> bool:
 def _parsed(cell: Any) -> Any:
     try:
         return parse_json(cell)
-    except (ValueError, RecursionError, TypeError):
+    except ValueError, RecursionError, TypeError:
         return cell

@@ -1,7 +1,5 @@
 """Parses JSON without a loss. The usual parsers round numbers, and keep only the last of two entries with one name."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

@@ -4,8 +4,6 @@ A *typed* group runs a ``Replicated`` class. The export needs no code of the use
 it uses *stored names*: the names that tables and fields have in the data, which a rename in the code does not change.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager

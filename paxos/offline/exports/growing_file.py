@@ -1,7 +1,5 @@
 """A large file that reaches the disk in small steps. One large step would delay the log writes of a node on the same disk."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from typing import IO

@@ -1,7 +1,5 @@
 """The description with which an export begins."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -5,8 +5,6 @@ An export has *stored names*, which a rename in the code does not change. ``owne
 *retired*, and the state of *recipes*, the base classes from ``paxos.recipes``.
 """
 
-from __future__ import annotations
-
 import inspect
 import sqlite3
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Reads the file of ``paxos import``: JSON Lines, CSV or SQLite, from ``paxos export`` or from another program."""
 
-from __future__ import annotations
-
 import csv
 import itertools
 import json

@@ -4,8 +4,6 @@ A *page* is the batch of rows in one call. The comparison sends the same pages a
 from which the program may take new keys. An attribute is *absent* if no command or import has assigned it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Final

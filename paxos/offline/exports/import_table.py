@@ -5,8 +5,6 @@ row's *place* is its line or row in the file, for messages. An *exported* row co
 from another program.
 """
 
-from __future__ import annotations
-
 import shlex
 import sqlite3
 from collections.abc import Iterator, Sequence

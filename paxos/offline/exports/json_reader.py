@@ -9,8 +9,6 @@ tag overrides it (stored_types.py). A *leaf* is a single value, such as a date (
     JSON data --_read--> stand-ins --BareCodec--> bytes of a row --the class's codec--> objects --> check of the types
 """
 
-from __future__ import annotations
-
 import enum
 import json
 import sys

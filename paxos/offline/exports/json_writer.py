@@ -5,8 +5,6 @@ JSON if its annotation (the *hint*) implies its class. Otherwise it gets the *ta
 ``$type`` and its fields. JSON has no references, so an object that a row holds twice becomes two copies.
 """
 
-from __future__ import annotations
-
 import enum
 import json
 import math

@@ -1,7 +1,5 @@
 """Texts for the single values that JSON lacks, such as dates. If a text loses something, the stored bytes accompany it."""
 
-from __future__ import annotations
-
 import base64
 import cmath
 import contextlib
@@ -103,7 +101,7 @@ def parse_leaf(name: str, text: str) -> Any:
         if class_name in ("Url", "MultiHostUrl"):
             return _decoded(class_name, text)
         return _decoded(str(core_name(url_classes()[class_name])), f"{class_name} {text}")
-    except (ValueError, TypeError, ArithmeticError, KeyError, ImportError, MissingResource, msgspec.ValidationError):
+    except ValueError, TypeError, ArithmeticError, KeyError, ImportError, MissingResource, msgspec.ValidationError:
         form = " in ISO 8601" if name.startswith("datetime.") else ""
         if name in ("datetime.time", "datetime.datetime", "datetime.timedelta"):
             form += " with whole microseconds"

@@ -4,8 +4,6 @@
 The attributes and the *layout* (the schema, with its tables and indexes) stay in memory.
 """
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing

@@ -4,8 +4,6 @@ A state records the annotations of its fields as texts, such as ``list[Order] | 
 For example, with the hint ``datetime.date``, a JSON string is a date. A *tag* is the entry ``$type`` in a JSON object.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple

@@ -10,8 +10,6 @@ values, and then a few new values. One of them raises the *epoch*, the number th
 *chain checksum* covers all values of a group below an instance. docs/internals/log-format.md describes the records.
 """
 
-from __future__ import annotations
-
 import copy
 import errno
 import fcntl

@@ -5,8 +5,6 @@ docs/explanation/membership.md explains the recovery for users. :mod:`paxos.offl
 for each group what can be kept. The names of the groups come from the table of groups, which is state of the first group.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack

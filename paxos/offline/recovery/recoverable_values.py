@@ -54,8 +54,6 @@ configuration. The version of the new membership is higher than all versions fou
 members have no effect when they are replayed.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence

@@ -10,8 +10,6 @@ Each watermark has a *chain checksum* of all values below it, which the values m
 node has set aside.
 """
 
-from __future__ import annotations
-
 import struct
 from array import array
 from collections.abc import Iterator

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, TypeAlias, final
+from typing import Any, final
 
 from typing_extensions import disjoint_base
 
@@ -12,7 +12,7 @@ from paxos.group.tasks.completion import Completion
 __test__: dict[str, str]
 
 #: Returns the empty list for the calls of a new request, and the function that sends the request.
-_NewRequest: TypeAlias = Callable[..., tuple[CallList, Callable[[], object]]]
+type _NewRequest = Callable[..., tuple[CallList, Callable[[], object]]]
 
 @disjoint_base
 class CallList:

@@ -5,7 +5,7 @@ The constructors take the arguments of ``execute`` and ``read`` in :mod:`paxos.r
 """
 
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias, final
+from typing import Any, Final, final
 
 from typing_extensions import disjoint_base
 
@@ -16,7 +16,7 @@ from paxos.remote.client.write_attempts import Attempts
 
 __test__: dict[str, str]
 
-_Form: TypeAlias = Callable[[Any], object] | None
+type _Form = Callable[[Any], object] | None
 
 @disjoint_base
 class FirstWrite:

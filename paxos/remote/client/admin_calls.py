@@ -1,7 +1,5 @@
 """The client's side of :mod:`paxos.remote.rpc.rpcs`: single calls, and the wait for changes of the leader or the members."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from functools import partial
 from types import NoneType

@@ -1,7 +1,5 @@
 """Fetches a backup from a node; see :mod:`paxos.remote.server.backups`."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from concurrent import futures

@@ -14,8 +14,6 @@ had made that attempt itself. So the rules for retries and failover exist only t
 link gets the call, too, and the first answer counts.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import ssl
@@ -137,7 +135,7 @@ class _DirectConnection:
                         if not (size := self.socket.recv_into(self._buffer)):
                             return ConnectionError("the node has closed it")
                         parser.feed(self._buffer, 0, size)
-                    except (BlockingIOError, ssl.SSLWantReadError):
+                    except BlockingIOError, ssl.SSLWantReadError:
                         pass  # only part of a TLS record has arrived
                     while (reply := next_reply(parser)) is not False:
                         if type(reply) is list and len(reply) > 1 and reply[0] == number:

@@ -13,8 +13,6 @@ that node, and ignores its late answers. It then opens again, perhaps at another
 the feed has reached. A feed that is full leaves the channel, and its subscriber attaches it again in the same way.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from dataclasses import dataclass

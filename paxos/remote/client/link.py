@@ -30,8 +30,6 @@ one knows only the name. The first result *binds* it to the group's id, so it ne
 would take its writes for retries of the parent's. So the child neither sends nor receives; see ``leave_if_forked``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

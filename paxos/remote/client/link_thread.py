@@ -1,13 +1,11 @@
 """A link on a thread of its own, for clients in programs with threads."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from paxos.errors import NodeClosed, OutcomeUnknown
 from paxos.group.tasks._forks import ProcessBound
@@ -17,9 +15,6 @@ from paxos.remote.client.direct import Direct
 from paxos.remote.client.link import Call, ClientLink
 from paxos.remote.rpc.addresses import give_up
 from paxos.syscalls import name_thread
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 # The link threads of the parent process. A forked child keeps them here, so that their finalizers do not run.
 _inherited: set[LinkThread] = set()
@@ -42,7 +37,7 @@ def _set_resolver(loop: asyncio.AbstractEventLoop) -> None:
         return
 
     class Resolver(ThreadPoolExecutor):
-        def submit(self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        def submit[**P, T](self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
             pool = ThreadPoolExecutor(1, "paxos-resolve", initializer=name_thread)
             future = pool.submit(call, *args, **kwargs)
             pool.shutdown(wait=False)

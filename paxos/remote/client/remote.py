@@ -10,8 +10,6 @@ A value is either plain bytes, or a *typed* call: a command or a query of a ``pa
 call is the function that decodes its result.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable, Sequence
 from functools import partial

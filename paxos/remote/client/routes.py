@@ -20,8 +20,6 @@ leader at the own node (NEXTLEADER). The own node gets every call that the leade
 answers, so a stale read names their position in the log. A node that lacks it makes the read linearizable (rule 94).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from contextlib import suppress

@@ -7,8 +7,6 @@ The answer to PROBE may also say that the node is *cut off*: it runs, but knows 
 Silence proves nothing: a long command also keeps a node from answering. So it moves only calls that are safe to repeat (rule 92).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final

@@ -22,8 +22,6 @@ The client caches them, and extrapolates the time with its own clock. It sends t
 A wrong clock at the client is safe: a write that has expired has no effect, and a node refuses an expiry that is too far away.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Container, Sequence
 from typing import Any, Final

@@ -22,8 +22,6 @@ these, and not its node, so they survive a failover. This module moves calls to 
 still be executed keeps its key and its expiry, so the group detects the duplicate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from itertools import accumulate, groupby, pairwise, repeat

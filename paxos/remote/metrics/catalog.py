@@ -1,7 +1,5 @@
 """The name, type and meaning of each metric. The site shows these tables on the page docs/reference/metrics.md."""
 
-from __future__ import annotations
-
 from typing import Final
 
 #: The metrics of a whole node, without the prefix ``paxos_``.

@@ -1,7 +1,5 @@
 """Exports node metrics to ``prometheus_client``. Native code keeps the counters, so this module runs only for a scrape."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, get_args
 

@@ -1,7 +1,5 @@
 """Decides whether a node is healthy, and whether it is ready to serve requests."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The status page: three files that never change, and ``/status.json``, from which ``page.js`` draws the page."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

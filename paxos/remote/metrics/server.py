@@ -4,8 +4,6 @@ The server of ``prometheus_client`` starts a thread for each connection, without
 who reaches the port could use up the descriptors and the memory of the node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """Keeps the last minutes of statistics for the status page's plots, so that the plots are filled when somebody opens the page."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Addresses at which a node serves other processes: sockets in the file system, and TCP ports."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from typing import Any, Final

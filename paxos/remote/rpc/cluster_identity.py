@@ -4,8 +4,6 @@ A client pins the first cluster that it sees. It moves only to a cluster that wa
 higher *epoch*. A *copy* is also made from a backup, but is meant to run beside the original, so no client moves to it.
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 from typing import Any

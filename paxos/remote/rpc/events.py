@@ -8,8 +8,6 @@ ask, it sends a second call, and the node answers the first one at once. All cal
 error, the client begins a new channel with the cursors that it has. The bytes of both messages are MessagePack.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

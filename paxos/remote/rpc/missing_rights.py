@@ -1,7 +1,5 @@
 """Explains which mount or permission a process lacks to access a node's socket or files."""
 
-from __future__ import annotations
-
 import grp
 import os
 import stat

@@ -4,8 +4,6 @@ A reply is ``bytes``, an ``int``, a ``bool``, ``None``, a ``list`` of replies, o
 the name of its class.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Sequence
 from contextlib import suppress

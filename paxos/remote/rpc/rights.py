@@ -1,7 +1,5 @@
 """The rights that calls need at the port ``serve=``."""
 
-from __future__ import annotations
-
 from typing import Final
 
 #: The rights that a call may need, besides those of an operator. ``EVERYBODY`` includes clients that have not authenticated.

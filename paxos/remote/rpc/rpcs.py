@@ -4,8 +4,6 @@ Such a call has one argument, which is a JSON object. Its result is JSON, too. T
 serves the node's own process, so both get the same checks, results and errors.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Loads certificates into the contexts of ``ssl``, and explains its errors. Clients and servers both use this module."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from pathlib import Path

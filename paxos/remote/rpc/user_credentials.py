@@ -1,18 +1,16 @@
 """The credentials with which a client authenticates itself, and verifies the node."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from dataclasses import dataclass, field
-from typing import Final, TypeAlias
+from typing import Final
 
 from paxos.config import path_of_key
 from paxos.errors import ConfigError
 from paxos.remote.rpc.tls_contexts import client_context
 
 MAX_PASSWORD_BYTES: Final = 4096
-File: TypeAlias = str | os.PathLike[str] | None
+type File = str | os.PathLike[str] | None
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,5 @@
 """Decides who may use a port for clients: the one for Redis clients, or the one of ``serve=``."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from pathlib import Path

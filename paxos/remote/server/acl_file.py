@@ -3,8 +3,6 @@
 No error quotes a word of such a file, because any word may be a part of a password. Errors name the position instead.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from pathlib import Path

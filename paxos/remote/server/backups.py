@@ -15,8 +15,6 @@ The client pulls each part, so a slow client uses little of the node's memory. A
 when the client has stalled.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Sequence

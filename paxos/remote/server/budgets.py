@@ -37,8 +37,6 @@ The states of a connection:
 Writes to many groups at once are throttled in addition; see :mod:`paxos.remote.server.bursts`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import resource
 import threading

@@ -4,8 +4,6 @@ The writes to one group share an instance. But each further group needs its own 
 arrival. So while another user is active, such writes start in bursts, and their user pauses after each burst.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Future

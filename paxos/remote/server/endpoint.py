@@ -4,8 +4,6 @@ A *gate* has the users and the certificates of a port; see access.py. The rights
 ``admin`` and ``slow``. The option ``share`` opens further sockets, each for one group.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -17,8 +17,6 @@ group's events. If a feed is full or the channel ends, the client subscribes aga
 and publishes the events. So the channels need no lock.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from functools import partial

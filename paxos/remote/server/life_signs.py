@@ -4,8 +4,6 @@ A sign of life is a reply that is only a number. 0 says that a request is arrivi
 number names an attempt that has stalled. Without that sign, the replies to other calls would keep the client waiting.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

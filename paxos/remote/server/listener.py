@@ -4,8 +4,6 @@ The servers of asyncio do not suit a node. They let only 100 clients wait for a 
 many open files, they log thousands of lines.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket
@@ -95,7 +93,7 @@ class Listener:
         for _ in range(_CLIENTS_AT_ONCE):
             try:
                 client, _address = self._sock.accept()
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 return
             except ConnectionAbortedError:
                 continue

@@ -4,8 +4,6 @@ A user's *share* is its part of the node's budgets, and its *rivals* are the oth
 limits the number of groups that one user owns.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """Decides which groups a user may reach, and which data it may see in statuses and errors (rule 65)."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any, Final
 

@@ -7,15 +7,13 @@ node may use, and an :class:`Account` is the part of one connection; see budgets
 thread. Meanwhile the connection reads nothing. Afterwards ``data_received`` gets the same bytes again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import socket
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
-from typing import Any, ClassVar, Final, Generic, TypeVar, cast
+from typing import Any, ClassVar, Final, cast
 
 from paxos.config import address_text
 from paxos.errors import PaxosError
@@ -29,16 +27,15 @@ from paxos.remote.server.tls_transport import Handshakes, Tunnel
 from paxos.remote.server.users import NOBODY, User
 
 _WARN_EVERY_SECONDS: Final = 60.0
-_C = TypeVar("_C", bound="PortConnection")
 
 
-class PortClients(Generic[_C]):
+class PortClients[C: PortConnection]:
     """All connections of a port, and their common limits: ``most`` connections, and the budgets of the node."""
 
     def __init__(self, node: object, most: float = math.inf) -> None:
         self._node = node
         self.most = most
-        self.connections: set[_C] = set()
+        self.connections: set[C] = set()
         self.budgets = budgets_of(node)
         self.handshakes = Handshakes()
         self.working: set[asyncio.Task[Any]] = set()
@@ -47,7 +44,7 @@ class PortClients(Generic[_C]):
         self._now: Callable[[], float] = time.monotonic
         self._warn_at = 0.0  # the earliest time at which the next warning is logged
 
-    def listen(self, sock: socket.socket, gate: Gate, make: Callable[[], _C]) -> None:
+    def listen(self, sock: socket.socket, gate: Gate, make: Callable[[], C]) -> None:
         """Begins to accept clients on a bound socket, and to renew the certificates."""
         if renewing := gate.watch(self._node):
             self._renewing.append(renewing)

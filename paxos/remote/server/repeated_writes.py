@@ -17,8 +17,6 @@ but must never change it (rule 39).
 Each reply is a list. It begins with the :class:`Limits` for the next writes. The outcomes of the values follow.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Sequence
 from functools import lru_cache

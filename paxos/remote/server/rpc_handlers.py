@@ -1,7 +1,5 @@
 """Runs the calls of :mod:`paxos.remote.rpc.rpcs` at a node. Most of them are methods of the node's backend."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Future

@@ -41,8 +41,6 @@ An interactive client may also send ``AUTH``, ``PING`` and ``ACL LOAD``. Each ca
 :mod:`paxos.remote.rpc.rights`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence

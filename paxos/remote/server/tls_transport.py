@@ -5,8 +5,6 @@ authentication, and it hides a connection from the server's limits until the han
 bytes of a plain transport through ``ssl``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import threading

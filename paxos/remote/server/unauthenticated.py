@@ -3,8 +3,6 @@
 The port of the option ``metrics`` has no authentication, so these limits apply to all its clients.
 """
 
-from __future__ import annotations
-
 import asyncio
 import resource
 from collections.abc import Callable

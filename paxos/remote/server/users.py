@@ -1,7 +1,5 @@
 """The users of a port, with passwords and rights. :mod:`paxos.remote.server.acl_file` reads the users from files."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The middleware for databases with ``reads="request"``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -5,8 +5,6 @@ class is to put it on the allowlist of the codecs. A *leaf* is an immutable valu
 A *foreign* class belongs to Python or to a library that the codec knows, and not to the user.
 """
 
-from __future__ import annotations
-
 import collections
 import collections.abc as abc
 import datetime
@@ -104,7 +102,7 @@ def _allows(limits: list[tuple[str, Any]]) -> Callable[[Any], bool]:
             for name, limit in limits:  # all() would take twice as long, in each call of a recipe
                 if value is not None and not _LIMITS[name](value, limit):
                     return False
-        except (TypeError, AttributeError, ArithmeticError):
+        except TypeError, AttributeError, ArithmeticError:
             return False
         return True
 

@@ -8,8 +8,6 @@ So they may change with a release, and may depend on the process, as hashes do.
 A *layout* names the class and the attributes of an encoded object.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Collection, Iterable, Mapping
@@ -106,7 +104,9 @@ class CallCodec(ClassCodec):
         """Checks the keys of a mapping or a set before they are inserted."""
         hashes = [*map(hash, keys)]
         ordered = sorted(hashes)  # in a set, they might collide
-        if crowd_together(hashes, in_set) or (any(map(eq, ordered, ordered[1:])) and _rivals(keys) > _MOST_RIVALS):
+        if crowd_together(hashes, in_set) or (
+            any(map(eq, ordered, ordered[1:], strict=False)) and _rivals(keys) > _MOST_RIVALS
+        ):
             raise Unstorable(keys, "has too many keys whose hashes collide. Pass a list, or use str as keys")
 
 

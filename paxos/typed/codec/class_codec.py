@@ -20,8 +20,6 @@ its default. :class:`TolerantCodec` ignores more fields, for results. A *stand-i
 reader lacks.
 """
 
-from __future__ import annotations
-
 import array
 import collections
 import copy

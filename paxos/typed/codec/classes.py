@@ -1,7 +1,5 @@
 """Finds out where the objects of a class keep their content, without instantiating the class or calling its methods."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import enum

@@ -3,8 +3,6 @@
 The functions call only methods of the built-in class, because a subclass may override them.
 """
 
-from __future__ import annotations
-
 import _random
 import array
 import functools

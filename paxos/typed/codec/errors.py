@@ -1,7 +1,5 @@
 """The errors of the codec. Its callers turn them into errors for the user."""
 
-from __future__ import annotations
-
 from typing import Final
 
 #: Many people annotate attributes in ``__init__``. So a message that asks for an annotation also says where to put it.

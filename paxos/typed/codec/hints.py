@@ -4,8 +4,6 @@ Python 3.14 evaluates annotations lazily, on first access. By then the body of t
 hides the class ``list`` even in the lines above it. Older Pythons evaluate each annotation where it is written.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 import types

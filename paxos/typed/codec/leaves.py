@@ -1,7 +1,5 @@
 """Immutable values of the standard library and of pydantic, such as dates. Each becomes a code and some bytes."""
 
-from __future__ import annotations
-
 import functools
 import importlib
 import ipaddress

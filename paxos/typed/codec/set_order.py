@@ -1,7 +1,5 @@
 """The order in which the items of a set are written. A row that no command has changed must get the same bytes again."""
 
-from __future__ import annotations
-
 from datetime import date
 from typing import Any, Final
 from uuid import UUID

@@ -1,21 +1,17 @@
 """The names under which classes, fields and members are stored, and the names that a class has retired (rule 85)."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Collection, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from typing_extensions import is_typeddict
 
 from paxos.typed.codec.classes import STORED_FIELDS, STORED_NAME, type_name
 
-C = TypeVar("C", bound=type)
-
 _RETIRED: Final = "__paxos_retired__"
 
 
-def stored_as(name: str | None = None, /, **fields: str) -> Callable[[C], C]:
+def stored_as[C: type](name: str | None = None, /, **fields: str) -> Callable[[C], C]:
     """A class decorator for a rename: the code uses the new names, and the data keep the original ones.
 
     >>> from dataclasses import dataclass
@@ -50,7 +46,7 @@ def stored_as(name: str | None = None, /, **fields: str) -> Callable[[C], C]:
     return mark
 
 
-def retired(*names: str) -> Callable[[C], C]:
+def retired[C: type](*names: str) -> Callable[[C], C]:
     """A class decorator for a removal: it names the fields, attributes or tables that the class no longer has.
 
     >>> from dataclasses import dataclass

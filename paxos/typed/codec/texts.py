@@ -1,7 +1,5 @@
 """Values, and the paths to them, as text: for schemas and for messages."""
 
-from __future__ import annotations
-
 import enum
 from collections import deque
 from collections.abc import Iterable, Iterator

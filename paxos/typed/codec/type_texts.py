@@ -4,8 +4,6 @@ A text looks like an annotation: ``dict[str, int] | None``. A *choice* is one me
 still allows all old values.
 """
 
-from __future__ import annotations
-
 import collections
 import re
 from collections import abc
@@ -135,10 +133,10 @@ class TypeOrder:
             return all(compare(ANY, each) for each in wanted)
         if wanted[-1] == "..." or name == "tuple" != base:
             return all(compare(each, wanted[0]) for each in parts if each != "...")
-        return len(parts) == len(wanted) and "..." not in parts and all(map(compare, parts, wanted))
+        return len(parts) == len(wanted) and "..." not in parts and all(map(compare, parts, wanted, strict=False))
 
     def _is_subclass(self, name: str, base: str) -> bool:
         try:
             return issubclass(self._classes[name], self._classes[base])
-        except (KeyError, TypeError):  # a TypedDict or a protocol refuses the question
+        except KeyError, TypeError:  # a TypedDict or a protocol refuses the question
             return False

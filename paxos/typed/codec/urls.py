@@ -4,8 +4,6 @@ Since pydantic 2.10, ``HttpUrl`` is a class that wraps a ``Url`` of ``pydantic_c
 So this module makes a stand-in for each such class, and a writer finds the class of a value by its scheme.
 """
 
-from __future__ import annotations
-
 import abc
 import importlib
 import itertools

@@ -4,8 +4,6 @@ The count gives a *ticket* for each name. It holds only for the cluster, the sch
 each group carries the drop out by itself, so the operator's node may die afterwards.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from hashlib import blake2b

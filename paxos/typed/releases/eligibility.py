@@ -33,8 +33,6 @@ neither adds a schema to the layout nor removes one.
 write_set_maker.py owns this object. It reads ``may_run`` before each write set.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

@@ -4,8 +4,6 @@ As in eligibility.py, the steps are: add the schema to the *layout* of the state
 all rows. A *drop* is an operator's order to delete the values of a name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ A row *fits* if the annotations of this node's release allow its values. eligibi
 lead only after one has passed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -20,8 +20,6 @@ and signatures, but not the bodies of methods. Its first half leaves out the val
 half are *variants*, and count as one release. So a default such as ``datetime.now()`` does not make each start a new release.
 """
 
-from __future__ import annotations
-
 import datetime
 import enum
 import hashlib

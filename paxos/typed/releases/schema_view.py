@@ -5,8 +5,6 @@ is only bytes. To *show* it is to give the user's object access to these bytes, 
 the stages through which a schema goes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from hashlib import blake2b
 

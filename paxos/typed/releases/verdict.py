@@ -20,8 +20,6 @@ in* for the new schema, which then counts as running too. That happens after a f
 in a new group whose voters do not have it yet.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple
@@ -89,7 +87,9 @@ class Candidate(NamedTuple):
         if self._stands_in_for(deployed, voters):
             leaders = deployed, self.checksum
         # Variants differ only in the values of their defaults, and count as one release.
-        is_unchanged = len(leaders) == len(self.seen.leaders) and all(map(are_variants, leaders, self.seen.leaders))
+        is_unchanged = len(leaders) == len(self.seen.leaders) and all(
+            map(are_variants, leaders, self.seen.leaders, strict=False)
+        )
         return self.seen.leaders if is_unchanged else leaders
 
     def _stands_in_for(self, deployed: str, voters: Collection[int]) -> bool:

@@ -1,5 +1,5 @@
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final, Self, TypeVar, final
+from typing import Any, Final, Self, final
 
 from typing_extensions import disjoint_base
 
@@ -17,8 +17,6 @@ from paxos.typed.tables.index_keeper import IndexKeeper
 from paxos.typed.tables.narrowing import RowCheck
 from paxos.typed.tables.row_codec import RowCodec
 from paxos.typed.tables.stored import StoredState
-
-_T = TypeVar("_T")
 
 #: By the id of each typed state machine.
 TRANSACTIONS: Final[dict[int, TableTransaction]]
@@ -143,13 +141,13 @@ class TableTransaction:
         """Checks the changed rows as :meth:`commit` does. Then it undoes all changes, and the transaction stays open."""
 
     def undo(self, machine: object) -> int: ...
-    def run(self, machine: object, call: Callable[[], _T]) -> _T:
+    def run[T](self, machine: object, call: Callable[[], T]) -> T:
         """Calls a function in a new transaction."""
 
-    def call(self, function: Callable[..., _T], machine: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> _T:
+    def call[T](self, function: Callable[..., T], machine: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> T:
         """Calls a command as a method: within the open transaction, or in a new one."""
 
-    def ask(self, function: Callable[..., _T], machine: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> _T:
+    def ask[T](self, function: Callable[..., T], machine: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> T:
         """Calls a query as a method."""
 
     def defer(self, action: Callable[[], object]) -> None:

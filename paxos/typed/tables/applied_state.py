@@ -5,8 +5,6 @@ stored.py. To *show* the state in an object of the user's class is to let that o
 queries.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial

@@ -5,8 +5,6 @@ attribute that nobody has assigned has its *recorded default*: the first one tha
 or hold a value, the attribute is *withheld*: each call that reads it is refused.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Container
 from typing import Any

@@ -3,8 +3,6 @@
 A *backfill* fills an index, or sweeps dropped values out of a table. Its cursor is a part of the state, so any leader can go on.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from paxos.typed.tables._entries import TrackedRows

@@ -1,7 +1,5 @@
 """Gives a new state machine its tables, and lets its methods run in transactions."""
 
-from __future__ import annotations
-
 import inspect
 import weakref
 from functools import partial

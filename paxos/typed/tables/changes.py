@@ -22,8 +22,6 @@ opens a stored state.
 that is safe. narrowing.py checks such values when they are read.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

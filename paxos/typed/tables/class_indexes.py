@@ -5,8 +5,6 @@ maintained from the objects of the rows. Each other one gets an ``IndexKeeper``,
 identified by the bytes of its definition, so releases share equal indexes. key_values.py explains *key values*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

@@ -4,8 +4,6 @@ The state may have only tables and immutable attributes. This module checks the 
 mistake, and derives the key types of the tables and indexes. A *key type* says how keys are encoded; see _keys.pyx.
 """
 
-from __future__ import annotations
-
 import collections.abc as abc
 import contextlib
 import dataclasses

@@ -8,8 +8,6 @@ first defaults; see row_codec.py. A *sweep* rewrites the rows of a table without
 schema, and a *union* has the names of all releases.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import re

@@ -1,7 +1,5 @@
 """Enums within the keys of a table. A key holds the name of its member, so values and order may change in a release."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -42,14 +40,14 @@ def with_members(stored: Any, own: Any) -> Any:
         return stored
     if isinstance(stored, KeyEnum):
         return KeyEnum(stored.name, stored.by_name | own.by_name)
-    return [*map(with_members, stored, own)]
+    return [*map(with_members, stored, own, strict=False)]
 
 
 def keeps_keys(old: Any, new: Any) -> bool:
     """Whether each key of one key type has the same bytes in another. A member may have gone, or have become an alias."""
     if old == new and isinstance(old, KeyEnum):
         return all(name in new.by_name for name in old.by_name)
-    return old == new and (isinstance(old, int) or all(map(keeps_keys, old, new)))
+    return old == new and (isinstance(old, int) or all(map(keeps_keys, old, new, strict=False)))
 
 
 def written_key_type(key_type: Any) -> Any:

@@ -14,8 +14,6 @@ that a changed object is still the same one. A guess could attach a value to the
 The work is done on *stand-ins*: generic objects that have all stored fields as attributes, and need no class of the user.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -70,7 +68,7 @@ class HiddenValues:
         """
         try:
             return self._codec.encode_row(self._codec.decode_row(data))
-        except (Malformed, Unstorable):
+        except Malformed, Unstorable:
             raise Unstorable(
                 None, "has values that this code can neither read nor keep. Use the release that wrote them"
             ) from None

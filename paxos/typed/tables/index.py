@@ -1,21 +1,17 @@
 """Indexes: their declaration, and the view through which code reads one (rule 79)."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterator
 from datetime import datetime
-from typing import Any, Generic, NamedTuple, NoReturn, Self, TypeVar, overload
+from typing import Any, NamedTuple, NoReturn, Self, overload
 
 from paxos.typed.codec.texts import brief
 from paxos.typed.tables._keys import RangeEnd, encode_bound
 from paxos.typed.tables._transaction import RowStore, store_of
 from paxos.typed.tables.table import SortedMapping, end_of
 
-V = TypeVar("V")
 
-
-class Index(Generic[V]):
+class Index[V]:
     """Declares an index: a read-only mapping with the rows of a :class:`Table`, sorted by some of their fields.
 
     >>> import dataclasses, paxos
@@ -103,7 +99,7 @@ def declared_indexes(owner: type) -> Iterator[IndexSpec]:
         yield IndexSpec(name, f"{owner.__name__}.{name}", each._table, each._fields, each._unique, [])
 
 
-class IndexView(SortedMapping[Any, V]):
+class IndexView[V](SortedMapping[Any, V]):
     """An :class:`Index` of one object."""
 
     __slots__ = ("_spec", "_store")

@@ -6,8 +6,6 @@ reached. A *fault* is a row that the index cannot take: a duplicate in a unique 
 fault has a *note*, and the index is *complete* only when the backfill has ended and no fault is left.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterable
 from typing import Any

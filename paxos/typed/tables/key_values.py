@@ -7,8 +7,6 @@ A *member* is one of an enum. Without its class, an object or a member is decode
 names.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 from collections.abc import Iterable, Mapping

@@ -16,8 +16,6 @@ An old leader has the opposite problem. A new caller resets a field that the lea
 stored value (hidden_values.py). That call is refused, too.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import Counter
 from collections.abc import Iterator, Set
@@ -73,7 +71,7 @@ def refuse_reset(codec: RowCodec, lacked: Lacked, where: str, before: bytes, aft
         old, new = _parts_in(_decoded(codec, before)), _parts_in(_decoded(codec, after))
         comparison = _Comparison(codec, where, len(before) + len(after))
         reset = [title for cls, name in lacked_by_caller for title in comparison.reset_fields(cls, name, old, new)]
-    except (Malformed, Unstorable):
+    except Malformed, Unstorable:
         raise VersionRefused(
             f"{where} has a value that neither the caller's class nor the leader's can hold. Use the release that wrote it"
         ) from None

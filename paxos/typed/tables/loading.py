@@ -3,8 +3,6 @@
 No stored value changes, and a node reads no row for this.
 """
 
-from __future__ import annotations
-
 from paxos.typed.codec.errors import Malformed, MissingResource
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.attributes import Attributes, attribute_names, defaults_of

@@ -15,8 +15,6 @@ Each group, and the cluster in its recorded schemas, keeps the *union* of the de
 so the order of the Structs' fields and the texts of sorts and traits are part of the format.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Iterator, Mapping

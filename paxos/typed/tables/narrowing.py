@@ -7,8 +7,6 @@ To keep that cheap, only rows with a *mark* are checked. A mark is the id by whi
 unknown class. The empty mark is in all rows. A *shape* is a compiled annotation; see codec/_shapes.pyx.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

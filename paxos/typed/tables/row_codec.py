@@ -16,8 +16,6 @@ view.py makes the codec for a class and a state. The compiled base class, ``Code
 module for a ``Layout``, the plan for one class with one set of attributes, and caches the answer.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import functools

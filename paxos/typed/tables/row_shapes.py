@@ -4,8 +4,6 @@ An argument comes from a constructor, but a row changes in place. So this check 
 looks into pydantic models. It runs no validator, so it must allow whatever the validator of a field may have made.
 """
 
-from __future__ import annotations
-
 import enum
 import functools
 import inspect

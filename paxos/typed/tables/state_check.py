@@ -4,8 +4,6 @@ Writes go on meanwhile. So each pass checks a *pinned* state, a copy-on-write sn
 that have changed since. narrowing.py decides which rows need a check at all, by the *marks* in their bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from typing import Final
 

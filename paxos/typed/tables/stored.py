@@ -14,8 +14,6 @@ a *sweep*, which removes the values of dropped fields from the rows. The cursors
 A checkpoint is a header with the layout, the attributes and the checksums, followed by one stream for each other section.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from typing import Annotated, Any, Final, NamedTuple
 

@@ -5,8 +5,6 @@ the backfill has met. A *fault* is a row that the index cannot take, such as a d
 each field: its datetimes without a time zone, and those with one. Python cannot order a mix of both.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from typing import Any, Final, NamedTuple

@@ -1,26 +1,21 @@
 """The public class of tables, and the ranges that they share with indexes."""
 
-from __future__ import annotations
-
 import copy
 import itertools
 from abc import abstractmethod
 from collections.abc import ItemsView, Iterator, KeysView, Mapping, MutableMapping, ValuesView
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from paxos.typed.tables._keys import RangeEnd
 from paxos.typed.tables._transaction import TRANSACTIONS, BaseTable, store_of
 
-K = TypeVar("K")
-V = TypeVar("V")
-T = TypeVar("T")
 #: An end of a range: a key, or the first parts of a tuple key. None: the range is open at this end.
-Bound: TypeAlias = K | tuple[Any, ...] | None
+type Bound[K] = K | tuple[Any, ...] | None
 
 _ROWS_SHOWN: Final = 10  # the number of rows that repr() shows
 
 
-class SortedMapping(Mapping[K, V]):
+class SortedMapping[K, V](Mapping[K, V]):
     """A mapping in the order of its encoded keys: a table or an index."""
 
     __slots__ = ()
@@ -105,7 +100,7 @@ class SortedMapping(Mapping[K, V]):
         return Items(self, start, stop, after, prefix, reverse)
 
 
-class Table(BaseTable, SortedMapping[K, V], MutableMapping[K, V]):
+class Table[K, V](BaseTable, SortedMapping[K, V], MutableMapping[K, V]):
     """A mapping sorted by key, for the state of a :class:`Replicated`. Declare it with just an annotation; it starts empty.
 
     >>> import paxos
@@ -195,7 +190,7 @@ def end_of(prefix: bytes) -> bytes | None:
     return stem[:-1] + bytes([stem[-1] + 1]) if (stem := prefix.rstrip(b"\xff")) else None
 
 
-class _Range(Generic[T]):
+class _Range[T]:
     """The common part of the views. ``_yields`` says whether a view has keys, and whether it has rows."""
 
     _yields: ClassVar[tuple[bool, bool]]
@@ -268,21 +263,21 @@ class _Range(Generic[T]):
         return key in self._mapping and self._low <= data and (self._high is None or data < self._high)
 
 
-class Keys(_Range[K], KeysView[K]):
+class Keys[K](_Range[K], KeysView[K]):
     _yields = True, False
 
     def __contains__(self, key: object) -> bool:
         return self._has(key)
 
 
-class Values(_Range[V], ValuesView[V]):
+class Values[V](_Range[V], ValuesView[V]):
     _yields = False, True
 
     def __contains__(self, row: object) -> bool:
         return any(each is row or each == row for each in self)
 
 
-class Items(_Range[tuple[K, V]], ItemsView[K, V]):
+class Items[K, V](_Range[tuple[K, V]], ItemsView[K, V]):
     _yields = True, True
 
     def __contains__(self, item: Any) -> bool:

@@ -3,8 +3,6 @@
 A state records the union of all its classes. Any of them may have written a row, and may write the next one.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 

@@ -7,8 +7,6 @@ end and the length, in seconds of *steady time*, the group's replicated monotoni
 library, such as that for locks. If the timer of the whole class pauses, those of its recipes still run, so that leases expire.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable
 from functools import partial

@@ -10,8 +10,6 @@ Nothing here answers a caller, and no read sees the tentative state. So a leader
 The steps for each write set are compiled, in ``_write_set_loop.pyx``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from hashlib import blake2b

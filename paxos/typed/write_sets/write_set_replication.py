@@ -4,8 +4,6 @@
 ``_write_set_applier.pyx``.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Final

@@ -4,8 +4,6 @@ Each request in a write set has a *receipt*, by which the node that sent it find
 the write set, or with its last part.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from paxos.errors import PaxosError

@@ -1,7 +1,5 @@
 """The command behind ``make instructions``. It compares the counts of this tree with the baseline."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Runs loads.py under callgrind, and turns the profiles into instructions per value."""
 
-from __future__ import annotations
-
 import json
 import platform
 import re

@@ -7,8 +7,6 @@ With the path of the compiled requests.c as its argument, the program makes call
 argument, it prints the bytecodes of each Python function, because callgrind sees only the interpreter.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import gc

@@ -1,7 +1,5 @@
 """How ``make instructions`` reads profiles and decides. These tests need no valgrind."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

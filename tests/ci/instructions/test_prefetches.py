@@ -3,8 +3,6 @@
 A prefetch changes no result, so a compiler may remove it, and no other test would notice. GCC has done so.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The name of a constant says what its number means, and in which unit."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The layout of the package: a folder imports only from itself and from the folders above it in ``LAYERS``."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

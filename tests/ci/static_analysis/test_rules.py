@@ -1,7 +1,5 @@
 """The safety rules in docs/internals: code and a test cite each of them, and all names on their pages exist."""
 
-from __future__ import annotations
-
 import functools
 import re
 from collections import defaultdict

@@ -3,8 +3,6 @@
 The checks read the Python files. ``test_layers.py`` checks the order of the folders, also for the compiled modules.
 """
 
-from __future__ import annotations
-
 import ast
 import graphlib
 import re

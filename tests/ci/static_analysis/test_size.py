@@ -3,8 +3,6 @@
 If a feature needs one, change the number here, in a commit that says why.
 """
 
-from __future__ import annotations
-
 import inspect
 from dataclasses import fields
 

@@ -1,7 +1,5 @@
 """Rules for the source files: the handling of errors, and portability."""
 
-from __future__ import annotations
-
 import ast
 import io
 import os

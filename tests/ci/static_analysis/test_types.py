@@ -1,7 +1,5 @@
 """What pyright, and an editor that uses it, make of the public types. `make lint` gives the same program to mypy."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import os

@@ -1,7 +1,5 @@
 """The files for systemd, containers and Kubernetes pass the checks of their own tools."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

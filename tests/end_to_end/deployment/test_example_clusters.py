@@ -3,8 +3,6 @@
 Only the addresses and the folders are replaced.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

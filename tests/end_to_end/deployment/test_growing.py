@@ -1,7 +1,5 @@
 """Follows docs/how-to/grow.md. Only the addresses, the folders, sudo and systemd are replaced."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

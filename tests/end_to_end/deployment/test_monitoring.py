@@ -1,7 +1,5 @@
 """The files in examples/monitoring work with the real Prometheus."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -3,8 +3,6 @@
 The delay is an hour here. So only a second signal, or its equivalent, ends it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import http.client

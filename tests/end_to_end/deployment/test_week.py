@@ -4,8 +4,6 @@ Each day, the operator does only what a page in docs/how-to says. Each evening, 
 acknowledged write. The seed chooses the distance, the order of the days, and the machines that are hit.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json
@@ -300,7 +298,7 @@ class Week:
     def book(self, tenant: str, key: str) -> int | None:
         try:
             return self.client.group(tenant).execute(self.bookings.book(key), key=key, timeout=3)
-        except (paxos.NotAvailable, paxos.DiskFull, paxos.OutcomeUnknown):  # call again with the same key
+        except paxos.NotAvailable, paxos.DiskFull, paxos.OutcomeUnknown:  # call again with the same key
             return None
 
     def order(self, key: str) -> int | None:

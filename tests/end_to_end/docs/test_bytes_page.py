@@ -1,7 +1,5 @@
 """The programs of docs/how-to/bytes.md do what the page says."""
 
-from __future__ import annotations
-
 import errno
 import importlib
 import io

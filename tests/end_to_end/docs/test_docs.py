@@ -7,8 +7,6 @@ A block that does not end, or that installs something, has ``<!-- no-run: reason
 joins a block with the one before it.
 """
 
-from __future__ import annotations
-
 import ast
 import doctest
 import fcntl

@@ -1,7 +1,5 @@
 """The programs in examples/ run without errors, and no value stops a state machine of the documentation."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import contextlib

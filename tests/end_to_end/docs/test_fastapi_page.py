@@ -1,7 +1,5 @@
 """Follows the pages that build a service with FastAPI, in an empty folder: fastapi.md, and the tutorial with run.md."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """The README tells the truth: its examples do what it says, its commands exist, and its figures are the measured ones."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

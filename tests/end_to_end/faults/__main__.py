@@ -3,8 +3,6 @@
 It needs Linux and Go. Partitions also need root and ip. The exit status is 0 only if all checks have passed.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Makes the histories for Porcupine from the recorded calls, and the controls: falsified histories that it must reject."""
 
-from __future__ import annotations
-
 import copy
 import json
 import subprocess

@@ -11,8 +11,6 @@ the last write, because nothing proves that this write is durable.
 ``python -m end_to_end.faults.corruption --help`` lists the options.
 """
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import hashlib

@@ -3,8 +3,6 @@
 A caller records a write before it can take effect, and again with its outcome. So the call of a killed process stays unknown.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -1,7 +1,5 @@
 """The life of one cluster: its start, what must hold after each round, and its end. No verdict depends on a time but DEADLINE."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

@@ -1,7 +1,5 @@
 """The machines of a cluster. Each has a node and processes with callers, which share its disk, network, clock and power."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -1,7 +1,5 @@
 """A process with callers. Its arguments are its role, and its ``Place`` in JSON. An error in any thread ends it."""
 
-from __future__ import annotations
-
 import asyncio
 import faulthandler
 import json

@@ -1,7 +1,5 @@
 """The callers of the Redis service: ``RedisCluster`` as the guide sets it up, and a connection to the node on this machine."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import redis

@@ -4,8 +4,6 @@ Each is a generator. A fault lasts while it yields, and ``Life.heal`` starts wha
 half done, so the faults of its round hit it there.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

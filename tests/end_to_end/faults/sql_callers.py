@@ -1,7 +1,5 @@
 """The callers of the database: ``sqlite3``, both dialects of SQLAlchemy, and Django. A process imports only its own ORM."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

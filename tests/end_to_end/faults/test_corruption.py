@@ -1,7 +1,5 @@
 """A node with corrupt files recovers or refuses to start. It never applies a wrong value, and never hangs."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The callers of ``execute``, ``read`` and locks, at a node or through a client."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """Fetches the programs, and runs the story in namespaces of its own. When these end, no process, mount or address is left."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The blocks of run.md and backup.md, and those of other pages that ask for this run."""
 
-from __future__ import annotations
-
 from fences import Block, parse
 from sources import TOP
 

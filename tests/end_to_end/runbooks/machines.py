@@ -1,7 +1,5 @@
 """The network, the machines, and the programs beside them. This code runs in the namespaces that ``__main__`` makes."""
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -14,9 +12,7 @@ import urllib.parse
 import urllib.request
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 #: The address of the operator's computer, which also has the bucket and Prometheus.
 COMPUTER = "10.0.0.9"
@@ -65,7 +61,7 @@ def run(
     return done.stdout
 
 
-def until(condition: Callable[[], T], what: str) -> T:
+def until[T](condition: Callable[[], T], what: str) -> T:
     """Returns the first true result. An OSError counts as false, because a program may not listen yet."""
     print(f"waiting until {what}")
     end = time.monotonic() + DEADLINE_SECONDS

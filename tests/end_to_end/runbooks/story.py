@@ -4,8 +4,6 @@
 page says in words.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 import shlex

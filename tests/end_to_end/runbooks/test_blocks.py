@@ -1,7 +1,5 @@
 """Each block of run.md and backup.md runs somewhere, unless it needs a cloud. These tests need no machines."""
 
-from __future__ import annotations
-
 import ast
 import os
 import sys

@@ -1,7 +1,5 @@
 """A node does not run a call for a third time after it has died twice in it (rule 17)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy

@@ -1,7 +1,5 @@
 """A state machine that hangs on its own thread costs only its group. So does a group that differs from other nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterator

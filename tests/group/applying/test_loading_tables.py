@@ -1,7 +1,5 @@
 """Large tables are verified and loaded on another thread. The calls of their group wait meanwhile, and other groups go on."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Groups whose state machines run on their own threads: they delay nobody else, and work as any other group."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,14 +1,11 @@
 """A typed command or timer ends the process of one leader after the other, but the group comes back (rule 64)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, override
 from unittest.mock import Mock
 
 import pytest
-from typing_extensions import override
 
 import paxos
 from failing import Failing

@@ -1,7 +1,5 @@
 """Real nodes that lag, are new or are corrupt recover by themselves: deleted log, checkpoints, a lost disk."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import shutil

@@ -1,7 +1,5 @@
 """The ways out for a node that cannot apply an instance: a skip, and a later checkpoint of another node."""
 
-from __future__ import annotations
-
 import errno
 from typing import Any
 

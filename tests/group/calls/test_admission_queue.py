@@ -1,7 +1,5 @@
 """Under overload, a group stays busy with calls whose callers still wait, and refuses the others early (rule 91)."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

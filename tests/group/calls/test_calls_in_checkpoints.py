@@ -1,7 +1,5 @@
 """Calls at a node that installs a checkpoint of another node while they wait."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

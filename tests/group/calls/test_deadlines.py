@@ -1,7 +1,5 @@
 """Calls with different timeouts share a batch, and each keeps its own deadline (rules 18 and 39)."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Large values travel in parts, and are applied whole or not at all (rule 36)."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import io

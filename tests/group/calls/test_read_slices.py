@@ -1,7 +1,5 @@
 """Queries run in time slices (rule 20). A slice of 0 ns has room for one query, so no test depends on a clock."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from typing import Any

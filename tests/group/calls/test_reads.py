@@ -1,7 +1,5 @@
 """Reads of one group with a fake engine: when questions are sent, which state answers a read, and why a read fails."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

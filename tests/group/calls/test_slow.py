@@ -1,7 +1,5 @@
 """The line for a slow call names the part in which a delay was injected. All delays are simulated, so timing decides nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

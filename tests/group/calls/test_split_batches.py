@@ -1,7 +1,5 @@
 """A write set runs a prefix of a batch, and the owner of the batch sends the rest again (rule 88)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Threads that call ``execute`` at the same time share a batch. The tests decide when the pause of a thread ends."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

@@ -1,16 +1,13 @@
 """``validate`` may replace a value, on each path. Each path also checks a command against the class of the node."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import uuid
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any, ClassVar, override
 
 import pytest
-from typing_extensions import override
 
 import paxos
 from handles import submit

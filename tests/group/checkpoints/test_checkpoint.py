@@ -1,7 +1,5 @@
 """Checkpoints on disk: a read returns what was written, or an error that names the corrupt place."""
 
-from __future__ import annotations
-
 import ctypes
 import io
 import os

@@ -1,7 +1,5 @@
 """The process ends in any call to the disk. A checkpoint is then complete or absent, and older ones are unchanged."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools

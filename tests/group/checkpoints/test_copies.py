@@ -1,7 +1,5 @@
 """Large states: a checkpoint does not stop writes, a slow copy is no failure, and a restore does not stop the node."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

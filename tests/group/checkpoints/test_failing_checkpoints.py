@@ -1,7 +1,5 @@
 """Checkpoints that fail or hang: operators hear of them, and no healthy cluster stops because of them."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import os

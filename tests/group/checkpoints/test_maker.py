@@ -1,7 +1,5 @@
 """The size of a state decides whether a mirror makes its checkpoint, wherever the state keeps its bytes."""
 
-from __future__ import annotations
-
 import array
 import asyncio
 import io

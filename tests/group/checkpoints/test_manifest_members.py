@@ -1,7 +1,5 @@
 """The membership in a checkpoint, in the simulated world."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Any
 

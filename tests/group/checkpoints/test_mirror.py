@@ -1,7 +1,5 @@
 """Checkpoints that a copy of the state machine makes in a child process, and checkpoints that the node makes itself."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import math
@@ -105,7 +103,7 @@ def children() -> list[int]:
         try:
             for task in Path("/proc/self/task").iterdir():
                 found += [int(pid) for pid in (task / "children").read_text().split()]
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue  # a thread has ended meanwhile, and its children belong to another one
         break
     return [pid for pid in found if pid not in BEFORE]

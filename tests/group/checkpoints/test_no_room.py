@@ -1,7 +1,5 @@
 """A disk without room for checkpoints: the node says so briefly, and needs no help when there is room again."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from typing import Any

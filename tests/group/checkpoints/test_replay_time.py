@@ -1,7 +1,5 @@
 """The time that a start would replay makes checkpoints due. Values let simulated time pass."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """New code on the disk does not get into the checkpoints of a running node (rule 38)."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

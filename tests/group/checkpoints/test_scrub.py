@@ -1,7 +1,5 @@
 """A running node reads its log and its checkpoints again, finds corruption and repairs it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import struct

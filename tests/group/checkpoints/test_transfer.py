@@ -1,7 +1,5 @@
 """Fetching a checkpoint, message by message: sources that fail or lie, lost messages, and the rate."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The files with values that a failed state machine has not applied."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """No node serves a part of a snapshot, or a part of an instance, as if it were the whole (rules 16 and 56)."""
 
-from __future__ import annotations
-
 import io
 import json
 import shutil

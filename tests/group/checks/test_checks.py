@@ -1,7 +1,5 @@
 """Every repeated execution is checked: that of another node, of a mirror, and of a replay (rule 19)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

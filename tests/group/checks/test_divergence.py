@@ -1,7 +1,5 @@
 """Nodes whose values or state machines differ: running nodes compare one instance, and the majority is right."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A bad call or timer of a typed class fails alone, also while nodes are down (rule 64)."""
 
-from __future__ import annotations
-
 import asyncio
 import builtins
 import contextlib
@@ -10,11 +8,10 @@ import itertools
 import traceback
 import weakref
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, override
 from unittest.mock import Mock
 
 import pytest
-from typing_extensions import override
 
 import paxos
 from failing import Bug, Failing

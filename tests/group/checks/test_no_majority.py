@@ -1,7 +1,5 @@
 """The way out for a state machine that was not deterministic, and whose checkpoints differ (docs/how-to/repair.md)."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import shutil

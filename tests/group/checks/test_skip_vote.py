@@ -1,7 +1,5 @@
 """A value that no node can apply is skipped by all nodes (rules 33 and 34)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Simulated nodes that cannot apply some values. An operator skips these values, while nodes crash and restart."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """No operator skips a value that a member is known to have applied (rule 33). Each way out of the refusal works."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """The events of a state machine of bytes."""
 
-from __future__ import annotations
-
 import gc
 import itertools
 import weakref

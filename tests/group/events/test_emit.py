@@ -1,18 +1,15 @@
 """The declaration of events, and the arguments of ``emit``."""
 
-from __future__ import annotations
-
 import dataclasses
 import datetime
 import decimal
 import enum
 import typing
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, override
 
 import pydantic
 import pytest
-from typing_extensions import override
 
 import paxos
 from emitting import Board, Said, everywhere, handles, numbers, simulated, taken

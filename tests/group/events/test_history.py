@@ -1,7 +1,5 @@
 """All nodes have the same events (rule 48), and a cursor means one position (rule 49): after restarts, upgrades and repairs."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from dataclasses import dataclass

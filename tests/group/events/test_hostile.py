@@ -1,7 +1,5 @@
 """No call EVENTS of a client stops a node, or leaves anything behind."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The log of events and a feed, each against a list."""
 
-from __future__ import annotations
-
 import io
 import struct
 from itertools import product

@@ -1,7 +1,5 @@
 """Each node runs the state machines of bytes itself. Their events still have one order (rule 48)."""
 
-from __future__ import annotations
-
 import pytest
 
 import paxos

@@ -1,7 +1,5 @@
 """The publisher of a group and the channels of a connection, step by step. The test plays the rest of the node."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 from functools import partial
 from itertools import permutations

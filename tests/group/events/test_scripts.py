@@ -1,7 +1,5 @@
 """A client finds the class of an event, although its process has several classes with that name."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Subscriptions at simulated nodes and clients: each event comes once, or an error does (rule 49)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

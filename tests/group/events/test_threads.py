@@ -1,7 +1,5 @@
 """Subscriptions at real nodes and clients, with threads."""
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """How a subscriber waits. The test plays its source and its clock."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Generator
 from concurrent.futures import Future
@@ -27,7 +25,7 @@ class Wait(Future[None]):
         super().__init__()
         self.source, self.seconds = source, seconds
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         self.source.meanwhile()
         if not self.done():
             assert self.seconds < math.inf, "it waits for ever"

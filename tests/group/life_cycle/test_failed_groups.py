@@ -1,7 +1,5 @@
 """A group whose state machine has failed on all its nodes still has a leader for the records of the library."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The life cycle of a group, under each order of changes."""
 
-from __future__ import annotations
-
 from itertools import product
 from types import SimpleNamespace
 from typing import Any

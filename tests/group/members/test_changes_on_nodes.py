@@ -1,7 +1,5 @@
 """Members that join, leave, move and change their role, on real engines: what the API promises, refuses and reports."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

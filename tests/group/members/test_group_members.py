@@ -1,7 +1,5 @@
 """How the members of a group follow the members of the cluster."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

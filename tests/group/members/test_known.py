@@ -1,7 +1,5 @@
 """The log lines of a node that reads each table of the members."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 from paxos.group.members.known_members import KnownMembers

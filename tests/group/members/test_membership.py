@@ -1,7 +1,5 @@
 """The membership table, and the result of each operation on it."""
 
-from __future__ import annotations
-
 import pytest
 
 import paxos

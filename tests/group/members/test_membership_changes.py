@@ -1,7 +1,5 @@
 """Requests for membership changes at one node with a scripted engine: their cost, and their outcome."""
 
-from __future__ import annotations
-
 import concurrent.futures
 import struct
 from typing import Any

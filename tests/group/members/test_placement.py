@@ -1,7 +1,5 @@
 """The choice of nodes for groups (rule 81). tests/node/cluster/test_placing.py has whole clusters."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter

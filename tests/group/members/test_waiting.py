@@ -1,7 +1,5 @@
 """A change of the members that waits names its real reason."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos.group.members.member_table import Member, Members, Role

@@ -1,7 +1,5 @@
 """The table of callers has a limit, and each user has a share of it (rule 39)."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import random

@@ -1,7 +1,5 @@
 """The table of groups."""
 
-from __future__ import annotations
-
 import io
 import random
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """``self.paxos.instance``: the number of the present instance, wherever a state machine runs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from pathlib import Path

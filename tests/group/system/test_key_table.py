@@ -1,7 +1,5 @@
 """The table of keys and its native store, against models (rule 39)."""
 
-from __future__ import annotations
-
 import io
 import random
 import struct

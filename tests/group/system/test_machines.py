@@ -1,7 +1,5 @@
 """A state machine that raises: the value that caused it is found, whatever else its instance holds."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

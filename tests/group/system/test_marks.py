@@ -1,7 +1,5 @@
 """State on disk is bound to its history (rule 56), a restart loses nothing (rule 57), and corruption is repaired (rule 58)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """The answer to a caller with a key that is not valid."""
 
-from __future__ import annotations
-
 import pytest
 
 from paxos.errors import ConfigError

@@ -1,7 +1,5 @@
 """The records of the library: their bytes, and what a node does with bytes that are no known record."""
 
-from __future__ import annotations
-
 import io
 from types import SimpleNamespace
 from typing import Any, get_args

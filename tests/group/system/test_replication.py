@@ -1,7 +1,5 @@
 """The differences between the two ways of replication: a group of bytes applies values, and a typed group applies write sets."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

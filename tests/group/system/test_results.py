@@ -1,7 +1,5 @@
 """The checksums of results, and the records that compare them, without a cluster (rule 19)."""
 
-from __future__ import annotations
-
 import enum
 import io
 from collections import OrderedDict

@@ -1,7 +1,5 @@
 """The system state machine alone. The effect of a record depends only on that record and the ones before it (rule 39)."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The agreed time, which one wrong clock does not move (rule 37), and the steady time (rule 45)."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import operator

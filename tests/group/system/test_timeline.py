@@ -1,7 +1,5 @@
 """The steady time, computed from logs in which the stamps of several leaders are in any order (rule 45)."""
 
-from __future__ import annotations
-
 import random
 
 from paxos.group.system.records import Stamp

@@ -1,7 +1,5 @@
 """Whatever a function of the program raises, and however long it takes, the node goes on and each call ends in time."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import sys

@@ -1,7 +1,5 @@
 """A call with many values is cut into batches, and tells the truth about each value (rule 18)."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import pairwise, product
 from typing import Any

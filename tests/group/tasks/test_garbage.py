@@ -1,7 +1,5 @@
 """Only a process that the library owns freezes objects, and their memory still comes back."""
 
-from __future__ import annotations
-
 import gc
 import weakref
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The messages between the Python sides of nodes, and the questions that wait for answers."""
 
-from __future__ import annotations
-
 import random
 import re
 import tracemalloc

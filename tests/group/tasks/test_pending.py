@@ -1,7 +1,5 @@
 """Each call works with each tool of asyncio: at nodes, groups and clients, on both loops and in the simulator."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import gc

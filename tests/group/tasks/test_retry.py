@@ -1,7 +1,5 @@
 """Which failures are repeated, and what the caller is told (rule 18)."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

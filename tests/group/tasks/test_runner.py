@@ -1,7 +1,5 @@
 """The runner of coroutines."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc
@@ -316,7 +314,7 @@ def test_an_exception_of_the_user_passes_through_a_call(rig: Rig, error_type: ty
 
 def test_a_call_does_not_miss_an_outcome_that_comes_while_it_begins_to_wait(rig: Rig) -> None:
     class Overtaken:
-        def __await__(self) -> Generator[object, None, None]:
+        def __await__(self) -> Generator[object]:
             future = Future[int]()
             future.set_result(1)  # as by another thread, after `await` has found no outcome
             yield future

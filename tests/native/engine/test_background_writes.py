@@ -1,7 +1,5 @@
 """The engine goes on while a slow disk writes the log (rule 93). The tests use simulated engines without a Python side."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import Any

@@ -1,7 +1,5 @@
 """Events pass those of a group that has a backlog in the engine's queue. tests/node/test_turns.py shows the effect."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import Any

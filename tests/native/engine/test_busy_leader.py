@@ -1,7 +1,5 @@
 """A leader that cannot run its calls hands over, but not because of the group's own command or timer (rule 78)."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time
@@ -9,11 +7,10 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 from unittest.mock import Mock
 
 import pytest
-from typing_extensions import override
 
 import paxos
 from marks import long_cases

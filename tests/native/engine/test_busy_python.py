@@ -1,8 +1,6 @@
 """A Python thread that holds the GIL does not harm its node, up to the option stuck_limit. Beyond that a leader steps
 down."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

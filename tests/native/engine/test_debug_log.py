@@ -1,7 +1,5 @@
 """The debug log: with the logger "paxos" at DEBUG a node tells of each ballot, vote and role, in the order in which they come."""
 
-from __future__ import annotations
-
 import logging
 import re
 import struct

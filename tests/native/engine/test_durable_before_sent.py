@@ -5,8 +5,6 @@ The tests also test the checker itself (``order.py``): one event of a real trace
 it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """When the first group needs its Python code after values have taken the fast path."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 from typing import Any
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Chosen values that the engine gives to a state machine itself, without events for the Python side of the group."""
 
-from __future__ import annotations
-
 import concurrent.futures
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A node whose log is corrupt or gone asks the newest table of members whether other nodes have its data."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import shutil

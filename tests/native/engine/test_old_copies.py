@@ -1,7 +1,5 @@
 """Rule 31: a node whose data directory is an old copy does not vote. It recovers like a node that has lost its log."""
 
-from __future__ import annotations
-
 import importlib
 import shutil
 from collections.abc import Iterable, Iterator

@@ -3,8 +3,6 @@
 All times are simulated.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import closing

@@ -3,8 +3,6 @@
 The tests use simulated engines without groups.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterator
 from itertools import permutations

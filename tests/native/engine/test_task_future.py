@@ -1,7 +1,5 @@
 """A task must notice no difference between a ``TaskFuture`` and an ``asyncio.Future``."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import gc

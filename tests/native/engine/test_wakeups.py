@@ -3,8 +3,6 @@
 Each story runs in both ways, so asyncio and uvloop themselves confirm what it expects.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Under long writes, spare segments are only reserved. Under short writes, they are filled with zeros."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The log of a process that has too many open files."""
 
-from __future__ import annotations
-
 import gc
 import os
 import time

@@ -1,7 +1,5 @@
 """The files of a flat directory. A real file system and the simulated disk must behave the same."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import multiprocessing

@@ -1,7 +1,5 @@
 """A log works in the same way whatever its first segment, instance and restart count are."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

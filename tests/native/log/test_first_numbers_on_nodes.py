@@ -1,7 +1,5 @@
 """Real nodes whose log begins at a high instance, and a node that passes all places of its rings."""
 
-from __future__ import annotations
-
 import shutil
 import struct
 from pathlib import Path

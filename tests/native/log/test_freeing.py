@@ -1,7 +1,5 @@
 """The data of an old checkpoint is freed in steps, but never under a reader."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """A full disk and a disk that hangs (rule 25), with real processes: made by the shim, and by a small file system."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager

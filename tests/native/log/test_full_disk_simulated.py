@@ -1,7 +1,5 @@
 """A full disk and a disk that hangs (rule 25), in the simulation. Real disks are in test_full_disk.py."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Iterator
 

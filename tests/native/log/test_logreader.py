@@ -1,7 +1,5 @@
 """Reading chosen values from a log that is still being written: logs of running engines, and logs written by hand."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from pathlib import Path

@@ -4,8 +4,6 @@ A kill alone cannot show that a sync is missing, since the page cache survives i
 not durable. ``make faults`` has many rounds, and also tears writes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 from pathlib import Path

@@ -1,8 +1,6 @@
 """Recovery from a simulated disk: every crash point, torn write and flipped byte, and each row of the table in
 _recovery.pyx."""
 
-from __future__ import annotations
-
 import itertools
 import struct
 from collections.abc import Callable, Iterator

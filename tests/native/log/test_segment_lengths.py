@@ -1,7 +1,5 @@
 """Segments begin short and grow with the log. A short file ends exactly where its header says."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import os

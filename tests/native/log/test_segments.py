@@ -1,7 +1,5 @@
 """The log on real files: the computed layout, recovery, new segments, recycling, locks and failures."""
 
-from __future__ import annotations
-
 import os
 import resource
 import signal

@@ -1,7 +1,5 @@
 """Large values on slow disks, with real processes."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing
 from pathlib import Path
 

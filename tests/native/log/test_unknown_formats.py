@@ -4,8 +4,6 @@
 nodes.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from pathlib import Path

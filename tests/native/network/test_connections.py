@@ -1,7 +1,5 @@
 """Wrong input on a node's port: the node counts it by reason, answers or closes the connection, and continues."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

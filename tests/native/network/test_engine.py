@@ -1,7 +1,5 @@
 """Three engines in one process, on real sockets and real files: all nodes deliver the same values."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import select

@@ -1,7 +1,5 @@
 """A firewall forgets connections without a word. An election must not wait until the kernel gives them up."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The gate keeps connections out only for a short time, and it lets members in (rule 40)."""
 
-from __future__ import annotations
-
 import pytest
 from model_checking._bare_gate import BareGate
 

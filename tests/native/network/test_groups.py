@@ -1,7 +1,5 @@
 """Many Paxos groups on real engines, which share the log and the connections of their node."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """When the engine and Python wake each other. Where a test sets a delay to an hour, a wrong delay ends at the deadline."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

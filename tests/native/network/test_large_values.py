@@ -1,7 +1,5 @@
 """Large values between real engines and nodes: they arrive once, and small messages do not wait for them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Rule 22: large frames travel in pieces. Tests the queue of a peer, its flow control, and the check of received pieces."""
 
-from __future__ import annotations
-
 import struct
 from collections import defaultdict, deque
 from collections.abc import Callable, Sequence

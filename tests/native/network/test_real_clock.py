@@ -3,8 +3,6 @@
 This file is also the program that runs under the library (see ``tests/support/shim``).
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """How peers are reached: by names whose addresses change, and by addresses that change in the membership."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os
@@ -573,7 +571,7 @@ def test_idle_connections_are_probed_every_second(c: Engines) -> None:
                     assert s.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 1
                     assert s.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == 1
                     probed += 1
-        except (OSError, IndexError):
+        except OSError, IndexError:
             continue  # not a connection
     assert probed == 12, "two connections for each pair of nodes, with two ends each"
 

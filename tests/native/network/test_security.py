@@ -1,7 +1,5 @@
 """The options tls, secret and insecure, and ``paxos certs``, as an operator uses them."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import ssl

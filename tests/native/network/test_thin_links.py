@@ -1,10 +1,8 @@
 """Simulated nodes with default timers on thin or long links: they send each byte once, and keep their leader."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
-from typing import Any, TypeAlias
+from typing import Any
 
 import pytest
 
@@ -17,7 +15,7 @@ from simulation.sites import MBIT
 from simulation.traffic import Loop, Meter
 from simulation.workload import Registers
 
-Sites: TypeAlias = Callable[..., Cluster]
+type Sites = Callable[..., Cluster]
 THIN = Link(round_trip=0.04, rate=2 * MBIT)
 LARGE = 900_000
 

@@ -1,7 +1,5 @@
 """With TLS, only a node that has proved itself gets or sends a frame (rule 40). Python's own TLS plays the attacker."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import select

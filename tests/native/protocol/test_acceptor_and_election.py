@@ -1,7 +1,5 @@
 """One test for each transition of acceptor and election: all effects, with the records that they wait for."""
 
-from __future__ import annotations
-
 import pytest
 
 from frames import (

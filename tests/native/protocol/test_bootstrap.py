@@ -1,8 +1,6 @@
 """Bootstrap: only nodes that are all empty make a cluster, and exactly one. Messages are lost, repeated and reordered,
 and nodes crash."""
 
-from __future__ import annotations
-
 import random
 import struct
 

@@ -1,7 +1,5 @@
 """Rule 22: truncated, bit-flipped, oversized and random frames from the network do no harm."""
 
-from __future__ import annotations
-
 import struct
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A cluster works in the same way whatever its counters are. Numbers are lost if they do not fit into their fields."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

@@ -1,7 +1,5 @@
 """Stale and wrong input is refused before it reaches an invariant. A step of ``Core`` raises if it breaks one."""
 
-from __future__ import annotations
-
 import pytest
 
 from frames import ACCEPT, CHANGE, PROMISE_VALUE, ballot, frame, membership, row

@@ -1,7 +1,5 @@
 """One test for each transition of transfers and priorities: all effects, with the records that they wait for."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

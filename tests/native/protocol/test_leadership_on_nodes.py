@@ -1,7 +1,5 @@
 """The leadership on real engines: which node is leader, hand-overs, priorities and leases."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import threading

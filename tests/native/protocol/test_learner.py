@@ -1,7 +1,5 @@
 """One test for each transition of the learner, of the restored log, and of hints from the host."""
 
-from __future__ import annotations
-
 import pytest
 
 from frames import (

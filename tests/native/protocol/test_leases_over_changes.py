@@ -4,8 +4,6 @@ After each change the leader is cut off, so that the others elect another one as
 checks after every event that at most one node holds a lease, and that this node knows all chosen values (rule 21).
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The core, step by step: from one set of voters to another (rules 7 and 8), and the places of the members."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 

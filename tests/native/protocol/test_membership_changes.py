@@ -1,7 +1,5 @@
 """The core, step by step: new incarnations of lost members, the base of the log, and checkpoints of other nodes."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

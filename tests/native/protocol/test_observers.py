@@ -1,7 +1,5 @@
 """Observers are members without a vote: what they hold, which node they follow, and what clients can do there."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -5,8 +5,6 @@ The first three partitions are those of OmniPaxos (EuroSys 2023, section 2). Eve
 partition lasts. All times are simulated, so each run gives the same ones.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from contextlib import closing

@@ -1,7 +1,5 @@
 """One test for each transition of the proposer: votes, notices, forwarded chunks, deadlines, window and batches."""
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

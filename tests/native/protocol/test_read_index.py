@@ -1,8 +1,6 @@
 """One test for each transition of reads without the log: the answers that count, and what the leader and other nodes
 remember."""
 
-from __future__ import annotations
-
 import pytest
 
 from frames import (

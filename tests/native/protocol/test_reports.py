@@ -4,8 +4,6 @@ In a cluster of three, one other node is enough for every decision. So only larg
 other nodes are compared or counted wrongly. The rules are written here once more, in plain Python.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from itertools import combinations, permutations, product

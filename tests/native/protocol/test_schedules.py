@@ -1,7 +1,5 @@
 """Schedules that broke the core, or would break it without one of the safety rules."""
 
-from __future__ import annotations
-
 import pytest
 
 from frames import (

@@ -1,7 +1,5 @@
 """One test for each transition of a group that sleeps: see native/protocol/_sleep."""
 
-from __future__ import annotations
-
 import pytest
 
 from frames import FORWARD, HEARTBEAT_REPLY, READ_INDEX, REQUEST_ID, SLEEP, ballot, chunk, frame, short

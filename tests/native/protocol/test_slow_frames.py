@@ -1,7 +1,5 @@
 """Large values, thin links and distance: how long the core waits, and how much it sends at once."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

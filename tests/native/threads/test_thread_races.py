@@ -1,7 +1,5 @@
 """The native code that several threads use, under ThreadSanitizer: see the files ``*_threads.pyx``."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Real nodes with an archive at a server that speaks the protocol of S3, behind a proxy with faults."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """The campaign with an archive, and the faults that it has found. All time is simulated."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The command line lists, verifies and restores an archive in a folder."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A bucket with versions goes on listing the prefixes of deleted objects. So does a folder whose files were deleted."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

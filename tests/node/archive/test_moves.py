@@ -1,7 +1,5 @@
 """The archive of groups that move between nodes (rule 74). All time is simulated."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import patch

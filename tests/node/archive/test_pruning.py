@@ -1,7 +1,5 @@
 """An archive keeps its window, and deletes only what no restore can need (rule 76). All time is simulated."""
 
-from __future__ import annotations
-
 import pytest
 
 import paxos

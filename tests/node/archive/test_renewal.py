@@ -1,7 +1,5 @@
 """No restore within the window needs an object that is older than twice the window. All time is simulated."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

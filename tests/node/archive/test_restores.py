@@ -1,7 +1,5 @@
 """A new cluster from an archive has the state of the chosen moment (rule 74). The old cluster is simulated."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The file in ``credentials=`` gives a node and all commands their way into a bucket."""
 
-from __future__ import annotations
-
 import os
 import ssl
 import traceback

@@ -1,7 +1,5 @@
 """URLs, folders and keys, and real nodes with an archive in a folder."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """The archive together with the other features, and with faults of its surroundings. All time is simulated."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import datetime
 from functools import partial

@@ -1,15 +1,12 @@
 """The nodes keep their archive current, whatever happens to them or to it (rules 74 and 75). All time is simulated."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 from unittest.mock import Mock, patch
 
 import pytest
-from typing_extensions import override
 
 import paxos
 from archives import Archiving, Notes, notes_in, scene

@@ -1,7 +1,5 @@
 """``execute`` without a key, and ``execute_many``: a batch is applied once (rule 39)."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import itertools

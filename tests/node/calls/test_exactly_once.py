@@ -1,7 +1,5 @@
 """Calls with keys on real nodes are applied once, despite copies, new leaders, restarts and checkpoints (rule 39)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from pathlib import Path

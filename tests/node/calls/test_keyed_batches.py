@@ -1,7 +1,5 @@
 """Calls with keys share batches, and each has its own outcome (rule 39)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable

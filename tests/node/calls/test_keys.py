@@ -1,7 +1,5 @@
 """``execute``: a value with a key is applied once (rule 39)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

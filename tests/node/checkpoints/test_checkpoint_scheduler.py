@@ -1,7 +1,5 @@
 """The turns for checkpoints, against a model in which checkpoints begin, end, hang and lose their groups in any order."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """No group keeps the shared log from being deleted, and no group takes more than its share of the disk."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Awaitable, Callable

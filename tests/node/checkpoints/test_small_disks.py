@@ -1,7 +1,5 @@
 """Small disks, in the simulation: checkpoints free old log before the disks are full, or as soon as they are."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

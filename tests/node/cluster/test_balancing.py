@@ -1,7 +1,5 @@
 """Which groups node 1 offers to which nodes, second by second. Node 2 is an observer, and the voter 5 is down."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from types import SimpleNamespace as Fake

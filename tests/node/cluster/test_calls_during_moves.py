@@ -1,7 +1,5 @@
 """What callers see while the voters of their group change (rules 6 and 8)."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

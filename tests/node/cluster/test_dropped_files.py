@@ -1,7 +1,5 @@
 """A node deletes all files of dropped groups, and no others."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Groups keep the number of voters that they want, and no change of the members harms one group or waits for it."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect

@@ -1,7 +1,5 @@
 """Many groups on the nodes of one cluster: each has its own values and leader, and all share a log."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

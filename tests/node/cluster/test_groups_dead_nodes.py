@@ -1,7 +1,5 @@
 """Two of five simulated nodes are dead, and an operator removes them. No group may wait for either of them."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Changes of the members of a simulated cluster, while a node still joins a group."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """Simulated nodes with several groups on one log: random faults, restarts and old copies of a disk."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """The first group records the classes of each kind, and a class that does not fit them runs no call (rule 84)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shutil

@@ -1,7 +1,5 @@
 """Rule 83: a learner of a named group becomes a voter only when it can serve the group."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """A node tells a client's node how well it can serve a group, and at which address."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Rule 80: a move gives back its room. The simulator itself checks each deletion and each return."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """A name never stands for two groups: drops, and calls at nodes whose table of groups is out of date (rules 41 and 42)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect
@@ -79,7 +77,7 @@ async def works(group: paxos.Group, kind: str = "account") -> list[object]:
     for call in calls:
         try:
             results.append(await call())
-        except (paxos.Refused, paxos.OutcomeUnknown):
+        except paxos.Refused, paxos.OutcomeUnknown:
             continue
     return results
 

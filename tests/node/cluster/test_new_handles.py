@@ -1,7 +1,5 @@
 """New handles share batches and what is known of their name, but each is bound by its own answer (rules 41 and 42)."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Coroutine

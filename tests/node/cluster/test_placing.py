@@ -1,7 +1,5 @@
 """``replicas``, ``zone`` and the rebalancing, in simulated clusters (rule 81)."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import io

@@ -1,7 +1,5 @@
 """After ``wait_ready``, a node has caught up and votes, also with a state machine of bytes (rule 89)."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any

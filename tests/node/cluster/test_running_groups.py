@@ -1,7 +1,5 @@
 """The groups of one node, with a scripted engine."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

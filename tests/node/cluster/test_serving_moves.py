@@ -1,7 +1,5 @@
 """A move never stops its group: a voter serves until it is removed, and its last calls get their outcome (rule 83)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Which node leads which groups, and in which order a node with a new disk gets its votes back."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import logging

@@ -1,7 +1,5 @@
 """``upgrade()`` puts the newest rules in force, or raises an error."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,16 +1,13 @@
 """New rules come in force at one instance, and only after all members know them (rule 38)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
 import operator
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 import pytest
-from typing_extensions import override
 
 import paxos
 from banks import Bank, FeeBank

@@ -1,7 +1,5 @@
 """Each node reports the code that it runs, and the status names the nodes that differ."""
 
-from __future__ import annotations
-
 import importlib.util
 import json
 import os

@@ -1,7 +1,5 @@
 """Each limit shows its use, and raises an alarm before it refuses a write. ``tests/node/calls/test_keys.py`` has the keys."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The overview names the cause of each kind of trouble at any node, and is healthy again when the trouble has ended."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Backups of running nodes, and the clusters that are restored from them."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import itertools

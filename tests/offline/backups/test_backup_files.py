@@ -1,7 +1,5 @@
 """The file of a backup: how it is written, and what a restore does with a corrupt or hostile one."""
 
-from __future__ import annotations
-
 import errno
 import io
 import itertools

@@ -1,7 +1,5 @@
 """A restored copy takes no client from its original, and acts on the world only after ``resume`` (rules 43 and 47)."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tokens, ids and cursors never repeat: after a restore, a recovery, or in a new group with an old name (rule 43)."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from pathlib import Path

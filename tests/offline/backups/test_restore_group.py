@@ -1,7 +1,5 @@
 """One group comes back under a new name, on real nodes (rule 73)."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """One group comes back under a new name, in a simulated cluster (rule 73)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, suppress

@@ -1,7 +1,5 @@
 """The steps of docs/how-to/backup.md and redis.md that undo a mistake in a class, and in the Redis service."""
 
-from __future__ import annotations
-
 import copy
 import re
 import shlex

@@ -66,7 +66,7 @@ class Span(TypedDict):
     start: date
 
 
-class Page(pydantic.BaseModel, Generic[T]):
+class Page(pydantic.BaseModel, Generic[T]):  # noqa: UP046 (users also write this)
     first: T
     size: int = 10
 

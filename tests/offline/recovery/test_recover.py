@@ -1,7 +1,5 @@
 """``paxos recover`` on logs that the test writes itself: what it keeps, and what it reports as possibly lost."""
 
-from __future__ import annotations
-
 import io
 import json
 import shutil

@@ -1,7 +1,5 @@
 """``paxos recover`` with real clusters: they lose their majority, are recovered, and meet their old nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """``paxos recover`` with clusters that have many groups."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

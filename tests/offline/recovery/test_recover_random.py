@@ -5,8 +5,6 @@ remembers which values were chosen and acknowledged. The test compares that with
 the report.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from collections import Counter

@@ -1,8 +1,6 @@
 """``paxos recover`` when some members have no vote, or when the voters were being changed, and the members of the new
 cluster."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

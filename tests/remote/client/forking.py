@@ -1,7 +1,5 @@
 """The programs of ``test_forks.py``. The arguments are the name of a program, the address of a node, and the kind of fork."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -1,7 +1,5 @@
 """The calls of ``admin`` and the watches of a client, when its node fails. ``test_conformance.py`` has their usual outcomes."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import io

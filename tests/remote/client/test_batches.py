@@ -1,7 +1,5 @@
 """The calls of a client share requests, but not their fates. Each write is applied once (rule 39)."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import math

@@ -1,7 +1,5 @@
 """Clients that use a node from other processes."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import subprocess

@@ -1,7 +1,5 @@
 """Clients that are dropped, closed beside calls, used in the wrong event loop, or used under gevent."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os
@@ -171,7 +169,7 @@ def test_close_ends_the_calls_of_other_threads(address: str) -> None:
                 call()
             except paxos.NodeClosed:
                 return
-            except (paxos.OutcomeUnknown, paxos.NotAvailable):
+            except paxos.OutcomeUnknown, paxos.NotAvailable:
                 continue
             finally:
                 begun.set()

@@ -1,7 +1,5 @@
 """A client stays in its cluster, or moves to one that was restored or recovered from it (rule 47)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import shutil

@@ -1,7 +1,5 @@
 """One script runs at a node and at a client, with asyncio and with threads. All four must have the same outcomes."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import io

@@ -1,7 +1,5 @@
 """A waiting thread makes its call on a connection of its own. The link takes over after each fault."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -1,7 +1,5 @@
 """Rule 92: each public call meets a silent, a killed and a stopping node, with asyncio and with threads."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import io
@@ -402,7 +400,9 @@ def test_each_call_survives_the_loss_of_a_real_leader(fault: str, threads: bool,
             run = with_thread if threads else with_asyncio
             ending = {name: asyncio.ensure_future(run(calls[name], clients[name])) for name in calls}
             if fault != "silent":
-                await asyncio.to_thread(wait_until, lambda: all(map(is_sent, ending, clients.values())), "all are sent")
+                await asyncio.to_thread(
+                    wait_until, lambda: all(map(is_sent, ending, clients.values(), strict=False)), "all are sent"
+                )
                 victim.process.send_signal(signal.SIGKILL if fault == "killed" else signal.SIGTERM)
                 victim.resume()
             outcomes = await asyncio.gather(*ending.values(), return_exceptions=True)

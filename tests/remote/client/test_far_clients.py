@@ -1,7 +1,5 @@
 """A client waits while bytes move, and still leaves a node that hangs. All times are simulated."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A forked child connects again, or gets an error. It never uses the connection or the caller id of its parent."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A busy client sends its writes and its linearizable reads to the leader. Its stale reads still show them (rule 94)."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

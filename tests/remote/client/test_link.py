@@ -1,7 +1,5 @@
 """Which node a client asks, when it gives up, and what it says then. The test plays the nodes, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import ssl

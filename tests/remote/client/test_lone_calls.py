@@ -1,7 +1,5 @@
 """A call that is alone goes out at once, and its first attempt needs no coroutine at either end (rule 39)."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from typing import Any

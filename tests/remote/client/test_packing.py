@@ -1,7 +1,5 @@
 """Requests and replies have the bytes that hiredis would write."""
 
-from __future__ import annotations
-
 import hiredis
 import pytest
 from hypothesis import example, given

@@ -1,7 +1,5 @@
 """A client finds the nodes of a group, and follows its moves. It checks the addresses that it learns (rule 82)."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

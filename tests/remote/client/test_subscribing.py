@@ -1,7 +1,5 @@
 """The client's side of a channel of events. The test plays the node, in virtual time."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Each decision about the attempts of one write (rule 39). The test plays the link, so nothing waits."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """The requests that the writes and reads of a client become. The test plays the node, in virtual time."""
 
-from __future__ import annotations
-
 import math
 from concurrent.futures import Future
 from typing import Any

@@ -1,7 +1,5 @@
 """The metrics count what has happened, on each way that a value can take."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Any

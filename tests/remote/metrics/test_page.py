@@ -1,7 +1,5 @@
 """The status page shows the cluster in a real browser. It shows no values, and costs the node little."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

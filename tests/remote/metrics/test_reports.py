@@ -1,7 +1,5 @@
 """The figures and the warnings of a state machine."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

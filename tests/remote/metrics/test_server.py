@@ -1,7 +1,5 @@
 """The port of the option ``metrics`` answers when it is needed most: at the start, and while the node is stuck."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import resource

@@ -3,8 +3,6 @@
 ``tests/end_to_end/deployment/test_monitoring.py`` shows that the rules of Prometheus fire for these two metrics.
 """
 
-from __future__ import annotations
-
 import inspect
 import sqlite3
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """One client of ``serve=``, slow or greedy, takes a bounded amount of the node's memory. So does one user."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """All ports load and validate their certificates alike."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import re

@@ -1,7 +1,5 @@
 """A call or a connection leaves no cycle of references. ``paxos run`` would freeze such garbage, and the node would grow."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """A client cannot escape its budgets by closing connections whose calls still wait."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A user reaches only the groups of its patterns, and sees data only with the right to read (rule 65)."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The reader of requests: the input may be cut anywhere and hold any bytes, and time and memory stay bounded."""
 
-from __future__ import annotations
-
 import time
 import tracemalloc
 

@@ -1,7 +1,5 @@
 """Users, rights and TLS at a TCP address of ``serve=``. The tests in ``tests/kv`` cover the files that both ports read."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import logging

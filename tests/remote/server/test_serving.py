@@ -1,7 +1,5 @@
 """Where a node serves other processes, and who may use it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Only operators reach the rows behind the methods of a class, and the log names them (rule 65)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """An argument costs what its bytes cost. Callers and nodes refuse the others, but the log and the state have no such limits."""
 
-from __future__ import annotations
-
 import array
 import asyncio
 import contextlib
@@ -24,14 +22,13 @@ from fractions import Fraction
 from functools import partial
 from random import Random
 from types import SimpleNamespace
-from typing import Annotated, Any, NamedTuple, TypedDict
+from typing import Annotated, Any, NamedTuple, TypedDict, override
 from zoneinfo import ZoneInfo
 
 import msgspec
 import pydantic
 import pydantic_core
 import pytest
-from typing_extensions import TypeAliasType, override
 
 import paxos
 from lone_leader import LoneLeader
@@ -50,7 +47,7 @@ from paxos.typed.tables.lacked_fields import refuse_reset
 from paxos.typed.tables.row_codec import RowCodec
 
 MODULUS = sys.hash_info.modulus
-Tree = TypeAliasType("Tree", "int | list[Tree] | Sequence[Tree]")
+type Tree = int | list[Tree] | Sequence[Tree]
 
 
 @dataclass(frozen=True)

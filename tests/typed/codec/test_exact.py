@@ -1,7 +1,5 @@
 """Rows, arguments and results come back exactly, for drawn classes and values. ``same_values`` is the checker."""
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass

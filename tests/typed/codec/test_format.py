@@ -1,7 +1,5 @@
 """Pins the bytes of docs/internals/value-format.md. Logs and checkpoints have them, so a change needs a new version."""
 
-from __future__ import annotations
-
 import array
 import enum
 import http

@@ -1,7 +1,5 @@
 """No bytes end the process, take much memory, make an undeclared object, or raise an error that is not documented."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import sys
@@ -356,7 +354,7 @@ def attack(seed: int, inputs: int) -> None:
         fresh = cls()
         try:
             paxos.Command.decode(type(fresh), data)
-        except (paxos.InvalidValue, paxos.VersionRefused):
+        except paxos.InvalidValue, paxos.VersionRefused:
             with contextlib.suppress(MissingResource):  # another machine may know the time zone
                 call(fresh, data)  # the log has fewer limits, so the call may run
         else:

@@ -1,7 +1,5 @@
 """The compiled leaves follow a model in plain Python, and the caches of a codec change no bytes and no values."""
 
-from __future__ import annotations
-
 import decimal
 import enum
 import struct

@@ -1,7 +1,5 @@
 """A decoded row takes at most 1.2 times the memory of the original."""
 
-from __future__ import annotations
-
 import gc
 import tracemalloc
 from collections import Counter, deque

@@ -1,7 +1,5 @@
 """Code with a changed schema is refused with the name of the change, or all nodes stay equal. There is no third outcome."""
 
-from __future__ import annotations
-
 import copy
 import enum
 import io
@@ -362,7 +360,7 @@ def test_in_a_simulated_cluster(examples: int) -> None:
                 node = world.node(dice.randint(1, 3))
                 try:
                     await node.execute(code.call(dice)[0].data)
-                except (paxos.VersionRefused, paxos.InvalidValue):
+                except paxos.VersionRefused, paxos.InvalidValue:
                     if code is surely:
                         raise
                 except paxos.OutcomeUnknown as error:  # the first attempt went to a leader that has just restarted

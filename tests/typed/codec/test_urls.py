@@ -1,7 +1,5 @@
 """A URL of pydantic has one schema and one encoding, from pydantic 2.9 on."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """An operator counts and drops unused data in all groups of a cluster (rule 90)."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """A release is a restart: in a cluster, and in the daily loop of a developer (rule 84)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Each group records the classes of its nodes, and the newest class that fits its rows leads it (rule 89)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass

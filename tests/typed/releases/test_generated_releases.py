@@ -3,8 +3,6 @@
 A model keeps each value by its stored name. Commands change rows between the releases, and some releases are taken back.
 """
 
-from __future__ import annotations
-
 import copy
 import enum
 import random

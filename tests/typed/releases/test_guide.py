@@ -1,7 +1,5 @@
 """The releases of change-your-code.md on a cluster, while callers of the earlier release go on (rule 85)."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from functools import partial

@@ -1,7 +1,5 @@
 """The values of retired and withdrawn names stay while commands go on, and return with their release (rule 85)."""
 
-from __future__ import annotations
-
 import io
 from typing import Any
 

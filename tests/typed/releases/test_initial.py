@@ -1,7 +1,5 @@
 """The arguments of ``__init__`` change no acknowledged effect (rule 89)."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Calls between nodes and clients of different classes. Only the class of the leader validates a command (rule 38)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any

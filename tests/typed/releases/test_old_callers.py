@@ -1,7 +1,5 @@
 """A caller with old code ignores a new field (rule 85). test_older_classes.py shows that it cannot erase the field."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Two classes hold one state at the same time. Neither they nor their callers misread or erase a value (rule 85)."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

@@ -3,8 +3,6 @@
 They have canaries, rollbacks, drops, restored groups and old callers. Each deployment is rehearsed first.
 """
 
-from __future__ import annotations
-
 import copy
 import functools
 import random

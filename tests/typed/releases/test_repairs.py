@@ -1,7 +1,5 @@
 """No row blocks its own repair, and the rules of a release bind only what the state can hold (rules 84 and 89)."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path

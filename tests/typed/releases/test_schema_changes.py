@@ -1,7 +1,5 @@
 """What a release may change: freely, only if the rows fit, or never (rule 85)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Rows, calls, results and events have the stored names, so callers and nodes of two releases work together (rule 85)."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

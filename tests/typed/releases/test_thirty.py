@@ -1,7 +1,5 @@
 """Thirty classes in ordinary Python: each answers as a plain object does, or is refused with advice that works."""
 
-from __future__ import annotations
-
 import functools
 import io
 import re

@@ -5,8 +5,6 @@ Each release is rolled in, out and in again. No call may fail, and after each re
 Only a caller that is newer than the leader may get no result, because that would lack a stored value.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field

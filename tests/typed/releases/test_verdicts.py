@@ -1,7 +1,5 @@
 """The verdicts on a class at the edges of a release, and the advice in them (rules 84 and 89)."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable

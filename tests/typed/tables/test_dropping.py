@@ -1,7 +1,5 @@
 """A drop removes the values of a name at any depth, and changes nothing else (rule 90)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any, TypedDict

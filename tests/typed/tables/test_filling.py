@@ -1,7 +1,5 @@
 """Any leader fills the indexes of all classes in pages, and keeps them right (rule 79)."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """A forged table or schema in a snapshot has right checksums. It must raise ValueError, and neither end nor hang the process."""
 
-from __future__ import annotations
-
 import io
 import zlib
 from dataclasses import dataclass

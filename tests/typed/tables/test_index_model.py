@@ -1,7 +1,5 @@
 """In random programs, each index equals a sort of its table: within a command, after it, and in other code (rule 79)."""
 
-from __future__ import annotations
-
 import copy
 import io
 import random

@@ -1,7 +1,5 @@
 """Declared indexes (rule 79), and pages. test_index_model.py has the random programs."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import io

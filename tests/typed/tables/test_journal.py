@@ -1,7 +1,5 @@
 """The changes of a write set lead each node to the leader's state (rule 86), and a bad call leaves none (rule 64)."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import io

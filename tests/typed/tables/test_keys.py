@@ -1,7 +1,5 @@
 """Keys with None, Decimals and enums: their order, and their way through releases (rule 77)."""
 
-from __future__ import annotations
-
 import decimal
 import enum
 import io

@@ -1,7 +1,5 @@
 """A transaction holds only the rows that its code can reach, and no outcome shows when it releases the others (rule 77)."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import random

@@ -160,7 +160,7 @@ class Phone(str):
         return handler(str)
 
 
-class Page(pydantic.BaseModel, Generic[T]):
+class Page(pydantic.BaseModel, Generic[T]):  # noqa: UP046 (users also write this)
     items: list[T]
 
 
@@ -269,7 +269,7 @@ def test_the_check_runs_no_validator() -> None:
 
 @dataclass(eq=False)
 class Knot:
-    others: "list[Knot]" = dataclasses.field(default_factory=list)
+    others: list[Knot] = dataclasses.field(default_factory=list)
     size: int = 0
 
 

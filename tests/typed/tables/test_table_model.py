@@ -1,7 +1,5 @@
 """Random programs give the same results with tables as with dicts that are copied before each command (rule 77)."""
 
-from __future__ import annotations
-
 import copy
 import io
 import itertools

@@ -1,7 +1,5 @@
 """The keys and the rows of tables, their transactions, and the classes that may have them (rule 77)."""
 
-from __future__ import annotations
-
 import collections
 import copy
 import ctypes
@@ -21,14 +19,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 
 import msgspec
 import pydantic
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from typing_extensions import override
 
 import paxos
 from lone_leader import LoneLeader
@@ -152,7 +149,9 @@ def keyed(keys: Any) -> Any:
 # -- keys
 
 TEXTS = st.text("\0\1a\xff\ud800\U0010ffff", max_size=3)
-INTEGERS = st.builds(lambda sign, bits, more: sign * 2**bits + more, *map(st.integers, (-1, 0, -2), (1, 90, 2)))
+INTEGERS = st.builds(
+    lambda sign, bits, more: sign * 2**bits + more, *map(st.integers, (-1, 0, -2), (1, 90, 2), strict=False)
+)
 ZONES = st.sampled_from([UTC, timezone(timedelta(hours=-7))])
 KEYS = [
     (str, TEXTS),

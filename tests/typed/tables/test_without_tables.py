@@ -1,7 +1,5 @@
 """A command that raises has changed no attribute, also in a class without a table (rule 77)."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 from typing import Any

@@ -1,7 +1,5 @@
 """A leader with pending write sets decides on callers and keys as a group of bytes does, which has applied all (rule 88)."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Write sets that travel in parts (rules 36 and 86)."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 

@@ -1,7 +1,5 @@
 """When the leader runs a request, and what it reports (rules 86 and 87)."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 from unittest import mock

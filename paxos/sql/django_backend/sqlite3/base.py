@@ -1,7 +1,5 @@
 """Django's backend for SQLite, with replicated connections. A test database is a plain one, unless its name says otherwise."""
 
-from __future__ import annotations
-
 import sqlite3
 import sys
 from collections.abc import Sequence
