@@ -13,8 +13,6 @@ import inspect
 from collections.abc import Collection, Iterator
 from typing import Any, get_args
 
-import typing_extensions
-
 from paxos.typed.codec._shapes import Shape
 from paxos.typed.codec.annotations import Annotations, AnnotationSite
 from paxos.typed.codec.caching import cached
@@ -22,7 +20,7 @@ from paxos.typed.codec.call_codec import CallCodec
 from paxos.typed.codec.class_codec import ClassCodec, TolerantCodec
 from paxos.typed.codec.classes import describe, is_foreign, is_immutable, type_name
 from paxos.typed.codec.errors import Unstorable
-from paxos.typed.codec.hints import annotations_of, choices_of
+from paxos.typed.codec.hints import annotations_of, choices_of, is_typed_dict
 from paxos.typed.codec.urls import check_urls
 from paxos.typed.methods import CallDecoder, Declaration, Method, Signature
 from paxos.typed.tables.declared import SETTINGS, check_indexed_fields, check_state, table_shape
@@ -113,7 +111,7 @@ def rules_of(owner: type) -> ClassRules:
 def own_events(owner: type) -> Iterator[type]:
     """Yields the classes of the events that a class declares, without those of its bases."""
     for cls in choices_of(vars(owner).get("emits", ())):
-        if not isinstance(cls, type) or cls in (object, Any) or typing_extensions.is_typeddict(cls):
+        if not isinstance(cls, type) or cls in (object, Any) or is_typed_dict(cls):
             raise TypeError(
                 f"{owner.__name__}.emits must name the classes of the events, as in `emits = Booked | Cancelled`, but it "
                 f"has {cls!r:.80}. A dataclass is a good class for an event"

@@ -57,7 +57,7 @@ def _check_override(base: type, name: str, origin: type) -> None:
     elif not (getattr(found, "__override__", False) or getattr(function, "__override__", False)):
         raise TypeError(
             f"{_taken(base, name, origin)} for a helper. If you mean to replace that method, write @override above yours "
-            "(`from typing_extensions import override`)"
+            "(`from typing import override`)"
         )
 
 

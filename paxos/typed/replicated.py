@@ -63,7 +63,7 @@ class Replicated(StateMachine):
     :class:`Table`, whose rows may have them. To store a state yourself, derive your class from :class:`StateMachine` instead.
 
     **Hooks.** To replace a method of this class, such as ``validate``, mark yours with
-    ``typing_extensions.override`` or ``typing.override``. Otherwise the definition of the class raises TypeError.
+    ``typing.override``. Otherwise the definition of the class raises TypeError.
 
     **New code.** Restart the nodes one by one. A release may add to the schema, and gives no stored value another meaning.
     A rename needs :func:`stored_as`, and a removal needs :func:`retired`. See ``paxos help change-your-code``.

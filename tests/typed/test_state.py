@@ -18,7 +18,7 @@ import collections, dataclasses, datetime, decimal, enum, functools, itertools, 
 from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass, field
 from typing import Any, ClassVar
-from typing_extensions import override
+from typing import override
 import attrs, msgspec, paxos, pydantic
 """
 

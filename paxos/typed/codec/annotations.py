@@ -17,12 +17,10 @@ import typing
 from collections.abc import Callable, Iterable, Iterator
 from typing import Annotated, Any, Final, Literal, NamedTuple, TypeVar
 
-import typing_extensions
-
 from paxos.typed.codec._shapes import Shape
 from paxos.typed.codec.classes import MISPLACED_TABLE, Description, describe, is_foreign, is_table, type_name
 from paxos.typed.codec.errors import Unstorable
-from paxos.typed.codec.hints import alias_value, annotations_of, bounds_of, is_alias, is_unpacked
+from paxos.typed.codec.hints import alias_value, annotations_of, bounds_of, is_alias, is_typed_dict, is_unpacked
 from paxos.typed.codec.leaves import leaf_of, real_class
 from paxos.typed.codec.stored_names import retired_of
 from paxos.typed.codec.texts import exact
@@ -46,7 +44,7 @@ MODEL_BASES: Final = ("pydantic.BaseModel", "pydantic.RootModel", "msgspec.Struc
 ANY_NAME: Final = ("",)
 #: Without brackets, these annotations allow objects of any class.
 _OPEN: Final = re.compile(r"Any|list|tuple|dict|(frozen)?set|collections\.\w+|paxos\.\w+Set|types\.SimpleNamespace")
-_WRAPPERS: Final = (Final, typing.Required, typing.NotRequired, getattr(typing_extensions, "ReadOnly", Final))
+_WRAPPERS: Final = (Final, typing.Required, typing.NotRequired, typing.ReadOnly)
 #: The limits in ``Annotated``, by the attribute that msgspec, pydantic and annotated-types use for them.
 _LIMITS: Final[dict[str, Callable[[Any, Any], object]]] = {
     "gt": operator.gt,
@@ -165,7 +163,7 @@ class Annotations:
             return self.shape(arguments[0], site)
         if origin in (typing.Union, types.UnionType):
             return self._union([self.shape(each, site) for each in arguments])
-        if origin in (Literal, typing_extensions.Literal):
+        if origin is Literal:
             for each in arguments:
                 self.shape(type(each), site)
             return Shape(f"Literal[{', '.join(sorted(map(exact, arguments)))}]").literal(arguments)
@@ -227,7 +225,7 @@ class Annotations:
             return shape.instance((cls,), self._checked)
         if getattr(cls, "_is_protocol", False) or cls is type:
             return shape
-        if typing_extensions.is_typeddict(cls):
+        if is_typed_dict(cls):
             return shape.union((self._typed_dict(cls, site),))
         self.declare(cls, site)
         classes = _ALLOWED.get(cls, (cls,))

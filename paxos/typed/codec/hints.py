@@ -84,7 +84,7 @@ def _visible_names(annotated: Any) -> Mapping[str, Any]:
 
 def _type_parameters(cls: Any) -> list[Any]:
     """Returns the type parameters of a class. For a TypedDict, adds those of its bases, whose annotations it copies."""
-    bases = vars(cls).get("__orig_bases__", ()) if hasattr(cls, "__required_keys__") else ()
+    bases = vars(cls).get("__orig_bases__", ()) if is_typed_dict(cls) else ()
     inherited = [each for base in bases for each in _type_parameters(typing.get_origin(base) or base)]
     return [*inherited, *getattr(cls, "__type_params__", ())]
 
@@ -101,6 +101,11 @@ def bounds_of(variable: typing.TypeVar) -> list[Any]:
 def is_unpacked(hint: object) -> bool:
     """Whether an annotation has a star, or ``Unpack``."""
     return getattr(typing.get_origin(hint), "_name", None) == "Unpack" or getattr(hint, "__unpacked__", False) is True
+
+
+def is_typed_dict(hint: object) -> bool:
+    """Like ``typing.is_typeddict``, which rejects the TypedDict of typing_extensions."""
+    return isinstance(hint, type) and issubclass(hint, dict) and hasattr(hint, "__required_keys__")
 
 
 def is_alias(hint: Any) -> bool:

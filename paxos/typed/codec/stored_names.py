@@ -4,9 +4,8 @@ import enum
 from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
-from typing_extensions import is_typeddict
-
 from paxos.typed.codec.classes import STORED_FIELDS, STORED_NAME, type_name
+from paxos.typed.codec.hints import is_typed_dict
 
 _RETIRED: Final = "__paxos_retired__"
 
@@ -32,7 +31,7 @@ def stored_as[C: type](name: str | None = None, /, **fields: str) -> Callable[[C
     _check_texts(names, '@paxos.stored_as("FirstName") or @paxos.stored_as(present_name="first_name")')
 
     def mark(cls: C) -> C:
-        if fields and (is_typeddict(cls) or issubclass(cls, BaseException)):
+        if fields and (is_typed_dict(cls) or issubclass(cls, BaseException)):
             raise TypeError(
                 f"{cls.__name__}.{min(fields)} cannot have a stored name, because the keys of a TypedDict and the attributes "
                 "of an exception are plain data. Keep the first name, or add the new name beside it"

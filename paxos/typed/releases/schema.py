@@ -30,7 +30,6 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 import msgspec
-import typing_extensions
 
 from paxos.errors import SchemaDiffers, kind_title
 from paxos.group.system.recorded_schemas import VARIANT_MARK, RecordedSchemas, other_machines
@@ -39,6 +38,7 @@ from paxos.node.cluster.extension import ClusterHost
 from paxos.typed.codec.annotations import Annotations
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.classes import describe, is_foreign, tuple_fields, type_name
+from paxos.typed.codec.hints import is_typed_dict
 from paxos.typed.codec.texts import exact, parts_of
 from paxos.typed.declarations import rules_of
 from paxos.typed.releases.data_drops import DataDrops, Name
@@ -312,7 +312,7 @@ def _class_entries(
         yield key, "an enum of flags" if issubclass(cls, enum.Flag) else "an enum"
         yield from ((f"{key}/member {name}", exact(each._value_)) for name, each in cls.__members__.items())
     else:
-        description = None if typing_extensions.is_typeddict(cls) else describe(cls)
+        description = None if is_typed_dict(cls) else describe(cls)
         bases = sorted(
             type_name(base) for base in cls.__mro__[1:] if base in annotations.classes and not is_foreign(base)
         )

@@ -18,8 +18,6 @@ import typing
 from collections.abc import Collection, Iterator, Mapping
 from typing import Annotated, Any, Final, Literal, get_args, get_origin
 
-import typing_extensions
-
 from paxos.machine.inspection import of_library
 from paxos.machine.statemachine import StateMachine
 from paxos.typed.codec._shapes import Shape
@@ -40,7 +38,7 @@ from paxos.typed.codec.classes import (
     type_name,
 )
 from paxos.typed.codec.errors import IN_THE_BODY, Unstorable
-from paxos.typed.codec.hints import alias_value, annotations_of, choices_of, is_alias, is_type
+from paxos.typed.codec.hints import alias_value, annotations_of, choices_of, is_alias, is_type, is_typed_dict
 from paxos.typed.tables._keys import CODES, DOTS, OR_NONE
 from paxos.typed.tables.enum_keys import KeyEnum
 from paxos.typed.tables.index import Index, IndexSpec, declared_indexes
@@ -315,7 +313,7 @@ def _fields(owner: type, index: IndexSpec) -> dict[str, Any]:
 
 def _fields_of(hint: Any) -> Mapping[str, Any]:
     cls = get_origin(_bare(hint)) or _bare(hint)
-    if typing_extensions.is_typeddict(cls):
+    if is_typed_dict(cls):
         return annotations_of(cls, cls)
     with contextlib.suppress(Unstorable):
         if isinstance(cls, type) and not issubclass(cls, enum.Enum):

@@ -21,12 +21,12 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final, TypeVar, get_args
 
 import msgspec
-from typing_extensions import is_typeddict
 
 from paxos.typed.codec._shapes import Shape
 from paxos.typed.codec.annotations import AnnotationSite
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.classes import EXTRA, describe, is_foreign, model_slots, private_defaults, type_name
+from paxos.typed.codec.hints import is_typed_dict
 from paxos.typed.codec.stored_names import check_stored_names, members_of, retired_of, stored_name
 from paxos.typed.codec.texts import exact
 from paxos.typed.codec.type_texts import ANY, either, without_aliases
@@ -158,7 +158,7 @@ def names_of(owner: type) -> Names:
         if issubclass(cls, enum.Enum):
             sort = FLAGS if issubclass(cls, enum.Flag) else ENUM
             parts = _members(cls)
-        elif is_typeddict(cls):
+        elif is_typed_dict(cls):
             sort = TYPED_DICT
             parts = _typed_dict_keys(owner, cls)
         else:
@@ -272,7 +272,7 @@ def stored_by_value(enum_name: str, member: str, value: str) -> str:
 
 def _is_open(cls: type) -> bool:
     """Returns :attr:`StoredClass.is_open`."""
-    has_attributes = not (is_foreign(cls) or issubclass(cls, enum.Enum) or is_typeddict(cls))
+    has_attributes = not (is_foreign(cls) or issubclass(cls, enum.Enum) or is_typed_dict(cls))
     return has_attributes and (describe(cls).style.startswith("a class") or _allows_extras(cls))
 
 
