@@ -4,6 +4,8 @@ The process may be any Python from 3.7 on, and may never use SQLite. So this fil
 lazily.
 """
 
+from __future__ import annotations
+
 import functools
 import os
 import sys
