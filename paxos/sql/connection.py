@@ -152,8 +152,9 @@ def _guard[T](gate: str, names: str) -> Callable[[type[T]], type[T]]:
 
 def _can_repeat(db: Connection, sql: str, parameters: Any) -> bool:
     """Whether a statement can be repeated: it commits by itself, and a failed run has no effect that the program can see."""
-    mode = getattr(db, "autocommit", -1)  # -1 is sqlite3.LEGACY_TRANSACTION_CONTROL
-    if not (mode is True or (mode == -1 and db.isolation_level is None)) or not _WRITES(sql) or db.in_transaction:
+    mode = db.autocommit
+    commits_itself = mode is True or (mode == sqlite3.LEGACY_TRANSACTION_CONTROL and db.isolation_level is None)
+    if not commits_itself or not _WRITES(sql) or db.in_transaction:
         return False
     if db in with_callbacks or db.text_factory is not str or "returning" in (text := sql.lower()) or "changes" in text:
         return False

@@ -313,7 +313,7 @@ def disconnect() -> None:
 
 @atexit.register
 def _at_exit() -> None:
-    """Releases idle write locks. Keeps the clients: later exit handlers may commit, and Python 3.12 starts no threads at exit."""
+    """Releases idle write locks. Keeps the clients: later exit handlers may commit, and Python starts no threads at exit."""
     process = _process.get(os.getpid())
     for shared in list(process.databases.values()) if process else ():
         if shared.write_locks.active is None:

@@ -60,6 +60,7 @@ def tool(capfd: pytest.CaptureFixture[str], tmp_path: Path) -> Tool:
 def mistake(site: Site, *, checkpoints: bool = False) -> sqlite3.Connection:
     """Adds 100 orders, deletes 99, and adds one."""
     db = site.connect()
+    db.execute("pragma secure_delete = on")  # so the deletion changes many pages with each build of SQLite
     for statement in (
         "create table orders (id integer primary key autoincrement, item)",
         "insert into orders (item) values " + ",".join(["(randomblob(900))"] * 100),

@@ -334,6 +334,26 @@ def test_sqlalchemy_tells_what_has_become_of_a_commit(site: Site) -> None:
         connection.exec_driver_sql("create table t (a)")
 
 
+@pytest.mark.parametrize("failing", ["insert into t values (1)", "insert into absent values (1)"])
+def test_the_pooled_connection_of_sqlalchemy_works_after_an_error(site: Site, failing: str) -> None:
+    from sqlalchemy.exc import OperationalError
+
+    def run(statement: str) -> Any:
+        with engine.begin() as connection:
+            result = connection.exec_driver_sql(statement)
+            return result.all() if result.returns_rows else None
+
+    engine = engine_of(site)
+    run("create table t (a)")
+    for number in (2, 3):
+        site.fail_commits()
+        with pytest.raises(OperationalError):
+            run(failing)
+        site.patch.undo()
+        run(f"insert into t values ({number})")
+    assert run("select a from t") == [(2,), (3,)]
+
+
 FORKING = """
 import multiprocessing, sys, paxos.sql, sqlalchemy
 from sqlalchemy import orm
