@@ -77,12 +77,11 @@ def _switch_the_gil_on() -> None:
         # This warning advises PYTHON_GIL=0, and each command and each child process would print it.
         warnings.filterwarnings("ignore", "The global interpreter lock", RuntimeWarning)
         importlib.import_module(f"{__name__}.machine._command_timer")  # the smallest compiled module
-    if not _has_gil():
+    if not sys._is_gil_enabled():
         raise ImportError("paxos needs the GIL: start Python without PYTHON_GIL=0 and without -X gil=0")
 
 
-_has_gil = getattr(sys, "_is_gil_enabled", lambda: True)
-if not _has_gil():
+if not sys._is_gil_enabled():
     _switch_the_gil_on()
 
 __all__ = [

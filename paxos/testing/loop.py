@@ -16,7 +16,6 @@ from asyncio import _get_running_loop  # asyncio exports it; it returns None out
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Executor
-from operator import attrgetter
 from typing import Any, Final
 
 from paxos.errors import PaxosError
@@ -33,9 +32,6 @@ SECOND: Final = 1_000_000_000
 ITERATION_NS: Final = 1_000
 #: Simulated nodes get file descriptors from this number on. Real file descriptors are always lower.
 FIRST_DESCRIPTOR: Final = 1 << 30
-
-# Python 3.11 lacks the public method.
-_context_of = getattr(asyncio.Handle, "get_context", attrgetter("_context"))
 
 
 class NotEnded(AssertionError):
@@ -142,7 +138,7 @@ class _Ready(deque[asyncio.Handle]):
 
     def popleft(self) -> asyncio.Handle:
         handle = super().popleft()
-        thread = self.thread = _context_of(handle).get(RUNNING)
+        thread = self.thread = handle.get_context().get(RUNNING)
         return self._nothing if thread is not None and thread.defers(handle) else handle
 
     def end_iteration(self) -> None:

@@ -32,12 +32,11 @@ The events of tracing differ between the versions of Python. After a change, run
 """
 cimport cython
 from cpython.object cimport PyObject
-from cpython.version cimport PY_MINOR_VERSION
 from paxos.machine._calls cimport running_call      # a thread-local pointer to the CallLimit of the thread's call, or to NULL
 
 import os
 import sys
-from opcode import opmap, opname
+from opcode import opname
 from time import monotonic, process_time
 
 cdef extern from "Python.h":
@@ -45,19 +44,13 @@ cdef extern from "Python.h":
     ctypedef int (*Py_tracefunc)(PyObject *, PyFrameObject *, int, PyObject *) except -1
     ctypedef struct PyThreadState:
         Py_tracefunc c_tracefunc
-        PyObject *c_traceobj
-        unsigned long thread_id
     PyThreadState *PyThreadState_Get()
-    void PyThreadState_EnterTracing(PyThreadState *thread)
-    void PyThreadState_LeaveTracing(PyThreadState *thread)
     void PyEval_SetTrace(Py_tracefunc function, PyObject *argument)
-    int PyTrace_CALL, PyTrace_LINE, PyTrace_OPCODE, PyTrace_RETURN
+    int PyTrace_CALL, PyTrace_LINE, PyTrace_RETURN
 
 cdef double TICK_SECONDS = 0.2
 # A loop is *old* after so many ends of a period; see SafePointFinder. A short loop may meet one such end, but not two.
 cdef int LEAST_PERIODS = 2
-# In Python 3.11, `while True: pass` is this instruction. It causes no line events, so only a trace of the opcodes shows it.
-cdef bytes JUMP_TO_ITSELF = bytes([opmap["JUMP_BACKWARD"], 1])
 
 
 class Interrupted(BaseException):
@@ -124,9 +117,7 @@ cdef _add_time(CallLimit limit, double elapsed):
     else:
         limit.spent += elapsed
     if limit.spent >= limit.seconds:
-        thread_id = (<PyThreadState *>limit.thread).thread_id       # read it first, because the call may end in the next line
         _begin_tracing(limit)
-        _trace_opcodes_if_needed(sys._current_frames().get(thread_id))
 
 
 @cython.final
@@ -171,10 +162,10 @@ cdef _begin_tracing(CallLimit limit):
         if limit.thread != thread or limit.spent < 0:       # an audit hook has released the GIL, and the call has ended
             PyEval_SetTrace(NULL, NULL)
             return
-        _set_tracer(PyThreadState_Get(), NULL)
+        PyThreadState_Get().c_tracefunc = NULL
     if thread.c_tracefunc != _trace:
         limit.other_tracer = <void *>thread.c_tracefunc
-        _set_tracer(thread, _trace)
+        thread.c_tracefunc = _trace
 
 
 cdef inline void _end_tracing(CallLimit limit, PyThreadState *thread) noexcept:
@@ -183,18 +174,7 @@ cdef inline void _end_tracing(CallLimit limit, PyThreadState *thread) noexcept:
         return
     if limit.other_tracer == NULL:
         PyEval_SetTrace(NULL, NULL)         # the counterpart of the start in `_begin_tracing`
-    _set_tracer(thread, <Py_tracefunc>limit.other_tracer)
-
-
-cdef void _set_tracer(PyThreadState *thread, Py_tracefunc function) noexcept:
-    PyThreadState_EnterTracing(thread)      # Python 3.11 notices the change when it leaves
-    thread.c_tracefunc = function
-    PyThreadState_LeaveTracing(thread)
-
-
-cdef _trace_opcodes_if_needed(frame):
-    if PY_MINOR_VERSION == 11 and frame is not None and JUMP_TO_ITSELF in frame.f_code.co_code:
-        frame.f_trace_opcodes = True
+    thread.c_tracefunc = <Py_tracefunc>limit.other_tracer
 
 
 cdef int _trace(PyObject *tracer, PyFrameObject *c_frame, int event, PyObject *argument) except -1:
@@ -206,11 +186,7 @@ cdef int _trace(PyObject *tracer, PyFrameObject *c_frame, int event, PyObject *a
     if limit.other_tracer != NULL:
         (<Py_tracefunc>limit.other_tracer)(tracer, c_frame, event, argument)
     frame = <object><PyObject *>c_frame
-    if PY_MINOR_VERSION == 11 and event == PyTrace_OPCODE and _jumps_to_itself(frame):
-        event = PyTrace_LINE
-    if event == PyTrace_CALL:
-        _trace_opcodes_if_needed(frame)
-    elif event == PyTrace_LINE:
+    if event == PyTrace_LINE:
         limit.spent += limit.line_seconds
     if limit.spent < limit.seconds:
         return 0
@@ -246,11 +222,9 @@ cdef class FrameHistory:
     """The lines and the calls of one frame of a late call, each with the period in which it began."""
 
     cdef int first_period
-    cdef int last_line
     cdef list visits            # ((line, offset), period), ascending: where the frame has been in the present round of its loops
     cdef dict callees           # by (offset, name): the period of the first call from the present line
     cdef bint was_interrupted   # at its last call event
-    cdef bint interrupts_next_opcode
 
     cdef int visit(self, tuple place, int period) except -1:
         """Notes a `(line, offset)`, and returns the period since which the frame keeps coming back to it.
@@ -298,8 +272,6 @@ cdef class SafePointFinder:
         cdef FrameHistory history = self.history_of(frame)
         if event == PyTrace_LINE:
             return self.on_line(frame, history)
-        if event == PyTrace_OPCODE:
-            return self.on_opcode(history)
         if event == PyTrace_CALL:
             return self.on_call(frame, history)
         if event == PyTrace_RETURN:
@@ -308,26 +280,11 @@ cdef class SafePointFinder:
 
     cdef bint on_line(self, frame, FrameHistory history) except -1:
         cdef int line = frame.f_lineno or 0
-        cdef bint is_same_line = line == history.last_line
-        history.last_line = line
         history.callees.clear()
-        # In Python 3.13 and 3.14, no `with` or `finally` covers the branch of a comprehension.
+        # In Python 3.14, no `with` or `finally` covers the branch of a comprehension.
         if _next_opcode(frame).startswith("POP_JUMP"):
             return False
-        if not self.is_old(history.visit((line, frame.f_lasti), self.period)):
-            return False
-        if PY_MINOR_VERSION in (12, 13) and is_same_line:
-            # At a jump within one line, these versions let an exception skip all handlers of the frame. The next opcode is safe.
-            history.interrupts_next_opcode = True
-            frame.f_trace_opcodes = True
-            PyEval_SetTrace(_trace, PyThreadState_Get().c_traceobj)     # only this turns on the events of opcodes
-            return False
-        return True
-
-    cdef bint on_opcode(self, FrameHistory history) noexcept:
-        cdef bint interrupts = history.interrupts_next_opcode
-        history.interrupts_next_opcode = False
-        return interrupts
+        return self.is_old(history.visit((line, frame.f_lasti), self.period))
 
     cdef bint on_call(self, frame, FrameHistory history) except -1:
         """A generator also has this event each time that it resumes."""
@@ -386,10 +343,6 @@ cdef class SafePointFinder:
 
 cdef str _next_opcode(frame):
     return opname[frame.f_code.co_code[frame.f_lasti]]
-
-
-cdef bint _jumps_to_itself(frame) except -1:
-    return frame.f_code.co_code.startswith(JUMP_TO_ITSELF, frame.f_lasti)
 
 
 cdef bint _is_finalizer(frame) except -1:
