@@ -12,10 +12,8 @@ import signal
 import socket
 import struct
 import sys
-import threading
 import time
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -193,39 +191,9 @@ def offer_to_oom_killer() -> None:
         Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")
 
 
-# -- threads
-
-
-def name_thread() -> None:
-    """Gives the first 15 bytes of this thread's name to the kernel, for ``top -H``. Does nothing in portable mode.
-
-    A thread pool takes this function as its ``initializer``. A native thread inherits the name of the thread that starts it.
-    """
-    if PORTABLE or has_greenlets():  # a greenlet would rename the thread of the application
-        return
-    # The thread must also run without /proc, or without a free descriptor.
-    with suppress(OSError), open("/proc/thread-self/comm", "wb", buffering=0) as file:
-        file.write(threading.current_thread().name.encode())
-
-
 def process_name() -> str:
     """Returns the id and the host of this process, for people. Do not cache it, because a fork changes it."""
     return f"process {os.getpid()} on {ascii(os.uname().nodename)[1:-1]:.64}"
-
-
-def show_in_top[T: threading.Thread](thread: T) -> T:
-    """Makes a new thread call :func:`name_thread` first. Python does this by itself only from 3.14 on.
-
-    A subclass of Thread would not do: if gevent replaces Thread after this import, ``join`` of the subclass never returns.
-    """
-
-    def run() -> None:
-        del vars(thread)["run"]  # uncovers the method, and ends the cycle of references
-        name_thread()
-        thread.run()
-
-    vars(thread)["run"] = run
-    return thread
 
 
 # -- the machine

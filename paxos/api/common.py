@@ -13,7 +13,6 @@ from paxos.native.network._engine import Engine
 from paxos.node.calls.local_group import LocalNode
 from paxos.node.node_runtime import RUNTIMES, NodeRuntime
 from paxos.node.stopping import STOPS, Stop
-from paxos.syscalls import show_in_top
 
 if TYPE_CHECKING:
     from paxos.remote.metrics.server import MetricsServer
@@ -60,10 +59,8 @@ class Endpoints:
         if self.open and self._turning_away is None:
             joins = f"to join a cluster, because it has the setting join. {IF_NO_MEMBER}"
             why = f"this node waits {joins if options.join else 'until its own host name resolves'}"
-            self._turning_away = show_in_top(
-                threading.Thread(
-                    target=self.open[0].turn_away, args=(why, self._stop), name="paxos-waiting", daemon=True
-                )
+            self._turning_away = threading.Thread(
+                target=self.open[0].turn_away, args=(why, self._stop), name="paxos-waiting", daemon=True
             )
             self._turning_away.start()
 

@@ -24,7 +24,6 @@ from paxos.node.cluster.kinds import Kinds
 from paxos.node.node_runtime import NodeRuntime
 from paxos.node.open_node import may_open, open_node
 from paxos.node.stopping import POLL_SECONDS
-from paxos.syscalls import show_in_top
 
 #: At process exit, wait at most this many seconds for a running state machine method to return.
 _EXIT_WAIT_SECONDS: Final = 5.0
@@ -52,10 +51,8 @@ class SyncNode(SyncFirstGroup, AnyNode):
 
     def __init__(self, engine: Engine, runtime: NodeRuntime) -> None:
         runtime.groups.follow_table(FOREVER_NS)  # start the groups now: `group()` cannot do so on other threads
-        self._thread = show_in_top(
-            threading.Thread(
-                target=copy_context().run, args=(self._run,), name=f"paxos-apply-{runtime.first.node_id}", daemon=True
-            )
+        self._thread = threading.Thread(
+            target=copy_context().run, args=(self._run,), name=f"paxos-apply-{runtime.first.node_id}", daemon=True
         )
         local = LocalNode(runtime, Applying(self._thread, has_callers=False))
         AnyNode.__init__(self, engine, runtime, local)

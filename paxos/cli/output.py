@@ -15,7 +15,6 @@ from contextlib import suppress
 from typing import Any, Final
 
 from paxos.cli.run_systemd import with_level
-from paxos.syscalls import show_in_top
 
 #: Maximum number of queued messages. Further messages are dropped.
 _MOST_MESSAGES: Final = 10_000
@@ -30,7 +29,7 @@ class Output(logging.Handler):
         super().__init__()
         self._waiting: queue.Queue[tuple[int, str] | None] = queue.Queue(_MOST_MESSAGES)  # None ends the thread
         self._lost = 0
-        show_in_top(threading.Thread(target=self._run, name="paxos-output", daemon=True)).start()
+        threading.Thread(target=self._run, name="paxos-output", daemon=True).start()
 
     def emit(self, record: logging.LogRecord) -> None:
         """Logs a message."""

@@ -36,7 +36,7 @@ from paxos.node.mounts import check_mount, file_system, has_log
 from paxos.node.open_node import archive_beside
 from paxos.node.status.disk_capacity import largest_states
 from paxos.offline.recovery.survivors import QUARANTINE
-from paxos.syscalls import clock_is_synchronized, name_thread
+from paxos.syscalls import clock_is_synchronized
 
 #: The time limit of each measurement, in seconds. It is short, so a node on the same disk hardly notices it.
 MEASURE_SECONDS = 1.0
@@ -269,7 +269,7 @@ class Doctor:
             for text in doubts(node, endpoints, listening, join is not None):
                 yield finding_from_message("addresses", text, "warning")
         round_trips = [0.0]  # this node's own
-        with ThreadPoolExecutor(len(endpoints), "paxos-doctor", initializer=name_thread) as pool:
+        with ThreadPoolExecutor(len(endpoints), "paxos-doctor") as pool:
             calls = [pool.submit(_knock, *address) for address in others.values()]
         for (name, address), call in zip(others.items(), calls, strict=True):
             who = f"{name} at {address_text(*address)}"

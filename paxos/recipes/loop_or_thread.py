@@ -17,7 +17,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Final, Protocol, cast
 
 from paxos import Group, SyncGroup
-from paxos.syscalls import monotonic, process_name, show_in_top
+from paxos.syscalls import monotonic, process_name
 
 _tasks: Final[set[asyncio.Task[None]]] = set()  # an event loop refers to its tasks only weakly
 
@@ -124,7 +124,7 @@ class _OnThreads:
         return _ThreadFlag()
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        show_in_top(threading.Thread(target=finish, args=(work,), name=name, daemon=True)).start()
+        threading.Thread(target=finish, args=(work,), name=name, daemon=True).start()
 
 
 def runner_for(group: Group | SyncGroup) -> Runner:

@@ -38,7 +38,7 @@ from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable, reason
 from paxos.sql.request_block import note_commit, reached
 from paxos.sql.session import Location, SqlSession
 from paxos.sql.store_file import StoreFile
-from paxos.syscalls import clock_name, show_in_top
+from paxos.syscalls import clock_name
 
 #: The options of a session.
 OPTIONS: Final = ("lock_timeout", "user", "password", "tls_ca", "tls_cert", "tls_key")
@@ -185,7 +185,7 @@ class DatabaseFile(Pages):
             gate.main = self
             return
         refusals: list[str] = []
-        (thread := show_in_top(threading.Thread(target=try_it, name="paxos-sql-check"))).start()
+        (thread := threading.Thread(target=try_it, name="paxos-sql-check")).start()
         thread.join()
         if "same thread" not in "".join(refusals):
             raise sqlite3.NotSupportedError(
@@ -393,7 +393,7 @@ class DatabaseFile(Pages):
     def start_writing(self) -> bool:
         if self._inherited:
             self.refuse_inherited()
-        if (main := _plain.get(self.owner)) is not None and getattr(main.plain, "autocommit", None) is False:
+        if (main := _plain.get(self.owner)) is not None and main.plain.autocommit is False:
             raise NotCommitted(
                 f"not committed: a plain connection with autocommit=False cannot write to the database {self._group!r}. "
                 f"After a failed commit, each of its statements would commit alone. {_FACTORY}"

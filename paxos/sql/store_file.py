@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from paxos.errors import CorruptState
-from paxos.syscalls import show_in_top, sync_data, sync_path
+from paxos.syscalls import sync_data, sync_path
 
 _PAUSE_SECONDS: Final = 0.001  # seconds between two steps, in which the applying thread can lock the store
 
@@ -58,7 +58,7 @@ class StoreFile:
                 time.sleep(_PAUSE_SECONDS)
 
         try:
-            (thread := show_in_top(threading.Thread(target=run, name="paxos-sql-store", daemon=True))).start()
+            (thread := threading.Thread(target=run, name="paxos-sql-store", daemon=True)).start()
         except RuntimeError:  # the process is at its limit of threads. That must not fail a commit
             while step():
                 pass

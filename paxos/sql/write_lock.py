@@ -42,7 +42,7 @@ from paxos.sql.protocol import (
     read_lock,
     topic,
 )
-from paxos.syscalls import process_name, show_in_top
+from paxos.syscalls import process_name
 
 # While others wait, a busy process keeps the write lock for this many times the duration of a hand-over.
 _SLICE_FACTOR: Final = 10
@@ -387,7 +387,7 @@ class WriteLocks:
             with self._lock:
                 if self._timer is not None:
                     return
-                timer = self._timer = show_in_top(threading.Timer(2 * _COMING_SECONDS, self._tidy))
+                timer = self._timer = threading.Timer(2 * _COMING_SECONDS, self._tidy)
             timer.name, timer.daemon = "paxos-sql", True
             timer.start()
         except BaseException:

@@ -11,7 +11,6 @@ from typing import Any
 
 from paxos.sql.errors import NotCommitted
 from paxos.sql.file import DatabaseFile, last_writer
-from paxos.syscalls import name_thread
 
 Definitions = dict[object, Callable[[sqlite3.Connection], object]]
 
@@ -40,7 +39,7 @@ class WriteThread:
         self._defined: Definitions = {}
         self._db: sqlite3.Connection | None = None
         self._waiting: deque[_Call] = deque()
-        self._thread = concurrent.futures.ThreadPoolExecutor(1, "paxos-sql-run", initializer=name_thread)
+        self._thread = concurrent.futures.ThreadPoolExecutor(1, "paxos-sql-run")
 
     def submit(self, function: Callable[..., object], arguments: tuple[object, ...]) -> Future[Any]:
         self._waiting.append(call := _Call(function, arguments, Future()))

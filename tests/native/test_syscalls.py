@@ -192,15 +192,6 @@ def test_the_file_limit_rises_as_far_as_macos_allows(
     assert raise_file_limit() == limits[-1][0] == expected
 
 
-def test_no_module_starts_a_thread_without_a_name_for_the_kernel() -> None:
-    plain = re.compile(
-        r"(?<!show_in_top\(threading\.)\b(Thread|Timer)\(|ThreadPoolExecutor\((?!.*initializer=name_thread)"
-    )
-    sources = [path for pattern in ("*.py", "*.pyx") for path in (TOP / "paxos").rglob(pattern)]
-    found = [path for path in sources if plain.search(re.sub(r"\(\s+", "(", path.read_text()))]
-    assert not found, "use show_in_top, or name_thread in a pool"
-
-
 THREADS = """
 import pathlib, sys, threading, time
 import paxos
@@ -223,20 +214,3 @@ with paxos.SyncNode.open(sys.argv[1], node_id=1, cluster={1: sys.argv[2]}, state
 
 def test_the_kernel_knows_the_names_of_the_threads_of_a_node(tmp_path: Path) -> None:
     assert python(THREADS, tmp_path, f"127.0.0.1:{free_port()}", PAXOS_PORTABLE="0") == "True"
-
-
-GREENLET = """
-import pathlib, threading
-from paxos.syscalls import show_in_top
-from gevent import monkey; monkey.patch_all(ssl=False)
-
-comm = pathlib.Path("/proc/thread-self/comm")
-before = comm.read_text()
-thread = show_in_top(threading.Thread(target=lambda: print(comm.read_text() == before), name="paxos-client"))
-thread.start()
-thread.join()
-"""
-
-
-def test_a_greenlet_ends_and_does_not_rename_its_thread() -> None:
-    assert python(GREENLET) == "True"

@@ -44,7 +44,6 @@ from paxos.group.tasks.background import Background, Guard, Workers
 from paxos.logger import logger
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.engine.engine_events import Chosen, ChunkFailed, EngineEvent, Intake, Settled
-from paxos.syscalls import show_in_top
 
 #: The largest number of state machines that run at the same time. The methods of further ones wait for a thread.
 MOST_THREADS: Final = 32
@@ -96,10 +95,8 @@ class WorkerThreads:
         """Starts threads for the waiting calls, up to ``most`` in all. Returns the error if the system refuses one."""
         try:
             while len(self._threads) < min(self._busy, most):
-                thread = show_in_top(
-                    threading.Thread(
-                        target=copy_context().run, args=(self._run,), name="paxos-state-machine", daemon=True
-                    )
+                thread = threading.Thread(
+                    target=copy_context().run, args=(self._run,), name="paxos-state-machine", daemon=True
                 )
                 thread.start()
                 self._threads.add(thread)
@@ -168,9 +165,7 @@ class WorkerThreads:
 
         with suppress(RuntimeError):  # starting a thread may fail, for example during interpreter shutdown
             for _ in calls[:MOST_THREADS]:
-                thread = show_in_top(
-                    threading.Thread(target=copy_context().run, args=(work,), name="paxos-close", daemon=True)
-                )
+                thread = threading.Thread(target=copy_context().run, args=(work,), name="paxos-close", daemon=True)
                 thread.start()
                 threads.append(thread)
         if not threads:

@@ -55,7 +55,6 @@ from paxos.machine.statemachine import StateMachine, has_marks, share_hook, stor
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.protocol._codec import checksum
 from paxos.status import id_of
-from paxos.syscalls import show_in_top
 
 FORMAT: Final = 1
 #: A mark includes the system state after this many bytes of values and marks, or twice that state's size if that is more.
@@ -794,7 +793,7 @@ def _error_on_a_thread(function: Callable[[], object]) -> Exception | None:
         except Exception as error:
             errors.append(error)
 
-    thread = show_in_top(threading.Thread(target=call, name="paxos-marks", daemon=True))
+    thread = threading.Thread(target=call, name="paxos-marks", daemon=True)
     with suppress(RuntimeError):  # if no thread can be started, skip the check rather than stop the group
         thread.start()
         thread.join()

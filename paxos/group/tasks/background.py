@@ -14,7 +14,7 @@ from typing import Final, Protocol
 
 from paxos.alarm import Alarms, ends_process
 from paxos.logger import logger
-from paxos.syscalls import monotonic, name_thread, show_in_top
+from paxos.syscalls import monotonic
 
 #: A mirror occupies one thread. Checkpoints of small groups are I/O-bound, and the disk can sync several files in parallel.
 WORKER_THREADS: Final = 6
@@ -98,7 +98,7 @@ class _Watch:
     def __call__(self) -> None:
         if (call := self._call) is not None:
             try:
-                show_in_top(threading.Thread(target=call, name="paxos-watch", daemon=True)).start()
+                threading.Thread(target=call, name="paxos-watch", daemon=True).start()
             except RuntimeError as error:  # the timer thread must keep running
                 logger.error(
                     "the applying thread is blocked, and no thread could be started to report where: %s", error
@@ -115,9 +115,7 @@ class Threads:
 
     def __init__(self, poke: Callable[[], None]) -> None:
         self._poke = poke
-        self._pool = concurrent.futures.ThreadPoolExecutor(
-            max_workers=WORKER_THREADS, thread_name_prefix="paxos-files", initializer=name_thread
-        )
+        self._pool = concurrent.futures.ThreadPoolExecutor(max_workers=WORKER_THREADS, thread_name_prefix="paxos-files")
         self._due: deque[Callable[[], object]] = deque()
         self._changed = threading.Condition()  # protects the fields below
         self._timers: list[tuple[float, int, Callable[[], object]]] = []  # a heap of (time, number, callback)
@@ -148,9 +146,7 @@ class Threads:
 
     def _run_late(self, worker: Callable[[], None]) -> None:
         """Runs work without the pool, which ends with the main thread. Other threads and exit handlers may still use the node."""
-        thread = show_in_top(
-            threading.Thread(target=copy_context().run, args=(worker,), name="paxos-files", daemon=True)
-        )
+        thread = threading.Thread(target=copy_context().run, args=(worker,), name="paxos-files", daemon=True)
         try:
             thread.start()
         except RuntimeError as error:
@@ -165,10 +161,8 @@ class Threads:
             self._number += 1
             heapq.heappush(self._timers, (monotonic() + seconds, self._number, call))
             if self._clock is None:
-                self._clock = show_in_top(
-                    threading.Thread(
-                        target=copy_context().run, args=(self._watch_timers,), name="paxos-timers", daemon=True
-                    )
+                self._clock = threading.Thread(
+                    target=copy_context().run, args=(self._watch_timers,), name="paxos-timers", daemon=True
                 )
                 self._clock.start()
             elif self._timers[0][1] == self._number:

@@ -7,7 +7,7 @@ from collections.abc import Coroutine
 from typing import Any
 
 from paxos.group.tasks.greenlets import greenlet_loop
-from paxos.syscalls import has_greenlets, monotonic, show_in_top
+from paxos.syscalls import has_greenlets, monotonic
 
 
 def _new_loop() -> asyncio.AbstractEventLoop:
@@ -22,7 +22,7 @@ class LoopThread:
     def __init__(self, name: str) -> None:
         self.loop = _new_loop()
         self._running: set[concurrent.futures.Future[Any]] = set()
-        self.thread = show_in_top(threading.Thread(target=self._run, name=name, daemon=True))
+        self.thread = threading.Thread(target=self._run, name=name, daemon=True)
         self.thread.start()
 
     def _run(self) -> None:

@@ -22,7 +22,7 @@ from paxos.native.log._segment_pool cimport ZEROS_BYTES
 from paxos.native.protocol._types cimport BLOCK_BYTES, SEGMENT_VERSION
 
 from paxos.errors import CorruptLog, DirectoryInUse, StorageError
-from paxos.syscalls import name_thread, sync_all, sync_data
+from paxos.syscalls import sync_all, sync_data
 from paxos.native.log.disk_formats import refuse_unknown_formats
 
 cdef enum:
@@ -262,7 +262,7 @@ cdef class DataDir:
         """
         if not self.threads:
             return [self.view(name) for name in names]
-        with ThreadPoolExecutor(READER_THREADS, thread_name_prefix="paxos-log-reader", initializer=name_thread) as readers:
+        with ThreadPoolExecutor(READER_THREADS, thread_name_prefix="paxos-log-reader") as readers:
             return list(readers.map(self.view, names))
 
     def view(self, name):

@@ -39,7 +39,7 @@ from paxos.native.protocol._types cimport BLOCK_BYTES, Record, RECORD_IDENTITY, 
 from paxos.native.log._data_dir import corruption_text
 from paxos.native.log._recovery import recover
 from paxos.errors import CorruptLog, StorageError, WrongDirectory
-from paxos.syscalls import DATA_SYNC, PORTABLE, show_in_top
+from paxos.syscalls import DATA_SYNC, PORTABLE
 
 
 cdef uint64_t _end(const RecordTable *found, uint64_t durable) noexcept nogil:
@@ -140,7 +140,7 @@ cdef class LogStore:
         self.records = found.walk.table.refs
         self.record_count = found.walk.table.count
         if self._folder.threads:
-            self._thread = show_in_top(threading.Thread(target=self._run_preparer, name="paxos-log-preparer", daemon=True))
+            self._thread = threading.Thread(target=self._run_preparer, name="paxos-log-preparer", daemon=True)
             self._thread.start()
 
     def _path(self, number):

@@ -30,7 +30,6 @@ from paxos.native.protocol._types cimport Membership, xzalloc
 
 from paxos.config import address_text, doubts, parse_address, reachable_from
 from paxos.errors import ConfigError, NodeClosed
-from paxos.syscalls import show_in_top
 from paxos.native.protocol.cluster_tokens import new_cluster_token
 
 logger = logging.getLogger("paxos")
@@ -82,7 +81,7 @@ cdef object listen(object node, object where, object option):
 
 cdef object start_thread(object target, str name):
     # This is a daemon thread, so that a program can end without close(). Durable data is not lost in this case.
-    thread = show_in_top(threading.Thread(target=target, name=name, daemon=True))
+    thread = threading.Thread(target=target, name=name, daemon=True)
     thread.start()
     return thread
 

@@ -26,7 +26,6 @@ from paxos.group.tasks.background import Background
 from paxos.logger import logger
 from paxos.native.log._data_dir import sync_directory
 from paxos.node.archive.store_credentials import read_store_credentials, store_options
-from paxos.syscalls import show_in_top
 
 #: A FolderStore leaves a quarter of its volume free, up to this many bytes and inodes, because a node may share the volume.
 RESERVE_BYTES, RESERVED_INODES = 8 << 30, 1 << 18
@@ -299,7 +298,7 @@ def _in_thread[R](work: Callable[..., R], *arguments: object) -> Future[R]:
             future.set_exception(error)
 
     try:
-        show_in_top(threading.Thread(target=run, name="paxos-archive", daemon=True)).start()
+        threading.Thread(target=run, name="paxos-archive", daemon=True).start()
     except RuntimeError as error:
         future.set_exception(StorageError(f"no thread can be started for a request: {error}"))
     return future

@@ -51,7 +51,7 @@ from paxos.remote.client.writes import LoneWrite
 from paxos.remote.rpc.addresses import parse_endpoint
 from paxos.remote.rpc.cluster_identity import Identity
 from paxos.remote.rpc.replies import VERSION, decode_error, next_reply
-from paxos.syscalls import keep_alive, show_in_top
+from paxos.syscalls import keep_alive
 
 #: A client opens its direct connection after this many calls. Most short programs thus need no second connection.
 WARM_UP_CALLS: Final = 16
@@ -255,7 +255,7 @@ class Direct:
             with suppress(OSError, RuntimeError):  # if descriptors or threads run out, the link makes all calls
                 conn = _DirectConnection(self._link, wire)
                 self._newest_connection = weakref.ref(conn)
-                show_in_top(threading.Thread(target=self._connect, args=[conn], name="paxos-dial", daemon=True)).start()
+                threading.Thread(target=self._connect, args=[conn], name="paxos-dial", daemon=True).start()
 
     def _connect(self, conn: _DirectConnection) -> None:
         try:

@@ -14,7 +14,6 @@ from paxos.group.tasks.loop_thread import LoopThread
 from paxos.remote.client.direct import Direct
 from paxos.remote.client.link import Call, ClientLink
 from paxos.remote.rpc.addresses import give_up
-from paxos.syscalls import name_thread
 
 # The link threads of the parent process. A forked child keeps them here, so that their finalizers do not run.
 _inherited: set[LinkThread] = set()
@@ -38,7 +37,7 @@ def _set_resolver(loop: asyncio.AbstractEventLoop) -> None:
 
     class Resolver(ThreadPoolExecutor):
         def submit[**P, T](self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-            pool = ThreadPoolExecutor(1, "paxos-resolve", initializer=name_thread)
+            pool = ThreadPoolExecutor(1, "paxos-resolve")
             future = pool.submit(call, *args, **kwargs)
             pool.shutdown(wait=False)
             return future

@@ -13,7 +13,6 @@ from paxos.logger import logger
 from paxos.node.node_runtime import NodeRuntime
 from paxos.node.status.overview import take_overview
 from paxos.remote.metrics.trends import POINT_EVERY_SECONDS, Point, Trends
-from paxos.syscalls import show_in_top
 
 #: An answer is cached for this multiple of the processor time that it took. So making answers takes at most 2 % of the GIL,
 #: however often clients ask.
@@ -67,9 +66,7 @@ class MetricsPage:
         if self._node is not None and self._maker is None and time.monotonic() >= self._until:
             # The overview waits for other nodes. It runs on its own thread, so that it does not delay health checks.
             arguments = asyncio.get_running_loop(), self._node[0], list(self._node[1].points)
-            maker = show_in_top(
-                threading.Thread(target=self._make, args=arguments, name="paxos-metrics-page", daemon=True)
-            )
+            maker = threading.Thread(target=self._make, args=arguments, name="paxos-metrics-page", daemon=True)
             maker.start()
             self._maker = maker
             self._made.clear()

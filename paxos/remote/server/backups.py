@@ -23,7 +23,6 @@ from typing import Final
 
 from paxos.errors import ConfigError, PaxosError
 from paxos.node.backups.backup_stream import BackupStream
-from paxos.syscalls import name_thread
 
 #: Bytes in one reply. Other clients wait while the event loop copies them.
 PART_BYTES: Final = 1 << 18
@@ -60,7 +59,7 @@ class BackupSender:
             self._end()
             self._in_progress = (
                 self._open(args, timeout),
-                ThreadPoolExecutor(1, "paxos-backup", initializer=name_thread),
+                ThreadPoolExecutor(1, "paxos-backup"),
             )
         elif self._stalled:
             raise PaxosError(

@@ -21,7 +21,6 @@ from paxos.native.network.credentials import CLIENTS_ID, Credentials, read_for_c
 from paxos.node import certificate_expiry_and_renewal as renewal
 from paxos.node.node_runtime import RUNTIMES, NodeRuntime
 from paxos.remote.rpc.tls_contexts import NEEDS_TLS, load_authority, load_identity, reason_of
-from paxos.syscalls import name_thread
 
 #: The most bytes in a TLS record. The buffers of ``ssl`` never shrink, so they get only this many bytes at a time.
 _RECORD_BYTES: Final = 16384
@@ -96,7 +95,7 @@ class Handshakes:
         """Calls ``step`` in the worker, and after that ``then`` in the loop. A connection has one step at a time."""
         assert connection not in self, "a connection reads nothing during a step"
         self._then[connection] = then
-        self._worker = self._worker or ThreadPoolExecutor(1, "paxos-handshakes", initializer=name_thread)
+        self._worker = self._worker or ThreadPoolExecutor(1, "paxos-handshakes")
         with self._lock:
             self._steps[connection] = step
             if not self._working:
