@@ -345,7 +345,14 @@ class Group:
         self._calls.read(done, queries, False, consistency, max_staleness, timeout, machine, with_cursor)
         return pending(done)
 
-    def tables(self, machine_class: type[Replicated], *, timeout: float = 30.0, machine: int | None = None) -> Tables:
+    # The quotes are for inspect.signature, which would raise NameError at a name that only type checkers import.
+    def tables(
+        self,
+        machine_class: "type[Replicated]",  # noqa: UP037
+        *,
+        timeout: float = 30.0,
+        machine: int | None = None,
+    ) -> "Tables":  # noqa: UP037
         """Returns a handle that reads and changes the rows of a typed class, without a query or a command of that class.
 
         :param machine_class: the class of the state machine.

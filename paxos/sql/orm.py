@@ -35,7 +35,7 @@ def django_settings(
 
 def sqlalchemy_url(
     address: str, group: str, *, timeout: float = 5.0, password: str | None = None, **options: Any
-) -> URL:
+) -> "URL":  # noqa: UP037  # inspect.signature must work without SQLAlchemy
     """Returns the URL for ``create_engine`` or ``create_async_engine`` of SQLAlchemy 2. The latter needs aiosqlite.
 
     A transaction takes the write lock at its first write. If another writer has changed what it read before, that write
