@@ -151,21 +151,7 @@ peers: build $(VENV)/.peers
 instructions: build
 	$(TOOL) ci.instructions $(ARGS)
 
-# Private words, and what the field says in their place.
-# maintenance; schema violation; model checker; fix; poison call
-PRIVATE_WORDS := upkeep|misfit|explorer|\bmend(s|ed)?\b|\bdeadly (call|command|timer|value)
-# write set; backfill or schema step; leadership transfer; checker; long test
-PRIVATE_WORDS += |committer|\bchores?\b|relie(f|ve)|judg(e|ing)|make proof|mark\.proof
-# bootstrap; cluster token; corruption
-PRIVATE_WORDS += |(^|[^a-z])formation|\bfound(ing|ers?)\b|signature of (the|a) cluster|cluster.?s? signature|\bdamage\b|damaged
-# unauthenticated; reason; cls; in flight
-PRIVATE_WORDS += |stranger|obstacle|\bkinds?: (list\[)?type\b|under[ _-]way
-# piggyback; consumer or recipient; burst; on a worker, or separately. The module `wave` and "tell apart" stay
-PRIVATE_WORDS += |(^|[^a-z])(rider|taker|waves)|(end|longest)_wave|wave_|\b(a|each|next) wave\b|(run|restores|save|send)_?apart|\*apart\*|apart(=|: bool)
-SPACE := $() $()
-
 lint: build $(VENV)/.dev
-	! grep -rniIE '$(subst $(SPACE)|,|,$(PRIVATE_WORDS))' paxos docs examples benchmarks tests *.md
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy

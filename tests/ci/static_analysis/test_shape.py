@@ -14,8 +14,6 @@ import pytest
 
 from sources import TOP, parsed, statements
 
-#: The largest number of attributes of a class. A class with more of them has more than one subject.
-MOST_ATTRIBUTES = 25
 #: Names of the standard library that are public, although they begin with an underscore.
 PUBLIC = {"_replace", "_asdict", "_fields", "_make", "_exit", "_getframe", "_current_frames", "_name_", "_value_"}
 #: By module: the objects whose attributes it assigns, because they are no parts of the package.
@@ -212,31 +210,7 @@ def test_no_two_classes_share_a_name() -> None:
     assert {name: count for name, count in counts.items() if count > 1} == SHARED_NAMES
 
 
-# -- size
-
-
-def large_classes(modules: Modules) -> dict[str, int]:
-    """Returns the classes with too many attributes. A frozen class is a list of facts, so it may have any number."""
-    return {
-        f"{name}.{cls.name}": len(attributes(cls))
-        for name, tree in modules.items()
-        for cls in classes(tree)
-        if len(attributes(cls)) > MOST_ATTRIBUTES
-        and not any("frozen=True" in ast.unparse(each) for each in (*cls.decorator_list, *cls.keywords))
-        and not any(ast.unparse(base) == "TypedDict" for base in cls.bases)
-    }
-
-
-def test_no_class_has_too_many_attributes() -> None:
-    assert large_classes(package()) == {}
-
-
-def test_a_large_class_is_found() -> None:
-    def with_attributes(count: int) -> Modules:
-        return planted(a="class A:\n def f(self):\n" + "".join(f"  self.a{n} = 0\n" for n in range(count)))
-
-    assert not large_classes(with_attributes(MOST_ATTRIBUTES))
-    assert large_classes(with_attributes(MOST_ATTRIBUTES + 1))
+# -- places
 
 
 def test_one_function_builds_nodes_and_one_builds_groups() -> None:

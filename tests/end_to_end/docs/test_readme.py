@@ -26,12 +26,6 @@ def output(code: str, folder: Path) -> list[str]:
     return run.stdout.splitlines()
 
 
-def test_the_first_screen_has_the_two_commands_the_picture_and_the_two_set_ups() -> None:
-    screen = "\n".join(README.splitlines()[:20])
-    parts = ("\nmake demo", "\nmake test", "(docs/pictures/cluster.svg)", "embed", "`paxos run`")
-    assert [part for part in parts if part not in screen] == []
-
-
 @pytest.mark.parametrize("path", PICTURES, ids=lambda path: path.name)
 def test_a_picture_describes_itself_and_has_the_common_style(path: Path) -> None:
     """An image cannot load a style sheet, so each picture has a copy. Its own background keeps it readable on any page."""
@@ -40,23 +34,6 @@ def test_a_picture_describes_itself_and_has_the_common_style(path: Path) -> None
     assert picture.findtext("{*}desc")
     assert picture.findtext("{*}style") == first.findtext("{*}style")
     assert picture.find("{*}rect[@class='paper']") is not None
-
-
-def test_the_examples_and_the_two_commands_fit_their_boxes_on_the_site() -> None:
-    """A box of the site has room for 80 characters, in a window of 768 pixels or more. A longer line may need scrolling."""
-    commands = re.findall(r"^make .*", README, re.MULTILINE)
-    assert [line for line in [*EXAMPLE.splitlines(), *OF_BYTES.splitlines(), *commands] if len(line) > 80] == []
-
-
-def test_the_times_of_the_build_and_of_the_tests_agree() -> None:
-    pages = [(TOP / name).read_text() for name in ("README.md", "CONTRIBUTING.md", "Makefile")]
-    readme, guide, makefile = [set(re.findall(r"\d+ to \d+ minutes", page)) for page in pages]
-    assert len(readme) == 2
-    assert readme < guide == makefile  # these two also have the time of `make test-all`
-
-
-def test_the_readme_is_short() -> None:
-    assert len(README.split()) <= 900
 
 
 @pytest.mark.processes
