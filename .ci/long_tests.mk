@@ -20,7 +20,6 @@
 ## make test-pages           run.md and backup.md under systemd, with MinIO; as root --help
 ## make test-lowest          a build with the lowest versions that pyproject.toml allows
 ## make test-newest          some tests on Python 3.15; needs it, or micromamba
-## make measure-tests        measures the tests, and chooses those of `make test`
 ## make cross-compile        compiles all modules for macOS and for musl             x86_64-macos
 ## make compiler-hints       what Cython and the C compiler say of slow or narrowing code
 ##
@@ -30,7 +29,7 @@
 MARKED = $(PYTEST) $(1) -m "$(2)$(if $(PART), and $(PART))" $(ARGS)
 PROGRAMS = .dev .peers .programs-light .programs-pydantic .programs-s3 .programs-uwsgi $(if $(findstring not nightly,$(PART)),,.programs-heavy)
 
-.PHONY: test-long test-programs mutants mutant-sample measure-tests simulate model-check model-check-changes \
+.PHONY: test-long test-programs mutants mutant-sample simulate model-check model-check-changes \
     search-schedules faults fuzz simulate-log simulate-leases corrupt-bytes sanitizers coverage test-django test-pages \
     test-lowest test-newest cross-compile compiler-hints
 
@@ -45,9 +44,6 @@ mutants: build
 
 mutant-sample: build
 	$(TOOL) mutation.sampling $(ARGS)
-
-measure-tests: build
-	$(TOOL) ci.slow_tests $(ARGS)
 
 simulate: build
 	$(TOOL) simulation $(ARGS)

@@ -17,6 +17,8 @@ from paxos.recipes import Counter
 from paxos.testing import SimCluster
 from ports import free_port
 
+pytestmark = pytest.mark.slow
+
 PAIRS = [
     (paxos.Group, paxos.SyncGroup),
     (paxos.Node, paxos.SyncNode),

@@ -15,6 +15,8 @@ from paxos import recipes
 from sources import TOP
 from user_machines import Counter
 
+pytestmark = pytest.mark.slow
+
 
 def named(caplog: pytest.LogCaptureFixture, text: str) -> set[int]:
     """The nodes that have logged a text. Checks that the message names the same node."""

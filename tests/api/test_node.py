@@ -19,6 +19,8 @@ from paxos.config import doubts
 from paxos.errors import DirectoryInUse, ValueTooLarge, WrongDirectory
 from ports import free_port
 
+pytestmark = pytest.mark.slow
+
 
 class Register(Journal):
     """Its reads return the number of values (query None) or the value at an index."""

@@ -17,6 +17,8 @@ import paxos
 from nodes import DEADLINE, book
 from paxos.testing import SimCluster
 
+pytestmark = pytest.mark.slow
+
 GROUPS: list[paxos.SyncGroup] = []
 
 

@@ -13,6 +13,8 @@ import paxos
 from ports import free_port
 from sources import TOP
 
+pytestmark = pytest.mark.slow
+
 
 def loaded_by(statement: str) -> set[str]:
     """The modules that a statement loads in a fresh interpreter."""

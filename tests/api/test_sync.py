@@ -11,6 +11,8 @@ from handles import leads, submit
 from nodes import DEADLINE, PATIENT, Journal, book
 from paxos.group.tasks.completion import NOBODY
 
+pytestmark = pytest.mark.slow
+
 
 def test_concurrent_proposals_of_threads_are_applied_once(tmp_path: Path) -> None:
     made: list[Journal] = []

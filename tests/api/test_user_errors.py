@@ -15,6 +15,8 @@ import paxos
 from nodes import DEADLINE, book
 from paxos.testing import SimCluster
 
+pytestmark = pytest.mark.slow
+
 
 class Exhausted(StopIteration):
     pass

@@ -16,6 +16,8 @@ import paxos
 from nodes import Journal, book
 from sources import TOP
 
+pytestmark = pytest.mark.slow
+
 
 def peers(folder: Path, *arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
     short = ["--windows=1", "--seconds=0.1", "--warmup=0", f"--data={folder}", f"--out={folder}"]

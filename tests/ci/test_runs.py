@@ -14,6 +14,8 @@ from ci.__main__ import BASE, CHECK_SECONDS, PROGRESS, main, sliced
 from ci.choosing import SLICE_SECONDS
 from ci.steps import Step
 
+pytestmark = pytest.mark.slow
+
 ALWAYS = ["test", "lint", "wheel"]
 #: The clock of a run is the size of the file "clock".
 HANG = f"echo $$ >pid; head -c {CHECK_SECONDS} /dev/zero >clock; exec sleep 600"

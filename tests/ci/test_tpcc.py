@@ -11,6 +11,8 @@ import pytest
 from paxos.cli.bench import BenchFailed
 from sources import TOP
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def alone(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:

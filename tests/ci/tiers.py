@@ -3,36 +3,13 @@
 import hashlib
 import re
 import shlex
-import tomllib
 from argparse import ArgumentTypeError
-from pathlib import Path
 from typing import Final
 
 import pytest
 
-SLOW_TESTS: Final = "tests/slow_tests.toml"
 #: Tests with these markers are in no tier. Each marker has a target of its own, such as `make test-long`.
 LONG_MARKERS: Final = {"long", "mutants", "programs"}
-#: For each file and each of its slow tests, the cases that `make test` runs nevertheless.
-SlowTests = dict[str, dict[str, list[str]]]
-
-
-def read_slow_tests(top: Path) -> SlowTests:
-    return tomllib.loads((top / SLOW_TESTS).read_text())
-
-
-def split(nodeid: str) -> tuple[str, str, str]:
-    """The file, the function and the case of a test."""
-    file, _, name = nodeid.partition("::")
-    function, _, case = name.partition("[")
-    return file, function, case.removesuffix("]")
-
-
-def is_quick(nodeid: str, slow: SlowTests) -> bool:
-    """A test that the list does not know is quick. So `make test` runs each new test."""
-    file, function, case = split(nodeid)
-    cases = slow.get(file, {}).get(function)
-    return cases is None or case in cases
 
 
 def _part(text: str) -> tuple[int, int]:
@@ -46,7 +23,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--tier",
         choices=["quick", "slow", "all"],
-        help=f"leave out the long tests, unless -m asks for their marker; {SLOW_TESTS} divides the others",
+        help="leave out the long tests, unless -m asks for their marker; the marker slow divides the others",
     )
     parser.addoption("--part", type=_part, metavar="K/N", help="run only part K of N; the name of a test decides")
 
@@ -60,20 +37,9 @@ def _tier(config: pytest.Config) -> str | None:
     return "all" if option.tier == "quick" and chooses else option.tier
 
 
-def _forget_changed(slow: SlowTests, items: list[pytest.Item]) -> None:
-    """A function whose quick cases have got other names counts as new. Otherwise none of its cases would be quick."""
-    present = {split(item.nodeid) for item in items}
-    for file, functions in slow.items():
-        for function, cases in list(functions.items()):
-            if any((file, function, case) not in present for case in cases):
-                del functions[function]
-
-
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     tier = _tier(config)
-    slow = read_slow_tests(config.rootpath) if tier in ("quick", "slow") else {}
-    _forget_changed(slow, items)
     part, parts = config.option.part or (1, 1)
 
     def in_tier(item: pytest.Item) -> bool:
@@ -81,7 +47,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             return True
         if any(mark.name in LONG_MARKERS for mark in item.iter_markers()):
             return False
-        return tier in ("all", "quick" if is_quick(item.nodeid, slow) else "slow")
+        return tier in ("all", "slow" if item.get_closest_marker("slow") else "quick")
 
     def in_part(item: pytest.Item) -> bool:
         """Not by position: a new test would then move others into a part that `make nightly` has already run."""

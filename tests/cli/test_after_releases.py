@@ -13,6 +13,8 @@ from nodes import DEADLINE, book
 from paxos.cli import main
 from projects import Project, project_in
 
+pytestmark = pytest.mark.slow
+
 Tool = Callable[..., str]
 FILES = {
     "node.toml": """

@@ -19,6 +19,8 @@ from paxos.recipes import Dict
 from paxos.remote.server import tls_transport
 from ports import free_ports
 
+pytestmark = pytest.mark.slow
+
 TLS = "--tls-ca node/tls.crt --tls-cert client/tls.crt --tls-key client/tls.key"
 ADMIN = "--user admin --password-file password"
 

@@ -27,6 +27,8 @@ from paxos.offline import restore
 from paxos.remote.client.link import Call, ClientLink, TargetGroup
 from paxos.remote.server.backups import BackupSender
 
+pytestmark = pytest.mark.slow
+
 PAXOS = [sys.executable, "-m", "paxos"]
 DATA = {f"key {number}": os.urandom(50_000) for number in range(30)}
 

@@ -20,6 +20,8 @@ from paxos.offline import restore
 from paxos.offline.backups.backup_reader import group_in_backup
 from paxos.offline.backups.restore_group import restore_group
 
+pytestmark = pytest.mark.slow
+
 
 @contextmanager
 def running(path: Path, code: type) -> Iterator[paxos.SyncNode]:

@@ -9,6 +9,8 @@ import paxos
 from nodes import DEADLINE, book
 from paxos.cli import inspect, main
 
+pytestmark = pytest.mark.slow
+
 LENGTH = 20_000
 
 

@@ -14,6 +14,8 @@ from paxos.cli import main, member
 from paxos.metrics import Collector
 from process_cluster import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 def missing_voters(node: paxos.SyncNode) -> float:
     return next(

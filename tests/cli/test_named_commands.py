@@ -9,6 +9,8 @@ import pytest
 from paxos.cli.app import cli
 from sources import TOP
 
+pytestmark = pytest.mark.slow
+
 #: A command ends with its line, its quotes or its sentence, or where the shell begins another one.
 NAMED = re.compile(
     r"paxos (?:(?<![\w./-]paxos )|(?<=bin/paxos ))(?<!(?:from|port|INFO) paxos )(?<! of paxos )(?<!-u paxos )"

@@ -21,6 +21,8 @@ from nodes import DEADLINE, Cluster, book, story, until
 from paxos.cli import main
 from paxos.errors import group_title
 
+pytestmark = pytest.mark.slow
+
 
 class Words(paxos.StateMachine):
     """Counts values. It cannot apply ``poison``, and has no snapshot after ``unsaved``."""

@@ -22,6 +22,8 @@ from nodes import DEADLINE, book, cluster, until
 from paxos.cli import main
 from paxos.node.checks import shutdown_checksums
 
+pytestmark = pytest.mark.slow
+
 Rehearse = Callable[..., dict[str, Any]]
 
 

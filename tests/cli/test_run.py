@@ -36,7 +36,7 @@ from ports import free_ports
 from releases import named
 from support.failing import Bug, Sum
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
 class Served:

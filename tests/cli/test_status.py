@@ -21,6 +21,8 @@ from paxos.node.status import overview
 from paxos.remote.server import rpc_handlers
 from process_cluster import wait_until
 
+pytestmark = pytest.mark.slow
+
 AT = "status", "--at", "unix:socket"
 
 

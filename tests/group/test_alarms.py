@@ -43,6 +43,8 @@ from sources import TOP
 from support.alarm_causes import causes
 from virtual_time import VirtualTime
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def quiet(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:

@@ -10,6 +10,8 @@ from kv_fakes import FakeNode
 from kv_wire import Connect, Wire, served, until, with_server
 from paxos.kv import KvServer, resp_replies
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("request_line", [b"POST /x HTTP/1.1", b"GET /x HTTP/1.1\r\nHost: node", b"post"])
 def test_an_http_request_ends_the_connection(request_line: bytes, caplog: pytest.LogCaptureFixture) -> None:

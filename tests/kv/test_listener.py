@@ -15,6 +15,8 @@ from kv_wire import Connect, Wire, served, with_server
 from paxos.cli.run_redis_port import client_limit
 from paxos.kv import KvServer
 
+pytestmark = pytest.mark.slow
+
 
 @served
 async def test_many_clients_can_connect_while_the_service_is_busy(kv: KvServer, connect: Connect) -> None:

@@ -11,6 +11,8 @@ from hypothesis import strategies as st
 from paxos.kv._order import Order, scan_position
 from paxos.kv.patterns import compiled
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("numbers", [1, 40, 1 << 63])
 def test_an_order_is_a_sorted_set(numbers: int) -> None:

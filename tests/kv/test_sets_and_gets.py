@@ -18,6 +18,8 @@ from paxos.kv import KvServer, connection
 from paxos.kv import values as v
 from paxos.kv.resp_replies import OK, ErrorReply
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("words", [("SET", "key", "0123456789"), ("sEt", "", ""), ("get", "\r\n")])
 def test_both_paths_parse_the_same(words: tuple[str, ...]) -> None:

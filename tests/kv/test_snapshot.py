@@ -16,6 +16,8 @@ from paxos.kv import values as v
 from paxos.kv.elements import Elements
 from paxos.kv.snapshot_format import VERSION, KvState, MalformedSnapshot, UnsupportedSnapshot, write_snapshot
 
+pytestmark = pytest.mark.slow
+
 
 class Narrow:
     """A reader that returns less than requested only at the end, and a writer that remembers its largest piece."""

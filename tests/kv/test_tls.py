@@ -22,6 +22,8 @@ from paxos.kv.access import RedisGate
 from paxos.node import certificate_expiry_and_renewal as renewal
 from paxos.remote.server import unauthenticated
 
+pytestmark = pytest.mark.slow
+
 
 def client(kv: KvServer, authority: str) -> redis.Redis:
     return redis.Redis.from_url(f"rediss://127.0.0.1:{kv.address[1]}", ssl_ca_certs=authority, socket_timeout=DEADLINE)

@@ -20,6 +20,8 @@ from other_pythons import OTHERS, output_of
 from paxos.group.system.results import Results
 from paxos.typed.bookkeeping import applied_state, join_node
 
+pytestmark = pytest.mark.slow
+
 
 class Color(enum.Enum):
     RED = 1

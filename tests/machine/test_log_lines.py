@@ -8,6 +8,8 @@ import pytest
 import paxos
 from paxos.testing import SimCluster
 
+pytestmark = pytest.mark.slow
+
 log = logging.getLogger("shop.orders")
 
 

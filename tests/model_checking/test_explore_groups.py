@@ -10,6 +10,8 @@ from model_checking import explore_votes
 from model_checking.explore import OF_NODES, main
 from model_checking.explore_groups import CI, FAULT_WINDOW_NS, SCOPES, WRITTEN, Cluster, Scope, explore
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.long
 @pytest.mark.parametrize(

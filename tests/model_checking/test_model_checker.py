@@ -30,6 +30,8 @@ from model_checking.explore import (
 )
 from mutation.mutating import TESTS, build, find
 
+pytestmark = pytest.mark.slow
+
 # For each scope: the numbers of states, of outcomes, and of ballots with a leader. They change if an edit of the core
 # changes its behaviour. If the edit was meant to do this, enter the new numbers here. Much smaller numbers mean that
 # the search misses states.

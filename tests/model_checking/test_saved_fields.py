@@ -7,6 +7,8 @@ import pytest
 
 from model_checking.saved_fields import LEFT_OUT, MEMBERSHIP, REPLICA, SAVED, TOP, TYPES, check_fields
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def sources(tmp_path: Path) -> Path:

@@ -23,7 +23,6 @@ from itertools import accumulate, islice
 from pathlib import Path
 from typing import Final, TypedDict
 
-from ci.tiers import is_quick, read_slow_tests
 from mutation.mutations import PROBE_BYTES, Mutation, mutations, with_probes
 from mutation.sampling_plugin import PLAN, RESULTS
 
@@ -36,10 +35,10 @@ _SPARE_SECONDS: Final = 60  # seconds for pytest to start and to end
 
 
 class Passed(TypedDict):
-    """The times of a test, and the bytes of `with_probes` after it, compressed and in hex."""
+    """The time and the tier of a test, and the bytes of `with_probes` after it, compressed and in hex."""
 
     seconds: float
-    processor_seconds: float
+    slow: bool
     probes: str
 
 
@@ -175,10 +174,9 @@ def main() -> None:
         sample = list(islice((each for each in found if re.search(options.only, str(each))), options.count))
         print(f"the sample has {len(sample)} of {len(found)} mutants", flush=True)
 
-        slow = read_slow_tests(project)
         tiers = {
-            "quick": {name: test for name, test in tests.items() if is_quick(name, slow)},
-            "slow": {name: test for name, test in tests.items() if not is_quick(name, slow)},
+            "quick": {name: test for name, test in tests.items() if not test["slow"]},
+            "slow": {name: test for name, test in tests.items() if test["slow"]},
         }
 
         def report(mutation: Mutation) -> str | None:

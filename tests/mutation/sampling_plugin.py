@@ -47,21 +47,15 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     return report
 
 
-def _processor_seconds() -> float:
-    """Of this process, and of its children that have ended."""
-    children = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return time.process_time() + children.ru_utime + children.ru_stime
-
-
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    begun, used = time.monotonic(), _processor_seconds()
+    begun = time.monotonic()
     with (item.config.rootpath / RESULTS).open("ab", buffering=0) as results, _PROBES.open("r+b") as probes:
         results.write(json.dumps([item.nodeid, None]).encode() + b"\n")
         outcome = yield
         passed = {
             "seconds": time.monotonic() - begun,
-            "processor_seconds": _processor_seconds() - used,
+            "slow": item.get_closest_marker("slow") is not None,
             "probes": zlib.compress(probes.read(), 1).hex(),
         }
         os.pwrite(probes.fileno(), bytes(PROBE_BYTES), 0)

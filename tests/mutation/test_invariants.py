@@ -14,6 +14,8 @@ from mutation.mutating import build, find, hunt
 from ports import free_port
 from sources import TOP
 
+pytestmark = pytest.mark.slow
+
 #: For each invariant, a mutant that it stops.
 STOPS = {
     "promise-never-falls": "ballot-reused-after-restart",

@@ -9,6 +9,8 @@ import pytest
 from mutation import sampling
 from mutation.mutations import PROBE_BYTES, mutations, with_probes
 
+pytestmark = pytest.mark.slow
+
 SOURCE = """LIMIT = 3
 def f(ä, seen: list[0]):
     "A text."

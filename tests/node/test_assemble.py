@@ -13,6 +13,8 @@ from handles import leads
 from nodes import DEADLINE, Journal, book
 from paxos.testing import SimCluster
 
+pytestmark = pytest.mark.slow
+
 
 def test_the_first_group_may_have_its_own_thread(tmp_path: Path) -> None:
     """Its slow ``apply`` delays neither the event loop nor a named group."""

@@ -15,6 +15,8 @@ from failing import Failing
 from marks import long_cases
 from nodes import DEADLINE, book
 
+pytestmark = pytest.mark.slow
+
 
 class Till(paxos.Replicated):
     total: int = 0

@@ -24,6 +24,8 @@ from paxos.offline import doctor
 from paxos.offline.authority import Authority
 from process_cluster import wait_until
 
+pytestmark = pytest.mark.slow
+
 SECRET: dict[str, Any] = {"secret": b"a" * 32}
 WRONG = {"secret": b"b" * 32}
 

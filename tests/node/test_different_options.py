@@ -9,6 +9,8 @@ from paxos.errors import ValueTooLarge
 from paxos.testing.cluster import MS, Cluster, SimReplica
 from simulation.callback import Callback
 
+pytestmark = pytest.mark.slow
+
 
 class Sizes(paxos.StateMachine):
     """Keeps the size of each value. The result of a value is the number of values."""

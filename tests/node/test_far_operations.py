@@ -16,6 +16,8 @@ from paxos.recipes import Effect, Lock, Outbox, run_on_leader, run_outbox
 from paxos.testing import Link, SimCluster
 from support.failing import POISON, Fussy, knowing
 
+pytestmark = pytest.mark.slow
+
 FAR, THIN = Link(round_trip=0.6, rate=250_000), Link(round_trip=0.04, rate=250_000)
 
 

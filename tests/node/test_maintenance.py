@@ -9,6 +9,8 @@ import pytest
 
 from paxos.node.maintenance import BUDGET_NS, LONGEST_STEP_NS, SLICE_NS, Maintenance
 
+pytestmark = pytest.mark.slow
+
 MS, SECOND = 10**6, 10**9
 
 

@@ -11,6 +11,8 @@ from paxos.node.node_runtime import LONGEST_TURN_NS, VALUES_OF_MANY
 from paxos.testing import SimCluster
 from scripted_engine import Script, chosen, group
 
+pytestmark = pytest.mark.slow
+
 
 class Slow(Script):
     """A node on which each instance takes ``cost`` ns."""

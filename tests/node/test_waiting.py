@@ -15,6 +15,8 @@ from paxos.node.hangs import Hangs
 from support.failing import Sum
 from support.nodes import DEADLINE, book, until
 
+pytestmark = pytest.mark.slow
+
 CALLS = 5
 
 

@@ -14,6 +14,8 @@ from paxos.group.system.part_table import PartTable
 from paxos.offline import chosen_values
 from process_cluster import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 class Positions(paxos.StateMachine):
     def apply(self, instance: int, value: bytes) -> int:

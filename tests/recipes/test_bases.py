@@ -11,6 +11,8 @@ from paxos.recipes import Counter, Dict, Effect, Lock, Outbox, Queue, run_outbox
 from paxos.testing import SimCluster, simulate
 from releases import named
 
+pytestmark = pytest.mark.slow
+
 
 class Forgetful(paxos.Replicated):
     """Overrides all methods of its recipe, and calls none of them."""

@@ -18,6 +18,8 @@ from nodes import DEADLINE, book, cluster, leader_of, until
 from paxos.recipes import Counter, run_on_leader
 from paxos.testing import SimCluster, simulate
 
+pytestmark = pytest.mark.slow
+
 
 class Jobs:
     """Starts the same job on all nodes, and checks that it never runs twice at once."""

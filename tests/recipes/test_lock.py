@@ -29,6 +29,8 @@ from paxos.recipes import Counter, Lock, LockBusy, LockLost
 from paxos.recipes.lock import ANSWER_SECONDS
 from paxos.testing import SimCluster, simulate
 
+pytestmark = pytest.mark.slow
+
 
 async def hold(lock: Any, seconds: float = 1e6, tokens: list[int] | None = None) -> None:
     async with lock as token:

@@ -11,6 +11,8 @@ from hypothesis import strategies as st
 from paxos.recipes import Lock
 from paxos.recipes.lock import ANSWER_SECONDS, BRIEF_SECONDS, CLAIMS_AT_ONCE, RECENT_SECONDS, WITHDRAWAL_SECONDS, Grant
 
+pytestmark = pytest.mark.slow
+
 
 def pass_time(locks: Lock, seconds: float) -> None:
     locks.paxos.steady += seconds

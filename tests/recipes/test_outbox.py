@@ -24,6 +24,8 @@ from paxos.testing import SimCluster, simulate
 from process_cluster import wait_until
 from releases import named
 
+pytestmark = pytest.mark.slow
+
 
 @named("Mail")
 @dataclass

@@ -26,6 +26,8 @@ from paxos.testing import SimCluster, simulate
 from paxos.typed.tables.stored import tables_in
 from process_cluster import wait_until
 
+pytestmark = pytest.mark.slow
+
 QUIET: dict[str, Any] = {"seeds": 1, "faults": "none", "check_results": False}
 
 

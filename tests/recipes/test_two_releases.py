@@ -12,6 +12,8 @@ from paxos.recipes import Counter, Outbox, Queue, run_outbox
 from paxos.testing import SimCluster
 from releases import named, roll
 
+pytestmark = pytest.mark.slow
+
 Next = next_counter()
 
 

@@ -13,6 +13,8 @@ from paxos.sql.session import SqlSession
 from process_cluster import DEADLINE, wait_until
 from sql_site import Site
 
+pytestmark = pytest.mark.slow
+
 ADD = "update t set v = v + 1"
 
 

@@ -37,6 +37,8 @@ from process_cluster import wait_until
 from sql_site import LONG_TURN_SECONDS, Site, in_child
 from stored_pages import corrupt_page, read_slot, slots_of, write_slot
 
+pytestmark = pytest.mark.slow
+
 
 def table(site: Site, *values: object, **options: Any) -> paxos.sql.Connection:
     db = site.connect(**options)

@@ -8,6 +8,8 @@ import pytest
 from process_cluster import DEADLINE
 from sql_nodes import environment
 
+pytestmark = pytest.mark.slow
+
 TWO_FIRST_CALLS = """
 import sqlite3, paxos.sql
 

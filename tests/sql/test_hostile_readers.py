@@ -18,6 +18,8 @@ from paxos.sql.protocol import PAGE_BYTES, pack
 from paxos.syscalls import share_byte
 from sql_site import Site
 
+pytestmark = pytest.mark.slow
+
 RESERVE = 8192  # slots
 SIZE = 200  # pages
 

@@ -13,6 +13,8 @@ import paxos.sql
 from marks import long_cases
 from sql_site import Site
 
+pytestmark = pytest.mark.slow
+
 Step = Callable[[sqlite3.Connection], object]
 
 

@@ -21,6 +21,8 @@ from paxos.sql import NotCommitted
 from paxos.sql.session import SqlSession
 from sql_site import Site, in_child
 
+pytestmark = pytest.mark.slow
+
 Connect = Callable[[], sqlite3.Connection]
 ROWS = [(1,), (2,), (3,)]
 TABLE = "create table t (v); insert into t values (1), (2), (3); create table b (v); insert into b values (x'61')"

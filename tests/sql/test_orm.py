@@ -22,6 +22,8 @@ from process_cluster import TOP, wait_until
 from sql_nodes import SqlNodes, environment
 from sql_site import LONG_TURN_SECONDS, Site, in_child
 
+pytestmark = pytest.mark.slow
+
 
 def python(*arguments: str, cwd: Path, **variables: str) -> subprocess.CompletedProcess[str]:
     """Runs Python in a process of its own, because the settings of Django are global."""

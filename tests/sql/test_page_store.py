@@ -25,6 +25,8 @@ from paxos.sql.protocol import PAGE_BYTES, ZEROS, WriteOutcome, following, pack,
 from paxos.sql.store_file import StoreFile
 from stored_pages import corrupt_page, read_slot, seen_in, slots_of, write_slot
 
+pytestmark = pytest.mark.slow
+
 
 def upload(bare: Bare, numbers: range, size: int | None = None) -> None:
     """Sends pages as the first part of a large transaction, and commits it if there is a size."""

@@ -23,6 +23,8 @@ from paxos.sql.startup.sitecustomize import FOLDER, VARIABLE
 from sql_nodes import environment
 from sql_site import LONG_TURN_SECONDS, Site
 
+pytestmark = pytest.mark.slow
+
 Redirect = Callable[..., Path]
 
 

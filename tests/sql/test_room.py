@@ -16,6 +16,8 @@ from paxos.sql.protocol import PAGE_BYTES, ZEROS, WriteOutcome, following, pack
 from process_cluster import wait_until
 from sql_site import Site
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 
 

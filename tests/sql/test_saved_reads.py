@@ -19,6 +19,8 @@ from process_cluster import DEADLINE, wait_until
 from sql_nodes import SqlNodes
 from sql_site import Site, in_child
 
+pytestmark = pytest.mark.slow
+
 
 class Calls:
     """Notes the reads with which transactions begin."""

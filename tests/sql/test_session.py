@@ -24,6 +24,8 @@ from scraping import figure
 from sql_site import LONG_TURN_SECONDS, Site, in_child
 from stored_pages import corrupt_page, seen_in
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -35,6 +35,8 @@ from sql_nodes import SqlNodes
 from sql_site import Site, in_child
 from stored_pages import corrupt_page
 
+pytestmark = pytest.mark.slow
+
 USER, GROUP = 61001, 61002
 #: Only root can give files to any group.
 GID = GROUP if os.geteuid() == 0 else os.getegid()

@@ -9,6 +9,8 @@ from paxos.sql import Connection
 from paxos.sql.protocol import pack, pack_summary, summary_of
 from sql_site import Site
 
+pytestmark = pytest.mark.slow
+
 TABLES = """
     pragma foreign_keys = on;
     begin;

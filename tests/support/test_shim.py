@@ -12,6 +12,8 @@ import pytest
 
 import shim
 
+pytestmark = pytest.mark.slow
+
 
 class Box:
     """A directory under the shim. Python programs run in it and end by ``kill -9``."""

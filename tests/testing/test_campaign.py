@@ -24,6 +24,8 @@ from simulation.runner import Outcome, Plan, run, schedule_of, shrink
 from simulation.workload import Probe, Registers, Workload
 from sources import TOP
 
+pytestmark = pytest.mark.slow
+
 # The checked build is many times slower.
 CHECKED = bool(os.environ.get("PAXOS_DEBUG"))
 

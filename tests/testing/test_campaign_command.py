@@ -22,6 +22,8 @@ from simulation.command_line import parse_faults, parse_seeds
 from simulation.runner import Outcome, Plan
 from sources import TOP
 
+pytestmark = pytest.mark.slow
+
 
 def sim(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, str, str]:
     status = run(arguments, command_line.command)

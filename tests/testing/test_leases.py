@@ -15,6 +15,8 @@ from simulation.leases import DRIFT_PPM, Leases, lease_of
 from simulation.runner import Plan, run, schedule_of
 from simulation.workload import Registers
 
+pytestmark = pytest.mark.slow
+
 
 def leased(cluster: Cluster, seconds: float = 2.0) -> None:
     """Gives the leader a lease."""

@@ -6,6 +6,8 @@ import pytest
 
 from many_groups import ManyGroups
 
+pytestmark = pytest.mark.slow
+
 
 def play(seeds: range, seconds: int) -> Counter[str]:
     total: Counter[str] = Counter()

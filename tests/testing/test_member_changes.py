@@ -6,6 +6,8 @@ from marks import long_cases
 from paxos.testing.faults import GROUPS
 from simulation.runner import Outcome, Plan, run
 
+pytestmark = pytest.mark.slow
+
 
 def lives(plan: Plan, first: int, count: int) -> Outcome:
     total = Outcome()

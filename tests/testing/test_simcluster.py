@@ -20,6 +20,8 @@ from paxos.testing.simcluster import schedule_for
 from ports import free_ports
 from user_machines import Counter
 
+pytestmark = pytest.mark.slow
+
 MakeSimCluster = Callable[..., SimCluster]
 
 

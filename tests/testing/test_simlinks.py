@@ -17,6 +17,8 @@ from simulation.sites import has_links
 from simulation.traffic import Loop, Meter, check_burst
 from simulation.workload import Registers
 
+pytestmark = pytest.mark.slow
+
 
 async def seconds_of_a_write(sim: SimCluster, size: int) -> float:
     await sim.sleep(3)

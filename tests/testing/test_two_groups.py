@@ -12,6 +12,8 @@ from model_checking._sim_access import is_sealed
 from model_checking.bare_nodes import Nodes
 from paxos.group.members.member_table import LEAVING, MembershipTable
 
+pytestmark = pytest.mark.slow
+
 PREPARE = 18
 
 

@@ -11,6 +11,8 @@ import paxos
 from paxos.group.system.records import WriteSet
 from paxos.testing import Diverged, SimCluster, SimulationFailed, Violation, check_determinism, simulate
 
+pytestmark = pytest.mark.slow
+
 
 class Orders(paxos.Replicated):
     ids: paxos.Table[int, UUID]

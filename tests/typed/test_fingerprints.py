@@ -10,12 +10,15 @@ from hashlib import blake2b, sha256
 from typing import Any, NamedTuple
 
 import pydantic
+import pytest
 
 import paxos
 from paxos.machine._calls import key_checksum
 from paxos.machine.calls import fingerprints
 from paxos.testing import SimCluster, simulate
 from releases import named
+
+pytestmark = pytest.mark.slow
 
 
 def hashed(data: bytes) -> bytes:

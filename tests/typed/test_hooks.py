@@ -10,6 +10,8 @@ from paxos.machine.statemachine import make_machines
 from paxos.recipes import Dict, Outbox
 from typed_commands import Bank
 
+pytestmark = pytest.mark.slow
+
 HOOKS = [
     "validate", "emit", "local_status", "wake", "wake_at", "close_files", "commit_instance", "marks", "stored_bytes",
 ]  # fmt: skip

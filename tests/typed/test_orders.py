@@ -8,6 +8,8 @@ import pytest
 import paxos
 from lone_leader import LoneLeader
 
+pytestmark = pytest.mark.slow
+
 
 class OldTrail(paxos.Replicated):
     emits = str

@@ -16,6 +16,8 @@ from nodes import DEADLINE, Journal, book, cluster
 from paxos.testing import SimCluster, simulate
 from typed_commands import Bank, Entry, Poor, VeryPoor
 
+pytestmark = pytest.mark.slow
+
 
 def applied(machine: paxos.Replicated, call: paxos.Command[Any]) -> Any:
     return call.method.result(machine.apply_batch(0, [call.data])[0])

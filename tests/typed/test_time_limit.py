@@ -22,6 +22,8 @@ from paxos.typed.bookkeeping import limit_calls
 from paxos.typed.tables._transaction import TRANSACTIONS, store_of
 from tests.support.nodes import cluster, free_port, story
 
+pytestmark = pytest.mark.slow
+
 
 @dataclasses.dataclass
 class Order:

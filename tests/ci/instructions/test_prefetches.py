@@ -7,7 +7,11 @@ import re
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from mutation.mutating import PACKAGE, SUFFIX, extent, without_comments
+
+pytestmark = pytest.mark.slow
 
 INSTRUCTION = re.compile(r"\t(prefetch\w*|prfu?m)\s")  # x86 and ARM
 

@@ -29,6 +29,8 @@ from ports import on_free_ports
 from process_cluster import TOP
 from sql_nodes import environment
 
+pytestmark = pytest.mark.slow
+
 PAGE = (TOP / "docs/how-to/bytes.md").read_text()
 
 

@@ -31,6 +31,8 @@ from paxos.remote.metrics import catalog
 from paxos.testing.plugin import sim_cluster
 from sources import TOP
 
+pytestmark = pytest.mark.slow
+
 RUN = {"python", "py", "sh", "bash", "shell", "console"}
 LIMIT = 120  # seconds for one block; a block that hangs is a failure
 # Examples that measure or search do so for a shorter time here.

@@ -23,6 +23,8 @@ from ports import free_port, on_free_ports
 from scraping import get
 from sources import TOP
 
+pytestmark = pytest.mark.slow
+
 PAGE = "docs/how-to/fastapi.md"
 _, ACCOUNTS, APP, DEVELOP, SIGN_UP, TESTS, PRODUCTION = (each.code for each in parse((TOP / PAGE).read_text(), PAGE))
 TUTORIAL, RUN = "docs/tutorial.md", "docs/how-to/run.md"

@@ -13,6 +13,8 @@ from nodes import merged
 from paxos.group.checkpoints.progress import STALL_SECONDS
 from paxos.testing.simbackground import hang_while
 
+pytestmark = pytest.mark.slow
+
 #: The methods that hang now, each with the class of its state machine.
 HANGING: set[tuple[type, str]] = set()
 LONG = pytest.mark.long

@@ -14,6 +14,8 @@ from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.testing import SimCluster
 from paxos.typed.tables.stored import read_state
 
+pytestmark = pytest.mark.slow
+
 
 class Shop(paxos.Replicated):
     rows: paxos.Table[int, bytes]

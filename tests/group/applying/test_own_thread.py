@@ -21,6 +21,8 @@ from paxos.native.engine.engine_events import Chosen
 from scripted_engine import Script, chosen, drain
 from scripted_engine import group as scripted_group
 
+pytestmark = pytest.mark.slow
+
 
 class Plain(paxos.StateMachine):
     """Keeps the values, and says how many there are."""

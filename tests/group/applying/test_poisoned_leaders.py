@@ -13,6 +13,8 @@ from marks import long_cases
 from paxos.node.status.overview import take_overview
 from paxos.recipes import Dict
 
+pytestmark = pytest.mark.slow
+
 #: The classes call this with the name of each place that they pass.
 meet = Mock()
 

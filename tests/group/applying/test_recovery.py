@@ -19,6 +19,8 @@ from paxos.group.tasks.background import Threads
 from paxos.group.tasks.messages import AskOffer, Piece
 from support.alarm_causes import causes
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,6 +14,8 @@ from paxos.testing import SimCluster
 from support.alarm_causes import causes
 from support.failing import Bug, Failing, Fussy, Sum, ThreadFussy, knowing, no_machine
 
+pytestmark = pytest.mark.slow
+
 #: The first group, a named group, and a named group on its own thread.
 GROUPS = pytest.mark.parametrize(("name", "code"), [("", Fussy), ("g", Fussy), ("g", ThreadFussy)])
 

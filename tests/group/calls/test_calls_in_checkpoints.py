@@ -6,6 +6,8 @@ import pytest
 
 from support.failing import Failing, Sum
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("name", ["", "g"])
 @pytest.mark.parametrize("first_call", [True, False])

@@ -14,6 +14,8 @@ import paxos
 from marks import long_cases
 from paxos.testing import SimCluster
 
+pytestmark = pytest.mark.slow
+
 
 class Tally(paxos.StateMachine):
     def __init__(self) -> None:

@@ -27,6 +27,8 @@ from paxos.native.engine.engine_events import UNKNOWN_CODE, Chosen, ChunkFailed
 from scripted_engine import Script, drain, group
 from simulation.runner import Plan, run
 
+pytestmark = pytest.mark.slow
+
 LONG = bytes(range(65, 91)) * 4
 
 

@@ -15,6 +15,8 @@ from paxos.group.calls.slow_calls import PARTS, SlowCall, Slowness
 from paxos.node.status.overview import take_overview
 from paxos.testing import SimCluster
 
+pytestmark = pytest.mark.slow
+
 DELAY = 0.25
 NS = int(DELAY * 1e9)
 #: Lets time pass at the node that the test watches.

@@ -12,6 +12,8 @@ import pytest
 import paxos
 from nodes import DEADLINE, PATIENT, Journal, book
 
+pytestmark = pytest.mark.slow
+
 TOO_LONG = bytes(1 << 15)  # for a batch that has another value
 
 

@@ -16,6 +16,8 @@ from paxos.errors import ValueTooLarge
 from paxos.testing import SimCluster
 from releases import named
 
+pytestmark = pytest.mark.slow
+
 LIMIT = 3 << 20
 Body = Callable[[Any], Awaitable[None]]
 

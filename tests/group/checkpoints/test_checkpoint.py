@@ -25,6 +25,8 @@ from paxos.group.checkpoints.progress import CopyMonitor
 from paxos.native.log._data_dir import DataDir
 from paxos.native.protocol._codec import checksum
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Iterator[DataDir]:

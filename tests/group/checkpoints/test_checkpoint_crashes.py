@@ -27,6 +27,8 @@ from paxos.errors import CorruptCheckpoint, StorageError
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.manifest import Manifest
 
+pytestmark = pytest.mark.slow
+
 OLD, NEW = 5, 9
 
 

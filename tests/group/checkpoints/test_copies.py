@@ -32,6 +32,8 @@ from paxos.testing import SimCluster
 from paxos.testing.simbackground import hang_while
 from process_cluster import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 class Gate:
     """Holds up the copies of a test, and notes what happens to them."""

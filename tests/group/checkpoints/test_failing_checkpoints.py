@@ -16,6 +16,8 @@ from paxos.errors import CheckpointFailed
 from paxos.group.checkpoints import checkpoint_manager as manager
 from paxos.group.checkpoints.progress import HANG_SECONDS, FailureAlarms, Progress
 
+pytestmark = pytest.mark.slow
+
 
 class Unwilling(machines.Journal):
     """Its snapshot always fails."""

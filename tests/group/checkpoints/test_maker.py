@@ -20,6 +20,8 @@ from paxos.group.checkpoints.maker import SMALL_IN_MEMORY_BYTES, Maker
 from paxos.group.checkpoints.snapshot import Writing
 from support.failing import Sum
 
+pytestmark = pytest.mark.slow
+
 
 @dataclass(slots=True)
 class Slotted:

@@ -40,6 +40,8 @@ from paxos.native.log._log_tail import LogReader
 from paxos.syscalls import PORTABLE
 from ports import free_port
 
+pytestmark = pytest.mark.slow
+
 DEADLINE = 60.0
 
 

@@ -10,6 +10,8 @@ import pytest
 from failing import LARGE, Failing, Sum
 from paxos.group.checkpoints.unapplied import Unapplied
 
+pytestmark = pytest.mark.slow
+
 
 def no_room(*_: object, **__: object) -> None:
     raise OSError(errno.ENOSPC, "No space left on device")

@@ -7,6 +7,8 @@ import pytest
 import paxos
 from paxos.testing import SimCluster
 
+pytestmark = pytest.mark.slow
+
 PASS: list[Callable[[float], object]] = []
 
 

@@ -9,6 +9,8 @@ import pytest
 from marks import long_cases
 from nodes import book
 
+pytestmark = pytest.mark.slow
+
 RULES = """
 import paxos
 class Bank(paxos.StateMachine):

@@ -29,6 +29,8 @@ from recycled import SEGMENT_BYTES, Recycled
 from simulation.workload import Registers, Workload
 from virtual_time import VirtualTime
 
+pytestmark = pytest.mark.slow
+
 ACCEPT = 6
 
 

@@ -33,6 +33,8 @@ from paxos.group.tasks.runner import Task
 from paxos.native.log._data_dir import DataDir
 from virtual_time import SECOND, VirtualTime
 
+pytestmark = pytest.mark.slow
+
 CLUSTER_TOKEN = bytes(range(16))
 
 

@@ -18,6 +18,8 @@ from paxos.machine.statemachine import restore_whole
 from paxos.testing import check_determinism
 from process_cluster import wait_until
 
+pytestmark = pytest.mark.slow
+
 ROWS = [b"a", b"b", b"c"]
 
 

@@ -29,6 +29,8 @@ from paxos.node.maintenance import Maintenance
 from paxos.offline import Recovery, make_cluster
 from paxos.offline.log_records import batch_value
 
+pytestmark = pytest.mark.slow
+
 
 class Fee(Sum):
     """Has other rules than Sum."""

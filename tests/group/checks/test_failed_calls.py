@@ -20,6 +20,8 @@ from paxos.group.system.records import WriteSet
 from paxos.recipes import Dict
 from paxos.testing import SimCluster, Violation
 
+pytestmark = pytest.mark.slow
+
 lacking = Mock(return_value="")
 
 

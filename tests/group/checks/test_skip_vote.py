@@ -12,6 +12,8 @@ from nodes import DEADLINE, Cluster, book, until
 from paxos.alarm import Alarm
 from paxos.offline import Recovery, make_cluster
 
+pytestmark = pytest.mark.slow
+
 POISON = b"poison"
 
 

@@ -15,6 +15,8 @@ from paxos.group.checks.skip_vote import SkipVote
 from paxos.testing.cluster import Cluster, SimReplica
 from simulation.callback import Callback
 
+pytestmark = pytest.mark.slow
+
 POISON = b"poison"
 
 

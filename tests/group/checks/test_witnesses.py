@@ -12,6 +12,8 @@ import paxos
 from failing import POISON, Failing, Sum
 from marks import long_cases
 
+pytestmark = pytest.mark.slow
+
 
 class Bytes(Sum):
     def __init__(self, host: Callable[[int], object] = int) -> None:

@@ -15,6 +15,8 @@ from emitting import Crier, cursor_of, everywhere, handles, name_at, simulated, 
 from nodes import DEADLINE, book
 from paxos.testing import SimCluster
 
+pytestmark = pytest.mark.slow
+
 
 class ThreadCrier(Crier):
     own_thread = True

@@ -15,6 +15,8 @@ import paxos
 from emitting import Board, Said, everywhere, handles, numbers, simulated, taken
 from paxos.testing import SimCluster
 
+pytestmark = pytest.mark.slow
+
 
 class Colour(enum.StrEnum):
     RED = "red"

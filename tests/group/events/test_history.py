@@ -33,6 +33,8 @@ from paxos.typed.tables.changes import Changes
 from paxos.typed.tables.names import names_of
 from releases import named, roll
 
+pytestmark = pytest.mark.slow
+
 
 def at_node(sim: SimCluster, node: int, where: str) -> paxos.Group:
     return sim.node(node).group("g") if name_at(where) else sim.node(node)

@@ -17,6 +17,8 @@ from paxos.remote.server import budgets
 from paxos.remote.server import events as publishing
 from paxos.testing import SimCluster
 
+pytestmark = pytest.mark.slow
+
 
 def send(client: paxos.Client, request: Request | bytes, group: str = "") -> asyncio.Future[bytes]:
     done = asyncio.get_running_loop().create_future()

@@ -23,6 +23,8 @@ from paxos.machine.topics import Unfit
 from paxos.typed.declarations import rules_of
 from paxos.typed.events import encoded
 
+pytestmark = pytest.mark.slow
+
 ORIGIN = origin_of("g", 1)
 
 

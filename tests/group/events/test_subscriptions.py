@@ -32,6 +32,8 @@ from paxos.group.events.feed import FEED_BYTES, Feed, size_of
 from paxos.group.events.publisher import Publisher
 from paxos.testing import SimCluster
 
+pytestmark = pytest.mark.slow
+
 
 def publisher(sim: SimCluster, node: int, name: str = "") -> Publisher:
     groups = sim.node(node)._runtime.groups

@@ -20,6 +20,8 @@ from paxos.metrics import Collector
 from process_cluster import wait_until
 from sources import TOP
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def address() -> str:

@@ -7,6 +7,8 @@ import pytest
 import paxos
 from support.failing import Failing, Fussy, Sum, ThreadFussy, no_machine
 
+pytestmark = pytest.mark.slow
+
 
 def leaders(sim: Failing, group: int) -> set[int]:
     """Returns the leaders that the running nodes know. 0 stands for no leader."""

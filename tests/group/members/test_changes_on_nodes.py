@@ -19,6 +19,8 @@ from paxos.kv import KvStateMachine
 from ports import free_port
 from process_cluster import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 def story(test: Any) -> Any:
     """Runs an asynchronous test within the time limit of ``run``."""

@@ -17,6 +17,8 @@ from paxos.group.tasks.messages import ChangeDenied, ChangeDone, RequestChange, 
 from paxos.native.engine.engine_events import MembershipChanged, PeerMessage
 from scripted_engine import MEMBERS, OutsiderEngine, drain, group
 
+pytestmark = pytest.mark.slow
+
 Future = concurrent.futures.Future
 ADD = MembershipChange(ChangeKind.ADD, 9, address="h:9")
 

@@ -20,6 +20,8 @@ from paxos.remote.rpc.replies import NAME
 from paxos.testing import SimCluster, simulate
 from ports import free_port
 
+pytestmark = pytest.mark.slow
+
 APPLIED = "applied"
 
 

@@ -14,6 +14,8 @@ from paxos.group.checkpoints import maker
 from paxos.testing import check_determinism
 from user_machines import Numbered
 
+pytestmark = pytest.mark.slow
+
 
 class NumberedOnThread(Numbered):
     own_thread = True

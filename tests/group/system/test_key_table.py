@@ -15,6 +15,8 @@ from paxos.group.system.key_table import KeyTable
 from paxos.group.system.records import AbandonKey, KeyedCalls
 from paxos.machine._calls import key_checksum
 
+pytestmark = pytest.mark.slow
+
 SAME = bytes(16)
 
 

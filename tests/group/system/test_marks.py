@@ -32,6 +32,8 @@ from process_cluster import wait_until
 from simulation.wrongwriter import substitute
 from support.alarm_causes import causes
 
+pytestmark = pytest.mark.slow
+
 WAIT = 60.0
 
 

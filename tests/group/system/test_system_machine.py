@@ -18,6 +18,8 @@ from paxos.group.system.system_machine import SystemMachine
 from paxos.machine.statemachine import FIRST_RESERVED_ID, make_machines
 from paxos.native.log._data_dir import DataDir
 
+pytestmark = pytest.mark.slow
+
 FOREVER = 1 << 40
 Runs = list[tuple[int, list[bytes]]]
 

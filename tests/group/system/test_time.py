@@ -20,6 +20,8 @@ from paxos.testing import SimCluster, simulate
 from paxos.testing.cluster import EPOCH_NS
 from support.alarm_causes import causes
 
+pytestmark = pytest.mark.slow
+
 
 class Timer(paxos.Replicated):
     times: tuple[float, ...] = ()

@@ -2,9 +2,13 @@
 
 import random
 
+import pytest
+
 from paxos.group.system.records import Stamp
 from paxos.machine.context import Context
 from paxos.native.engine._timeline import Timeline
+
+pytestmark = pytest.mark.slow
 
 SECOND = 10**9
 

@@ -18,6 +18,8 @@ from nodes import DEADLINE, Journal, book, cluster, merged
 from paxos.group.calls.proposals import LATE_NS
 from scripted_engine import Script, drain, group
 
+pytestmark = pytest.mark.slow
+
 SMALL: dict[str, Any] = {"tuning": paxos.Tuning(segment_bytes=5 << 18), "max_value": 1 << 20}
 
 

@@ -4,8 +4,12 @@ import asyncio
 from itertools import pairwise, product
 from typing import Any
 
+import pytest
+
 from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown, Overloaded, PartialOutcome
 from paxos.group.tasks.completion import BatchRefused, cuts, in_batches
+
+pytestmark = pytest.mark.slow
 
 
 def test_each_batch_is_as_long_as_the_limits_allow() -> None:

@@ -30,6 +30,8 @@ from paxos.group.tasks.peers import Peers
 from sources import TOP
 from virtual_time import SECOND, VirtualTime
 
+pytestmark = pytest.mark.slow
+
 QUESTION = AskPiece(7, 1, 2)
 EXAMPLES = (
     Piece(QUESTION, b"data"),

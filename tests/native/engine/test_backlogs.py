@@ -5,8 +5,12 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 from unittest.mock import patch
 
+import pytest
+
 from nodes import Journal
 from paxos.testing import SimCluster
+
+pytestmark = pytest.mark.slow
 
 #: With more events than this in the queue, the news of a leader replaces the previous one.
 COALESCE = 4096

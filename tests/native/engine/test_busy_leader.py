@@ -22,6 +22,8 @@ from paxos.node.cluster.balancer import Balancer
 from paxos.testing import SimCluster
 from process_cluster import wait_until
 
+pytestmark = pytest.mark.slow
+
 MS = 10**6
 
 

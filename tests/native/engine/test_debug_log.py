@@ -12,6 +12,8 @@ from paxos.native.engine.engine_events import LogMessage
 from process_cluster import MakeCluster, Node, wait_until
 from raw_peer import cluster_token, connect, frame, hello, incarnation
 
+pytestmark = pytest.mark.slow
+
 PREVOTE = 16
 
 

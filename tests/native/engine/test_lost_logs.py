@@ -30,6 +30,8 @@ from simulation.contradictory_logs import contradict
 from support.alarm_causes import causes
 from virtual_time import VirtualTime
 
+pytestmark = pytest.mark.slow
+
 BOOTSTRAP = 3  # the frame with which the first node asks the others to store the bootstrap record
 
 

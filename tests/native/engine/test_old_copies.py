@@ -25,6 +25,8 @@ from simulation.workload import Registers
 from sources import TOP
 from virtual_time import raise_it
 
+pytestmark = pytest.mark.slow
+
 
 def write(cluster: Cluster, word: bytes) -> None:
     done = Callback(failed=raise_it)

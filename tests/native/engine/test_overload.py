@@ -19,6 +19,8 @@ from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica
 from paxos.testing.simlinks import Link
 from simulation.workload import Registers
 
+pytestmark = pytest.mark.slow
+
 MAX_WAIT = 200 * MS
 
 

@@ -11,6 +11,8 @@ from paxos.errors import StorageError
 from paxos.native.log._segments import LogStore
 from spares import DEADLINE, wait_for_spares
 
+pytestmark = pytest.mark.slow
+
 SIZE = 2 << 20
 ACCEPT = 6
 LONG = b"v" * 200_000

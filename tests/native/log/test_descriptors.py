@@ -12,6 +12,8 @@ from paxos.errors import StorageError
 from paxos.native.log._segments import LogStore
 from spares import wait_for_spares
 
+pytestmark = pytest.mark.slow
+
 ACCEPT = 6
 SEGMENT = 1 << 16
 DEADLINE = 20.0

@@ -8,6 +8,8 @@ from log_layout import BLOCK_BYTES, Layout
 from paxos.errors import StorageError
 from paxos.native.log._segments import LogStore
 
+pytestmark = pytest.mark.slow
+
 ACCEPT = 6
 SIZE = 1 << 16
 

@@ -14,6 +14,8 @@ from nodes import DEADLINE, Cluster, run
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.native.engine.engine_events import Chosen
 
+pytestmark = pytest.mark.slow
+
 
 def begin(path: Path, instance: int) -> None:
     """Writes the directories of three nodes. They have a checkpoint of all instances below this one, and no others."""

@@ -15,7 +15,7 @@ from ports import free_port
 from process_cluster import wait_until
 from worker import Worker
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 SEGMENT = 1 << 17
 VALUE = 8000

@@ -15,6 +15,8 @@ from paxos.testing.cluster import SECOND, Cluster, SimReplica
 from simulated_disk import ACCEPT, fill, work
 from simulation.workload import Registers
 
+pytestmark = pytest.mark.slow
+
 SIZE = 65536
 LARGE = 10000  # three blocks, which do not fit at the end of a segment
 

@@ -14,6 +14,8 @@ from paxos.native.engine.engine_events import Chosen
 from paxos.native.log._log_tail import LogReader
 from paxos.native.log._segments import LogStore
 
+pytestmark = pytest.mark.slow
+
 ACCEPT, LEARN, WATERMARK = frames.RECORD_ACCEPT, frames.RECORD_LEARN, frames.RECORD_WATERMARK
 SIZE = 65536
 RING = 1024

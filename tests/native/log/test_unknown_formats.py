@@ -17,6 +17,8 @@ from paxos.native.protocol._codec import checksum
 from paxos.offline import Recovery, verify
 from paxos.offline.stopped_node import StoppedNode
 
+pytestmark = pytest.mark.slow
+
 
 def step_version(path: Path, at: int, checked: int | None, step: int) -> None:
     """Changes the version at offset ``at``, and corrects the checksum of the bytes below ``checked``."""

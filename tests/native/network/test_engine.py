@@ -15,6 +15,8 @@ from paxos.errors import ConfigError, DirectoryInUse, NodeClosed, Overloaded, Va
 from paxos.native.engine.engine_events import Chosen, ClusterBootstrapped
 from paxos.native.network._engine import Engine
 
+pytestmark = pytest.mark.slow
+
 
 def test_three_nodes_bootstrap_a_cluster_and_deliver_the_same_values(make_engines: MakeEngines) -> None:
     c = make_engines()

@@ -9,6 +9,8 @@ import pytest
 from engines import Engines, MakeEngines
 from tcp_filters import forget, sockets
 
+pytestmark = pytest.mark.slow
+
 
 def ends(c: Engines, *nodes: int) -> Iterator[socket.socket]:
     """Yields both ends of each connection to the ports of these nodes."""

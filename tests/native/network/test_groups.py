@@ -14,6 +14,8 @@ from paxos.group.members.member_table import LEAVING, MembershipTable
 from paxos.native.engine.engine_events import PeerMessage
 from paxos.offline.stopped_node import StoppedNode
 
+pytestmark = pytest.mark.slow
+
 
 def started(make_engines: MakeEngines, *groups: int, **options: Any) -> Engines:
     c = make_engines(**options)

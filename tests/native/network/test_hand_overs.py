@@ -23,6 +23,8 @@ from paxos.native.network._engine import Engine
 from paxos.native.protocol._codec import checksum
 from raw_peer import cluster_token, connect, hello, incarnation
 
+pytestmark = pytest.mark.slow
+
 
 def started(make: MakeEngines, count: int, **options: int) -> tuple[Engines, int]:
     c = make(count, election_min_ns=1_500_000_000, election_max_ns=2_000_000_000, **options)

@@ -22,6 +22,8 @@ from paxos.errors import ValueTooLarge
 from paxos.testing import cluster as simulated
 from raw_peer import cluster_token, connect, hello, incarnation, refused, still_works, until_closed
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 SIZE = 4 * MIB
 MAX_FRAME = 8 * MIB

@@ -25,6 +25,8 @@ from paxos.native.network._engine import Engine
 from ports import free_ports
 from raw_peer import ANSWER_BYTES, HELLO, REFUSE, answering, connect, frame, hello, incarnation, until_closed
 
+pytestmark = pytest.mark.slow
+
 LEARNER, OBSERVER, LEAVING = 1, 2, 3
 UNKNOWN = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 

@@ -20,6 +20,8 @@ from paxos.offline.authority import Authority
 from paxos.recipes import Dict
 from ports import free_port
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _in_a_new_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,6 +15,8 @@ from simulation.sites import MBIT
 from simulation.traffic import Loop, Meter
 from simulation.workload import Registers
 
+pytestmark = pytest.mark.slow
+
 type Sites = Callable[..., Cluster]
 THIN = Link(round_trip=0.04, rate=2 * MBIT)
 LARGE = 900_000

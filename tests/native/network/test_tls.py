@@ -33,6 +33,8 @@ from raw_peer import (
     until_closed,
 )
 
+pytestmark = pytest.mark.slow
+
 OLD, NEW = b"o" * 32, b"n" * 32
 
 

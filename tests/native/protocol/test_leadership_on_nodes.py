@@ -13,6 +13,8 @@ from handles import leads
 from nodes import DEADLINE, Journal, book, cluster, leader_of, story, until
 from process_cluster import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 async def known(nodes: dict[int, paxos.Node], version: int) -> paxos.Leader:
     """Waits until all nodes know the same leader, under this version or a later one, and returns it."""

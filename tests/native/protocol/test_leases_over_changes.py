@@ -19,6 +19,8 @@ from simulation.callback import Callback
 from simulation.leases import DRIFT_PPM
 from simulation.workload import Registers
 
+pytestmark = pytest.mark.slow
+
 LEASE = 2.0
 HEARTBEAT = 24  # the leader asks for a lease with this frame
 

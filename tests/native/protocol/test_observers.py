@@ -8,6 +8,8 @@ import paxos
 from fleets import Fleet, run
 from nodes import DEADLINE, leader_of, until
 
+pytestmark = pytest.mark.slow
+
 
 def test_an_observer_gets_no_vote_until_it_is_promoted(tmp_path: Path) -> None:
     async def main() -> None:

@@ -17,6 +17,8 @@ from paxos.errors import PaxosError
 from paxos.testing.cluster import MS, SECOND, Cluster, SimReplica
 from simulation.workload import Registers
 
+pytestmark = pytest.mark.slow
+
 ELECTION_TIMEOUT = 300 * MS  # the default
 Cut = Callable[[Cluster, SimReplica, list[SimReplica]], None]
 

@@ -25,6 +25,8 @@ from simulation.callback import Callback
 from simulation.runner import Outcome, Plan, run
 from simulation.workload import Registers
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     ("workload", "spares", "seeds"),

@@ -10,6 +10,8 @@ from paxos.node.archive.archive_format import Archive, Saved
 from paxos.offline.backups.archive_catalog import choose_cluster, has_cluster, list_archive
 from paxos.testing.simarchive import SimStore
 
+pytestmark = pytest.mark.slow
+
 OLD, NEW = "0" * 16, "1" * 16
 VOLUME, CHECKPOINT = f"{1:012x}-{2:016x}", "0-1-2-3-4-5-6-7-8"
 OBJECTS = [

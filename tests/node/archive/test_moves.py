@@ -13,6 +13,8 @@ from paxos.node.archive.uploaders import DECLINED_NS
 from paxos.node.status.overview import take_overview
 from paxos.offline import restore
 
+pytestmark = pytest.mark.slow
+
 
 async def separate(sim: Archiving, *nodes: int, archive: bool = True) -> None:
     """Gives each node its own folder under the same URL, or no archive."""

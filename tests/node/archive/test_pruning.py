@@ -11,6 +11,8 @@ from paxos.offline.backups.archive_catalog import Catalog, list_archive
 from paxos.offline.stopped_node import silent
 from paxos.testing.simarchive import SimStore
 
+pytestmark = pytest.mark.slow
+
 WINDOW = 28
 
 

@@ -11,6 +11,8 @@ from paxos.node.archive.backlog import Coverage
 from paxos.offline import restore
 from paxos.offline.backups.archive_catalog import list_archive
 
+pytestmark = pytest.mark.slow
+
 WINDOW, DAY = 28, 86400
 
 

@@ -19,6 +19,8 @@ from paxos.offline.replay import StoredGroup
 from paxos.offline.stopped_node import StoppedNode
 from paxos.offline.write_set_history import logged_calls
 
+pytestmark = pytest.mark.slow
+
 
 def states(made: NewCluster, factory: Any = Notes) -> dict[str, list[Any]]:
     found = {}

@@ -22,6 +22,8 @@ from paxos.offline.replay import StoredGroup
 from paxos.offline.stopped_node import StoppedNode
 from simulation.brought_back import call
 
+pytestmark = pytest.mark.slow
+
 
 def objects_of(sim: Archiving) -> ClusterArchive:
     return ClusterArchive(sim.archive, *sim.archive.clusters())

@@ -23,6 +23,8 @@ from paxos.offline.backups.archive_catalog import list_archive
 from paxos.offline.backups.archive_reader import HistoryLimit, group_in_archive
 from paxos.testing.simarchive import SimStore
 
+pytestmark = pytest.mark.slow
+
 SMALL_LOG = {"log_budget": 1 << 20, "tuning": paxos.Tuning(segment_bytes=1 << 16)}
 
 

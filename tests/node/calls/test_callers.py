@@ -28,6 +28,8 @@ from paxos.remote.rpc.replies import encode
 from paxos.testing import SimCluster, simulate
 from replies import change_replies
 
+pytestmark = pytest.mark.slow
+
 SECOND = 10**9
 
 

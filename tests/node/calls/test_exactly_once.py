@@ -17,6 +17,8 @@ from paxos.machine.statemachine import FIRST_RESERVED_ID
 from paxos.node.calls.keyed import HEAD_BYTES
 from paxos.testing import SimCluster
 
+pytestmark = pytest.mark.slow
+
 
 class Counted(mirror_machines.Counted):
     """The same state machine, with its instances kept for the test."""

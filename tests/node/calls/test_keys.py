@@ -23,6 +23,8 @@ from paxos.testing import SimCluster, simulate
 from replies import change_replies
 from support.alarm_causes import causes
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.long
 @simulate(Bank, seeds=10, tuning=paxos.Tuning(checkpoint_instances=30))

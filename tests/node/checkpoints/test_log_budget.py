@@ -20,6 +20,8 @@ from paxos.node.checkpoints.checkpoint_scheduler import MOST_MIRRORS
 from paxos.node.checkpoints.log_budget import LogBudget
 from paxos.testing.simbackground import SimMaker, hang_while
 
+pytestmark = pytest.mark.slow
+
 
 class Unsavable(Sum):
     """Cannot make a snapshot while its sum is odd."""

@@ -10,6 +10,8 @@ from paxos.testing.cluster import Cluster
 from simulated_disk import work
 from simulation.workload import Registers
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:

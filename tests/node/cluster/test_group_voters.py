@@ -17,6 +17,8 @@ from paxos.node.status.node_statistics import take_snapshot
 from paxos.testing import SimCluster
 from user_machines import Account
 
+pytestmark = pytest.mark.slow
+
 
 class Sim(SimCluster):
     """The ``first`` nodes bootstrap the cluster. The others are down until the test starts them."""

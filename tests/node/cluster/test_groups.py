@@ -21,6 +21,8 @@ from paxos.offline import Recovery, restore
 from paxos.offline.log_records import value_checksum
 from support.alarm_causes import causes
 
+pytestmark = pytest.mark.slow
+
 KINDS: dict[str, Any] = {"sum": Sum, "journal": Journal}
 
 

@@ -12,6 +12,8 @@ from paxos.testing.cluster import Cluster
 from simulation.callback import Callback
 from simulation.workload import Registers
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:

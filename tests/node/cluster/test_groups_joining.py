@@ -13,6 +13,8 @@ from paxos.testing.cluster import Cluster
 from simulation.callback import Callback
 from simulation.workload import Registers
 
+pytestmark = pytest.mark.slow
+
 GROUP = 1
 
 

@@ -21,6 +21,8 @@ from simulation.callback import Callback
 from simulation.runner import Outcome, Plan, run
 from simulation.workload import Registers
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.long
 @pytest.mark.parametrize(("first", "seeds"), [(0, 4), *nightly((100, 150))])

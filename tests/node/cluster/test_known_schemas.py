@@ -32,6 +32,8 @@ from releases import roll
 from support.alarm_causes import causes
 from support.failing import Failing
 
+pytestmark = pytest.mark.slow
+
 #: A group without its code raises the first alarm if it meets values of another sort, and otherwise the second.
 STOPS = {"unknown-version", "schema-differs"}
 

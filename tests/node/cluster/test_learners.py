@@ -15,6 +15,8 @@ from paxos.group.tasks.messages import AskPromotion
 from paxos.node.cluster.learners import Learners
 from virtual_time import VirtualTime
 
+pytestmark = pytest.mark.slow
+
 
 def play(story: Callable[[Failing], Awaitable[None]], code: Any, voters: list[int], nodes: int) -> None:
     async def whole() -> None:

@@ -24,6 +24,8 @@ from paxos.offline.stopped_node import StoppedNode
 from paxos.offline.verify import verify
 from paxos.testing import Link
 
+pytestmark = pytest.mark.slow
+
 
 class Moving(Failing):
     """The group "shop" has the id 1."""

@@ -23,6 +23,8 @@ from paxos.testing import SimCluster
 from ports import free_ports
 from user_machines import Account
 
+pytestmark = pytest.mark.slow
+
 
 class ThreadSum(Sum):
     own_thread = True

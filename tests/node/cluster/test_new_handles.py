@@ -14,6 +14,8 @@ from paxos.group.life_cycle.group_state import StateChange
 from paxos.remote.client import link
 from paxos.testing import SimCluster
 
+pytestmark = pytest.mark.slow
+
 
 class Witness(paxos.Replicated):
     """Answers with its epoch, which tells the groups of one name apart."""

@@ -24,6 +24,8 @@ from paxos.offline.recovery.new_cluster import renewed_groups
 from paxos.testing import SimCluster
 from user_machines import Account
 
+pytestmark = pytest.mark.slow
+
 
 class Local(Account):
     _paxos_on_all_nodes = True

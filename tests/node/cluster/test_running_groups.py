@@ -23,6 +23,8 @@ from paxos.native.engine.engine_events import ClusterBootstrapped, LeaderChanged
 from paxos.node.node_runtime import NodeRuntime
 from scripted_engine import Script, node
 
+pytestmark = pytest.mark.slow
+
 
 class Other(Script):
     """The engine of a node whose log already has group 7."""

@@ -22,6 +22,8 @@ from paxos.testing.cluster import MS, Cluster
 from simulation.callback import Callback
 from simulation.workload import Registers
 
+pytestmark = pytest.mark.slow
+
 
 def cluster_of(**options: Any) -> contextlib.closing[Cluster]:
     kinds = {"registers": lambda node, before: Registers()}

@@ -8,6 +8,8 @@ import paxos
 from paxos.node.cluster.versions import Versions
 from support.failing import Failing, Sum, knowing
 
+pytestmark = pytest.mark.slow
+
 
 def test_an_upgrade_raises_what_has_become_possible_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
     """Rule 38. The last node gets the new code for the first group while the call raises the version of a kind."""

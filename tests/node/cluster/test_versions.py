@@ -20,6 +20,8 @@ from paxos.testing import SimCluster, simulate
 from support.alarm_causes import causes
 from support.failing import Sum
 
+pytestmark = pytest.mark.slow
+
 
 class FeeSum(Sum):
     """A state machine of bytes numbers its versions itself. In version 2, each value costs 1."""

@@ -18,6 +18,8 @@ from paxos.node.status.overview import Overview, take_overview
 from paxos.testing import SimCluster, simulate
 from support.failing import knowing
 
+pytestmark = pytest.mark.slow
+
 
 class Quiet(paxos.StateMachine):
     warning: str | None = None

@@ -27,6 +27,8 @@ from paxos.offline import restore, verify_backup
 from paxos.offline.backups.backup_reader import group_in_backup
 from paxos.testing import SimCluster
 
+pytestmark = pytest.mark.slow
+
 
 class Listed(Counted):
     def read(self, query: object) -> list[bytes]:

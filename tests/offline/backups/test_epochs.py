@@ -16,6 +16,8 @@ from paxos.recipes import Dict, Lock, Queue, run_on_leader
 from paxos.testing import SimCluster
 from ports import free_port
 
+pytestmark = pytest.mark.slow
+
 LIMIT = 60.0
 
 

@@ -29,6 +29,8 @@ from paxos.offline.stopped_node import StoppedNode
 from process_cluster import wait_until
 from sql_nodes import SqlNodes
 
+pytestmark = pytest.mark.slow
+
 KINDS: dict[str, Any] = {"bank": Bank, "files": Table, "redis": KvStateMachine, "bare": Bare}
 
 

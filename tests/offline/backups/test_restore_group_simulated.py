@@ -21,6 +21,8 @@ from paxos.offline.replay import GroupSource
 from paxos.testing import SimCluster
 from simulation.brought_back import call, newest_checkpoint
 
+pytestmark = pytest.mark.slow
+
 STEPS = ["BEGINRESTORE", "SEEDMANIFEST", "SEEDPIECE", "ENDRESTORE"]
 
 

@@ -30,6 +30,8 @@ from ports import free_port
 from process_cluster import DEADLINE, Load, MakeCluster
 from sources import TOP
 
+pytestmark = pytest.mark.slow
+
 OPTIONS: dict[str, Any] = {
     "tuning": paxos.Tuning(segment_bytes=1 << 18, batch_bytes=1 << 16),
     "max_value": 1 << 16,

@@ -22,6 +22,8 @@ from paxos.offline import Recovery, make_cluster, restore
 from paxos.offline.log_records import ballot_bytes, base_bytes, batch_value, incarnation_text, learn_bytes
 from paxos.offline.stopped_node import StoppedNode
 
+pytestmark = pytest.mark.slow
+
 OPTIONS: dict[str, Any] = {
     "kinds": {"journal": Journal},
     "mirror": False,

@@ -17,6 +17,8 @@ from marks import long_cases
 from paxos.offline import Recovery, make_cluster
 from paxos.offline.stopped_node import StoppedNode
 
+pytestmark = pytest.mark.slow
+
 PARTS = 4
 SEEDS = int(os.environ.get("PAXOS_RECOVER_SEEDS", "160"))
 

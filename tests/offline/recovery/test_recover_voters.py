@@ -14,6 +14,8 @@ from paxos.cli import main
 from paxos.offline.log_records import membership_fields
 from paxos.offline.stopped_node import StoppedNode
 
+pytestmark = pytest.mark.slow
+
 
 def corrupt_end(log: OldLog) -> None:
     """Closes a log with corruption at its end. All records before the corruption can be used."""

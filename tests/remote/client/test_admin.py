@@ -26,7 +26,7 @@ from paxos.remote.rpc.replies import encode
 from paxos.remote.rpc.rights import ANY_USER
 from sources import TOP
 
-pytestmark = pytest.mark.usefixtures("patient_clients")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patient_clients")]
 
 MEMBERS = paxos.Members(3, (), False)
 CHANGES: list[Callable[[paxos.Client], Any]] = [

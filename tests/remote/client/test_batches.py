@@ -27,7 +27,7 @@ from paxos.testing import SimCluster
 from replies import change_replies
 from tills import Till
 
-pytestmark = pytest.mark.usefixtures("patient_clients")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patient_clients")]
 
 HOUR = 3600 * 10**9
 KEYS = pytest.mark.parametrize("keys", [False, True], ids=["no keys", "keys"])

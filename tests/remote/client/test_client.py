@@ -22,6 +22,8 @@ from paxos.group.tasks.completion import ThreadFuture
 from paxos.remote.rpc.replies import encode
 from paxos.remote.server._outbox import ReplyOutbox
 
+pytestmark = pytest.mark.slow
+
 
 class Overdrawn(Exception):
     pass

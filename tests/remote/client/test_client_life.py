@@ -21,6 +21,8 @@ from nodes import DEADLINE, book, until
 from paxos.recipes import Counter
 from ports import free_port
 
+pytestmark = pytest.mark.slow
+
 ADD, TOTAL = Counter.add("a", 1), Counter.total("a")
 
 

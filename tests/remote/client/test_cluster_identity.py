@@ -19,7 +19,7 @@ from paxos.recipes import Counter
 from paxos.remote.rpc.cluster_identity import Identity
 from paxos.status import id_of
 
-pytestmark = pytest.mark.usefixtures("patient_clients")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patient_clients")]
 
 ADD, TOTAL = Counter.add("paid", 1), Counter.total("paid")
 FOREIGN = "not known to be restored or recovered from the cluster"

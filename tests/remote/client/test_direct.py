@@ -27,6 +27,8 @@ from paxos.remote.rpc.replies import NAME, encode
 from ports import free_port
 from tests.support.two_releases import modules
 
+pytestmark = pytest.mark.slow
+
 CLOSED = encode(paxos.NodeClosed("closed"))
 
 

@@ -10,6 +10,8 @@ import pytest
 import paxos
 from paxos.testing import Link, SimCluster
 
+pytestmark = pytest.mark.slow
+
 THIN = Link(round_trip=0.6, rate=125_000)
 SIZE = 800_000  # these bytes need 6.4 seconds
 

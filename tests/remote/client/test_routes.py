@@ -20,6 +20,8 @@ from paxos.remote.rpc.rpcs import Place
 from paxos.testing import SimCluster
 from ports import free_port
 
+pytestmark = pytest.mark.slow
+
 
 class Till(Outbox[int]):
     emits = (int,)

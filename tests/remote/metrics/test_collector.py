@@ -19,6 +19,8 @@ from paxos.remote.metrics.health import MAX_LAG_INSTANCES, _is_awaited, _why_not
 from process_cluster import wait_until
 from scraping import figure
 
+pytestmark = pytest.mark.slow
+
 
 class Slow(paxos.StateMachine):
     """A value is the time in seconds that it takes to apply."""

@@ -25,6 +25,8 @@ from paxos.syscalls import PORTABLE
 from process_cluster import wait_until
 from scraping import figure, get
 
+pytestmark = pytest.mark.slow
+
 OK = (200, "ok\n")
 
 

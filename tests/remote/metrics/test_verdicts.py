@@ -28,6 +28,8 @@ from process_cluster import wait_until
 from scraping import figure
 from sql_site import Site
 
+pytestmark = pytest.mark.slow
+
 SCRAPE_SECONDS = 4  # longer than an answer stays fresh for `paxos status`
 
 

@@ -22,6 +22,8 @@ from paxos.kv.connection import Clients
 from paxos.remote.rpc.events import Added, Request
 from paxos.remote.server import budgets, bursts, server
 
+pytestmark = pytest.mark.slow
+
 LARGE = bytes(100_000)
 
 

@@ -23,6 +23,8 @@ from paxos.remote.rpc import rights
 from paxos.remote.server import budgets, endpoint, server, tls_transport, unauthenticated
 from ports import free_port
 
+pytestmark = pytest.mark.slow
+
 USERS = """
 user admin on >hunter2-admin ~* +@all
 user app on >hunter2-app ~* +@all -@dangerous

@@ -19,6 +19,8 @@ from paxos.cli import main
 from paxos.syscalls import SOCKET_PATH_BYTES
 from ports import free_port
 
+pytestmark = pytest.mark.slow
+
 
 class Echo(paxos.StateMachine):
     def apply(self, instance: int, value: bytes) -> bytes:

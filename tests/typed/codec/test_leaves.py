@@ -21,6 +21,8 @@ from paxos.typed.codec.errors import Malformed
 from paxos.typed.codec.leaves import Leaf, zone_bytes, zone_from
 from paxos.typed.tables.row_codec import RowCodec
 
+pytestmark = pytest.mark.slow
+
 LEAF = 0x8C
 SAFETY = SafeUUID.unknown, SafeUUID.safe, SafeUUID.unsafe
 

@@ -14,6 +14,8 @@ import pytest
 
 import paxos
 
+pytestmark = pytest.mark.slow
+
 COUNT = 2000
 #: A row repeats each text. Python shares only those of one letter by itself.
 WORDS = "abcde"

@@ -25,6 +25,8 @@ from paxos.typed.tables.state_check import check_rows
 from paxos.typed.tentative import Tentative
 from tests.support.releases import roll
 
+pytestmark = pytest.mark.slow
+
 #: The values of each plain type. The first two may be defaults.
 VALUES: dict[str, list[object]] = {
     "int": [0, 1, 10**20], "float": [0.5, 1, 2.0], "str": ["", "a", "b"], "int | None": [None, 1, 2],

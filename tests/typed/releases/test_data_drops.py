@@ -19,6 +19,8 @@ from paxos.typed.tables import backfills, dropping
 from paxos.typed.tables.stored import write_state
 from releases import roll
 
+pytestmark = pytest.mark.slow
+
 ROWS = 40
 
 

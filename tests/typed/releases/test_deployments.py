@@ -20,6 +20,8 @@ from nodes import DEADLINE, book
 from paxos.recipes import Counter
 from paxos.testing import SimCluster
 
+pytestmark = pytest.mark.slow
+
 BANK = """
 import paxos
 

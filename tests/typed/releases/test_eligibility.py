@@ -24,6 +24,8 @@ from paxos.typed.releases import eligibility, row_scan
 from paxos.typed.tentative import Tentative
 from process_cluster import wait_until
 
+pytestmark = pytest.mark.slow
+
 GROUPS = "", "near"
 both_groups = pytest.mark.parametrize("group", GROUPS)
 

@@ -18,6 +18,8 @@ from paxos.typed.tables.stored import held_by
 from paxos.typed.tables.view import Recorded
 from tests.support.two_releases import module, moved, upgraded
 
+pytestmark = pytest.mark.slow
+
 STYLES = [
     "@dataclass\nclass {}:",
     "@attrs.define\nclass {}:",

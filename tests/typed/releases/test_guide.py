@@ -15,6 +15,8 @@ from simulation.brought_back import call, newest_checkpoint
 from sources import TOP
 from tests.support.two_releases import module
 
+pytestmark = pytest.mark.slow
+
 PAGE = "docs/how-to/change-your-code.md"
 BLOCKS = [each.code for each in parse((TOP / PAGE).read_text(), PAGE) if "def place(" in each.code]
 FIRST, RENAMED, REMOVED, BOTH_UNITS, BOTH_KEYS = BLOCKS

@@ -12,6 +12,8 @@ from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.state_check import check_rows
 from tests.support.two_releases import FROZEN, MUTABLE, machine_text, moved, releases, run, upgraded
 
+pytestmark = pytest.mark.slow
+
 CLASSES = """
 «class Kind(enum.Enum): GIFT = 1→»
 «@dataclass\nclass Card: kinds: dict[Kind, list[int]]→»

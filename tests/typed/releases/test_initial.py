@@ -8,6 +8,8 @@ import pytest
 import paxos
 from paxos.testing import SimCluster
 
+pytestmark = pytest.mark.slow
+
 both_kinds = pytest.mark.parametrize("kind", ["", "store"])
 SECRET = 987654
 

@@ -12,6 +12,8 @@ from paxos.testing import SimCluster
 from paxos.typed.declarations import rules_of
 from releases import named, roll
 
+pytestmark = pytest.mark.slow
+
 
 class Tags(set[int]):
     """Only the new class knows this container."""

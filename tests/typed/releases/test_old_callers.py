@@ -10,6 +10,8 @@ from paxos.testing import SimCluster
 from paxos.typed.declarations import rules_of
 from paxos.typed.events import encoded, event_value
 
+pytestmark = pytest.mark.slow
+
 DATACLASS = "@dataclass\nclass Order:"
 STYLES = [
     DATACLASS,

@@ -18,6 +18,8 @@ from paxos.typed.tentative import Tentative
 from tests.support.releases import roll
 from tests.support.two_releases import FROZEN, MUTABLE, modules
 
+pytestmark = pytest.mark.slow
+
 OLD, NEW = 0, 1
 SOURCE = """
 class C(enum.Enum): X = 1«→; Y = 2»

@@ -7,6 +7,8 @@ import pytest
 from paxos.typed.tables.stored import held_by
 from tests.support.two_releases import FROZEN, MUTABLE, machine_text, module, moved, reads_rows, releases, upgraded
 
+pytestmark = pytest.mark.slow
+
 TYPES = """
 class Color(enum.Enum):
     RED = 1

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypedDict
 
 import pydantic
+import pytest
 
 import paxos
 from dropped_names import NAMES, Retired, Retyped, Shop
@@ -17,6 +18,8 @@ from paxos.typed.tables.dropping import count_values, layout_after
 from paxos.typed.tables.stored import write_state
 from paxos.typed.tentative import Tentative
 from releases import named
+
+pytestmark = pytest.mark.slow
 
 
 def drop(leader: LoneLeader, *names: str) -> None:

@@ -26,6 +26,8 @@ from paxos.typed.tables.stored_index import LACKING
 from paxos.typed.tentative import Tentative
 from two_releases import module, releases
 
+pytestmark = pytest.mark.slow
+
 SOURCE = """
 from zoneinfo import ZoneInfo
 NAN, NOON = float("nan"), datetime.datetime(2030, 1, 1, 12)

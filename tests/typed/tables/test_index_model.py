@@ -13,6 +13,8 @@ from lone_leader import LoneLeader
 from marks import long_cases
 from paxos.typed.tables._transaction import TRANSACTIONS
 
+pytestmark = pytest.mark.slow
+
 
 class No(Exception):
     pass

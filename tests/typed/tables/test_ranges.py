@@ -13,6 +13,8 @@ import pytest
 
 import paxos
 
+pytestmark = pytest.mark.slow
+
 
 class Level(enum.IntEnum):
     WARN = 1

@@ -17,6 +17,8 @@ import paxos
 from marks import long_cases
 from paxos.typed.tables._transaction import TRANSACTIONS, store_of
 
+pytestmark = pytest.mark.slow
+
 AT_ONCE, SOON, NEVER = -1, 1500, 1 << 40
 
 

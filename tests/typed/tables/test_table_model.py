@@ -17,6 +17,8 @@ from marks import long_cases
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import TRANSACTIONS
 
+pytestmark = pytest.mark.slow
+
 
 class No(Exception):
     pass

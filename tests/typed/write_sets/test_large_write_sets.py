@@ -11,6 +11,8 @@ from paxos.group.system import part_table as parts
 from paxos.testing import Link, SimCluster
 from paxos.typed import tentative
 
+pytestmark = pytest.mark.slow
+
 FAR = Link(round_trip=0.04)
 
 

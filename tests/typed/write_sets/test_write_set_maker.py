@@ -15,6 +15,8 @@ from paxos.typed.write_sets import _write_set_loop, write_set_maker
 from paxos.typed.write_sets._branch import Branch
 from simulation.watched_branches import running_requests_with
 
+pytestmark = pytest.mark.slow
+
 
 class Tally(paxos.Replicated):
     count: int = 0
