@@ -65,6 +65,8 @@ def print_archive(clusters: Sequence[ArchiveInfo], as_json: bool) -> None:
             click.echo(f"  {group_title(group.name)}{dropped}: " + "\n    after a GAP: ".join(periods))
         for text in cluster.corruption:
             click.echo(f"  CORRUPT: {text}")
+        if cluster.unreadable:
+            click.echo(f"  UNREADABLE: {cluster.unreadable}")
 
 
 def verify_archive(archive: str, cluster_id: str | None, trial: bool, as_json: bool) -> None:
@@ -79,6 +81,10 @@ def verify_archive(archive: str, cluster_id: str | None, trial: bool, as_json: b
         raise PaxosError("the archive is corrupt. Make a single backup now: paxos backup create")
     if old := [group_title(group.name) for each in found for group in each.groups if not group.current]:
         raise PaxosError(f"the archive cannot restore the newest state of {listed(old)}. `paxos status` says why")
+    if unread := [each.cluster_id for each in found if each.unreadable]:
+        raise PaxosError(
+            f"this release cannot verify the format of cluster {listed(unread)}. Name another one with --cluster-id"
+        )
     click.echo("all objects verify", err=True)
     for each in found:
         conclusion = (

@@ -38,9 +38,10 @@ from paxos.group.tasks.runner import Signal
 from paxos.logger import logger
 from paxos.native.engine.known_members import cluster_token_of, copy_in, newest, owner_of
 from paxos.native.log._data_dir import DataDir, sync_directory
-from paxos.native.log.disk_formats import unknown_version
+from paxos.native.log.disk_formats import check_version
 from paxos.native.network._engine import Engine
 from paxos.native.network.credentials import Credentials, Sources
+from paxos.old_formats import OLDEST_JOINED, with_cluster_token
 from paxos.syscalls import sync_all
 
 #: The connect timeout and the response timeout, in seconds. A member closes the connection after 5 s.
@@ -61,7 +62,7 @@ class _Joined(msgspec.Struct):
 
     cluster_token: str = ""
     addresses: dict[int, str] = {}
-    version: int = 1  # the first version has no such key
+    version: int = OLDEST_JOINED  # the first version has no such key
 
 
 class Sockets:
@@ -366,13 +367,12 @@ def _read_joined(top: Path) -> _Joined:
     if not os.path.exists(top / "joined"):  # if the directory itself is not usable, the engine says why
         return _Joined()
     try:
-        joined = msgspec.json.decode((top / "joined").read_bytes(), type=_Joined)
+        joined = msgspec.json.decode(with_cluster_token((top / "joined").read_bytes()), type=_Joined)
     except (OSError, msgspec.DecodeError) as error:
         raise StorageError(
             f"{top / 'joined'} cannot be read: {error}. Move this file away, and name the other nodes in cluster="
         ) from error
-    if joined.version != JOINED_VERSION:
-        raise unknown_version(str(top / "joined"), joined.version, JOINED_VERSION)
+    check_version(str(top / "joined"), joined.version, OLDEST_JOINED, JOINED_VERSION)
     return joined
 
 

@@ -26,6 +26,7 @@ from typing import Any, Final, NamedTuple
 
 from paxos.errors import Applied, CommandFailed, VersionRefused, error_text
 from paxos.machine.calls import split_user
+from paxos.old_formats import error_class
 from paxos.typed.codec._values import hashable
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.class_codec import ClassCodec
@@ -251,7 +252,7 @@ def for_people(data: bytes, codec: ClassCodec) -> tuple[object, str | None]:
     if not _are_exception_parts(value, _GROUP_LEVELS, set()):
         return None, "raised an exception that this process cannot read"
     classes, text, *_ = value
-    _, name = classes[0]
+    _, name = error_class(*classes[0])
     return None, f"raised {name}: {text}" if text else f"raised {name}"
 
 
@@ -363,6 +364,7 @@ def _rebuild_exception(
             return f"<{error}>"
 
     classes, text, arguments, attributes, members = parts
+    classes = [error_class(*each) for each in classes]
     arguments = [*map(value, arguments)]
     if members is not None:
         arguments.append(
@@ -388,7 +390,7 @@ def _rebuild_exception(
 def _command_failed(parts: Any, what: str, codecs: Sequence[ClassCodec]) -> CommandFailed:
     """Returns the error for an undeclared exception."""
     classes, text, *_ = parts
-    module, name = classes[0]
+    module, name = error_class(*classes[0])
     cause = f"{name}: {text}" if text else name
     error = CommandFailed(f"{what} has raised {cause}. Nothing was changed")
     known = _BUILT_IN.get(name, Exception) if module == "builtins" else Exception  # a search of all classes is slow

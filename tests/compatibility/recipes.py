@@ -55,7 +55,7 @@ def own_classes(cls: type) -> list[type]:
 def methods_of(cls: type) -> Iterator[Any]:
     """Yields the functions with which the recipes of a class apply values and answer queries."""
     members = [getattr(each, "function", each) for own in own_classes(cls) for each in vars(own).values()]
-    return map(inspect.unwrap, filter(inspect.isfunction, members))
+    return (inspect.unwrap(each) for each in members if inspect.isfunction(each) and each.__name__ != "__annotate__")
 
 
 def _constants(cls: type) -> set[str]:

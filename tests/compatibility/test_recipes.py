@@ -16,6 +16,7 @@ import pytest
 
 import paxos.recipes
 from compatibility.recipes import RECIPES, Player, drawn, interface, load, methods_of, own_classes
+from compatibility.versions import ROLLING
 from next_release import next_counter
 from paxos.group.system.recorded_schemas import RecordedSchema, RecordedSchemas
 from paxos.recipes import Job
@@ -23,14 +24,13 @@ from paxos.recipes.base import Recipe
 from paxos.recipes.outbox import effect_id
 from paxos.typed.releases.schema import Schema
 
-RELEASES = sorted(Path(__file__).parent.glob("[0-9]*"))
 #: Only the code of a subclass reaches the statements that begin like this.
 OUT_OF_REACH = "return math.inf"
 
 
 def differences(name: str, cls: Any) -> Iterator[str]:
     """Yields how a class differs from the recordings of a recipe."""
-    for release, recorded in [(at.name, each) for at in RELEASES for each in load(at) if each.name == name]:
+    for release, recorded in [(at.name, each) for at in ROLLING for each in load(at) if each.name == name]:
         then, now = recorded.interface, interface(cls)
         known = RecordedSchemas(1, (0,), {release: RecordedSchema(1, then["description"])}, union=then["description"])
         try:

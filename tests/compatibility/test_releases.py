@@ -1,6 +1,6 @@
-"""This build opens the directories, backups and archives of each release. ``record.py`` has made them.
+"""This build opens the directories, backups and archives of each format. ``record.py`` has made them.
 
-If a test here fails, your change would lock users out of their data. Keep the code that reads the old format.
+If a test here fails, your change would lock users out of their data. Let paxos/old_formats.py read the old format.
 """
 
 import json
@@ -12,22 +12,20 @@ from typing import Any
 
 import pytest
 
-import paxos
 from compatibility import shop as shops
 from compatibility.service import DEADLINE, GROUPS, check, running
-from compatibility.versions import spoken
+from compatibility.versions import FORMATS, ROLLING, spoken
 from paxos.offline import Recovery, make_cluster, restore, verify, verify_backup
 from paxos.recipes import Counter
 from ports import free_port
 from process_cluster import wait_until
 from support.alarm_causes import causes
 
-RELEASES = sorted(Path(__file__).parent.glob("[0-9]*"))
 #: A clock that is behind the one of the release, or a busy machine, causes these alarms.
 OF_THE_MACHINE = {"time-ahead", "stuck"}
 
 
-@pytest.fixture(params=RELEASES, ids=lambda folder: folder.name)
+@pytest.fixture(params=FORMATS, ids=lambda folder: folder.name)
 def release(request: pytest.FixtureRequest) -> Path:
     return request.param
 
@@ -57,10 +55,7 @@ def address() -> str:
     return f"127.0.0.1:{free_port()}"
 
 
-def test_this_release_has_its_files() -> None:
-    assert paxos.__version__ in [folder.name for folder in RELEASES], "make them with tests/compatibility/record.py"
-
-
+@pytest.mark.parametrize("release", ROLLING, ids=lambda folder: folder.name)
 def test_this_build_shares_a_version_of_each_protocol_with_the_release(noted: dict[str, Any]) -> None:
     for protocol, (oldest, newest) in spoken().items():
         assert oldest <= noted["versions"][protocol][1] <= newest, protocol

@@ -314,7 +314,7 @@ def test_the_directory_of_another_node_stays_as_it_is(site: Site) -> None:
     assert first.members().ids == (1, 2)
 
 
-@pytest.mark.parametrize(("text", "release"), [('{"addresses":{}}', "older"), ('{"version":3}', "newer")])
+@pytest.mark.parametrize(("text", "release"), [('{"version":0}', "older"), ('{"version":3}', "newer")])
 def test_a_file_joined_of_another_format_is_refused(tmp_path: Path, text: str, release: str) -> None:
     (tmp_path / "joined").write_text(text)
     with pytest.raises(paxos.StorageError, match=f"joined has format version .* Use the {release} release"):

@@ -10,12 +10,13 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 
+from paxos import old_formats
 from paxos.errors import CorruptBackup, CorruptCheckpoint, group_title
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.manifest import MAX_MANIFEST_BYTES, Manifest
 from paxos.group.members.member_table import MAX_NAME_BYTES
 from paxos.group.system.group_table import MAX_GROUPS
-from paxos.native.log.disk_formats import unknown_version
+from paxos.native.log.disk_formats import check_version
 from paxos.native.protocol._codec import checksum
 from paxos.status import BackupInfo, id_of
 
@@ -124,9 +125,8 @@ class BackupReader:
                 f"{name}, offset 0: this is not a backup. Name a file that `paxos backup create` has written"
             )
         body = self._record("the head", _MAX_TEXT_BYTES)
-        if (version := self._decode(body, _Version).version) != VERSION:
-            raise unknown_version(name, version, VERSION)
-        self.head = self._decode(body, BackupHead)
+        check_version(name, self._decode(body, _Version).version, old_formats.OLDEST_BACKUP, VERSION)
+        self.head = self._decode(body, BackupHead, old_formats.with_cluster_token)
 
     def sections(self) -> Iterator[Section]:
         """Yields the groups, ordered by id. The backup is known to be whole only after the iteration has ended."""
@@ -209,9 +209,9 @@ class BackupReader:
             raise self.corruption_error(f"the checksum of this record of {FRAME.size + size} bytes is wrong")
         return body
 
-    def _decode[T](self, body: bytes, cls: type[T]) -> T:
+    def _decode[T](self, body: bytes, cls: type[T], translate: Callable[[bytes], bytes] = bytes) -> T:
         try:
-            return msgspec.json.decode(body, type=cls)
+            return msgspec.json.decode(translate(body), type=cls)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise self.corruption_error(f"the record is not valid ({error})") from error
 

@@ -10,9 +10,10 @@ from typing import Any, Final
 from msgspec import Struct
 
 from paxos.errors import CorruptCheckpoint, StorageError
-from paxos.native.log.disk_formats import MANIFEST_MAGIC, MANIFEST_VERSION, unknown_version
+from paxos.native.log.disk_formats import MANIFEST_MAGIC, MANIFEST_VERSION, check_version
 from paxos.native.log.disk_formats import MAX_MANIFEST_BYTES as MAX_MANIFEST_BYTES
 from paxos.native.protocol._codec import checksum
+from paxos.old_formats import OLDEST_MANIFEST
 
 PIECE_BYTES: Final = 1 << 20
 UNCOMPRESSED: Final = 0
@@ -69,6 +70,7 @@ class Manifest(Struct, frozen=True):
     cluster_token: bytes  # 16 bytes
     membership: bytes  # membership as the core encodes it; this module does not decode it
     entries: tuple[ManifestEntry, ...]
+    version: int = MANIFEST_VERSION  # a copy of an older checkpoint keeps its version, and so its checksum
 
     @property
     def raw_size(self) -> int:
@@ -112,7 +114,7 @@ class Manifest(Struct, frozen=True):
                 f"the manifest of checkpoint {self.instance} would have {size} bytes for {count} files of "
                 f"{self.stored} bytes; the limit is {MAX_MANIFEST_BYTES}"
             )
-        head = _HEAD.pack(MANIFEST_MAGIC, 0, size, MANIFEST_VERSION, bytes(3))
+        head = _HEAD.pack(MANIFEST_MAGIC, 0, size, self.version, bytes(3))
         data = head[_COVERED_OFFSET:] + body
         return MANIFEST_MAGIC + struct.pack("<I", checksum(data)) + data
 
@@ -120,16 +122,16 @@ class Manifest(Struct, frozen=True):
     def decode(cls, data: bytes, name: str = "a manifest") -> Manifest:
         """Decodes the complete content of the manifest file ``name``.
 
-        Raises CorruptCheckpoint if the content is corrupt, and StorageError if the file has another version.
+        Raises CorruptCheckpoint if the content is corrupt, and StorageError if the file has an unknown version.
         """
-        _verify(data, name)
+        version = _verify(data, name)
         reader = _Reader(data, name)
         instance, chain, extra, count, zero, cluster_token = reader.take(_BODY)
         if zero or count > (len(data) - _HEAD.size - _BODY.size) // _ENTRY.size:
             raise CorruptCheckpoint(f"{name}, offset {_HEAD.size}: the counts are not possible")
         membership = reader.raw(extra)
         entries = tuple(reader.entry() for _ in range(count))
-        manifest = cls(instance, chain, cluster_token, membership, entries)
+        manifest = cls(instance, chain, cluster_token, membership, entries, version)
         if reader.at != len(data):
             raise CorruptCheckpoint(f"{name}, offset {reader.at}: there are bytes after the last entry")
         if (wrong := manifest._wrong()) is not None:
@@ -152,8 +154,8 @@ class Manifest(Struct, frozen=True):
         return None
 
 
-def _verify(data: bytes, name: str) -> None:
-    """Checks magic, length, crc and version."""
+def _verify(data: bytes, name: str) -> int:
+    """Checks magic, length, crc and version. Returns the version."""
     if len(data) < _HEAD.size:
         raise CorruptCheckpoint(f"{name}: {len(data)} bytes are too few for a manifest")
     magic, crc, size, version, zeros = _HEAD.unpack_from(data)
@@ -163,10 +165,10 @@ def _verify(data: bytes, name: str) -> None:
         raise CorruptCheckpoint(f"{name}, offset 8: the manifest has {len(data)} bytes, but its head says {size}")
     if checksum(memoryview(data)[_COVERED_OFFSET:]) != crc:
         raise CorruptCheckpoint(f"{name}, offset 4: the checksum of the manifest is wrong")
-    if version != MANIFEST_VERSION:
-        raise unknown_version(name, version, MANIFEST_VERSION)
+    check_version(name, version, OLDEST_MANIFEST, MANIFEST_VERSION)
     if any(zeros):
         raise CorruptCheckpoint(f"{name}, offset 13: bytes that must be zero are not")
+    return int(version)
 
 
 def _entry_wrong(entry: ManifestEntry) -> str | None:

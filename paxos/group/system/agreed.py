@@ -60,7 +60,7 @@ from paxos.native.engine._timeline import SAVED_BYTES, Timeline
 
 __all__ = ["FIRST", "Agreed", "AgreedByWriteSets", "is_stamp", "saved_position", "wall_of"]
 
-_LONGEST_JSON_BYTES: Final = 1 << 28  # the maximum size of the JSON text in a snapshot, in bytes
+LONGEST_JSON_BYTES: Final = 1 << 28  # the maximum size of the JSON text in a snapshot, in bytes
 
 
 class _Saved(msgspec.Struct, omit_defaults=True):
@@ -91,7 +91,7 @@ class _Descent(NamedTuple):
 
 
 def _read_saved(take: Callable[[int], bytes]) -> _Saved:
-    return msgspec.json.decode(take_sized(take, _LONGEST_JSON_BYTES, "versions"), type=_Saved)
+    return msgspec.json.decode(take_sized(take, LONGEST_JSON_BYTES, "versions"), type=_Saved)
 
 
 def saved_position(take: Callable[[int], bytes]) -> tuple[int, int]:

@@ -19,6 +19,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from paxos import old_formats
 from paxos.errors import SchemaDiffers, kind_title, listed
 from paxos.group.system.records import AddSchema, Drop, DropNames
 from paxos.logger import logger
@@ -201,7 +202,7 @@ def drop_count_text(values: int) -> str:
 def read_schemas(files: Files, cluster_token: str, name: str = FILE) -> dict[str, RecordedSchemas]:
     """Returns the schemas in the file, by kind. The log and the checkpoints have them, too, so a corrupt file does no harm."""
     if name not in files.names():
-        return {}
+        return read_schemas(files, cluster_token, old_formats.SCHEMAS_FILE) if name == FILE else {}
     try:
         with files.open(name) as file:
             data = file.read(0, file.size)
@@ -210,7 +211,7 @@ def read_schemas(files: Files, cluster_token: str, name: str = FILE) -> dict[str
             raise ValueError("its checksum is wrong")
         if cluster.hex() != cluster_token:
             return {}
-        return msgspec.json.decode(data[_HEAD.size :], type=dict[str, RecordedSchemas])
+        return msgspec.json.decode(old_formats.schemas_by_kind(data[_HEAD.size :]), type=dict[str, RecordedSchemas])
     except (OSError, ValueError, struct.error) as error:
         logger.warning("%s/%s is corrupt, so this node does without it: %s", files.path, name, error)
         return {}
@@ -220,3 +221,5 @@ def write_schemas(files: Files, cluster_token: str, schemas: Mapping[str, Record
     """Replaces the file durably. Raises OSError."""
     data = bytes.fromhex(cluster_token) + msgspec.json.encode(schemas)
     quarantine_mark.replace(files, name, struct.pack("<I", crc_of(data)) + data)
+    if name == FILE and old_formats.SCHEMAS_FILE in files.names():
+        files.remove(old_formats.SCHEMAS_FILE)

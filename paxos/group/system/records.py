@@ -30,6 +30,7 @@ from typing import Annotated, Any, ClassVar, Final, NamedTuple
 import msgspec
 from msgspec.structs import astuple
 
+from paxos import old_formats
 from paxos.errors import ConfigError, UnknownVersion
 from paxos.machine.inspection import Span
 
@@ -639,15 +640,26 @@ def decode(data: bytes) -> Record | None:
             return None
     if prefix == RARE:
         try:
-            rare: Record = _decode_json(data[4:])
+            return _decode_rare(data[4:])
         except msgspec.ValidationError as error:
             raise _unknown(f"{data[4:84]!r}: {error}") from error
         except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             return None
-        return rare
     if len(prefix) == 4 and prefix == _prefix(prefix[1]) and prefix != RECEIPT:
         raise _unknown(f"kind {prefix[1]}")
     return None
+
+
+def _decode_rare(text: bytes) -> Record:
+    record: Record
+    try:
+        record = _decode_json(text)
+    except msgspec.ValidationError as error:
+        try:
+            record = _decode_json(old_formats.rare_record(text))
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
+            raise error from None  # all releases must agree on which records are unknown, and which are malformed
+    return record
 
 
 def _unknown(what: str) -> UnknownVersion:

@@ -13,10 +13,11 @@ from collections.abc import Callable, Mapping, Sequence
 from hashlib import blake2b
 from typing import Final
 
+from paxos import old_formats
 from paxos.errors import UnknownVersion
 from paxos.group.events.event_log import EventLog
 from paxos.group.system import records as r
-from paxos.group.system.agreed import is_stamp, saved_position
+from paxos.group.system.agreed import LONGEST_JSON_BYTES, is_stamp, saved_position
 from paxos.group.system.answers import DONE, LOST, MALFORMED, TAKEN, Answer, Given, GivenMany, Runs, Step
 from paxos.group.system.caller_table import CallerTable
 from paxos.group.system.group_table import GroupTable
@@ -41,21 +42,21 @@ _SKIPPED: Final = struct.Struct("<QIIQ")  # instance, index, checksum, instance 
 _READ_BY_LEADERS: Final = r.NewEpoch, r.Lifetime, r.KeyLimit, r.Quota, r.Resume, r.ResetTime
 
 
-def _opened(reader: SnapshotReader) -> Callable[[int], bytes]:
-    """Checks the version of a snapshot. Returns a function that reads its next bytes."""
+def _opened(reader: SnapshotReader) -> tuple[int, Callable[[int], bytes]]:
+    """Checks the version of a snapshot. Returns it, and a function that reads its next bytes."""
 
     def take(size: int) -> bytes:
         return read_exactly(reader, size, "the versions, keys and callers")
 
     (version,) = _VERSION.unpack(take(_VERSION.size))
-    if version != VERSION:
+    if not old_formats.OLDEST_SYSTEM_STATE <= version <= VERSION:
         raise ValueError(f"the system state in the checkpoint has format {version}; this release knows {VERSION}")
-    return take
+    return version, old_formats.system_state(version, take, LONGEST_JSON_BYTES)
 
 
 def position_in(reader: SnapshotReader) -> tuple[int, int]:
     """Returns :func:`saved_position` for a snapshot of the system state."""
-    return saved_position(_opened(reader))
+    return saved_position(_opened(reader)[1])
 
 
 class SystemMachine(StateMachine):
@@ -234,14 +235,14 @@ class SystemMachine(StateMachine):
 
     def restore(self, reader: SnapshotReader) -> None:
         """Restores what :meth:`snapshot` has written. Raises ValueError if the data is not valid."""
-        take = _opened(reader)
+        version, take = _opened(reader)
         self.replication.begin_restore()
         self.agreed.restore(take)
         self.skipped = {}
         for _ in range(_COUNT.unpack(take(_COUNT.size))[0]):
             instance, index, checksum, decided = _SKIPPED.unpack(take(_SKIPPED.size))
             self.skipped[ValueId(instance, index, f"{checksum:08x}")] = decided
-        self.callers = CallerTable.restored(take)
+        self.callers = CallerTable.restored(old_formats.callers(version, take))
         self.parts = PartTable.restored(take)
         self.results.restore(take)
         self.write_set_base = take(r.WRITE_SET_ID_BYTES)

@@ -78,6 +78,9 @@ from paxos.native.protocol._types cimport (
     SEGMENT_VERSION, xrealloc, xzalloc,
 )
 
+from paxos.old_formats import OLDEST_SEGMENT
+
+cdef uint32_t oldest_version = OLDEST_SEGMENT
 
 _REASONS = {
     NO_WRITE: "no valid write begins here",
@@ -239,7 +242,7 @@ cdef int recovery_header(const uint8_t *data, size_t size, Segment *h) noexcept 
     memcpy(h, data, sizeof(Segment))
     if h.magic != SEGMENT_MAGIC or crc32c(0, data + 8, BLOCK_BYTES - 8) != h.crc:
         return -1
-    if h.version != SEGMENT_VERSION:
+    if not oldest_version <= h.version <= SEGMENT_VERSION:
         return 1
     if (h.size < SEGMENT_MIN_BYTES or h.size > SEGMENT_MAX_BYTES or h.size % BLOCK_BYTES != 0 or log_length(h) < SEGMENT_MIN_BYTES
             or log_length(h) > h.size):
@@ -348,7 +351,7 @@ cdef class RecoveredLog:
             state = recovery_header(<const uint8_t *>views[i].buf, views[i].len, &h)
             if state > 0:                   # an unknown version. Below 0: not a valid header
                 return self._bad(3, self.numbers[i], 0, f"the segment has format version {h.version}, but this "
-                                 f"version of the library knows only version {SEGMENT_VERSION}")
+                                 f"version of the library knows only the versions {oldest_version} to {SEGMENT_VERSION}")
             if state < 0:
                 if i + 1 < n or i == 0:
                     return self._bad(2, self.numbers[i], 0, "the segment's header does not verify")

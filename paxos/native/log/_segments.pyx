@@ -23,8 +23,8 @@ from libc.string cimport memcpy, memset
 from paxos.native.log._disk cimport DISK_CREATE, DISK_DIRECT, DISK_WRITE, Disk
 from paxos.native.log._data_dir cimport DataDir
 from paxos.native.log._log_format cimport (
-    RECORD_HEAD_BYTES, SEGMENT_FOR_ANY_BYTES, SEGMENT_MAX_BYTES, SEGMENT_MIN_BYTES, RecordRef, log_blocks, log_counts, log_memory,
-    log_writer_at, log_writer_free, log_writer_init,
+    RECORD_HEAD_BYTES, SEGMENT_FOR_ANY_BYTES, SEGMENT_MAX_BYTES, SEGMENT_MIN_BYTES, RecordRef, Segment, log_blocks, log_counts,
+    log_memory, log_writer_at, log_writer_free, log_writer_init,
 )
 from paxos.native.log._recovery cimport RecordTable, RecoveredLog
 from paxos.native.log._segment_pool cimport (
@@ -32,9 +32,12 @@ from paxos.native.log._segment_pool cimport (
     pool_free, pool_give, pool_init, pool_make, pool_prepare, pool_stop,
 )
 from paxos.native.log._log_writer cimport (
-    CACHED_SEGMENTS, STORE_NO_SPACE_CODE, store_added, store_begin_segment, store_forget, store_open_segment, store_write,
+    CACHED_SEGMENTS, STORE_NO_SPACE_CODE, store_added, store_begin_segment, store_forget, store_open_segment, store_rotate,
+    store_write,
 )
-from paxos.native.protocol._types cimport BLOCK_BYTES, Record, RECORD_IDENTITY, RECORD_STARTS, RecordIdentity, Start, xzalloc
+from paxos.native.protocol._types cimport (
+    BLOCK_BYTES, Record, RECORD_IDENTITY, RECORD_STARTS, RecordIdentity, SEGMENT_VERSION, Start, xzalloc,
+)
 
 from paxos.native.log._data_dir import corruption_text
 from paxos.native.log._recovery import recover
@@ -292,6 +295,9 @@ cdef class LogStore:
         self.start.began = self.start.position = self.store.told = _end(&found.walk.table, self.store.writer.durable)
         self.start.node = self.store.node
         self.start.restart_count = self.restart_count
+        if found.outcome != "empty" and (<const Segment *>found.bytes_of(found.cut[0])).version != SEGMENT_VERSION:
+            # An older release would misread what this one writes. It refuses a log that has a segment of a newer version.
+            self._check(store_rotate(self.store, 0), "beginning a segment of the present format")
         if (store_append(self.store, RECORD_IDENTITY, 0, 0, &identity, sizeof(identity), NULL, 0, &error) != 0
                 and store_append(self.store, RECORD_STARTS, 0, 0, &self.start, sizeof(Start), NULL, 0, &error) != 0):
             error = store_flush(self.store)

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from paxos.errors import StorageError
 from paxos.native.protocol._codec import checksum
+from paxos.old_formats import OLDEST_MANIFEST, OLDEST_SEGMENT
 
 MANIFEST_MAGIC: Final = b"PXCP"
 #: The format version of checkpoints, including the system state that they contain.
@@ -25,27 +26,29 @@ class _Kind(NamedTuple):
     magic: bytes
     version_at: slice
     checksum_end: int
+    oldest: int
 
 
-_SEGMENT: Final = _Kind(".seg", b"PXS1", slice(8, 12), 4096)
-_MANIFEST: Final = _Kind(".manifest", MANIFEST_MAGIC, slice(12, 13), MAX_MANIFEST_BYTES)
+_SEGMENT: Final = _Kind(".seg", b"PXS1", slice(8, 12), 4096, OLDEST_SEGMENT)
+_MANIFEST: Final = _Kind(".manifest", MANIFEST_MAGIC, slice(12, 13), MAX_MANIFEST_BYTES, OLDEST_MANIFEST)
 
 
-def unknown_version(name: str, version: int, known: int) -> StorageError:
-    """Returns the error for a file of a version that this build does not know."""
-    return StorageError(
-        f"{name} has format version {version}, but this release of paxos knows only version {known}. Nothing was changed. "
-        f"Use the {'older' if version < known else 'newer'} release that wrote it"
-    )
+def check_version(name: str, version: int, oldest: int, newest: int, error: type[StorageError] = StorageError) -> None:
+    """Raises ``error`` for a file of a version that this build does not read."""
+    if not oldest <= version <= newest:
+        raise error(
+            f"{name} has format version {version}, but this release of paxos knows only the versions {oldest} to {newest}. "
+            f"Nothing was changed. Use the {'older' if version < oldest else 'newer'} release that wrote it"
+        )
 
 
 def refuse_unknown_formats(directory: str, log: str, segment_version: int) -> None:
-    """Raises StorageError if a segment in ``log`` or a checkpoint in the data ``directory`` has another version."""
+    """Raises StorageError if a segment in ``log`` or a checkpoint in the data ``directory`` has an unknown version."""
     checkpoints = os.path.join(directory, "checkpoints")
-    for folder, kind, known in ((log, _SEGMENT, segment_version), (checkpoints, _MANIFEST, MANIFEST_VERSION)):
+    for folder, kind, newest in ((log, _SEGMENT, segment_version), (checkpoints, _MANIFEST, MANIFEST_VERSION)):
         for path in _files(folder, kind.ending):
-            if (version := _other_version(path, kind, known)) is not None:
-                raise unknown_version(path, version, known)
+            if (version := _other_version(path, kind, newest)) is not None:
+                check_version(path, version, kind.oldest, newest)
 
 
 def _files(folder: str, ending: str) -> Iterator[str]:

@@ -30,12 +30,13 @@ from typing import Final, NamedTuple
 import msgspec
 import zstandard
 
+from paxos import old_formats
 from paxos.config import ArchiveUrl
 from paxos.errors import ConfigError, CorruptBackup, StorageError
 from paxos.group.backups.backup_format import FRAME, VERSION, BackupReader, Framer
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.skip_list import ValueId
-from paxos.native.log.disk_formats import unknown_version
+from paxos.native.log.disk_formats import check_version
 from paxos.node.archive.stores import ObjectStore, in_parallel, open_store
 
 #: The ids of the state machines of each typed kind. They never change, and a replay needs nothing else.
@@ -54,6 +55,10 @@ _NONCE_BYTES: Final = 12
 # The name of an identity or kinds object starts with this many digits that identify the content. The upload time follows.
 _CONTENT_DIGITS: Final = 24
 _HEAD_OFFSET: Final = len(MAGIC) + 2
+
+
+class UnknownArchiveFormat(StorageError):
+    """An object has a format that this build does not read. The other clusters of the archive may be readable."""
 
 
 class Date(NamedTuple):
@@ -314,8 +319,9 @@ class ClusterArchive:
             if framer.frame(record) != frame:
                 raise self.corruption_error(name, "its checksum is wrong")
         version, encrypted = data[len(MAGIC) : _HEAD_OFFSET]
-        if version != VERSION:
-            raise unknown_version(f"{self.store.location}/{full}", version, VERSION)
+        check_version(
+            f"{self.store.location}/{full}", version, old_formats.OLDEST_BACKUP, VERSION, UnknownArchiveFormat
+        )
         if encrypted != (self._cipher is not None):
             advice = "encrypted: add ?key=FILE to its URL" if encrypted else "not encrypted: a key needs a new location"
             # A node with the wrong URL may have started together with the others. Its identity object holds no data.
@@ -326,7 +332,10 @@ class ClusterArchive:
                 record = self._cipher.decrypt(record, f"{full} {number}")
             if not 0 <= zstandard.frame_content_size(record) <= LARGEST_OBJECT_BYTES:
                 raise ValueError("it is too large")
-            return msgspec.msgpack.decode(zstandard.ZstdDecompressor().decompress(record), type=cls)
+            record = zstandard.ZstdDecompressor().decompress(record)
+            if cls is ArchiveIndex:
+                record = old_formats.archive_index(version, record)
+            return msgspec.msgpack.decode(record, type=cls)
         except (ValueError, RecursionError, zstandard.ZstdError, msgspec.MsgspecError) as error:
             raise self.corruption_error(name, str(error)) from error
 

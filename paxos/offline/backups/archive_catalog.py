@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from paxos.errors import ConfigError, CorruptBackup, RecoveryRefused, UnknownGroup, group_title, listed
+from paxos.errors import ConfigError, CorruptBackup, RecoveryRefused, StorageError, UnknownGroup, group_title, listed
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.recorded_schemas import RecordedSchemas
 from paxos.group.system.skip_list import SkipList
@@ -29,6 +29,7 @@ from paxos.node.archive.archive_format import (
     Run,
     Saved,
     Span,
+    UnknownArchiveFormat,
     pack_name,
 )
 from paxos.node.archive.stores import in_parallel
@@ -93,6 +94,8 @@ class ArchiveInfo:
     """Whether a restore has made the cluster as a copy of another one."""
     made: int
     """The time at which the cluster was made, in ns since 1970."""
+    unreadable: str = ""
+    """Why this release cannot read the format of the cluster. Such a cluster is listed without groups."""
 
 
 def list_archive(
@@ -101,16 +104,23 @@ def list_archive(
     """Describes each cluster in an archive, or one of them. With ``verify``, checks every byte. Changes nothing.
 
     :raises ConfigError: the URL or the key cannot be used, or the archive has no such cluster.
-    :raises StorageError: the archive cannot be read.
+    :raises StorageError: the archive cannot be read, or all of these clusters have formats that this release does not know.
     """
     archive, found = Archive.at(archive), []
     ids = archive.clusters() if cluster_id is None else []
     for id_ in ids or [choose_cluster(archive, cluster_id)]:
-        catalog = Catalog(archive, id_, progress)
-        if verify:
-            catalog.verify()
-        groups = [*map(catalog.describe, catalog.ids)]
-        found.append(ArchiveInfo(id_, groups, sorted({*catalog.corruption}), catalog.copy, made_at(id_) * 10**9))
+        made = made_at(id_) * 10**9
+        try:
+            catalog = Catalog(archive, id_, progress)
+            if verify:
+                catalog.verify()
+        except UnknownArchiveFormat as error:
+            found.append(ArchiveInfo(id_, [], [], False, made, str(error)))
+        else:
+            groups = [*map(catalog.describe, catalog.ids)]
+            found.append(ArchiveInfo(id_, groups, sorted({*catalog.corruption}), catalog.copy, made))
+    if all(each.unreadable for each in found):
+        raise StorageError(found[-1].unreadable)
     return found
 
 

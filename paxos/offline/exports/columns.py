@@ -15,8 +15,10 @@ from typing import Any, Final
 import msgspec
 
 from paxos.offline.exports.exact_json import Invalid, Number, parse_json
+from paxos.offline.exports.header import FORMAT
 from paxos.offline.exports.leaf_texts import parse_leaf
 from paxos.offline.exports.stored_types import NO_HINT, TYPE, VALUE, Hint, StoredTypes
+from paxos.old_formats import exported_row
 from paxos.typed.codec.classes import EXTRA
 from paxos.typed.codec.type_texts import ANY, either
 from paxos.typed.tables.names import ROOT
@@ -54,6 +56,7 @@ class Columns:
         #: Empty if one column has the whole row.
         self.fields = {name: types.hint(text) for name, text in texts.items()}
         self._hints = self._keys | (self.fields or {_ROW: types.hint(row)})
+        self._binary = [name for name, hint in self._hints.items() if _sql_type(hint) == "BLOB"]
 
     def sql_types(self) -> dict[str, str]:
         return {name: _sql_type(hint) for name, hint in self._hints.items()} | {EXACT: "TEXT"}
@@ -74,11 +77,12 @@ class Columns:
             exact[_OTHERS] = others
         return [*cells.values(), _encode(exact).decode() if exact else None]
 
-    def read(self, cells: Mapping[str, Any]) -> tuple[Any, Any]:
+    def read(self, cells: Mapping[str, Any], version: int = FORMAT) -> tuple[Any, Any]:
         """Reverses :meth:`cells`. A changed cell and a dropped column win over ``_exact``. Raises ValueError."""
         exact = {} if cells.get(EXACT) is None else _parsed(cells[EXACT])
         if not isinstance(exact, dict) or not self._keys.keys() <= cells.keys():
             raise ValueError(f"a row needs the columns {', '.join(self._keys)}, and NULL or a JSON object in {EXACT}")
+        cells, exact = exported_row(version, cells, exact, self._keys, self._binary)
         columns = [name for name in cells if name != EXACT]
         names = msgspec.convert(exact.get(_NAMES, columns), list[str])
         values = msgspec.convert(exact.get(_OTHERS, {}), dict[str, Any])

@@ -15,6 +15,7 @@ from paxos.errors import listed
 from paxos.offline.exports.exact_json import Invalid, duplicate_in, parse_json
 from paxos.offline.exports.export import quoted
 from paxos.offline.exports.header import FORMAT, Header
+from paxos.old_formats import OLDEST_EXPORT
 
 #: The limit for one record. No command may change more bytes than this.
 MOST_RECORD_BYTES: Final = 64 << 20
@@ -37,6 +38,8 @@ class ImportFile:
             self.is_sqlite = file.read(len(_SQLITE_MAGIC)) == _SQLITE_MAGIC
         self.is_csv = not self.is_sqlite and path.suffix.lower() == ".csv"
         self.place = ""
+        #: The format of an export. :meth:`header` sets it.
+        self.version = FORMAT
         self._record_bytes = 0
 
     def header(self) -> Header:
@@ -51,9 +54,11 @@ class ImportFile:
         self.place = ""
         if not isinstance(data, dict) or "paxos_export" not in data:
             raise ValueError("this is no file of `paxos export`. For another file, name one table, and give --key")
-        if data["paxos_export"] != FORMAT:
+        if data["paxos_export"] not in range(OLDEST_EXPORT, FORMAT + 1):
             raise ValueError(f"the export has the format {data['paxos_export']!r:.20}. Use the release that wrote it")
-        return msgspec.convert(data, Header, str_keys=True)
+        header = msgspec.convert(data, Header, str_keys=True)
+        self.version = header.paxos_export
+        return header
 
     def exported(self, tables: Collection[str]) -> Iterator[tuple[str, Record]]:
         """Yields the attributes of an export, and at least the rows of ``tables``, each with its name."""

@@ -76,7 +76,7 @@ class ImportTable:
 
     def add_exported(self, file: ImportFile, record: Record) -> None:
         if file.is_sqlite and not self.is_attribute:
-            self._add(file.place, *self._columns.read(record))
+            self._add(file.place, *self._columns.read(record, file.version))
         else:
             self._add(file.place, record.get("key"), record.get("value"))
             self.is_assigned = bool(record.get("assigned"))

@@ -397,7 +397,9 @@ def resealed(data: bytes) -> bytes:
 def test_an_unknown_manifest_version_is_named_in_the_error(store: CheckpointStore) -> None:
     data = bytearray(manifest_of().encode())
     data[12] = 7
-    with pytest.raises(StorageError, match="version 7, but this release of paxos knows only version 3") as caught:
+    with pytest.raises(
+        StorageError, match="version 7, but this release of paxos knows only the versions 2 to 3"
+    ) as caught:
         Manifest.decode(resealed(bytes(data)), "x.manifest")
     assert not isinstance(caught.value, CorruptCheckpoint)
     path = where(store) / f"{9:016x}.manifest"

@@ -20,10 +20,10 @@ from paxos.offline.stopped_node import StoppedNode
 pytestmark = pytest.mark.slow
 
 
-def step_version(path: Path, at: int, checked: int | None, step: int) -> None:
-    """Changes the version at offset ``at``, and corrects the checksum of the bytes below ``checked``."""
+def step_version(path: Path, at: int, checked: int | None, step: int, oldest: int) -> None:
+    """Steps the version at offset ``at`` out of the known ones, and corrects the checksum of the bytes below ``checked``."""
     data = bytearray(path.read_bytes())
-    data[at] += step
+    data[at] = (oldest if step < 0 else data[at]) + step
     data[4:8] = checksum(bytes(data[8:checked])).to_bytes(4, "little")
     path.write_bytes(data)
 
@@ -59,8 +59,8 @@ def test_a_directory_of_another_format_is_refused_and_unchanged(
     old.close()
     directory = tmp_path / "1"
     (segment,), (manifest,) = directory.glob("log/*.seg"), directory.glob("checkpoints/*.manifest")
-    step_version(segment, 8, 4096, step)
-    step_version(manifest, 12, None, step)
+    step_version(segment, 8, 4096, step, 10)
+    step_version(manifest, 12, None, step, 2)
     if left == "the log":
         shutil.rmtree(directory / "checkpoints")
     elif left == "checkpoints":

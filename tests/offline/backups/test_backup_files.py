@@ -65,7 +65,7 @@ IN_TABLE: dict[str, Any] = {"machine": SYSTEM_ID, "path": "groups"}
 HOSTILE = {
     "announces 4294967295 bytes": MAGIC + b"\xff" * 8,
     "bytes after the last record": GOOD + GOOD,
-    "format version 11.*Use the older release": changed(0, b'"version":12', b'"version":11'),
+    "format version 9.*Use the older release": changed(0, b'"version":12', b'"version":9'),
     "format version 13.*Use the newer release": changed(0, b'"version":12', b'"version":13'),
     "<= 65536": changed(0, b'"groups":0', b'"groups":99999999'),
     "group 0 is not valid": changed(1, b"saved", b"dropped"),
