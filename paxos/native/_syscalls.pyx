@@ -178,7 +178,7 @@ cdef int _discard(int fd) noexcept nogil:
 
 cdef int _fail(int error) noexcept nogil:
     global errno
-    errno = error
+    errno = error  # no-cython-lint
     return -1
 
 

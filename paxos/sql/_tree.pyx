@@ -378,7 +378,7 @@ cdef class Slots(Trees):
             if capacity > UINT32_MAX or not (resize(&self.taken, capacity)
                                              and resize(&self.lifetimes, capacity * sizeof(Lifetime))
                                              and resize(&self.dropped, capacity * sizeof(Dropped))):
-                errno = ENOMEM
+                errno = ENOMEM  # no-cython-lint
                 return FAILED
             self.capacity = capacity
         memset(self.taken + self.end, True, end - self.end)

@@ -376,7 +376,7 @@ cdef void checker_persisted(SafetyChecker *main, uint32_t index, uint64_t positi
     cdef RecordWrite write
     cdef size_t at = 0
     cdef uint64_t end, segment = position >> 32
-    cdef uint32_t i
+    cdef uint32_t _
     if size < RECORD_HEAD_BYTES + sizeof(RecordWrite):
         return
     memcpy(&r, data, RECORD_HEAD_BYTES)
@@ -390,7 +390,7 @@ cdef void checker_persisted(SafetyChecker *main, uint32_t index, uint64_t positi
     at = RECORD_HEAD_BYTES + log_aligned(r.size)
     l.end = max(l.end, position + write.length)
     l.sealed = True
-    for i in range(write.records):
+    for _ in range(write.records):
         if at + RECORD_HEAD_BYTES > size:
             return
         memcpy(&r, data + at, RECORD_HEAD_BYTES)
@@ -581,13 +581,13 @@ cdef void apply_membership_change(SafetyChecker *c, uint64_t instance, const Val
     cdef Ledger *l
     cdef size_t at = sizeof(change)
     cdef const Epoch *now = &c.epochs[c.epoch_count - 1]
-    cdef uint32_t voters = 0, i
+    cdef uint32_t voters = 0, _
     cdef bint others = False
     memcpy(&change, value.data, sizeof(change))
     if change.version != c.changes or (now.first and instance <= now.first):
         return
     c.changes += 1
-    for i in range(change.count):
+    for _ in range(change.count):
         memcpy(&row, value.data + at, sizeof(row))
         at += sizeof(row) + row.address
         if row.node == 0:

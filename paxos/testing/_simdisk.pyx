@@ -19,7 +19,7 @@ from libc.string cimport memcpy, memset, strcmp, strncpy
 
 from paxos.native.log._disk cimport DISK_CREATE, DISK_DIRECT, DISK_NEW, Disk
 from paxos.native.log._python_files cimport files_on
-from paxos.native.protocol._types cimport xalloc, xrealloc, xzalloc
+from paxos.native.protocol._types cimport xrealloc, xzalloc
 from paxos.testing._array cimport array_reach
 from paxos.testing._random cimport random_between, random_chance, random_next
 

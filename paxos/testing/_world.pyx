@@ -225,7 +225,7 @@ cdef void post(World *w, uint32_t source, uint32_t target, const uint8_t *head, 
                const Value *value) noexcept nogil:
     cdef size_t whole = size + (value.size if value != NULL else 0)
     cdef uint8_t *data
-    cdef int copies = 1, i
+    cdef int copies = 1, _
     if (w.cut[source] & bit(target) or random_chance(&w.random, w.loss)
             or random_chance(&w.random, w.picky[(<const Frame *>head).type & 31])):
         w.lost += 1
@@ -233,7 +233,7 @@ cdef void post(World *w, uint32_t source, uint32_t target, const uint8_t *head, 
     if random_chance(&w.random, w.duplicate):
         copies = 2
         w.duplicated += 1
-    for i in range(copies):
+    for _ in range(copies):
         data = <uint8_t *>xalloc(whole)
         memcpy(data, head, size)
         if value != NULL:

@@ -77,10 +77,10 @@ cdef void _receive(Bootstrap *f, const Frame *frame) noexcept nogil:
 
 cdef void _step(Input *i, Bootstrap *f, uint32_t event) noexcept nogil:
     global now
-    cdef uint32_t k
+    cdef uint32_t k, _
     cdef Parcel p
     if event == DELIVER:
-        for k in range(wire.count):
+        for _ in range(wire.count):
             p = wire_next(&wire)
             if p.frame != NULL:
                 _receive(nodes[p.to], p.frame)

@@ -121,10 +121,10 @@ cdef void _durable(Replica *r) noexcept nogil:
 
 cdef void _rounds(uint32_t count) noexcept nogil:
     """Lets the cluster work without faults."""
-    cdef size_t k
+    cdef size_t k, _
     while count and work < WORK:
         count -= 1
-        for k in range(wire.count):
+        for _ in range(wire.count):
             _deliver()
         for k in range(NODES):
             _durable(nodes[k])

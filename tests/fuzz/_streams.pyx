@@ -50,7 +50,7 @@ cdef uint32_t _seal_segment(uint8_t *data, size_t size, uint32_t chain, uint64_t
 cdef _recover(Input *i):
     """The input has up to 3 segments. It gives only the first bytes of some blocks, because a log is mostly zeros."""
     cdef uint8_t *made[3]
-    cdef size_t count = 0, size, at, k
+    cdef size_t count = 0, size, at, k, _
     cdef uint32_t chain = 0
     cdef uint64_t shift = take(i, 8)
     cdef dict files = {}
@@ -58,7 +58,7 @@ cdef _recover(Input *i):
         number = take(i, 1) + shift
         size = (SEGMENT_MIN_BYTES + take(i, 3)) % (2 * SEGMENT_MIN_BYTES)
         made[count] = <uint8_t *>xzalloc(size)
-        for k in range(take(i, 1)):
+        for _ in range(take(i, 1)):
             at = min(take(i, 1) * BLOCK_BYTES, size)
             take_into(i, made[count] + at, min(take(i, 1), size - at))
         if size >= BLOCK_BYTES:
@@ -72,7 +72,7 @@ cdef _recover(Input *i):
             b"a corrupt log gives no records, and nothing in it is erased")
     for number, offset, length in found.erase + found.rewrite:
         require(BLOCK_BYTES <= offset < offset + length <= len(files[number]), b"a repair stays within its segment")
-    for number, offset, length in found.erase:
+    for number, offset, _length in found.erase:
         require((number, offset) >= found.cut, b"only bytes after the end of the log are erased")
     for k in range(count):
         free(made[k])

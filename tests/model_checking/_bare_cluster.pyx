@@ -320,7 +320,7 @@ cdef class BareCluster:
             self.links[i].round_trip = 2 * MS if far else 0
         self.now, self.portion = 1000 * MS, MOST_FRAMES
         self.wire, self.sent, self.chosen_chunks, self.refused_chunks = [], [], set(), set()
-        self.nodes, self.absent = [Node() for i in range(nodes)], []
+        self.nodes, self.absent = [Node() for _ in range(nodes)], []
         self.running = self.nodes.copy()
         for i, n in enumerate(self.nodes):
             n.id, n.disk = i + 1, []

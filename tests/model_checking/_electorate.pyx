@@ -32,13 +32,13 @@ cdef void _changed(Electorate *e, const Scope *scope, uint64_t instance, const V
     """
     cdef Change change
     cdef MembershipRow row
-    cdef uint32_t i, voters = 0, lives = 0
+    cdef uint32_t _, voters = 0, lives = 0
     cdef size_t at = sizeof(Change)
     memcpy(&change, value.data, sizeof(Change))
     if change.version != e.version or (e.in_force and instance <= e.in_force):
         return
     e.version += 1
-    for i in range(change.count):
+    for _ in range(change.count):
         memcpy(&row, value.data + at, sizeof(row))
         at += sizeof(row) + row.address
         if row.node != 0 and row.role == MEMBER_VOTER:

@@ -404,8 +404,8 @@ cdef void _expand(Search *s, uint32_t state) noexcept nogil:
 
 cdef bint _run(Search *s, uint32_t states) noexcept nogil:
     """Expands at most this many states. Returns True if the search has ended."""
-    cdef uint32_t i
-    for i in range(states):
+    cdef uint32_t _
+    for _ in range(states):
         if s.next == s.count or s.wrong != RIGHT or s.book.full:
             return True
         if s.next == s.level_end:
@@ -624,9 +624,10 @@ cdef class ModelChecker:
             known = self._known(before)
             told = {at: value for at, value in self._known(after).items() if known.get(at) != value}
             name, first = "receive", event
-            for name, first in (("read", EVENT_READ), ("lose", EVENT_LOSE), ("change", EVENT_CHANGE), ("expire", EVENT_EXPIRE),
-                                ("submit", EVENT_SUBMIT), ("stand", EVENT_STAND), ("crash", EVENT_CRASH),
-                                ("durable", EVENT_DURABLE), ("receive", 0)):
+            kinds = (("read", EVENT_READ), ("lose", EVENT_LOSE), ("change", EVENT_CHANGE), ("expire", EVENT_EXPIRE),
+                     ("submit", EVENT_SUBMIT), ("stand", EVENT_STAND), ("crash", EVENT_CRASH),
+                     ("durable", EVENT_DURABLE), ("receive", 0))
+            for name, first in kinds:  # no-cython-lint: the name is used after the loop
                 if event >= first:
                     break
             frame = self._frame(event) if event < FIRST_EVENT else None

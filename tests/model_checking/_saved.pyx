@@ -169,7 +169,7 @@ cdef void _get_origins(Tape *t, Replica *r) noexcept nogil:
 
 
 cdef void put_core(Tape *t, Book *b, const Replica *r) noexcept nogil:
-    cdef uint32_t i, used = 0
+    cdef uint32_t i
     cdef const Slot *s
     cdef const Pending *p
     cdef const Chunk *c
@@ -284,7 +284,8 @@ cdef void get_core(Tape *t, Book *b, Replica *r) noexcept nogil:
     r.reported_chosen, r.reported_by, r.learning, r.learn_deadline, r.learn_peer, r.diverged = 0, 0, False, 0, 0, False
     r.learn_end = 0
     r.election_deadline, r.leader_contact, r.prepare_due, r.heartbeat_due = FAR_NS, NOW_NS, FAR_NS, FAR_NS
-    r.accept_at, r.notice_wait, r.awaiting, r.notice_due, r.expire_due, r.forward_due, r.settle_due, r.down = 0, 0, 0, 0, FAR_NS, FAR_NS, FAR_NS, 0
+    r.accept_at, r.notice_wait, r.awaiting, r.notice_due = 0, 0, 0, 0
+    r.expire_due, r.forward_due, r.settle_due, r.down = FAR_NS, FAR_NS, FAR_NS, 0
     r.late, r.late_at = 0, 0
     _get_members(t, b, r)
     if b.reads:

@@ -212,8 +212,8 @@ cdef class ClientBatch:
     def done(self):
         return self.reply.done()
 
-    def set_results(self, answers, /):
-        complete(self, answers[0])
+    def set_results(self, results, /):
+        complete(self, results[0])
 
     def set_result(self, answer, /):
         if answer.code is DONE and answer.result is not None:
@@ -241,8 +241,8 @@ cdef class _Attempt:
     def done(self):
         return False                # never done, so that even a cancelled batch gets its answer and closes its ticket
 
-    def set_results(self, answers, /):
-        self.set_result(answers[0])
+    def set_results(self, results, /):
+        self.set_result(results[0])
 
     def set_result(self, answer, /):
         cdef FastSender sender = self.batch.sender

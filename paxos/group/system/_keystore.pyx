@@ -472,7 +472,7 @@ cdef class KeyStore:
 
     def load(self, take, uint8_t states):
         cdef uint32_t head[2]
-        cdef uint32_t keys, results, index, count, user
+        cdef uint32_t keys, results, index, count, user, _
         cdef Entry new
         cdef bytes piece = _exactly(take, sizeof(head))
         memcpy(head, <const char *>piece, sizeof(head))
@@ -488,7 +488,7 @@ cdef class KeyStore:
                     raise ValueError("a key in the checkpoint is not valid, or is there twice")
                 self.append(&new)
             keys -= count
-        for index in range(results):
+        for _ in range(results):
             piece = _exactly(take, sizeof(head))
             memcpy(head, <const char *>piece, sizeof(head))
             if head[0] >= self.count or head[1] > LONGEST_RESULT_BYTES:

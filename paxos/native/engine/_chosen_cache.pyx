@@ -12,7 +12,7 @@ Each record is verified when it is read from the log. If the record has changed 
 as after a failed write.
 """
 from libc.errno cimport EBADMSG, EINVAL
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memset
 from paxos.native.protocol._codec cimport crc32c, value_check, value_copy
@@ -201,9 +201,9 @@ cdef void cache_refill(Host *h, HostedGroup *g) noexcept nogil:
     cdef const uint8_t *data = NULL
     cdef uint8_t *record
     cdef Value *value
-    cdef int n
+    cdef int _
     cdef size_t read = 0
-    for n in range(REFILL_INSTANCES):
+    for _ in range(REFILL_INSTANCES):
         if not cache_behind(g) or not queues_have_space(&h.queues) or read > REFILL_BYTES:
             break
         position = index_get(&g.index, g.cursor)

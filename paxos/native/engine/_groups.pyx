@@ -248,7 +248,7 @@ cdef void groups_ask(Host *h) noexcept nogil:
 
     A group without a majority cannot answer. So such a group must not use up the JOINs of the other groups.
     """
-    cdef uint32_t i, connected, sent = 0
+    cdef uint32_t i, _, connected, sent = 0
     cdef const HostedGroup *g
     if h.outside == 0 or h.now < h.ask_due:
         return
@@ -259,7 +259,7 @@ cdef void groups_ask(Host *h) noexcept nogil:
         if sent < URGENT_JOINS and g.outside and _endangered(g, connected):
             sent += 1
             _join(h, g)
-    for i in range(h.group_count):
+    for _ in range(h.group_count):
         if sent == MOST_JOINS:
             return
         h.asked = (h.asked + 1) % h.group_count

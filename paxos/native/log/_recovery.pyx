@@ -159,10 +159,10 @@ cdef int recovery_records(Walk *k, const uint8_t *data, uint64_t position, uint3
                           uint32_t chain) noexcept nogil:
     """Checks the records of the write at `data` and adds them to the table. `chain` is the crc of the preceding record."""
     cdef size_t at = WRITE_HEAD_BYTES, end
-    cdef uint32_t i
+    cdef uint32_t _
     cdef Record r
     cdef RecordIdentity identity
-    for i in range(write.records):
+    for _ in range(write.records):
         if at > write.length or not log_crc_right(data + at, write.length - at, seed, &r):
             return RECORD_BAD
         if r.previous != chain:

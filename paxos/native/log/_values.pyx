@@ -10,8 +10,8 @@ from paxos.errors import StorageError
 
 cdef const uint8_t *chunk_values(const ChunkHead *head, const uint8_t *p, uint64_t instance, list values) except NULL:
     cdef uint32_t left = head.size
-    cdef uint32_t length, i
-    for i in range(head.count):
+    cdef uint32_t length, _
+    for _ in range(head.count):
         if left < 4:
             raise StorageError(f"a chunk of instance {instance} ends within an entry")
         memcpy(&length, p, 4)

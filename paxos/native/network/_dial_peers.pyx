@@ -109,9 +109,9 @@ cdef bint is_new(const Peer *p, uint32_t kind) noexcept nogil:
 
 cdef void next_endpoint(Peer *p) noexcept nogil:
     """Advances to the peer's next endpoint, and clears the address that was dialled last."""
-    cdef uint32_t i
+    cdef uint32_t _
     memset(&p.address, 0, sizeof(Address))
-    for i in range(PEER_ENDPOINTS):
+    for _ in range(PEER_ENDPOINTS):
         p.at = (p.at + 1) % PEER_ENDPOINTS
         if is_new(p, p.at):
             return

@@ -68,7 +68,7 @@ from paxos.native.engine._round cimport (
 from paxos.native.engine._state cimport Host, HostedGroup, arrays_ahead, group_ahead, group_of
 from paxos.native.log._log_thread cimport log_thread_is_idle
 from paxos.native.protocol._types cimport (
-    FRAME_HELLO, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_PIECE, FRAME_REFUSE, Frame, Hello, PeerMessage, Refuse, Value,
+    FRAME_HELLO, FRAME_MEMBERS, FRAME_PEER_MESSAGE, FRAME_REFUSE, Frame, Hello, PeerMessage, Refuse, Value,
     WIRE_OLDEST, WIRE_VERSION, bit, value_new, value_unref,
 )
 

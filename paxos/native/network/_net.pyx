@@ -96,10 +96,10 @@ cdef void take_connection(Net *net) noexcept nogil:
     cdef Conn *conn
     cdef int64_t begun
     cdef int fd
-    cdef int n
+    cdef int _
     cdef int error
     cdef int admitted = 0
-    for n in range(ROUND_ACCEPTS):
+    for _ in range(ROUND_ACCEPTS):
         fd = tcp_accept(net.listening, address_pointer(&address), address_capacity(&address))
         error = errno if fd < 0 else 0
         if reserve_lend(error, LOG_DESCRIPTORS):

@@ -65,11 +65,11 @@ cdef uint32_t _extend_by_tables(uint32_t crc, const uint8_t *data, size_t size) 
 
 cdef void _make_tables() noexcept nogil:
     cdef uint32_t crc
-    cdef int n, k, i
+    cdef int n, k, _
     for n in range(256):
         crc = <uint32_t>n
         for k in range(8):
-            for i in range(8):
+            for _ in range(8):
                 crc = crc >> 1 ^ 0x82F63B78u * (crc & 1u)
             _tables[k][n] = crc
 
@@ -244,7 +244,7 @@ cdef int _check_chunks(const uint8_t *data, size_t size, uint32_t *values) noexc
     """Returns the number of chunks if they fill `data` exactly, else -1. Sets *values to the total number of values."""
     cdef size_t at = 0, end, chunks = 0
     cdef ChunkHead head
-    cdef uint32_t i, length
+    cdef uint32_t _, length
     cdef uint64_t total = 0
     while at < size:
         if size - at < sizeof(ChunkHead):
@@ -254,7 +254,7 @@ cdef int _check_chunks(const uint8_t *data, size_t size, uint32_t *values) noexc
         if head.size > size - at or head.count == 0:
             return -1
         end = at + head.size
-        for i in range(head.count):
+        for _ in range(head.count):
             if end - at < 4:
                 return -1
             memcpy(&length, data + at, 4)
@@ -377,7 +377,7 @@ cdef int _check_body(uint8_t type, const uint8_t *body, size_t size) noexcept no
     cdef BootstrapHead bootstrap
     cdef Refuse refuse
     cdef const Hello *hello = <const Hello *>body
-    cdef uint32_t i, values = 0
+    cdef uint32_t _, values = 0
     if value_at(type, body, &head) != 0:
         if head.size != size - fixed:
             return -1
@@ -385,7 +385,7 @@ cdef int _check_body(uint8_t type, const uint8_t *body, size_t size) noexcept no
     if type == FRAME_LEARNED:
         memcpy(&learned, body, sizeof(Learned))
         at = fixed
-        for i in range(learned.count):
+        for _ in range(learned.count):
             if size - at < sizeof(ValueHead):
                 return -1
             memcpy(&head, body + at, sizeof(ValueHead))

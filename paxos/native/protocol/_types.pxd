@@ -413,7 +413,6 @@ cdef enum:
     ALPHA = 64                      # a change of the voters is in force after this many instances (rule 7)
     RING_INSTANCES = 1024           # a node stores values for at most this many instances above its watermark
     MAX_MEMBERS = 31
-    MEMBER_ROWS = 32                # number of rows in the table of members, including row NO_ROW
     NO_ROW = 31                     # index of the last row, which always stays free; means "the node has no row"
     ADDRESS_MAX_BYTES = 255         # longest HOST:PORT in bytes
     # No cluster ever reaches these numbers. If a counter is higher, somebody has forged it, or memory was corrupted

@@ -25,7 +25,7 @@ cdef class CallList:
     cdef public object group, name
     cdef public list completions, deadlines, forms, handles, keys, values
     cdef public bint is_sent
-    cdef RequestCollector collector # None: the list is a part of another one
+    cdef RequestCollector collector  # None: the list is a part of another one
     cdef Py_ssize_t number          # of the request
     cdef dict untils                # the deadlines by timeout, so that equal timeouts make no mixed batch
 

@@ -68,11 +68,11 @@ cdef void *engine(void *context) noexcept nogil:
     cdef char old[NAME_BYTES]
     cdef char new[NAME_BYTES]
     cdef uint64_t lengths[KEPT]
-    cdef uint64_t segment, i, made_here = 0
+    cdef uint64_t segment, _, made_here = 0
     cdef Spare spare
     for segment in range(1, SEGMENTS + 1):
         pool_grow(&pool, segment * SEGMENT_MIN_BYTES)
-        for i in range(50):         # long and short writes take turns, so that bare spares come and go
+        for _ in range(50):         # long and short writes take turns, so that bare spares come and go
             pool_written(&pool, 4096 if segment % 10 else 1 << 20)
         while pool_full(&pool) or not pool_supply(&pool, SEGMENT_MIN_BYTES, &made_here):
             pass                    # until the preparer finds out that the disk has room again
@@ -87,8 +87,8 @@ cdef void *engine(void *context) noexcept nogil:
 
 
 cdef void *files(void *name) noexcept nogil:
-    cdef int fd = -1, i
-    for i in range(20 * SEGMENTS):
+    cdef int fd = -1, _
+    for _ in range(20 * SEGMENTS):
         right(disk.open(&disk, <const char *>name, DISK_WRITE | DISK_CREATE, &fd), "opening a file")
         right(disk.close(&disk, fd), "closing a file")
         pool_wanted(&pool)
