@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 from rich.console import Console
 
-from ci.instructions.counting import HERE, NotCompared, Row, count, output, tools
+from ci.instructions.counting import HERE, NotCompared, count, output, tools
 
 TOP = HERE.parents[2]
 BASELINE = HERE / "baseline.json"
@@ -32,7 +32,7 @@ def recording_commit() -> str:
     return commits[0]
 
 
-def count_commit(commit: str) -> dict[str, Row]:
+def count_commit(commit: str) -> dict[str, float]:
     """Builds and counts a commit with the tools of this machine."""
     with tempfile.TemporaryDirectory() as folder:
         output("git", "archive", "--output", f"{folder}/sources.tar", commit, cwd=TOP)
@@ -44,7 +44,7 @@ def count_commit(commit: str) -> dict[str, Row]:
         return count(Path(folder))
 
 
-def baseline() -> dict[str, Row]:
+def baseline() -> dict[str, float]:
     """Returns counts that were made with the tools of this machine."""
     try:
         recorded = json.loads(BASELINE.read_text())
@@ -62,37 +62,27 @@ def baseline() -> dict[str, Row]:
         return count_commit(commit)
 
 
-def count_against(old: dict[str, Row] | None) -> dict[str, Row]:
+def count_against(old: dict[str, float] | None) -> dict[str, float]:
     """Counts this tree. After a rise, counts again with other addresses, and returns the lower count of each row.
 
     Python caches attributes by the addresses of their names. Two names that share a slot by chance cost up to 3 %. The path of
     the checkout can decide that. A real rise shows in both counts.
     """
     new = count(TOP)
-    if old is None or all(
-        row["total"] <= (1 + TOLERATED_SHARE) * old.get(name, row)["total"] for name, row in new.items()
-    ):
+    if old is None or all(row <= (1 + TOLERATED_SHARE) * old.get(name, row) for name, row in new.items()):
         return new
     again = count(TOP, moved=True)
-    return {name: min(row, again[name], key=lambda each: each["total"]) for name, row in new.items()}
+    return {name: min(row, again[name]) for name, row in new.items()}
 
 
-def compare(old: dict[str, Row], new: dict[str, Row]) -> None:
+def compare(old: dict[str, float], new: dict[str, float]) -> None:
     """Prints both counts. Raises an error if a row has risen by more than the limit."""
     if old.keys() != new.keys():
         raise NotCompared(f"the baseline has other rows: {sorted(old.keys() ^ new.keys())}. Run `{RECORD}`.")
-    changes = {name: row["total"] / old[name]["total"] - 1 for name, row in new.items()}
+    changes = {name: row / old[name] - 1 for name, row in new.items()}
     click.echo(f"{'instructions per value':<42}{'baseline':>10}{'now':>10}")
     for name, change in changes.items():
-        click.echo(f"{name:<42}{old[name]['total']:>10,.0f}{new[name]['total']:>10,.0f}{change:>+9.1%}")
-        if change > TOLERATED_SHARE:
-            for unit in ("instructions", "bytecodes"):
-                rises = [
-                    (now - old[name][unit].get(function, 0), function) for function, now in new[name][unit].items()
-                ]
-                for rise, function in sorted(rises, reverse=True)[:3]:
-                    if rise >= 1:
-                        click.echo(f"{rise:>+10,.0f} {unit} in {function}")
+        click.echo(f"{name:<42}{old[name]:>10,.0f}{new[name]:>10,.0f}{change:>+9.1%}")
     if risen := [name for name, change in changes.items() if change > TOLERATED_SHARE]:
         raise click.ClickException(
             f"these counts rose by more than {TOLERATED_SHARE:.0%}: {'; '.join(risen)}. If you intend that, run `{RECORD}`."

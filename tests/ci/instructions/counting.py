@@ -1,18 +1,16 @@
 """Runs loads.py under callgrind, and turns the profiles into instructions per value."""
 
-import json
 import platform
 import re
 import subprocess
 import sys
 import sysconfig
 import tempfile
-from collections import Counter
 from collections.abc import Iterator
 from importlib.metadata import version
 from os import environ
 from pathlib import Path
-from typing import Any, TypedDict
+from typing import Any
 
 import click
 
@@ -22,7 +20,7 @@ HERE = Path(__file__).resolve().parent
 COMPILER = (environ.get("CC") or sysconfig.get_config_var("CC") or "cc").split()
 #: The load and the side that each row counts. On the native side only some modules count, because the simulator runs there.
 ROWS = {
-    "core step": ("propose", "native", ("paxos._core.", "paxos.native.protocol.")),
+    "core step": ("propose", "native", ("paxos._core", "paxos.native.protocol.")),
     "engine and log": ("propose", "native", ("paxos.native.engine.", "paxos.native.log.")),
     "submit and settle": ("propose", "leader", ()),
     "apply": ("propose", "follower", ()),
@@ -44,14 +42,6 @@ MOVED = """import runpy, sys
 kept = ["n" * (size % 40 + 2) for size in range(10_007)], [hasattr(type("", (), {})(), "n") for _ in range(37)]
 del sys.argv[0]
 runpy.run_path(sys.argv[0], run_name="__main__")"""
-
-
-class Row(TypedDict):
-    """Figures per value. Only the total decides. The figures of the functions explain a rise."""
-
-    total: float
-    instructions: dict[str, float]
-    bytecodes: dict[str, float]
 
 
 class NotCompared(click.ClickException):
@@ -89,42 +79,32 @@ def tools() -> dict[str, str]:
     }
 
 
-def name_of(library: str, symbol: str) -> str | None:
-    """Returns the name that a compiled function has in the sources. Returns None if it is not of this package."""
+def module_of(library: str, symbol: str) -> str | None:
+    """Returns the module of a compiled function. Returns None if it is not of this package."""
     module = re.search(r".*/(paxos/(?:\w+/)*_\w+)\.[\w-]+\.so$", library)
     if module is None or symbol.startswith("__Pyx_"):  # a helper of Cython counts for its caller
         return None
-    symbol = re.split(r"[.']", symbol)[0]  # the compiler and callgrind number the copies of a function
-    symbol = re.sub(r"^__pyx_[a-z]+_(?=5paxos_)", "", symbol)
-    # Cython writes each package, module and class as its length, its name and "_". It also numbers methods.
-    scope = ""
-    while length := re.match(r"\d+", symbol):
-        symbol, end = symbol[length.end() :], int(length[0])
-        if symbol[end : end + 1] != "_" or scope:
-            break
-        scope = f"{symbol[:end]}." if symbol.lstrip("_")[0].isupper() else ""
-        symbol = symbol[end + 1 :]
-    return f"{module[1].replace('/', '.')}.{scope}{symbol}"
+    return module[1].replace("/", ".")
 
 
 def costs(profile: str) -> Iterator[tuple[str, int]]:
-    """Yields instructions of the package's compiled functions, including their calls of Python and of the C library."""
+    """Yields instructions of the package's compiled modules, including their calls of Python and of the C library."""
     now: dict[str, str] = {}
-    function = None
+    module = None
     for line in profile.splitlines():
         if line[:1].isdigit():
             callee = now.pop("cob", now["ob"])
             is_call = now.pop("calls", None) is not None
-            if function and not (is_call and name_of(callee, now["cfn"])):
-                yield function, sum(map(int, line.split()[1:]))
+            if module and not (is_call and module_of(callee, now["cfn"])):
+                yield module, sum(map(int, line.split()[1:]))
         else:
             key, _, value = line.partition("=")
             now[key] = value
             if key == "fn":
-                function = name_of(now["ob"], value)
+                module = module_of(now["ob"], value)
 
 
-def count(tree: Path, *, moved: bool = False) -> dict[str, Row]:
+def count(tree: Path, *, moved: bool = False) -> dict[str, float]:
     """Counts the package in ``tree``, which must be built. With ``moved``, its objects get other addresses."""
     # Variables such as PYTHONMALLOC and PYTHONASYNCIODEBUG must not reach the program.
     environment = {name: environ[name] for name in ("PATH", "LD_LIBRARY_PATH") if name in environ}
@@ -132,11 +112,11 @@ def count(tree: Path, *, moved: bool = False) -> dict[str, Row]:
     # Valgrind counts each byte of `rep movsb` as an instruction. Long copies would hide all other work.
     environment["GLIBC_TUNABLES"] = ":".join(f"glibc.cpu.x86_rep_{op}_threshold={1 << 30}" for op in ("movsb", "stosb"))
     program = [sys.executable, "-P", *(["-c", MOVED] if moved else []), HERE / "loads.py"]
-    # This run comes first, because it also writes the bytecode files. Compiling under callgrind is slow.
-    bytecodes = json.loads(output(*program, env=environment))
+    output(*program, env=environment)  # this writes the bytecode files, because compiling under callgrind is slow
     with tempfile.TemporaryDirectory() as folder:
         library = f"{folder}/requests.so"
-        output(*COMPILER, "-shared", "-fPIC", f"-I{sysconfig.get_path('include')}", HERE / "requests.c", "-o", library)
+        flags = ["-std=gnu23", "-shared", "-fPIC", f"-I{sysconfig.get_path('include')}"]
+        output(*COMPILER, *flags, HERE / "requests.c", "-o", library)
         output(
             "valgrind", "--quiet", "--tool=callgrind", "--instr-atstart=no", "--collect-atstart=no", "--compress-strings=no",
             "--compress-pos=no", f"--callgrind-out-file={folder}/profile", *program, library, env=environment,
@@ -146,25 +126,10 @@ def count(tree: Path, *, moved: bool = False) -> dict[str, Row]:
     rows = {}
     for part, (load, side, modules) in ROWS.items():
         for run in [run for run in RUNS if (run.load, run.side) == (load, side)]:
-            name, profile, values = (
-                f"{part}, {run.callers} in flight",
-                profiles[str(run)],
-                CALLS_BY_CALLERS[run.callers],
-            )
-            functions: Counter[str] = Counter()
-            for function, instructions in costs(profile):
-                if function.startswith(modules or ""):
-                    functions[function] += instructions
-            if not functions.total():
+            name, profile = f"{part}, {run.callers} in flight", profiles[str(run)]
+            compiled = sum(number for module, number in costs(profile) if module.startswith(modules or ""))
+            if not compiled:
                 raise NotCompared(f"{name}: no function of the package was counted. Adapt {HERE / 'loads.py'}")
-            total = functions.total() if modules else int(re.search(r"^totals: (\d+)", profile, re.MULTILINE)[1])
-            rows[name] = Row(
-                total=round(total / values, 1),
-                instructions=per_value(functions, values),
-                bytecodes=per_value(bytecodes.get(str(run), {}), values),
-            )
+            total = compiled if modules else int(re.search(r"^totals: (\d+)", profile, re.MULTILINE)[1])
+            rows[name] = round(total / CALLS_BY_CALLERS[run.callers], 1)
     return rows
-
-
-def per_value(counts: dict[str, int], values: int) -> dict[str, float]:
-    return {name: round(number / values, 1) for name, number in sorted(counts.items()) if 2 * number >= values}

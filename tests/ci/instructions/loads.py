@@ -4,21 +4,18 @@ The cluster is simulated. It has no threads and no real clock, so the load of th
 the simulator itself is not counted.
 
 With the path of the compiled requests.c as its argument, the program makes callgrind write a profile for each run. Without an
-argument, it prints the bytecodes of each Python function, because callgrind sees only the interpreter.
+argument, it only plays each load once, which imports all modules.
 """
 
 import asyncio
 import ctypes
 import gc
 import itertools
-import json
 import sys
-from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, make_dataclass
 from functools import partial
-from types import FrameType
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
@@ -248,30 +245,10 @@ def count_instructions(library: str) -> None:
         play(run, requests.counted, partial(requests.dump, str(run).encode()))
 
 
-def count_bytecodes(run: Run) -> Counter[str]:
-    counts: Counter[str] = Counter()
-
-    def trace(frame: FrameType, event: str, _: object) -> Any:
-        frame.f_trace, frame.f_trace_opcodes = trace, True
-        if event == "opcode":
-            counts[f"{frame.f_globals.get('__name__')}.{frame.f_code.co_qualname}"] += 1
-        return trace
-
-    def counted(function: Callable[[], Any]) -> Any:
-        sys._getframe().f_trace_opcodes = True  # Python 3.12 needs this before settrace
-        sys.settrace(trace)
-        try:
-            return function()
-        finally:
-            sys.settrace(None)
-
-    play(run, counted)
-    return counts
-
-
 if __name__ == "__main__":
     gc.disable()  # the cost of a collection depends on all objects of the process
     if sys.argv[1:]:
         count_instructions(sys.argv[1])
     else:
-        print(json.dumps({str(run): count_bytecodes(run) for run in RUNS if run.side != "native"}))
+        for each in {run.load: run for run in RUNS if run.callers == 1}.values():
+            play(each, lambda function: function())

@@ -7,10 +7,10 @@ import click
 import pytest
 
 from ci.instructions import __main__ as command
-from ci.instructions.counting import NotCompared, Row, costs
+from ci.instructions.counting import NotCompared, costs
 
 PROFILE = """\
-ob=tree/paxos/native/engine/_receiver.cpython-311.so
+ob=tree/paxos/native/engine/_receiver.cpython-314.so
 fn=__pyx_f_5paxos_6native_6engine_9_receiver_8Receiver_answer.isra.0
 0 1
 cob=libc.so.6
@@ -26,20 +26,19 @@ fn=malloc
 """
 
 
-def rows(step: float) -> dict[str, Row]:
-    return {"core": Row(total=900 + step, instructions={"large": 900, "step": step}, bytecodes={})}
+def rows(step: float) -> dict[str, float]:
+    return {"core": 900 + step}
 
 
-def test_a_function_pays_only_for_calls_that_leave_the_package() -> None:
-    name = "paxos.native.engine._receiver.Receiver.answer"
+def test_a_module_pays_only_for_calls_that_leave_the_package() -> None:
+    name = "paxos.native.engine._receiver"
     assert list(costs(PROFILE)) == [(name, 1), (name, 20)]
 
 
-def test_a_rise_above_the_limit_fails_and_names_the_function(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_rise_above_the_limit_fails() -> None:
     command.compare(rows(100), rows(149))
     with pytest.raises(click.ClickException, match="more than 5%: core"):
         command.compare(rows(100), rows(151))
-    assert capsys.readouterr().out.endswith("+51 instructions in step\n")
 
 
 @pytest.mark.parametrize(("first", "second", "taken"), [(149, 0, 149), (151, 120, 120), (151, 160, 151)])
