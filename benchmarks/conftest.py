@@ -48,12 +48,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         metavar="N",
         help="the length of each load in test_slow_work.py (default: 10)",
     )
-    parser.addoption(
-        "--benchmark-checkout",
-        type=Path,
-        metavar="FOLDER",
-        help="test_groups.py also measures the first group of the library in this built checkout",
-    )
 
 
 def _tiny(config: pytest.Config) -> bool:

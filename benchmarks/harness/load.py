@@ -21,6 +21,7 @@ from typing import Any
 
 import paxos
 
+from .store import KEYS, Store
 from .worker import resolved
 
 #: Only so many clients measure the time of their calls. A sample of every call would slow down the node.
@@ -49,9 +50,6 @@ def caller(
     method, value = getattr(group, name), b"v" * size
     if argument == "bytes":
         return partial(method, [value] * batch if name.endswith("_many") else value, **options)
-    # Not at the top, so that loads of bytes also run with a checkout that has no typed commands.
-    from .store import KEYS, Store
-
     numbers, prefix, keys = itertools.count(), os.urandom(8).hex(), KEYS // groups
 
     def put(number: int) -> paxos.Command[int]:
@@ -184,8 +182,6 @@ async def run_together(node: paxos.Node, loads: list[dict[str, Any]]) -> list[di
 
 async def fill(node: Any, size: int = 100) -> None:
     """Gives a ``Store`` all its keys."""
-    from .store import KEYS, Store
-
     for first in range(0, KEYS, 5000):
         await resolved(node.execute_many([Store.put(key, b"v" * size) for key in range(first, first + 5000)]))
 
