@@ -176,6 +176,8 @@ class BuildPy(build_py):
     def run(self) -> None:
         super().run()
         if not self.editable_mode:
+            if missing := [pattern for pattern in self.PAGES if not any(Path("docs").glob(pattern))]:
+                raise SystemExit(f"docs/{missing[0]} is missing. `paxos help` needs it, so build with the folder docs")
             folder = Path(self.build_lib, "paxos", "pages")
             shutil.rmtree(folder, ignore_errors=True)  # an earlier build may have left a page that is gone
             for page in (page for pattern in self.PAGES for page in Path("docs").glob(pattern)):

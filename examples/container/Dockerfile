@@ -1,15 +1,17 @@
 # The command `paxos` as an image. Build it at the top of the source tree:
 #   docker build --file examples/container/Dockerfile --tag paxos:0.1.0 .
 
-# This image has a C compiler and the headers of OpenSSL.
-FROM python:3.11-bookworm AS build
+# This image has a C compiler that knows C23, and the headers of OpenSSL.
+FROM python:3.15-trixie AS build
 WORKDIR /src
 COPY LICENSE NOTICE README.md pyproject.toml setup.py ./
 COPY wheels wheels
+# The package contains the pages of `paxos help`.
+COPY docs docs
 COPY paxos paxos
 RUN python -m venv /opt/paxos && /opt/paxos/bin/pip install --no-cache-dir ".[archive,cli]"
 
-FROM python:3.11-slim-bookworm
+FROM python:3.15-slim-trixie
 COPY --from=build /opt/paxos /opt/paxos
 ENV PATH=/opt/paxos/bin:$PATH
 # There is no VOLUME line on purpose. With it, require_mount would accept an anonymous volume, which is easily lost.

@@ -7,14 +7,16 @@ from pathlib import Path
 
 import pytest
 
+from paxos.cli import pages
 from sources import TOP
 
 EXAMPLES = TOP / "examples"
+DOCKERFILE = EXAMPLES / "container" / "Dockerfile"
 BIN = Path(sys.executable).parent
 
 
-def output(*command: str | Path) -> str:
-    done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
+def output(*command: str | Path, cwd: Path | None = None) -> str:
+    done = subprocess.run(command, cwd=cwd, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
     assert done.returncode == 0, done.stdout
     return done.stdout
 
@@ -31,10 +33,18 @@ def test_systemd_accepts_the_unit(tmp_path: Path, name: str) -> None:
 
 @pytest.mark.programs
 def test_hadolint_accepts_the_dockerfile() -> None:
-    file = EXAMPLES / "container" / "Dockerfile"
-    output(BIN / "hadolint", file)
-    copied = " ".join(re.findall(r"^COPY (?!--from)(.*) \S+$", file.read_text(), re.MULTILINE)).split()
-    assert [name for name in copied if not (TOP / name).exists()] == []
+    output(BIN / "hadolint", DOCKERFILE)
+
+
+def test_the_files_of_the_image_give_a_package_with_the_pages_of_the_help(tmp_path: Path) -> None:
+    for name in " ".join(re.findall(r"^COPY (?!--from)(.*) \S+$", DOCKERFILE.read_text(), re.MULTILINE)).split():
+        (tmp_path / name).symlink_to((TOP / name).resolve(strict=True))
+    build = ["env", "PAXOS_BUILD_NOTHING=1", sys.executable, "setup.py", "build_py", "--build-lib=lib"]
+    output(*build, cwd=tmp_path)
+    assert len(list(tmp_path.glob("lib/paxos/pages/**/*.md"))) == len(pages.paths())
+    (tmp_path / "docs").unlink()
+    with pytest.raises(AssertionError, match="build with the folder docs"):
+        output(*build, cwd=tmp_path)
 
 
 @pytest.mark.programs
