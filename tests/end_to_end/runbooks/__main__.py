@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import platform
 import shutil
 import signal
 import subprocess
@@ -10,11 +11,11 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
+from ci.running import not_run
+from end_to_end.runbooks.machines import PYTHON
 from sources import TOP
 
-#: The release of Debian for each Python. The machines must be able to use the wheel that this Python builds.
-SUITES = {(3, 11): "bookworm", (3, 13): "trixie"}
-PACKAGES = "systemd,dbus,sudo,curl,ca-certificates,python3,python3-venv"
+PACKAGES = "systemd,dbus,sudo,curl,ca-certificates"
 #: The programs of the host, and their packages in Debian.
 PROGRAMS = {
     "curl": "curl",
@@ -38,16 +39,14 @@ def own_cgroups() -> list[Path]:
     return [Path(f"{mount}{paths[name]}") for name, mount in mounts.items() if name in paths and mount.exists()]
 
 
-def why_impossible(cache: Path) -> str | None:
+def why_impossible() -> str | None:
     """Returns why this machine does not allow the run."""
     if sys.platform != "linux" or os.geteuid() != 0:
         return "it needs root on Linux"
-    if sys.version_info[:2] not in SUITES:
-        return "it needs a Python that Debian has, such as PYTHON=python3.11"
     if not shutil.which("apt-get") and (missing := [each for each in PROGRAMS if not shutil.which(each)]):
         return f"it needs {', '.join(missing)}"
-    if not shutil.which("micromamba") and not (cache / "minio/bin/minio").exists():
-        return "it needs micromamba, which fetches MinIO"
+    if not shutil.which("micromamba"):
+        return "it needs micromamba, which fetches MinIO and Python"
     if (tried := subprocess.run([*ISOLATED, "true"], capture_output=True, text=True, check=False)).returncode:
         return f"it needs namespaces: {tried.stderr.strip()}"
     if not (cgroups := own_cgroups()) or not all(os.access(each, os.W_OK) for each in cgroups):
@@ -63,12 +62,18 @@ def fetch(cache: Path) -> Path:
         call("apt-get", "install", "-qq", "--no-install-recommends", *missing, env=quiet)
     if not (cache / "minio/bin/minio").exists():
         call("micromamba", "create", "-qy", "--prefix", cache / "minio", "--channel", "conda-forge", "minio-server")
-    if not (root := cache / SUITES[sys.version_info[:2]]).exists():
+    # The machines must be able to load the modules that this host compiles, and their systemd must accept its cgroups.
+    suite = "bookworm" if platform.freedesktop_os_release().get("VERSION_CODENAME") == "bookworm" else "trixie"
+    if not (root := cache / f"{suite}-{PYTHON}").exists():
         shutil.rmtree(unfinished := cache / "unfinished", ignore_errors=True)
         # debootstrap mounts /proc and /sys in the folder. With a namespace, these mounts end even if it is killed.
         debootstrap = ["unshare", "--mount", "debootstrap", "--variant=minbase", f"--include={PACKAGES}"]
-        call(*debootstrap, root.name, unfinished, stdout=subprocess.DEVNULL)
+        call(*debootstrap, suite, unfinished, stdout=subprocess.DEVNULL)
         shutil.rmtree(unfinished / "var/cache/apt")  # each machine is a copy
+        # Debian's own Python is too old.
+        place = ["--prefix", unfinished / "opt/python", "--relocate-prefix", "/opt/python", "--always-copy"]
+        call("micromamba", "create", "-qy", *place, "--channel", "conda-forge", PYTHON.replace("python", "python="))
+        (unfinished / "usr/bin" / PYTHON).symlink_to(f"/opt/python/bin/{PYTHON}")
         unfinished.rename(root)
     return root
 
@@ -93,10 +98,8 @@ def main() -> int:
     parser.add_argument("--wheels", type=Path, help="a folder with the wheels of the library and of its requirements")
     arguments = parser.parse_args()
     cache = arguments.cache.absolute()
-    if why := why_impossible(cache):
-        print(line := f"NOT RUN: the pages for production, because {why}")
-        with open(os.environ.get("NOT_RUN", os.devnull), "a") as summary:  # see .ci/run
-            print(line, file=summary)
+    if why := why_impossible():
+        not_run(f"the pages for production, because {why}")
         return 0
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     cache.mkdir(parents=True, exist_ok=True)

@@ -17,6 +17,8 @@ from typing import Any
 #: The address of the operator's computer, which also has the bucket and Prometheus.
 COMPUTER = "10.0.0.9"
 USER = "ada"
+#: The machines have the version that has built their wheel.
+PYTHON = f"python{sys.version_info.major}.{sys.version_info.minor}"
 #: The limit for one block or one wait, with much room for a busy host.
 DEADLINE_SECONDS = 600
 #: All that the commands have printed.

@@ -17,6 +17,7 @@ from pathlib import Path
 from end_to_end.runbooks import blocks
 from end_to_end.runbooks.blocks import block
 from end_to_end.runbooks.machines import (
+    PYTHON,
     Machine,
     make_network,
     prometheus,
@@ -81,7 +82,8 @@ class Story:
         def install(machine: Machine) -> None:
             machine.receive(self.desk / "password", self.desk / "store-ca.crt", TOP / "examples/systemd/paxos.service")
             machine.receive(self.desk / f"certs/node-{machine.id}", to="certs")
-            machine.run(block("python3 -m venv", ("SOURCE", self.wheel), ("node-1", f"node-{machine.id}")))
+            blanks = ("python3.15", PYTHON), ("SOURCE", self.wheel), ("node-1", f"node-{machine.id}")
+            machine.run(block("-m venv", *blanks))
 
         self.machines = [self.boot(id_) for id_ in (1, 2, 3)]
         for machine in self.machines:
