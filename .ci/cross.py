@@ -28,7 +28,7 @@ def borrow_headers(folder: Path) -> None:
     used = subprocess.run(["cc", PYTHON, "-M", "-xc", "-"], input=probe, stdout=subprocess.PIPE, text=True, check=True)
     for header in map(Path, set(used.stdout.split())):
         if header.parent.name == "openssl" or header.name == "pyconfig.h":
-            # Debian's pyconfig.h only includes the one for this processor, as <x86_64-linux-gnu/python3.11/pyconfig.h>.
+            # Debian's pyconfig.h only includes the one for this processor, as <x86_64-linux-gnu/python3.14/pyconfig.h>.
             link = folder.joinpath(*header.parts[-2 if header.parent.name == "openssl" else -3 :])
             link.parent.mkdir(parents=True, exist_ok=True)
             if not link.exists():
@@ -37,8 +37,8 @@ def borrow_headers(folder: Path) -> None:
 
 def compiles(source: Path, target: str, folder: Path) -> bool:
     translated = "build/cython-release" / source.with_suffix(".c")
-    flags = ["-target", target, "-O0", "-g0", "-fno-sanitize=undefined", "-fPIC", "-DNDEBUG", PYTHON, f"-I{folder}"]
-    flags += ["-Wno-everything", *(f"-Werror={name}" for name in ERRORS)]
+    flags = ["-target", target, "-std=gnu23", "-O0", "-g0", "-fno-sanitize=undefined", "-fPIC", "-DNDEBUG"]
+    flags += [PYTHON, f"-I{folder}", "-Wno-everything", *(f"-Werror={name}" for name in ERRORS)]
     made = folder / f"{'.'.join(source.parts)}.o"
     caches = {"ZIG_GLOBAL_CACHE_DIR": str(folder / "cache"), "ZIG_LOCAL_CACHE_DIR": str(folder / "cache")}
     return subprocess.run([ZIG, "cc", *flags, "-c", translated, "-o", made], env=os.environ | caches).returncode == 0

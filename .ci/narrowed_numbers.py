@@ -23,7 +23,8 @@ def main() -> int:
         print("there are no C files: run `make build` first", file=sys.stderr)
         return 2
     compiler = (sysconfig.get_config_var("CC") or "cc").split()
-    command = [*compiler, "-fsyntax-only", "-Wconversion", "-Wno-sign-conversion", f"-I{sysconfig.get_path('include')}"]
+    flags = ["-std=gnu23", "-fsyntax-only", "-Wconversion", "-Wno-sign-conversion"]
+    command = [*compiler, *flags, f"-I{sysconfig.get_path('include')}"]
     found = 0
     for file in files:
         run = subprocess.run([*command, str(file)], capture_output=True, text=True, check=False)

@@ -20,7 +20,7 @@ FROM_THE_INDEX = """\
 pip install 'cypaxos[cli]'
 ```
 
-The package needs Python 3.11 or later. If no wheel fits your system, pip
+The package needs Python 3.14 or later. If no wheel fits your system, pip
 [builds it from source](docs/reference/platforms.md#building-from-source)."""
 
 CODE_OR_LINK = re.compile(

@@ -16,15 +16,15 @@ jobs:
     uses: ./.github/workflows/tests.yml
 
   sdist:
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+      - uses: actions/setup-python@6d4fd22b20465ccc0f7354476588e8df7c9ca0e0 # v7.1.0
         with:
-          python-version: "3.11"
+          python-version: "3.15"
       - name: The tag names the version of the package
         if: github.ref_type == 'tag'
         run: grep --line-regexp --fixed-strings "version = \"${GITHUB_REF_NAME#v}\"" pyproject.toml
@@ -33,27 +33,27 @@ jobs:
         run: python wheels/description.py "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY"
       - run: python -m pip install build twine
       - run: python -m build --sdist && python -m twine check --strict dist/*.tar.gz
-      - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
+      - uses: actions/upload-artifact@cf430e030ddbb5b0abf93d22962f4752f3646cd9 # v7.0.2
         with:
           name: dist-source
           path: dist/*.tar.gz
           if-no-files-found: error
 
-  # Each wheel has a job of its own, so that a failure costs only that wheel. The release waits for these six.
+  # Each wheel has a job of its own, so that a failure costs only that wheel. The release waits for these three.
   wheels:
     needs: sdist
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 100
     strategy:
       fail-fast: false
       matrix:
-        python: &pythons [cp311, cp312, cp313, cp314, cp314t, cp315]
+        python: &pythons [cp314, cp314t, cp315]
         platform: [manylinux_x86_64]
     steps: &build-and-test
-      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+      - uses: actions/setup-python@6d4fd22b20465ccc0f7354476588e8df7c9ca0e0 # v7.1.0
         with:
-          python-version: "3.14"
-      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+          python-version: "3.15"
+      - uses: actions/download-artifact@9000827ccba6bdab643e8b6fd33ac0654aef8333 # v8.0.2
         with:
           name: dist-source
       - run: python -m pip install cibuildwheel==4.4.0
@@ -61,7 +61,7 @@ jobs:
       - run: python -m cibuildwheel --only ${{ matrix.python }}-${{ matrix.platform }} --output-dir wheelhouse cypaxos-*.tar.gz
         timeout-minutes: 90 # a step that hangs fails, whereas a job that hangs is cancelled
       # This step runs only if the tests of the wheel have passed. So each artifact may be published.
-      - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
+      - uses: actions/upload-artifact@cf430e030ddbb5b0abf93d22962f4752f3646cd9 # v7.0.2
         with:
           name: dist-${{ matrix.platform }}-${{ matrix.python }}
           path: wheelhouse/*.whl
@@ -71,7 +71,7 @@ jobs:
   # even with continue-on-error, and a job can wait a day for its runner.
   musl-wheels:
     needs: wheels # an account has few runners, and the jobs of the release get them first
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 100
     continue-on-error: true
     strategy:
@@ -83,7 +83,7 @@ jobs:
 
   arm-wheels:
     needs: wheels
-    runs-on: ubuntu-24.04-arm
+    runs-on: ubuntu-26.04-arm
     timeout-minutes: 100
     continue-on-error: true
     strategy:
@@ -94,17 +94,17 @@ jobs:
     steps: *build-and-test
 
   site:
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+      - uses: actions/setup-python@6d4fd22b20465ccc0f7354476588e8df7c9ca0e0 # v7.1.0
         with:
-          python-version: "3.11"
+          python-version: "3.15"
       - run: make site PYTHON=python
-      - uses: actions/upload-pages-artifact@fc324d3547104276b827a68afc52ff2a11cc49c9 # v5.0.0
+      - uses: actions/upload-pages-artifact@184611a949513b20f61dfa428290541c8711cfdf # v5.0.1
         with:
           path: build/site
 
@@ -112,39 +112,39 @@ jobs:
   pypi:
     if: github.event_name == 'push'
     needs: [tests, sdist, wheels, site]
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     environment: pypi
     permissions:
       id-token: write # trusted publishing
     steps:
-      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+      - uses: actions/download-artifact@9000827ccba6bdab643e8b6fd33ac0654aef8333 # v8.0.2
         with:
           name: dist-source
           path: dist
-      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+      - uses: actions/download-artifact@9000827ccba6bdab643e8b6fd33ac0654aef8333 # v8.0.2
         with:
           pattern: dist-manylinux_x86_64-*
           path: dist
           merge-multiple: true
       # Without skip-existing, a tag that was moved fails here. Otherwise a release could mix the files of two commits.
-      - uses: pypa/gh-action-pypi-publish@dc37677b2e1c63e2034f94d8a5b11f265b73ba33 # v1.14.2
+      - uses: pypa/gh-action-pypi-publish@7245906fb61fa33a13554f9d5fb856fe61758086 # v1.14.3
 
   # These two jobs add the wheels that have passed, also if others have failed. They run again after a wheel's job is
   # repeated, so they skip what PyPI already has.
   pypi-musl:
     if: ${{ !cancelled() && needs.pypi.result == 'success' }}
     needs: [pypi, musl-wheels]
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     environment: pypi
     permissions:
       id-token: write
     steps:
-      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+      - uses: actions/download-artifact@9000827ccba6bdab643e8b6fd33ac0654aef8333 # v8.0.2
         with:
           pattern: dist-musllinux_x86_64-*
           path: dist
           merge-multiple: true
-      - uses: pypa/gh-action-pypi-publish@dc37677b2e1c63e2034f94d8a5b11f265b73ba33 # v1.14.2
+      - uses: pypa/gh-action-pypi-publish@7245906fb61fa33a13554f9d5fb856fe61758086 # v1.14.3
         if: hashFiles('dist/*.whl') != ''
         with:
           skip-existing: true
@@ -152,27 +152,27 @@ jobs:
   pypi-arm:
     if: ${{ !cancelled() && needs.pypi.result == 'success' }}
     needs: [pypi, arm-wheels]
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     environment: pypi
     permissions:
       id-token: write
     steps:
-      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+      - uses: actions/download-artifact@9000827ccba6bdab643e8b6fd33ac0654aef8333 # v8.0.2
         with:
           pattern: dist-*_aarch64-*
           path: dist
           merge-multiple: true
-      - uses: pypa/gh-action-pypi-publish@dc37677b2e1c63e2034f94d8a5b11f265b73ba33 # v1.14.2
+      - uses: pypa/gh-action-pypi-publish@7245906fb61fa33a13554f9d5fb856fe61758086 # v1.14.3
         if: hashFiles('dist/*.whl') != ''
         with:
           skip-existing: true
 
   pages:
     needs: pypi
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     environment: github-pages
     permissions:
       id-token: write
       pages: write
     steps:
-      - uses: actions/deploy-pages@cd2ce8fcbc39b97be8ca5fce6e763baed58fa128 # v5.0.0
+      - uses: actions/deploy-pages@368f82528645a54fb793d4d04e342629a3f51346 # v5.0.1

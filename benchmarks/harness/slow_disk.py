@@ -13,19 +13,8 @@ class Delays:
 
     def __init__(self, folder: Path, nodes: Iterable[int]) -> None:
         library = folder / "slow_disk.so"
-        command = [
-            "cc",
-            "-shared",
-            "-fPIC",
-            "-O2",
-            "-Wall",
-            "-Wextra",
-            "-Werror",
-            "-o",
-            str(library),
-            str(SOURCE),
-            "-ldl",
-        ]
+        flags = ["-std=gnu23", "-shared", "-fPIC", "-O2", "-Wall", "-Wextra", "-Werror"]
+        command = ["cc", *flags, "-o", str(library), str(SOURCE), "-ldl"]
         built = subprocess.run(command, capture_output=True, text=True, check=False)
         assert built.returncode == 0, f"slow_disk.c does not compile:\n{built.stderr}"
         self.files = {node: folder / f"delay{node}" for node in nodes}

@@ -26,7 +26,7 @@ def output(*command: str, cwd: Path = TOP) -> str:
 
 def go(name: str, module: str) -> Program:
     if not shutil.which("go"):
-        raise Missing("the program go is not on PATH. Install Go 1.26 or later.")
+        raise Missing("the program go is not on PATH. Install Go 1.27 or later.")
     output("go", "build", "-buildvcs=false", "-o", str(BUILD / name), f"./{name}", cwd=HERE / "go")
     return [str(BUILD / name)], output("go", "list", "-m", "-f", "{{.Version}}", module, cwd=HERE / "go")
 

@@ -17,7 +17,8 @@ from pathlib import Path
 import click
 from rich.progress import Progress, SpinnerColumn, TimeElapsedColumn
 
-from fuzz.building import HERE, TOP, WORK, build
+from ci.running import not_run
+from fuzz.building import CLANG, HERE, TOP, WORK, build
 from fuzz.costs import LARGE_BYTES
 from fuzz.targets import TARGETS
 from mutation import mutating
@@ -43,6 +44,8 @@ def write_fuzzer(name: str, folder: Path, mutated: Path | None, large: bool) -> 
     path = os.pathsep.join(map(str, (mutated or TOP, TOP / "tests", TOP / "tests/support")))
     # With PYTHONMALLOC, AddressSanitizer also knows where each Python object ends.
     words = ["env", f"LD_PRELOAD={RUNTIME}", "PYTHONMALLOC=malloc", f"PYTHONPATH={path}", sys.executable, "-P"]
+    if symbolizer := shutil.which("llvm-symbolizer-22"):  # the runtime looks only for the name without a version
+        words.insert(1, f"ASAN_SYMBOLIZER_PATH={symbolizer}")
     words += ["-m", "fuzz.fuzzer", target.harness, name, json.dumps([files, counted, large])]
     script = folder / "fuzzer"
     script.write_text(
@@ -175,8 +178,11 @@ def main(names: tuple[str, ...], seconds: int | None, runs: int | None, save: bo
     if not {*names} <= {*eligible}:
         raise click.UsageError(f"only these targets take --large: {', '.join(eligible)}")
     names = names or tuple(name for name in eligible if runs != 0 or not TARGETS[name].nightly)
-    if shutil.which("clang") is None:
-        raise click.ClickException("fuzzing needs clang. On Debian and Ubuntu: apt-get install clang llvm")
+    if sys.version_info >= (3, 15):
+        not_run("fuzzing, because atheris has no build for this Python. Use PYTHON=python3.14")
+        return
+    if shutil.which(CLANG) is None:
+        raise click.ClickException(f"fuzzing needs {CLANG}. On Debian and Ubuntu: apt-get install clang-22 llvm-22")
     if not RUNTIME.exists():
         raise click.ClickException(f"{RUNTIME} is missing. Install a wheel of atheris: pip install atheris")
 

@@ -17,10 +17,11 @@ from rich.progress import track
 HERE = Path(__file__).resolve().parent
 TOP = HERE.parent.parent
 WORK = TOP / "build/fuzz"
+CLANG = "clang-22"
 
 # AddressSanitizer does not see an index that leaves its array but stays inside the struct; array-bounds does.
 FLAGS = [
-    *("-O1", "-gline-tables-only", "-w", "-fPIC", "-fwrapv", "-DNDEBUG", "-fvisibility=hidden"),
+    *("-std=gnu23", "-O1", "-gline-tables-only", "-w", "-fPIC", "-fwrapv", "-DNDEBUG", "-fvisibility=hidden"),
     *("-fsanitize=address,array-bounds,shift-exponent,integer-divide-by-zero", "-fno-sanitize-recover=all"),
     *("-include", str(HERE / "checked_crc.h"), f"-I{sysconfig.get_path('include')}"),
 ]
@@ -69,8 +70,8 @@ def _kept(source: Path, flags: list[str]) -> Path:
 def _compile(source: Path, flags: list[str], library: Path) -> None:
     unfinished = library.with_suffix(".part")
     compiled = library.with_suffix(".o")
-    subprocess.run(["clang", *flags, "-c", source, "-o", compiled], check=True)
+    subprocess.run([CLANG, *flags, "-c", source, "-o", compiled], check=True)
     # The linker gets no sanitizer flags, because the runtime comes from atheris. Clang's own may not be installed.
-    subprocess.run(["clang", "-shared", compiled, "-o", unfinished], check=True)
+    subprocess.run([CLANG, "-shared", compiled, "-o", unfinished], check=True)
     compiled.unlink()
     unfinished.replace(library)

@@ -100,7 +100,7 @@ def without_comments(text: str) -> str:
 
 def extent(text: str, function: str) -> tuple[int, int]:
     """Returns where a function begins and ends in a text without comments, or (0, 0) if there is no such function."""
-    head = re.search(rf"^([ ]*)(?:cdef|cpdef|async def|def)\b[^\n=(]*\b{function}\(", text, re.MULTILINE)
+    head = re.search(rf"^([ ]*)(?:cdef|cpdef|async def|def)\b[^\n=(]*\b{function}[(\[]", text, re.MULTILINE)
     if head is None:
         return 0, 0
     # The signature may take several lines. The body begins after the line that ends with a colon.
@@ -129,7 +129,7 @@ def _compile(source: Path) -> None:
     for old in source.parent.glob(f"{source.stem}.*so"):
         old.unlink()
     _translate(source)
-    flags = ["-O0", "-w", "-shared", "-fPIC", "-pthread", f"-I{INCLUDE}"]
+    flags = ["-std=gnu23", "-O0", "-w", "-shared", "-fPIC", "-pthread", f"-I{INCLUDE}"]
     step = [*COMPILER, *flags, str(source.with_suffix(".c")), "-o", str(library), "-lssl", "-lcrypto"]
     run = subprocess.run(step, cwd=source.parent.parent, capture_output=True, text=True, check=False)
     if run.returncode != 0:

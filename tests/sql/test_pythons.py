@@ -58,4 +58,4 @@ def test_the_declarations_are_those_of_the_headers(tmp_path: Path) -> None:
     facts += [f"SQLITE_{name} == {value}" for name, value in re.findall(r"^    ([A-Z_0-9]+) = (\w+)", declared, re.M)]
     checks = "".join(f"_Static_assert({fact}, {fact!r});\n".replace("'", '"') for fact in facts)
     (tmp_path / "check.c").write_text(f"#include <stddef.h>\n#include <sqlite3ext.h>\n{checks}")
-    subprocess.run(["cc", "-fsyntax-only", tmp_path / "check.c"], check=True)
+    subprocess.run(["cc", "-std=gnu23", "-fsyntax-only", tmp_path / "check.c"], check=True)

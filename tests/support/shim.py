@@ -29,7 +29,8 @@ def build(folder: Path) -> Path:
     """Compiles the library into ``folder`` and returns its path. Raises AssertionError if the compiler fails."""
     library = folder / LIBRARY
     sources = sorted(str(path) for path in SOURCES.glob("*.c"))
-    command = ["cc", "-shared", "-fPIC", "-O1", "-g", "-Wall", "-Wextra", "-Werror", "-o", str(library), *sources]
+    flags = ["-std=gnu23", "-shared", "-fPIC", "-O1", "-g", "-Wall", "-Wextra", "-Werror"]
+    command = ["cc", *flags, "-o", str(library), *sources]
     run = subprocess.run([*command, "-ldl", "-lpthread"], capture_output=True, text=True, check=False)
     assert run.returncode == 0, f"the shim does not compile:\n{run.stderr}"
     return library

@@ -20,7 +20,7 @@ DIRECTIVES = (
 )
 COMPILER = (sysconfig.get_config_var("CC") or "cc").split()
 # Functions that nothing calls are left out by the linker, and with them every reference to Python.
-FLAGS = ["-fsanitize=thread", "-O1", "-g", "-w", "-pthread", "-ffunction-sections", "-fdata-sections"]
+FLAGS = ["-std=gnu23", "-fsanitize=thread", "-O1", "-g", "-w", "-pthread", "-ffunction-sections", "-fdata-sections"]
 OPTIONS = {"TSAN_OPTIONS": "halt_on_error=1"}
 
 

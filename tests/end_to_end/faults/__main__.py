@@ -149,7 +149,7 @@ def main() -> None:
     given.faults = given.faults or [name for name in names if name not in unfit]
     given.voters = [len(ZONES)] if given.zones else given.voters
     if not shutil.which("go"):
-        parser.error("the command go is missing (Debian/Ubuntu: apt-get install golang-go)")
+        parser.error("the command go is missing. Install Go 1.27 or later")
     if reason := netns.missing():
         print(f"left out: {', '.join(PARTITIONS)}, because {reason}")
         given.faults = [name for name in given.faults if name not in PARTITIONS] or parser.error("no fault is left")
