@@ -1,7 +1,7 @@
 ## make demo          three nodes, a killed leader, and a check that nothing is lost
 ## make test          the quick tests: 2 to 5 minutes                      TESTS=tests/kv or ARGS="-k name" runs all of those
 ## make test-all      the quick and the slow tests: 6 to 15 minutes
-## make lint          style, types, and stubs against the compiled modules
+## make lint          style of Python and Cython, types, and stubs against the compiled modules
 ## make format        corrects the style
 ## make site          the documentation site, in build/site
 ## make check         what CI runs for each change: about half an hour     `.ci/run --help` says more
@@ -13,9 +13,10 @@
 ##
 ## Each command first installs and compiles what it needs. `make build` does only that, and `make clean` deletes the build.
 ## The times are those of two cores, from fast to slow. The first build takes 2 to 6 minutes.
-## PYTHON=python3.14 makes the environment .venv anew, with that interpreter.
+## PYTHON=python3.15 makes the environment .venv anew, with that interpreter.
 
-PYTHON ?= python3
+# Without a name, .ci/python chooses the interpreter.
+PYTHON ?=
 VENV   ?= .venv
 ARGS   ?=
 TESTS  ?= $(if $(filter tests/%,$(firstword $(ARGS))),,tests)
@@ -38,7 +39,8 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Every compiled module that Python sees something of has a stub.
 STUBS   := $(subst /,.,$(patsubst %.pyi,%,$(shell find paxos -name "_*.pyi")))
-SOURCES := $(shell find paxos tests/model_checking -name "*.pyx" -o -name "*.pxd") setup.py
+CYTHON  := $(shell find paxos tests -name "*.pyx" -o -name "*.pxd")
+SOURCES := $(filter-out tests/fuzz/%,$(CYTHON)) setup.py
 
 .PHONY: help build demo test test-all lint format site check nightly bench peers instructions wheel clean
 
@@ -55,16 +57,16 @@ endif
 
 # Without PYTHON, the environment keeps its interpreter.
 WHICH := -c 'import sys; print(sys.base_prefix, sys.version)' 2>&1 || true
-ifneq ($(origin PYTHON),file)
-ifneq ($(shell $(PYTHON) $(WHICH)),$(shell $(PY) $(WHICH)))
+ifneq ($(PYTHON),)
+ifneq ($(shell "$$(sh .ci/python $(PYTHON) 2>/dev/null)" $(WHICH)),$(shell $(PY) $(WHICH)))
 .PHONY: $(VENV)/.made
 endif
 endif
 
 # Only a directory that this rule has made is cleared.
 $(VENV)/.made:
-	@sh .ci/prerequisites $(PYTHON)
-	$(PYTHON) -m venv $(if $(wildcard $@),--clear )$(VENV)
+	@python=$$(sh .ci/python $(PYTHON)) && sh .ci/prerequisites "$$python" && \
+	    echo "making $(VENV) with $$python" && "$$python" -m venv $(if $(wildcard $@),--clear )$(VENV)
 	@touch $@
 
 $(VENV)/.cython: $(VENV)/.made pyproject.toml
@@ -91,9 +93,9 @@ $(VENV)/.site: $(VENV)/.test
 	$(INSTALL) "cypaxos[site]"
 	@touch $@
 
-# No extra has atheris, because it has wheels for few platforms.
+# No extra has atheris, because it has wheels for few platforms, and none for Python 3.15.
 $(VENV)/.fuzz: $(VENV)/.made
-	$(INSTALL) --only-binary atheris "atheris>=3.0"
+	$(INSTALL) --only-binary atheris "atheris>=3.1; python_version < '3.15'"
 	@touch $@
 
 $(VENV)/.peers: $(VENV)/.made benchmarks/peers/requirements.txt
@@ -112,20 +114,21 @@ build/.directives: setup.py
 	@rm -rf build/cython-release
 	@mkdir -p build && touch $@
 
-build/.package: $(VENV)/.cython build/.directives $(filter-out tests/%,$(SOURCES))
+# Each Python has its own compiled modules, side by side in the tree.
+$(VENV)/.package: $(VENV)/.cython build/.directives $(filter-out tests/%,$(SOURCES))
 	$(PY) setup.py --quiet build_ext --inplace
 	@touch $@
 
 # Only tests need the modules below tests/model_checking.
-build/.built: build/.package $(SOURCES)
+$(VENV)/.built: $(VENV)/.package $(SOURCES)
 	PAXOS_BUILD_TEST_MODULES=1 $(PY) setup.py --quiet build_ext --inplace
 	@touch $@
 
-build: build/.built $(VENV)/.test
+build: $(VENV)/.built $(VENV)/.test
 
 # -- what people ask for
 
-demo: build/.package $(VENV)/.cli
+demo: $(VENV)/.package $(VENV)/.cli
 	$(PY) -m paxos demo $(ARGS)
 
 test: build
@@ -154,6 +157,7 @@ instructions: build
 lint: build $(VENV)/.dev
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
+	@echo cython-lint; PATH="$(abspath $(BIN)):$$PATH" cython-lint $(CYTHON)
 	$(BIN)/mypy
 	$(BIN)/mypy tests/ci/static_analysis/typed_program.py examples
 	$(PY) -m mypy.stubtest --allowlist .ci/stubtest_allowlist --ignore-unused-allowlist $(STUBS)

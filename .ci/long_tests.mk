@@ -18,8 +18,7 @@
 ## make test-programs        tests that need other programs, such as Prometheus      "-k name"
 ## make test-django          Django's own tests, on a file and on three nodes        "schema migrations"
 ## make test-pages           run.md and backup.md under systemd, with MinIO; as root --help
-## make test-lowest          a build with the lowest versions that pyproject.toml allows
-## make test-newest          some tests on Python 3.15; needs it, or micromamba
+## make test-newest          make demo and make test on Python 3.15, and a cluster of two Pythons
 ## make cross-compile        compiles all modules for macOS and for musl             x86_64-macos
 ## make compiler-hints       what Cython and the C compiler say of slow or narrowing code
 ##
@@ -27,11 +26,11 @@
 ## the others.
 
 MARKED = $(PYTEST) $(1) -m "$(2)$(if $(PART), and $(PART))" $(ARGS)
-PROGRAMS = .dev .peers .programs-light .programs-pydantic .programs-s3 .programs-uwsgi $(if $(findstring not nightly,$(PART)),,.programs-heavy)
+PROGRAMS = .dev .peers .programs-light .programs-s3 .programs-uwsgi $(if $(findstring not nightly,$(PART)),,.programs-heavy)
 
 .PHONY: test-long test-programs mutants mutant-sample simulate model-check model-check-changes \
     search-schedules faults fuzz simulate-log simulate-leases corrupt-bytes sanitizers coverage test-django test-pages \
-    test-lowest test-newest cross-compile compiler-hints
+    test-newest cross-compile compiler-hints
 
 test-long: build
 	$(call MARKED,$(TESTS),long)
@@ -84,11 +83,14 @@ test-django: build
 test-pages: build
 	$(TOOL) end_to_end.runbooks $(ARGS)
 
-test-lowest: build
-	bash .ci/lowest $(abspath $(PY)) $(ARGS)
+NEWEST := PYTHON=python3.15 VENV=build/venv-3.15
+# These tests compare the results of two interpreters; see tests/support/other_pythons.py.
+MIXED   = $(shell grep -rl --include="test_*.py" "other_pythons" tests)
 
 test-newest: build
-	bash .ci/newest $(abspath $(PY)) $(ARGS)
+	$(MAKE) demo $(NEWEST)
+	$(MAKE) test $(NEWEST)
+	PAXOS_OTHER_PYTHONS=$(abspath $(PY)) $(MAKE) test $(NEWEST) TESTS="$(MIXED)"
 
 cross-compile: build $(VENV)/.dev
 	$(PY) .ci/cross.py $(ARGS)

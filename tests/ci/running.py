@@ -17,7 +17,6 @@ from ci.steps import Step
 
 GRACE_SECONDS: Final = 30  # for a stopped step to end its clusters, and to remove its mounts
 POLL_SECONDS: Final = 0.05
-HANG_FACTOR: Final = 4  # a step hangs if it is stopped after so many times its usual time
 MOST_REASON_LINES: Final = 120
 #: With one of these variables, a step would run only some of its tests, and still count as passed.
 NARROWING: Final = ("ARGS", "MAKEFLAGS", "PART", "PYTEST_ADDOPTS", "TESTS")
@@ -30,7 +29,6 @@ class Run:
         self.top = top
         self.interrupted = False
         self.failed: list[str] = []
-        self.unfinished: list[str] = []
         self._refusals: list[str] = []
         self._reasons: list[str] = []
         self._begun = time.monotonic()
@@ -40,15 +38,17 @@ class Run:
         """A handler for signals."""
         self.interrupted = True
 
-    def step(self, step: Step, *, optional: bool = False, background: IO[str] | None = None) -> bool:
+    def step(self, step: Step, *, background: IO[str] | None = None) -> bool:
         """Runs a step, and returns whether it has passed.
 
-        An ``optional`` step does not fail through a lack of time. In the ``background``, a step has the lowest priority,
-        and prints into that file.
+        In the ``background``, a step has the lowest priority, and prints into that file.
         """
         begun, output = time.monotonic(), background or sys.stdout
-        if self.interrupted or (optional and begun + step.seconds > self._deadline):
-            self.unfinished.append(step.name)
+        if self.interrupted:
+            return False
+        if begun > self._deadline:
+            self.failed.append(step.name)
+            print(f"\n-- {step.name}: FAILED, because no time is left", file=output, flush=True)
             return False
         print(f"\n== {step.name}: {step.command}", file=output, flush=True)
         with tempfile.NamedTemporaryFile("r") as failed_tests, tempfile.NamedTemporaryFile("r") as not_run:
@@ -57,13 +57,11 @@ class Run:
             status = self._execute(step.command, files, background)
             reasons, refusals = failed_tests.read().splitlines(), not_run.read().splitlines()
         seconds = time.monotonic() - begun
-        only_late = optional and not reasons and seconds < HANG_FACTOR * step.seconds
         if status == 0:
             outcome = "not allowed here" if refusals else "passed"
             self._refusals += refusals
-        elif status is None and (self.interrupted or only_late):
+        elif status is None and self.interrupted:
             outcome = "stopped"
-            self.unfinished.append(step.name)
         else:
             outcome = "FAILED at the time limit" if status is None else "FAILED"
             self.failed.append(step.name)
@@ -101,8 +99,6 @@ class Run:
         seconds = time.monotonic() - self._begun
         # The full reports of failed tests may be thousands of lines above.
         print("", *self._refusals, *self._reasons[:MOST_REASON_LINES], sep="\n")
-        if self.unfinished and not self.interrupted:
-            print(f"There was no time for these steps. Run them with: .ci/run {' '.join(self.unfinished)}")
         if self.failed:
             print(f"FAILED after {seconds:.0f} s. Repeat the failed steps with: .ci/run {' '.join(self.failed)}")
         if self.interrupted:
@@ -110,8 +106,15 @@ class Run:
             return 130
         if self.failed:
             return 1
-        print(f"{'all other' if self.unfinished or self._refusals else 'all'} steps passed in {seconds:.0f} s")
+        print(f"{'all other' if self._refusals else 'all'} steps passed in {seconds:.0f} s")
         return 0
+
+
+def not_run(what: str) -> None:
+    """A step calls this if the machine does not allow it. The summary of the run repeats the line."""
+    print(line := f"NOT RUN: {what}")
+    with open(os.environ.get("NOT_RUN", os.devnull), "a") as summary:
+        print(line, file=summary)
 
 
 def names(steps: Sequence[Step]) -> str:

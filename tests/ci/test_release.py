@@ -26,7 +26,7 @@ from sources import TOP
 
 PROJECT = tomllib.loads((TOP / "pyproject.toml").read_text())["project"]
 WORKFLOWS = sorted((TOP / ".github" / "workflows").glob("*.yml"))
-PYTHONS = ["3.11", "3.12", "3.13", "3.14", "3.14t", "3.15"]
+PYTHONS = ["3.14", "3.14t", "3.15"]
 
 
 def jobs(name: str) -> dict[str, Any]:
@@ -307,19 +307,51 @@ def test_each_job_of_a_release_builds_one_wheel_on_its_own_processor(builder: st
     assert found == [f"cp{python.replace('.', '')}-{platform}" for python in PYTHONS for platform in platforms]
 
 
-# -- what `make test` meets on a Mac
+# -- what `make test` meets on other machines
+
+
+def programs(folder: Path, **texts: str) -> None:
+    for name, text in texts.items():
+        (folder / name).write_text(f"#!/bin/sh\n{text}\n")
+        (folder / name).chmod(0o755)
+
+
+def script(folder: Path, name: str, argument: str) -> subprocess.CompletedProcess[str]:
+    """Runs a script of .ci that finds only the programs in a folder."""
+    command = ["/bin/sh", f".ci/{name}", argument]
+    return subprocess.run(command, cwd=TOP, env={"PATH": str(folder)}, capture_output=True, text=True, check=False)
 
 
 @pytest.mark.parametrize(("system", "status"), [("Darwin", 0), ("Linux", 1)])
 def test_make_accepts_the_openssl_of_homebrew(tmp_path: Path, system: str, status: int) -> None:
     """The compiler of a Mac finds these headers only if it is told where they are."""
-    compiler = 'case "$*" in *-I/opt/homebrew/opt/openssl@3/include*) ;; *) exit 1 ;; esac'
-    for name, text in {"cc": compiler, "uname": f"echo {system}", "python": ""}.items():
-        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
-        (tmp_path / name).chmod(0o755)
-    command = ["/bin/sh", TOP / ".ci" / "prerequisites", "python"]
-    run = subprocess.run(command, env={"PATH": str(tmp_path)}, capture_output=True, text=True, check=False)
+    compiler = 'case "$*" in -std=gnu23*|*-I/opt/homebrew/opt/openssl@3/include*) ;; *) exit 1 ;; esac'
+    programs(tmp_path, cc=compiler, uname=f"echo {system}", python="")
+    run = script(tmp_path, "prerequisites", "python")
     assert (run.returncode, "OpenSSL" in run.stderr) == (status, bool(status)), run.stderr
+
+
+def test_make_refuses_a_compiler_without_c23(tmp_path: Path) -> None:
+    programs(tmp_path, cc='case "$*" in *gnu23*) exit 1 ;; esac', uname="echo Linux", python="")
+    run = script(tmp_path, "prerequisites", "python")
+    assert (run.returncode, "GCC 14" in run.stderr) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("name", "shims"),
+    [
+        ("", {"python3": "RUN"}),
+        ("", {"python3": "exit 1", "python3.15": "RUN"}),
+        ("", {"python3": "[ ! -e .python-version ] && RUN"}),
+        ("python3.15", {"python3": "echo other", "python3.15": '[ "$PYENV_VERSION" = 3.15 ] && RUN'}),
+    ],
+    ids=["usual", "too old", "pyenv lacks 3.14", "pyenv hides 3.15"],
+)
+def test_make_finds_a_python(tmp_path: Path, name: str, shims: dict[str, str]) -> None:
+    programs(tmp_path, **{each: text.replace("RUN", f'{sys.executable} "$@"') for each, text in shims.items()})
+    assert script(tmp_path, "python", name).stdout == f"{sys.executable}\n"
+    missing = script(tmp_path, "python", "python4")
+    assert (missing.returncode, missing.stdout, "python4" in missing.stderr) == (1, "", True)
 
 
 def test_a_reserved_port_needs_no_sharing_on_macos(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -769,5 +769,5 @@ MUTANTS: Final[tuple[Mutant, ...]] = (
     *SEARCH,
 )
 
-#: CI hunts these whenever one of their files has changed. The others have the marker ``nightly``.
+#: ``make check`` hunts these. The others have the marker ``nightly``.
 FIRST_OF_EACH_RULE: Final = frozenset({mutant.label: mutant for mutant in reversed(MUTANTS)}.values())

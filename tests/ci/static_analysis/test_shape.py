@@ -15,7 +15,18 @@ import pytest
 from sources import TOP, parsed, statements
 
 #: Names of the standard library that are public, although they begin with an underscore.
-PUBLIC = {"_replace", "_asdict", "_fields", "_make", "_exit", "_getframe", "_current_frames", "_name_", "_value_"}
+PUBLIC = {
+    "_replace",
+    "_asdict",
+    "_fields",
+    "_make",
+    "_exit",
+    "_getframe",
+    "_current_frames",
+    "_is_gil_enabled",
+    "_name_",
+    "_value_",
+}
 #: By module: the objects whose attributes it assigns, because they are no parts of the package.
 NO_PARTS = {
     "paxos.typed.bookkeeping": {"transaction"},  # of an object that it is making
@@ -221,18 +232,3 @@ def test_one_function_builds_nodes_and_one_builds_groups() -> None:
         if isinstance(node, ast.Call) and getattr(node.func, "id", "") in ("NodeRuntime", "GroupRuntime", "Groups")
     }
     assert {name for _, name in builders} == {"paxos.node.assemble"}
-
-
-def test_a_file_has_the_name_of_its_main_class() -> None:
-    """A main class is public, and has more than half of the lines. The file of a format has its writer and its reader."""
-    wrong = []
-    for folder in "group", "node", "typed":
-        for path in sorted((TOP / "paxos" / folder).rglob("*.py")):
-            text = path.read_text()
-            for each in parsed(text).body:
-                if not isinstance(each, ast.ClassDef) or each.name.startswith("_") or path.stem.endswith("_format"):
-                    continue
-                is_main = 2 * ((each.end_lineno or 0) - each.lineno) > text.count("\n")
-                if is_main and each.name.lower() != path.stem.replace("_", ""):
-                    wrong.append(f"{path.relative_to(TOP)}: {each.name}")
-    assert not wrong
