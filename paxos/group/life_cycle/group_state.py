@@ -42,10 +42,6 @@ class State(enum.Enum):
     DROPPED = enum.auto()
 
 
-# Each call tests these. In Python 3.11, reading a member of an enum from its class costs as much as two function calls.
-_DROPPED, _RECOVERING = State.DROPPED, State.RECOVERING
-
-
 class StateChange(enum.Enum):
     """The events in the life of a group."""
 
@@ -178,7 +174,7 @@ class GroupState:
 
     @property
     def needs_checkpoint(self) -> bool:
-        return self.value is _RECOVERING
+        return self.value is State.RECOVERING
 
     @property
     def tombstoned(self) -> bool:
@@ -286,7 +282,7 @@ class GroupState:
         """
         if self.closed:
             return self.gone()
-        if self.value is _DROPPED:
+        if self.value is State.DROPPED:
             return dropped(self.name)
         if self.outside is not None:
             error_type = NotHere if self.outside == moved_from(self.node_id) else NotAvailable

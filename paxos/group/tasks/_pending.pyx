@@ -21,7 +21,6 @@ from paxos.group.tasks.completion import NOBODY, UserError, complete_with, nanos
 cdef extern from "Python.h":
     void Py_SET_TYPE(PyObject *, PyTypeObject *)
     int PyIter_Send(object coroutine, object value, PyObject **result) except -1    # 0: it has returned; 1: it waits
-    unsigned long PyThread_get_thread_ident()
 
 cdef object Future = asyncio.Future
 
@@ -120,11 +119,9 @@ cdef class FutureMaker(ProcessBound):
 
     cdef object loop, refuse_fork
     cdef dict keywords          # None: the loop makes its futures itself
-    cdef bint names_thread
 
     def __init__(self, loop, refuse_fork):
         self.loop, self.refuse_fork = loop, refuse_fork
-        self.names_thread = hasattr(loop, "_thread_id")
         if type(loop).create_future is asyncio.BaseEventLoop.create_future:
             self.keywords = {"loop": loop}
 
@@ -141,14 +138,11 @@ cdef class FutureMaker(ProcessBound):
             self.refuse_fork()
         if type(timeout) is not float:
             nanoseconds(timeout)    # a wrong timeout must fail before the call begins
-        # Getting the running loop costs a system call in Python 3.11, so check the thread id that asyncio loops record.
-        thread = self.loop._thread_id if self.names_thread else None
-        if thread is None or <unsigned long>thread != PyThread_get_thread_ident():
-            if is_foreign(self.loop):
-                raise RuntimeError(
-                    "this node or client belongs to another event loop, so the call has done nothing. Await it in an `async def` "
-                    "function, and give that to asyncio.run_coroutine_threadsafe(). Or use a SyncNode or a SyncClient"
-                )
+        if is_foreign(self.loop):
+            raise RuntimeError(
+                "this node or client belongs to another event loop, so the call has done nothing. Await it in an `async def` "
+                "function, and give that to asyncio.run_coroutine_threadsafe(). Or use a SyncNode or a SyncClient"
+            )
         return 0
 
 
