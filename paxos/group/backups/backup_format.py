@@ -16,6 +16,7 @@ from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.manifest import MAX_MANIFEST_BYTES, Manifest
 from paxos.group.members.member_table import MAX_NAME_BYTES
 from paxos.group.system.group_table import MAX_GROUPS
+from paxos.machine.characters import is_printable
 from paxos.native.log.disk_formats import check_version
 from paxos.native.protocol._codec import checksum
 from paxos.status import BackupInfo, id_of
@@ -134,7 +135,7 @@ class BackupReader:
         for done in range(self.head.groups + 1):
             head = self._decode(self._record("the head of a group", _MAX_TEXT_BYTES), GroupHead)
             first = GroupHead(self._first, head.name if self._first else "", "saved")
-            if head.id <= last or (not done and head != first) or not head.why.isprintable():
+            if head.id <= last or (not done and head != first) or not is_printable(head.why):
                 raise self.corruption_error(f"group {head.id} is not valid here")
             last = head.id
             if head.state == "saved":

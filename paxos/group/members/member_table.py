@@ -29,6 +29,7 @@ from msgspec.structs import replace
 
 from paxos.config import MAX_MEMBERS, address_text, member_id, parse_address, reachable_from
 from paxos.errors import WAS_REMOVED, ChangeRefused, ConfigError
+from paxos.machine.characters import is_printable
 
 #: The role of a member: see :class:`Member`.
 Role = Literal["voter", "learner", "observer", "leaving"]
@@ -177,7 +178,7 @@ class MembershipTable(Struct, frozen=True):
                 if role >= len(ROLES) or at + size > len(data):
                     raise ValueError("a row has an unknown role, or is cut off")
                 address = data[at : at + size].decode("ascii")
-                if not address.isprintable():
+                if not is_printable(address):
                     raise ValueError(f"the address {address!r} has control characters")
                 rows.append(MemberRow(node, role, inc_hi, inc_lo, since, instead, address))
                 at += size
@@ -358,7 +359,7 @@ class MembershipChange(Struct, frozen=True):
 
 def _group_names(give_up: Iterable[str]) -> frozenset[str]:
     names = list(give_up) if isinstance(give_up, Iterable) else [give_up]
-    if isinstance(give_up, str) or not all(isinstance(name, str) and name and name.isprintable() for name in names):
+    if isinstance(give_up, str) or not all(isinstance(name, str) and name and is_printable(name) for name in names):
         raise ConfigError(f"give_up={give_up!r:.200}: give a list with the names of groups")
     if len(names) > MOST_GROUPS_GIVEN_UP or any(len(name.encode()) > MAX_NAME_BYTES for name in names):
         raise ConfigError(

@@ -116,6 +116,8 @@ class Chain(Message, frozen=True):
     instance: U64
     chain: U32  # 0: the sender does not know the checksum
     chosen: U64  # the chosen watermark of the sender
+    #: In the first group: `instance` or an earlier one, and the checksum of the table of groups after it. None: not known.
+    table: tuple[U64, U32] | None = None
 
 
 # -- the comparison of results and states: group/checks/checksum_vote.py
@@ -256,6 +258,9 @@ class Report(Message, frozen=True):
     applied: Annotated[int, Meta(ge=-1)]  # the last applied instance of the first group
     #: By kind: the lowest and the highest known version.
     spans: Annotated[dict[Text, tuple[U64, U64]], Meta(max_length=1 << 16)]
+    founders_format: U32 = (
+        0  # a format that all nodes knew when they bootstrapped the cluster; 0: the sender knows of none
+    )
 
 
 class AskReport(Report, frozen=True):

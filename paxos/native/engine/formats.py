@@ -2,11 +2,15 @@
 
 Every cluster begins with the format ``OLDEST_FORMAT``. ``upgrade()`` raises the format with a chosen record, but only after each
 member has said that it knows the new format (rule 38). A node writes nothing in a newer format than that of its cluster. So
-each node can go back to the older release until the format is raised.
+each node can go back to the older release until the format is raised. A cluster whose founders all knew a newer format has
+nothing to go back to. It raises the format by itself, as soon as a call needs that.
 """
 
 from typing import Final
 
 #: The oldest and the newest format that this build knows.
 OLDEST_FORMAT: Final = 5
-NEWEST_FORMAT: Final = 5
+NEWEST_FORMAT: Final = 6
+#: From this format on, the name and the kind of a new group may have characters that Unicode 14 lacks. A build that knows only
+#: older formats applies such a name or refuses it, depending on its Python.
+ANY_NAME_FORMAT: Final = 6

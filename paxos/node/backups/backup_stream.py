@@ -35,6 +35,7 @@ from paxos.group.checkpoints.snapshot import table_in
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.life_cycle.group_state import dropped
 from paxos.group.system.group_table import GroupRow
+from paxos.machine.characters import in_unicode_14
 from paxos.node.backups.excerpt import excerpt_of
 from paxos.node.cluster.groups import Groups
 
@@ -172,7 +173,7 @@ class _Taking:
         if isinstance(error, NotHere):  # its own advice is for callers of the group
             hosts = table.rows.get(row.id, row).hosts
             return GroupHead(row.id, row.name, "missing", f"also back up one of the nodes {list(hosts)}")
-        return GroupHead(row.id, row.name, "missing", "".join(filter(str.isprintable, str(error)[:1000])))
+        return GroupHead(row.id, row.name, "missing", "".join(filter(in_unicode_14, str(error)[:1000])))
 
     def _catch_up(self, group: GroupRuntime, purpose: str = "backup") -> None:
         try:

@@ -35,7 +35,7 @@ from paxos.group.members.known_members import keep_copy
 from paxos.group.members.membership_changes import MembershipChanges, admit_nodes
 from paxos.group.members.own_membership import OwnMembership
 from paxos.group.members.wait_reasons import group_waits_for
-from paxos.group.system.group_names import checked_name
+from paxos.group.system.group_names import checked_name, format_for, needs_upgrade
 from paxos.group.system.group_table import GroupAnswer, GroupRow, Site
 from paxos.group.system.records import CreateGroup, KnownKinds, RestoreGroup, SetVoters
 from paxos.group.tasks.completion import Completion, nanoseconds
@@ -112,7 +112,7 @@ class ClusterRuntime:
         admit_nodes(first.engine, first.peers, tasks, self.changes, addresses)
         self.readiness = Readiness(groups, versions, tasks)
         self._drops = Drops(groups, tasks)
-        self.restorer = GroupRestorer(groups, tasks, self._kinds_to_report, self._create, stride)
+        self.restorer = GroupRestorer(groups, versions, tasks, self._kinds_to_report, self._create, stride)
         self._reporting: Task | None = None
         # The table may list dropped groups until this node has applied all instances below this one.
         self._stale_table_below = 0
@@ -319,6 +319,12 @@ class ClusterRuntime:
                 if not first.members.present().voters:
                     last_error = self._not_bootstrapped()
                     continue
+                if not await self.versions.reach_format(format_for(name, kind), deadline):
+                    # A group that exists is only returned. Even its record must not be proposed, because a drop may come first.
+                    row = table.find(name)
+                    if start or row is None or row.kind != kind or row.restoring or row.id in table.dropping:
+                        raise needs_upgrade(name, kind)
+                    return row
                 if table.may_revive(name, since):
                     since = table.newest
                     if given_since is not None:

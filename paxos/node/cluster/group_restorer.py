@@ -22,7 +22,7 @@ import msgspec
 from paxos.errors import ChangeRefused, ConfigError, NotAvailable, OutcomeUnknown, StorageError
 from paxos.group.checkpoints.checkpoint_store import CheckpointReceiver, Manifest
 from paxos.group.group_runtime import GroupRuntime
-from paxos.group.system.group_names import checked_name
+from paxos.group.system.group_names import checked_name, format_for, needs_upgrade
 from paxos.group.system.group_table import GroupRow
 from paxos.group.system.recorded_schemas import NO_SCHEMAS, RecordedSchemas
 from paxos.group.system.records import EMPTY, EndRestore
@@ -30,6 +30,7 @@ from paxos.group.system.version_table import VersionTable
 from paxos.group.tasks.runner import Future, Tasks
 from paxos.machine.statemachine import unwrapped
 from paxos.node.cluster.groups import Groups
+from paxos.node.cluster.versions import Versions
 
 #: The instance of an initial checkpoint is a multiple of this number.
 STRIDE_INSTANCES: Final = 10**9
@@ -64,6 +65,7 @@ class GroupRestorer:
     def __init__(
         self,
         groups: Groups,
+        versions: Versions,
         tasks: Tasks,
         kinds: tuple[str, ...],
         create: Callable[..., Awaitable[GroupRow | int | None]],
@@ -71,6 +73,7 @@ class GroupRestorer:
     ) -> None:
         self._groups, self._first, self._table = groups, groups.first, groups.table
         self._tasks, self._kinds, self._create, self._stride = tasks, kinds, create, stride
+        self._versions = versions
         self._restores: dict[str, _Restore] = {}
         self._lacking: list[GroupRuntime] = []
 
@@ -111,6 +114,8 @@ class GroupRestorer:
         await first.proposals.commit(EMPTY, deadline)  # afterwards this node knows the newest groups and versions
         if (there := self._table.find(checked_name("group", name))) is not None:
             raise ChangeRefused(f"group {name!r}: {there.taken()}")
+        if not await self._versions.reach_format(format_for(name, kind), deadline):
+            raise needs_upgrade(name, kind)
         members = first.members.present()
         if first.node_id not in (wanted := voters or members.voters) or not set(wanted) <= set(members.voters):
             raise ConfigError(

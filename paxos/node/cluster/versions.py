@@ -14,12 +14,16 @@ Raise lifts a version only as far as the entries of all members allow: see :mod:
 have gone back to an older release since its last entry. So the format is raised only after each member has confirmed it in a
 fresh *report*, which is a message outside the log. A learner gets its vote only if its entry covers the versions in force.
 
+The *founders* of a cluster are the nodes that have bootstrapped it. If they all knew a format, no node needs a way back to an
+older one. So a call that needs this format raises it. Each founder remembers the format in the name of an empty file.
+
 Each other group learns of a new version through the timestamps in its own log: see :mod:`paxos.node.cluster.timestamps`. Typed
 kinds have recorded schemas in place of versions: see :mod:`paxos.node.cluster.known_schemas`. ``Versions`` owns both parts.
 """
 
 import contextlib
 import logging
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
@@ -44,6 +48,7 @@ from paxos.group.tasks.retry import in_doubt
 from paxos.group.tasks.runner import Task, Tasks
 from paxos.logger import logger
 from paxos.machine.inspection import UNVERSIONED
+from paxos.node.cluster.commits import catch_up
 from paxos.node.cluster.kinds import Kinds
 from paxos.node.cluster.known_schemas import KnownSchemas
 from paxos.node.cluster.timestamps import Timestamps
@@ -58,6 +63,8 @@ MAX_WAIT_NS: Final = 5 * 10**9
 OVERDUE_NS: Final = 3600 * 10**9
 #: For ``promote_only``: any learner may become a voter. With ``NO_NODE_ID``, none may.
 ANY_LEARNER_ID: Final = 0
+#: The beginning of the name of a file in ``checkpoints/``. The rest is the format that all founders knew.
+FOUNDED: Final = "founded-"
 
 
 class Versions:
@@ -93,6 +100,9 @@ class Versions:
         self._incarnation: str = self._engine.node.incarnation
         # Whether this process bootstraps the cluster, and no value was chosen since.
         self._is_new_cluster = not self.bootstrapped
+        self._founding: Task | None = None
+        found = (re.fullmatch(FOUNDED + "([0-9]{1,9})", name) for name in self._engine.files().names())
+        self._founders_format = max((int(match[1]) for match in found if match), default=0)
         self._catch_up_target: int | None = None  # after this many instances, the node has caught up
         self.classes = KnownSchemas(first, running, tasks, kinds, on_loopback=on_loopback)
         self._last_state: object = None  # if this changes, all groups need an update
@@ -172,6 +182,8 @@ class Versions:
         if not self.bootstrapped and first.members.now.members and self._engine.node.bootstrapped():
             self.bootstrapped = True
             self._update(first)
+            if self._kinds.versions and self._is_founder():  # only named groups need a newer format
+                self._founding = self._tasks.start(self._note_founders_format())
         if self._catch_up_target is None and first.leadership.settled:
             reported_chosen, _, _ = self._engine.backlog()
             self._catch_up_target = max(self._engine.chosen(), reported_chosen)
@@ -184,6 +196,26 @@ class Versions:
         ):
             self.starting = False
             self._update(first)
+
+    def _is_founder(self) -> bool:
+        """Whether this node is among the first members of the cluster, and these have not changed."""
+        return self._first.members.present().version == 0 and (self._first.node_id, self._incarnation) in self.members()
+
+    async def _note_founders_format(self) -> None:
+        """Asks the other founders for their formats. If that fails, the cluster needs ``upgrade()`` like an old one."""
+        others = {node for node, _ in self.members()} - {self._first.node_id}
+        if not await self._poll(lambda: others <= self._reports.keys(), self._tasks.now() + MAX_WAIT_NS, ask=True):
+            return
+        known = min([self._first.agreed.newest_format, *(self._reports[node].format for node in others)])
+        if known > self._first.agreed.format:
+            self._founders_format, files = known, self._engine.files()
+
+            def write() -> None:
+                files.create(f"{FOUNDED}{known}").close()
+                files.sync_directory()
+
+            if (error := await self._tasks.submit(write).error()) is not None:
+                logger.info("this node cannot note that the cluster began with format %d: %s", known, error)
 
     def admit(self, group: GroupRuntime) -> None:
         """Call this before a named group starts. Raises SchemaDiffers if its state machines do not fit their kind."""
@@ -215,11 +247,7 @@ class Versions:
             # A new cluster has no old state, so it begins with the newest rules.
             status = self._engine.status()
             log_is_empty = status.commits == 0 and status.first_instance == 0
-            self._is_new_cluster = (
-                log_is_empty
-                and self._first.members.present().version == 0
-                and (self._first.node_id, self._incarnation) in self.members()
-            )
+            self._is_new_cluster = log_is_empty and self._is_founder()
             if self._is_new_cluster:
                 return self.known[FIRST][1]
         return self._first.agreed.versions.version_of(kind)
@@ -356,8 +384,15 @@ class Versions:
             raise ConfigError(f"kind={only!r}: this node knows only the kinds {sorted(self._all_kinds())}")
         try:
             await self._catch_up(deadline)
-            await self._raise_format(deadline)
-            await self._raise_versions(deadline, only)
+            try:
+                await self._raise_format(deadline)
+            except VersionRefused as refusal:
+                # New rules need no new format, so a member that is down must not hold them back for this reason.
+                if not await self._raise_versions(deadline, only):
+                    raise
+                logger.warning("%s", refusal)
+            else:
+                await self._raise_versions(deadline, only)
         except PaxosError as error:
             if self._tasks.closed:
                 raise OutcomeUnknown(f"{error}. Call admin.upgrade() again at another node") from error
@@ -369,6 +404,22 @@ class Versions:
         if not await self._poll(lambda: not self.starting, deadline):
             raise NotAvailable("this node has not caught up with a leader in time, so nothing was changed")
         await self._commit(EMPTY, deadline)
+
+    async def reach_format(self, needed: int, deadline: int) -> bool:
+        """Returns whether the cluster has a format. Raises the format first, if that closes no way back to an older release."""
+        agreed = self._first.agreed
+        if agreed.format >= needed:
+            return True
+        await catch_up(self._first, self._tasks, deadline)
+        await self._poll(lambda: self._founding is None or self._founding.done(), deadline)
+        if agreed.format < needed:
+            begun = self._tasks.now()
+            await self._await_reports(lambda report: report.asked >= begun, deadline)
+            if max([self._founders_format, *(each.founders_format for each in self._reports.values())]) >= needed:
+                with contextlib.suppress(VersionRefused):  # a member is down, or runs an older release
+                    await self._ask_for_format(needed, deadline)
+                    await self._commit(Raise([], needed).encode(), deadline)
+        return agreed.format >= needed
 
     async def _raise_format(self, deadline: int) -> None:
         agreed = self._first.agreed
@@ -387,12 +438,13 @@ class Versions:
 
         if not await self._poll(lambda: not missing(), self._step_deadline(deadline), ask=True):
             raise VersionRefused(
-                f"the nodes {missing()} are down, or run an older release of paxos. Nothing was upgraded. Start them with "
-                "this release, or remove them. Then upgrade again"
+                f"the nodes {missing()} are down, or run an older release of paxos. The format was not raised. Start them "
+                "with this release, or remove them. Then upgrade again"
             )
 
-    async def _raise_versions(self, deadline: int, only: str | None) -> None:
-        agreed, begun = self._first.agreed, self._tasks.now()
+    async def _raise_versions(self, deadline: int, only: str | None) -> bool:
+        """Returns whether a version had to be raised."""
+        agreed, begun, has_raised = self._first.agreed, self._tasks.now(), False
 
         def held_back() -> list[int]:
             return self.held_back(self._all_kinds() if only is None else [only], self.reports(begun))
@@ -421,6 +473,7 @@ class Versions:
             if stale := stale_entries():
                 raise VersionRefused(f"the nodes {stale} have not reported their new code yet. Upgrade again")
             await self._commit(Raise(members, 0, only).encode(), deadline)
+            has_raised = True
             for kind in [kind for kind, version in raised.items() if agreed.versions.version_of(kind) >= version]:
                 where = f" for the kind {kind!r}" if kind else ""
                 logger.warning("version %d of the rules is in force%s", agreed.versions.version_of(kind), where)
@@ -436,6 +489,7 @@ class Versions:
                 "code, or they have not run since the new code was installed. Start them with the new code, or remove them. Then "
                 "upgrade again"
             )
+        return has_raised
 
     async def _wait_for_leaders(self, deadline: int) -> None:
         """Waits until the other nodes know the new versions. Each leader passes them to its groups."""
@@ -498,7 +552,8 @@ class Versions:
 
     def _send(self, node: int, message_type: type[Report], asked: int) -> None:
         first = self._first
-        first.peers.send(node, message_type(asked, first.agreed.newest_format, first.applier.table_applied, self.known))
+        newest, applied = first.agreed.newest_format, first.applier.table_applied
+        first.peers.send(node, message_type(asked, newest, applied, self.known, self._founders_format))
 
     def _receive(self, node: int, report: Report) -> None:
         if isinstance(report, AskReport):

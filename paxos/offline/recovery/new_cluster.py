@@ -34,6 +34,7 @@ from paxos.group.checkpoints.checkpoint_store import CheckpointStore
 from paxos.group.checkpoints.manifest import PIECE_BYTES, UNCOMPRESSED, Manifest, ManifestEntry
 from paxos.group.checkpoints.snapshot import TABLE_FILE
 from paxos.group.members.member_table import ALPHA, VOTER, MemberRow, MembershipTable
+from paxos.group.system.group_names import format_for
 from paxos.group.system.group_table import GroupRow, GroupTable, Site, files_of_group
 from paxos.group.system.records import (
     SKIPS_ID,
@@ -44,6 +45,7 @@ from paxos.group.system.records import (
     KnownKinds,
     NewEpoch,
     NodeLeaving,
+    Raise,
     RestoreGroup,
     TableRecord,
     decode,
@@ -441,6 +443,8 @@ class ClusterMaker:
             records, table, groups = renewed_groups(self.origin, self.incarnations, epoch, self.addresses)
             parent = "" if self.origin.copy else self.origin.cluster_token
             new_epoch = [NewEpoch(epoch, parent, self.origin.copy, self.cluster_token.hex()).encode()]
+            if needed := max([format_for(row.name, row.kind) for row, _ in groups], default=0):
+                new_epoch.append(Raise([], needed).encode())  # stops a node that might refuse these groups (rule 38)
             recovered = self.origin.first
             if records and not self.origin.table_in_log:
                 # Replace the checkpoint's table, or a node would hand out the old groups until it applies the records.

@@ -8,6 +8,7 @@ from typing import Any, Final
 from paxos.alarm import ends_process
 from paxos.errors import ConfigError, NodeClosed, NotAvailable, OutcomeUnknown, Overloaded, PaxosError, UnknownGroup
 from paxos.group.members.member_table import Members
+from paxos.group.system.group_names import format_for, needs_upgrade
 from paxos.group.tasks.completion import NOBODY, Completion, Then, complete, complete_with, nanoseconds
 from paxos.group.tasks.retry import Retry
 from paxos.group.tasks.runner import Future, run_call
@@ -15,8 +16,8 @@ from paxos.group.tasks.subscriptions import ENDED
 from paxos.logger import logger
 from paxos.remote.client.link import Call, ClientLink, TargetGroup
 from paxos.remote.rpc.rights import FOR_PROGRAMS
-from paxos.remote.rpc.rpcs import RPCS, Created, RpcEffect
-from paxos.status import Leader
+from paxos.remote.rpc.rpcs import RPCS, Created, RpcEffect, lacks_format
+from paxos.status import GroupInfo, Leader
 
 #: ``post(begin, done, *arguments)`` calls ``begin(link, done, *arguments)`` in the event loop of a link.
 Post = Callable[..., None]
@@ -83,11 +84,25 @@ def create_group(
 ) -> None:  # fmt: skip
     """Begins a call of ``create_group``. Its result is the id of the group."""
 
+    async def find(steps: _Steps) -> int:
+        """A node of an older release must not propose this group, but it may have the group already."""
+        groups: list[GroupInfo] = await steps.ask("GROUPS", RPCS["GROUPS"].encode({}))
+        for group in groups:
+            if (group.name, group.kind) == (name, kind) and not group.dropping:
+                return group.id
+        raise needs_upgrade(name, kind)
+
     async def create() -> int:
+        needed = format_for(name, kind) if isinstance(name, str) and isinstance(kind, str) else 0
         steps, since = _Steps(link, first, "CREATEGROUP", timeout), 0
         while True:
-            arguments: dict[str, object] = {"name": name, "kind": kind, "voters": voters, "since": since}
-            created: Created = await steps.ask("CREATEGROUP", RPCS["CREATEGROUP"].encode(arguments))
+            arguments = {"name": name, "kind": kind, "voters": voters, "since": since, "format": needed}
+            try:
+                created: Created = await steps.ask("CREATEGROUP", RPCS["CREATEGROUP"].encode(arguments))
+            except ConfigError as error:
+                if not (needed and lacks_format(error)):
+                    raise
+                return await find(steps)
             if created.group:
                 return created.group
             if link.loop.time() >= steps.retry.until:

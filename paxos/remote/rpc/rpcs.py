@@ -15,6 +15,7 @@ import msgspec
 from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown
 from paxos.group.members.member_table import ChangeKind, Members
 from paxos.group.members.placement import GroupMove, RebalancePlan
+from paxos.native.engine.formats import NEWEST_FORMAT
 from paxos.remote.rpc.rights import ANY_USER, CREATE, STATUS
 from paxos.status import FailedValue, GroupInfo, Leader, NodeStatus, UnusedData
 
@@ -49,7 +50,11 @@ class RpcEffect(enum.Enum):
 
 @dataclass(frozen=True)
 class Rpc:
-    """A call. The server runs ``method(done, **arguments, timeout=...)``. ``arguments`` and ``result`` give the types."""
+    """A call. The server runs ``method(done, **arguments, timeout=...)``. ``arguments`` and ``result`` give the types.
+
+    Each call also takes the argument ``format``, which the method does not get: the format of the cluster that the node must
+    know. A node that is too old for this argument refuses the call, too; see :func:`lacks_format`.
+    """
 
     method: str
     right: bytes
@@ -62,7 +67,8 @@ class Rpc:
 
     @cached_property
     def _struct(self) -> type[msgspec.Struct]:
-        return msgspec.defstruct("Arguments", self.arguments.items(), forbid_unknown_fields=True)
+        fields = [*self.arguments.items(), ("format", Annotated[int, msgspec.Meta(le=NEWEST_FORMAT)], 0)]
+        return msgspec.defstruct("Arguments", fields, forbid_unknown_fields=True, omit_defaults=True)
 
     def encode(self, arguments: dict[str, object]) -> bytes:
         """Returns the argument of the call. Raises ConfigError if a value has a wrong type."""
@@ -82,9 +88,15 @@ class Rpc:
     def parse(self, data: bytes) -> dict[str, Any]:
         """Decodes the arguments from the output of :meth:`encode`. Raises ConfigError."""
         try:
-            return msgspec.structs.asdict(msgspec.json.decode(data, type=self._struct))
+            parsed = msgspec.json.decode(data, type=self._struct)
         except (msgspec.DecodeError, ValueError) as error:
             raise ConfigError(f"the arguments {data!r:.300} are not valid: {error}") from None
+        return {name: getattr(parsed, name) for name in self.arguments}
+
+
+def lacks_format(error: ConfigError) -> bool:
+    """Returns whether a node has refused a call because of its argument ``format``."""
+    return str(error).endswith(("`format`", "`$.format`"))
 
 
 class Place(msgspec.Struct, frozen=True):

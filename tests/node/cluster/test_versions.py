@@ -239,7 +239,7 @@ def test_all_groups_of_a_kind_get_its_version(tmp_path: Path) -> None:
 
 
 def test_the_format_rises_only_when_all_members_know_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    old = formats.NEWEST_FORMAT
+    old = formats.OLDEST_FORMAT
 
     async def install(world: SimCluster, newest: int, *nodes: int) -> None:
         """Restarts nodes with a build that knows the formats up to ``newest``."""
@@ -334,7 +334,7 @@ def test_the_command_line_upgrades(tmp_path: Path, capsys: pytest.CaptureFixture
         assert await asyncio.to_thread(main, ["admin", "upgrade", "--at", f"unix:{tmp_path}/s"]) == 0
         assert capsys.readouterr().out.splitlines() == [
             "the main state machine: version 2 of the rules (before: 1)",
-            f"the cluster: format {formats.NEWEST_FORMAT}, as before",
+            f"the cluster: format {formats.NEWEST_FORMAT} (before: {formats.OLDEST_FORMAT})",
         ]
 
     run(tmp_path, story, machine=Sum, count=1)
