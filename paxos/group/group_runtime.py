@@ -471,6 +471,7 @@ class GroupRuntime:
         if not settled:
             return
         self.applier.leader_found()
+        self.divergence.leader_found()
         self.checks.send_objection()
         # A node that has taken over as leader knows all instances that were chosen before it took over. So if this node
         # is the leader, its watermark can disprove a state machine's last applied instance. Another leader's watermark

@@ -67,6 +67,7 @@ from paxos.node.checkpoints.checkpoint_scheduler import CheckpointScheduler
 from paxos.node.checkpoints.log_budget import LogBudget
 from paxos.node.checks.comparisons import Comparisons
 from paxos.node.checks.shutdown_checksums import ShutdownChecksums
+from paxos.node.checks.table_comparison import TableComparison
 from paxos.node.closing import Closing
 from paxos.node.cluster.balancer import Balancer
 from paxos.node.cluster.cluster_runtime import ClusterRuntime
@@ -134,6 +135,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     groups = Groups(
         engine, running, table, changes, builder, versions, files, moves, Learners(table, running), run_queue
     )
+    first.divergence.tables = TableComparison(groups)
     address = platform.addresses.get(engine.node_id)  # a simulated node has none
     zone = options.zone or (parse_address(address)[0].lower() if address else "")  # by default, each host is a zone
     site = Site(zone, options.priority == 0)

@@ -201,7 +201,7 @@ def restore_machines(
             machine.agreed.check_restored(wanted)
             if machine.table is not None:
                 with store.open_stream(manifest, SYSTEM_ID, TABLE_FILE) as stream:
-                    machine.table.restore(stream)
+                    machine.table.restore(stream, manifest.instance - 1)
     if isinstance(system := machines.get(SYSTEM_ID), SystemMachine):
         system.agreed.end()
         system.replication.end_restore()

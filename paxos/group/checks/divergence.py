@@ -18,6 +18,8 @@ not count toward the majority. A node that differs from the majority takes these
 
 If no majority agrees, all nodes stop applying, because it is not known which nodes are right. If missing answers could
 still lead to a majority, a node first waits for them, for at most 10 comparisons.
+
+In the first group, each answer also has a checksum of the table of groups; see :mod:`paxos.node.checks.table_comparison`.
 """
 
 import enum
@@ -25,11 +27,12 @@ import itertools
 from collections import Counter
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Final
+from typing import Final, Protocol
 
 from paxos.alarm import Alarms
 from paxos.errors import Diverged
 from paxos.group.members.known_members import Voters, electorate
+from paxos.group.tasks.completion import nanoseconds
 from paxos.group.tasks.messages import AskChain, Chain
 from paxos.group.tasks.peers import Peers
 from paxos.group.tasks.runner import Future, Tasks
@@ -37,6 +40,8 @@ from paxos.native.engine._node_engine import GroupEngine
 
 #: Seconds between two comparisons. Each comparison waits this long for answers.
 COMPARE_SECONDS: Final = 1.0
+#: The first and the longest pause between the comparisons of a node that has just started, in seconds.
+EARLY_PAUSE_SECONDS: Final = 0.01, 0.1
 #: Without new instances, a node compares only once in this many intervals.
 IDLE_FACTOR: Final = 10
 #: Seconds between two attempts to write the marker file for a diverged log.
@@ -74,6 +79,24 @@ def decide(own: int, answers: Mapping[int, int], voters: Voters) -> Agreement:
     return Agreement.OPEN if count + len(voters.nodes) - counted.total() >= voters.majority else Agreement.NOBODY
 
 
+class Tables(Protocol):
+    """The part of a comparison that concerns the table of groups. A checksum comes with the instance after which it holds."""
+
+    @property
+    def undecided(self) -> int:
+        """The number of consecutive comparisons with the outcome OPEN."""
+
+    def checksum_up_to(self, instance: int) -> tuple[int, int] | None:
+        """Returns this node's checksum after this instance or an earlier one, or None."""
+
+    @property
+    def is_urgent(self) -> bool:
+        """Whether the node has groups, and has not compared its table since its start."""
+
+    def conclude(self, answers: Mapping[int, tuple[int, int]], *, final: bool) -> None:
+        """Acts on the checksums of the other nodes. ``final``: this comparison gets no more answers."""
+
+
 class Divergence:
     """Compares this node's values in one group with the values of the other nodes. Use it on the applying thread only.
 
@@ -103,6 +126,9 @@ class Divergence:
         self._instance = -1  # the instance of the present comparison; -1: no comparison is running
         self._own = 0  # this node's chain checksum at `_instance`; 0: not known
         self._answers: dict[int, int] = {}  # chain checksums of the other nodes, by node
+        #: Only the first group has this.
+        self.tables: Tables | None = None
+        self._table_answers: dict[int, tuple[int, int]] = {}  # by node
         self._chosen: dict[int, int] = {}  # chosen watermarks from the answers to the previous comparison, by node
         self._next_chosen: dict[int, int] = {}  # chosen watermarks from the answers to the present comparison, by node
         # By instance: the requests that wait for a chain checksum from this node's engine, with their senders.
@@ -131,7 +157,8 @@ class Divergence:
                 return
             if self._instance >= 0:
                 self._conclude()
-            if interval == 0 or self._undecided or self.compared < self._engine.chosen():
+            is_undecided = self._undecided or (self.tables is not None and self.tables.undecided)
+            if interval == 0 or is_undecided or self.compared < self._engine.chosen():
                 self.compare()
 
     def catch_up(self, chosen: int) -> bool:
@@ -150,6 +177,17 @@ class Divergence:
             return True
         return self.compared < chosen
 
+    def leader_found(self) -> None:
+        """Call this when a leader has taken over. The node is about to serve, so its table cannot wait for the timer."""
+        if self.tables is not None and self.tables.is_urgent:
+            self._tasks.start(self._compare_early(self.tables))
+
+    async def _compare_early(self, tables: Tables) -> None:
+        async for _ in self._tasks.attempts(self._tasks.now() + nanoseconds(COMPARE_SECONDS), *EARLY_PAUSE_SECONDS):
+            if not tables.is_urgent:
+                return
+            self.compare()
+
     def compare(self) -> None:
         """Starts a comparison now. Asks all other nodes for their chain checksum at one instance."""
         if not self._engine.node.bootstrapped() or self._ended:
@@ -162,7 +200,7 @@ class Divergence:
         self._number = (self._number + 1) & 0xFFFFFFFF
         self._instance = max(instance, 0)
         self._own = 0
-        self._answers, self._next_chosen = {}, {}
+        self._answers, self._table_answers, self._next_chosen = {}, {}, {}
         self._answered_by = self._peers.deadline(0)
         for node in self._engine.node.peers():
             self._peers.send(node, AskChain(self._number, self._instance))
@@ -171,9 +209,13 @@ class Divergence:
     def _conclude(self) -> None:
         """Ends the present comparison, and acts on its answers."""
         instance, self._instance = self._instance, -1
-        self._chosen, answers = self._next_chosen, self._answers
-        if not self._own or not answers:
-            return
+        self._chosen = self._next_chosen
+        if self._own and self._answers:
+            self._compare_chains(instance, self._answers)
+        if self.tables is not None and self.diverged is None:
+            self.tables.conclude(self._table_answers, final=True)
+
+    def _compare_chains(self, instance: int, answers: dict[int, int]) -> None:
         voters = electorate(self._engine)
         agreement = decide(self._own, answers, voters)
         self._undecided = self._undecided + 1 if agreement is Agreement.OPEN else 0
@@ -187,31 +229,39 @@ class Divergence:
 
     # -- diverged
 
-    def _in_the_minority(self, instance: int) -> None:
-        todo = (
-            "restart this node: it then sets its log aside, and fetches everything from the other nodes"
-            if self._heal
-            else "open this node again with the option self_repair=True: it then moves its log to quarantine/, and "
-            "fetches everything from the other nodes"
+    @property
+    def way_out(self) -> str:
+        """The advice for a node in the minority."""
+        if self._heal:
+            return "restart this node: it then sets its log aside, and fetches everything from the other nodes"
+        return (
+            "open this node again with the option self_repair=True: it then moves its log to quarantine/, and fetches "
+            "everything from the other nodes"
         )
+
+    def _in_the_minority(self, instance: int) -> None:
         error = self.diverged = Diverged(
             f"the values of this node are not those of the majority: the first difference is between instances "
-            f"{self.compared} and {instance}. This node stops applying and voting; {todo}"
+            f"{self.compared} and {instance}. This node stops applying and voting; {self.way_out}"
         )
         self._stop(instance, error)
+        self.give_up_log(partial(self._engine.distrust, self.compared, str(error)))
+
+    def give_up_log(self, mark: Callable[[], None]) -> None:
+        """Stops voting (rule 28). With ``heal``, ``mark`` writes the files that make the next start set the log aside."""
         self._engine.node.stop_voting()
         if self._heal:
-            self._distrust(self.compared, str(error))
+            self._distrust(mark)
 
     def old_copy(self, why: str) -> None:
         """Call this if the log is an old copy (rule 31). The node sets the log aside at its next start, even if it reaches no
         other node. The values in the log were chosen, so the checkpoints stay."""
         # The alarm asks for a restart. Without the marker file, the next start could vote with this log.
-        self._distrust((1 << 64) - 1, why, lambda: self._alarms.sound("old-copy", "%s", why))
+        mark = partial(self._engine.distrust, (1 << 64) - 1, why)
+        self._distrust(mark, lambda: self._alarms.sound("old-copy", "%s", why))
 
-    def _distrust(self, first: int, why: str, then: Callable[[], None] = lambda: None) -> None:
-        """Marks the log as wrong from instance ``first`` on, and calls ``then``. Retries after a disk error."""
-        mark = partial(self._engine.distrust, first, why)
+    def _distrust(self, mark: Callable[[], None], then: Callable[[], None] = lambda: None) -> None:
+        """Marks the log as wrong with ``mark``, and calls ``then``. Retries after a disk error."""
         # The first write begins now, and not in a later step, because the program may close the node after the alarm.
         self._tasks.start(self._repeat_until_marked(self._tasks.submit(mark), mark, then))
 
@@ -249,6 +299,9 @@ class Divergence:
             self._next_chosen[node] = answer.chosen
             if answer.chain and answer.instance == self._instance:
                 self._answers[node] = answer.chain
+            if answer.table is not None and self.tables is not None and not self._ended:
+                self._table_answers[node] = answer.table
+                self.tables.conclude(self._table_answers, final=False)
 
     # -- checksums from the engine
 
@@ -263,4 +316,5 @@ class Divergence:
         if instance == self._instance:
             self._own = chain
         for node, question in self._questions.pop(instance, ()):
-            self._peers.send(node, Chain(question.number, question.instance, chain, self._engine.chosen()))
+            table = None if self.tables is None else self.tables.checksum_up_to(instance)
+            self._peers.send(node, Chain(question.number, instance, chain, self._engine.chosen(), table))

@@ -13,10 +13,12 @@ The table only records decisions. :mod:`paxos.node.cluster.groups` starts and cl
 
 Each group gets the next free number as its id. No id is used twice: the log of a node may still have records of a dropped
 group, and these records must never belong to a new group.
+
+The nodes compare a checksum of their tables (rule 19); see :mod:`paxos.node.checks.table_comparison`.
 """
 
 import re
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, Protocol
 
@@ -28,6 +30,7 @@ from paxos.group.members.member_table import VOTER, MemberRow, MembershipTable
 from paxos.group.members.placement import Placement
 from paxos.group.system import records as r
 from paxos.group.system.group_names import checked_name
+from paxos.machine._checksums import checksum_of
 from paxos.machine.statemachine import SnapshotReader, SnapshotWriter
 from paxos.native.log._python_files import Files
 
@@ -38,6 +41,8 @@ MAX_GROUPS: Final = 65_536
 #: Users other than operators share this many groups. They never get the last ``RESERVED_GROUPS`` groups of the cluster.
 USER_GROUPS: Final = 16_384
 RESERVED_GROUPS: Final = 1024
+#: The table remembers its checksums after this many changes.
+REMEMBERED_CHANGES: Final = 4096
 
 
 class GroupRow(msgspec.Struct, frozen=True):
@@ -77,6 +82,11 @@ class GroupRow(msgspec.Struct, frozen=True):
     def selected(self) -> tuple[int, ...]:
         """The hosts, or nothing if the group is on all nodes."""
         return () if self.everywhere else self.hosts
+
+    @property
+    def checksum(self) -> int:
+        """Covers what decides which data a call reaches. It is a part of the wire format."""
+        return checksum_of((self.id, self.name, self.kind, self.everywhere, self.hosts))
 
     def taken(self) -> str:
         """Returns the error text for a restore that would reuse this group's name, or for a call during its restore."""
@@ -191,6 +201,9 @@ class GroupTable:
         self._dropped_epoch = 0  # the highest epoch of all dropped groups
         # The last instance at which a node has stopped leaving, or `replicas` has changed. Voters chosen before it are stale.
         self._candidates_changed_at = -1
+        self._sum_of_rows = 0  # of their checksums
+        self._checksums: deque[tuple[int, int]] = deque(maxlen=REMEMBERED_CHANGES)  # each with its first instance
+        self._note_checksum(-1)
 
     def find(self, name: str) -> GroupRow | None:
         """Returns the group with this name, or None."""
@@ -262,9 +275,23 @@ class GroupTable:
         """Returns whether the table lags behind the point at which all groups with ids up to ``dropped`` had been dropped."""
         return self.newest < dropped or (self.newest == dropped and bool(self.rows))
 
+    def checksum_after(self, instance: int) -> int | None:
+        """Returns the checksum that the table had after an instance that it has applied. None: that is too long ago."""
+        return next((checksum for since, checksum in reversed(self._checksums) if since <= instance), None)
+
+    def _note_checksum(self, instance: int) -> None:
+        checksum = checksum_of((self.next_id, self._sum_of_rows))
+        if not self._checksums or self._checksums[-1][1] != checksum:
+            self._checksums.append((instance, checksum))
+
     def change(self, instance: int, record: r.TableRecord, begin_kind: BeginKind | None = None) -> GroupAnswer:
         """Applies a record. Calls ``begin_kind`` before it creates a group of a kind that has no groups."""
         self.revision += 1
+        answer = self._apply(instance, record, begin_kind)
+        self._note_checksum(instance)
+        return answer
+
+    def _apply(self, instance: int, record: r.TableRecord, begin_kind: BeginKind | None) -> GroupAnswer:
         match record:
             case r.CreateGroup():
                 return self._create(instance, record, begin_kind)
@@ -346,6 +373,7 @@ class GroupTable:
             begin_kind(kind, voters, self.nodes_with(kind))
         self.rows[row.id] = row
         self.names[name] = row.id
+        self._sum_of_rows += row.checksum
         self._owned[row.owner] += 1
         self._of_kind[kind] += 1
         self._load.update(row.selected)
@@ -374,6 +402,7 @@ class GroupTable:
         if row is None or group not in (0, row.id):  # a late duplicate: every node of the group proposes the drop
             return GroupAnswer(refusal=f"there is no group {name!r}")
         del self.rows[row.id], self.names[name]
+        self._sum_of_rows -= row.checksum
         self._owned[row.owner] -= 1
         self._of_kind[row.kind] -= 1
         self._load.subtract(row.selected)
@@ -436,6 +465,7 @@ class GroupTable:
     def _set_placement(self, row: GroupRow) -> GroupAnswer:
         self._load.subtract(self.rows[row.id].selected)
         self._load.update(row.selected)
+        self._sum_of_rows += row.checksum - self.rows[row.id].checksum
         row = self.rows[row.id] = replace(row, placement=row.placement + 1)
         if self.listener is not None:
             self.listener.made(row)
@@ -486,8 +516,8 @@ class GroupTable:
         )
         writer.write(bytes([VERSION]) + msgspec.json.encode(saved))
 
-    def restore(self, reader: SnapshotReader) -> None:
-        """Restores the table, without calls of the listener. Raises ValueError if the data is not valid."""
+    def restore(self, reader: SnapshotReader, instance: int = -1) -> None:
+        """Restores the table as it was after ``instance``, without calls of the listener. Raises ValueError for invalid data."""
         data = b"".join(iter(lambda: reader.read(1 << 20), b""))
         if data[:1] != bytes([VERSION]):
             raise ValueError(f"the table of groups has format {data[:1].hex()}; this release knows {VERSION}")
@@ -510,3 +540,6 @@ class GroupTable:
         self.replicas = saved.replicas
         self.sites = saved.sites
         self._load = Counter(node for row in saved.rows for node in row.selected)
+        self._sum_of_rows = sum(row.checksum for row in saved.rows)
+        self._checksums.clear()
+        self._note_checksum(instance)

@@ -416,7 +416,7 @@ class MarkedMachines(Machines):
         self._system_to_load = b""
         self.agreed.check_restored([SYSTEM_ID])
         if self.system.table is not None:
-            self.system.table.restore(reader)
+            self.system.table.restore(reader, self.agreed.context.instance)
         return self._table is not None and self.system.table is self._table
 
     def _system_state(self, writer: io.BytesIO) -> bytes:
@@ -718,7 +718,7 @@ class MarkedMachines(Machines):
         # The scratch table of the repair has caught up, so its content replaces that of the real table.
         copy = io.BytesIO()
         self.system.table.snapshot(copy)
-        self._table.restore(io.BytesIO(copy.getvalue()))
+        self._table.restore(io.BytesIO(copy.getvalue()), self.agreed.context.instance)
         self.system.use_table(self._table)
         return True
 

@@ -22,7 +22,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from paxos.alarm import ends_process
-from paxos.errors import NotAvailable, NotHere, PaxosError, SchemaDiffers, UnknownGroup, error_repr
+from paxos.errors import Diverged, NotAvailable, NotHere, PaxosError, SchemaDiffers, UnknownGroup, error_repr
 from paxos.group._run_queue import RunQueue
 from paxos.group.applying.applier import TURN_NS, Applier
 from paxos.group.group_runtime import GroupRuntime
@@ -101,6 +101,8 @@ class Groups:
         self._unstarted: dict[int, GroupRow] = {}
         #: Why the state machine of a group could not be made, by id.
         self.failed: dict[int, BaseException] = {}
+        #: Why all groups have stopped: the table differs from that of other nodes. None: no difference is known.
+        self.stopped_by: Diverged | None = None
         self._lock = threading.Lock()  # protects `running` and `failed`, which other threads use
         self._thread = threading.get_ident()  # the applying thread
         self._moved: dict[int, None] = {}  # groups that have moved away, never were here, or wait to return
@@ -229,6 +231,14 @@ class Groups:
             self.running[group.id], self.appliers[group.id] = group, group.applier
         self._moves.admit(group)
         self._learners.admit(group)
+        if self.stopped_by is not None:
+            group.state.fail(self.stopped_by, str(self.stopped_by), differs=True)
+
+    def stop_all(self, error: Diverged) -> None:
+        """Stops all groups, also those that start later, because the table may have given them wrong names (rule 19)."""
+        self.stopped_by = error
+        for group in self.snapshot().values():
+            group.state.fail(error, str(error), differs=True)
 
     def _on_own_state_change(self, change: StateChange) -> None:
         """Stops all groups after this node has been removed or replaced. Such a node never learns of a drop or a re-creation."""
@@ -382,6 +392,8 @@ class Groups:
 
         Raises UnknownGroup, or NotAvailable if the group does not run on this node.
         """
+        if self.stopped_by is not None:  # not even the absence of a group is sure
+            raise NotAvailable(f"group {name!r}: use another node, because {self.stopped_by}") from self.stopped_by
         row = self.table.find(name)
         if row is not None and id_ not in (0, row.id):
             # A restore gives each group a new id, and the table does not say why an old id is gone.
