@@ -135,7 +135,7 @@ def assemble(platform: Platform, options: Options, kinds: Kinds, alarms: Alarms)
     groups = Groups(
         engine, running, table, changes, builder, versions, files, moves, Learners(table, running), run_queue
     )
-    first.divergence.tables = TableComparison(groups)
+    first.divergence.compare_tables_with(TableComparison(groups))
     address = platform.addresses.get(engine.node_id)  # a simulated node has none
     zone = options.zone or (parse_address(address)[0].lower() if address else "")  # by default, each host is a zone
     site = Site(zone, options.priority == 0)

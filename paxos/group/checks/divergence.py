@@ -79,7 +79,7 @@ def decide(own: int, answers: Mapping[int, int], voters: Voters) -> Agreement:
     return Agreement.OPEN if count + len(voters.nodes) - counted.total() >= voters.majority else Agreement.NOBODY
 
 
-class Tables(Protocol):
+class TableCheck(Protocol):
     """The part of a comparison that concerns the table of groups. A checksum comes with the instance after which it holds."""
 
     @property
@@ -126,8 +126,7 @@ class Divergence:
         self._instance = -1  # the instance of the present comparison; -1: no comparison is running
         self._own = 0  # this node's chain checksum at `_instance`; 0: not known
         self._answers: dict[int, int] = {}  # chain checksums of the other nodes, by node
-        #: Only the first group has this.
-        self.tables: Tables | None = None
+        self._tables: TableCheck | None = None  # only the first group has one
         self._table_answers: dict[int, tuple[int, int]] = {}  # by node
         self._chosen: dict[int, int] = {}  # chosen watermarks from the answers to the previous comparison, by node
         self._next_chosen: dict[int, int] = {}  # chosen watermarks from the answers to the present comparison, by node
@@ -144,6 +143,10 @@ class Divergence:
         if timed:
             tasks.start(self._compare_regularly())
 
+    def compare_tables_with(self, tables: TableCheck | None) -> None:
+        """Adds the table of groups to the comparisons. That part needs all groups, so it is made later."""
+        self._tables = tables
+
     # -- comparing
 
     @property
@@ -157,7 +160,7 @@ class Divergence:
                 return
             if self._instance >= 0:
                 self._conclude()
-            is_undecided = self._undecided or (self.tables is not None and self.tables.undecided)
+            is_undecided = self._undecided or (self._tables is not None and self._tables.undecided)
             if interval == 0 or is_undecided or self.compared < self._engine.chosen():
                 self.compare()
 
@@ -179,10 +182,10 @@ class Divergence:
 
     def leader_found(self) -> None:
         """Call this when a leader has taken over. The node is about to serve, so its table cannot wait for the timer."""
-        if self.tables is not None and self.tables.is_urgent:
-            self._tasks.start(self._compare_early(self.tables))
+        if self._tables is not None and self._tables.is_urgent:
+            self._tasks.start(self._compare_early(self._tables))
 
-    async def _compare_early(self, tables: Tables) -> None:
+    async def _compare_early(self, tables: TableCheck) -> None:
         async for _ in self._tasks.attempts(self._tasks.now() + nanoseconds(COMPARE_SECONDS), *EARLY_PAUSE_SECONDS):
             if not tables.is_urgent:
                 return
@@ -212,8 +215,8 @@ class Divergence:
         self._chosen = self._next_chosen
         if self._own and self._answers:
             self._compare_chains(instance, self._answers)
-        if self.tables is not None and self.diverged is None:
-            self.tables.conclude(self._table_answers, final=True)
+        if self._tables is not None and self.diverged is None:
+            self._tables.conclude(self._table_answers, final=True)
 
     def _compare_chains(self, instance: int, answers: dict[int, int]) -> None:
         voters = electorate(self._engine)
@@ -299,9 +302,9 @@ class Divergence:
             self._next_chosen[node] = answer.chosen
             if answer.chain and answer.instance == self._instance:
                 self._answers[node] = answer.chain
-            if answer.table is not None and self.tables is not None and not self._ended:
+            if answer.table is not None and self._tables is not None and not self._ended:
                 self._table_answers[node] = answer.table
-                self.tables.conclude(self._table_answers, final=False)
+                self._tables.conclude(self._table_answers, final=False)
 
     # -- checksums from the engine
 
@@ -316,5 +319,5 @@ class Divergence:
         if instance == self._instance:
             self._own = chain
         for node, question in self._questions.pop(instance, ()):
-            table = None if self.tables is None else self.tables.checksum_up_to(instance)
+            table = None if self._tables is None else self._tables.checksum_up_to(instance)
             self._peers.send(node, Chain(question.number, instance, chain, self._engine.chosen(), table))

@@ -9,10 +9,12 @@ from typing import Final
 from paxos.errors import ConfigError
 from paxos.group.members.member_table import MAX_NAME_BYTES
 from paxos.machine.characters import in_unicode_14, is_printable
-from paxos.native.engine.formats import ANY_NAME_FORMAT
 
 #: If a node does not know a call's group yet, a call without a timeout waits this many seconds for the table of groups.
 FIND_GROUP_SECONDS: Final = 10.0
+#: From this format of the cluster on, the name and the kind of a new group may have characters that Unicode 14 lacks. A build
+#: that knows only older formats applies such a name or refuses it, depending on its Python.
+ANY_NAME_FORMAT: Final = 6
 
 
 def checked_name(what: str, name: object) -> str:

@@ -8,9 +8,6 @@ nothing to go back to. It raises the format by itself, as soon as a call needs t
 
 from typing import Final
 
-#: The oldest and the newest format that this build knows.
+#: The oldest and the newest format that this build knows. Format 6 adds no record: see ``group_names.ANY_NAME_FORMAT``.
 OLDEST_FORMAT: Final = 5
 NEWEST_FORMAT: Final = 6
-#: From this format on, the name and the kind of a new group may have characters that Unicode 14 lacks. A build that knows only
-#: older formats applies such a name or refuses it, depending on its Python.
-ANY_NAME_FORMAT: Final = 6

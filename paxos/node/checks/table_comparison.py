@@ -24,7 +24,7 @@ from paxos.node.cluster.groups import Groups
 
 
 class TableComparison:
-    """The :class:`paxos.group.checks.divergence.Tables` of a node. Use it on the applying thread only."""
+    """The :class:`paxos.group.checks.divergence.TableCheck` of a node. Use it on the applying thread only."""
 
     def __init__(self, groups: Groups) -> None:
         self._groups, self._first = groups, groups.first

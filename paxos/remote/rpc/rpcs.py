@@ -15,13 +15,15 @@ import msgspec
 from paxos.errors import ConfigError, NotAvailable, OutcomeUnknown
 from paxos.group.members.member_table import ChangeKind, Members
 from paxos.group.members.placement import GroupMove, RebalancePlan
-from paxos.native.engine.formats import NEWEST_FORMAT
 from paxos.remote.rpc.rights import ANY_USER, CREATE, STATUS
 from paxos.status import FailedValue, GroupInfo, Leader, NodeStatus, UnusedData
 
 BAD_REPLY: Final = "the client cannot use the reply of the node"
 #: Seconds for which a node holds a long poll for a change. The node then answers anyway, to show that it still works.
 HOLD_SECONDS: Final = 5.0
+
+#: The formats of the cluster that a call may need; see ``group_names.format_for``.
+_Format = Literal[0, 6]
 
 
 class Scope(enum.Enum):
@@ -67,7 +69,7 @@ class Rpc:
 
     @cached_property
     def _struct(self) -> type[msgspec.Struct]:
-        fields = [*self.arguments.items(), ("format", Annotated[int, msgspec.Meta(le=NEWEST_FORMAT)], 0)]
+        fields = [*self.arguments.items(), ("format", _Format, 0)]
         return msgspec.defstruct("Arguments", fields, forbid_unknown_fields=True, omit_defaults=True)
 
     def encode(self, arguments: dict[str, object]) -> bytes:

@@ -33,7 +33,7 @@ def cluster() -> SimCluster:
 
 def compare_no_tables(sim: SimCluster, node: int) -> None:
     """Lets a node behave like one of format 5 until its next start."""
-    sim.node(node)._runtime.first.divergence.tables = None
+    sim.node(node)._runtime.first.divergence.compare_tables_with(None)
 
 
 async def split_tables(sim: SimCluster, odd: int) -> None:

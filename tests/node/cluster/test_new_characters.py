@@ -8,6 +8,7 @@ import pytest
 
 import paxos
 from failing import Sum
+from paxos.group.system.group_names import ANY_NAME_FORMAT
 from paxos.group.system.records import CreateGroup
 from paxos.native.engine import formats
 from paxos.remote.rpc.rpcs import Rpc
@@ -39,7 +40,7 @@ def test_a_new_cluster_takes_new_characters_even_after_restarts() -> None:
         assert await formats_of(sim) == {formats.OLDEST_FORMAT}
         client = await sim.connect()
         assert await (await client.create_group(NEW, kind="sum")).execute(b"3") == 3
-        assert await formats_of(sim) == {formats.ANY_NAME_FORMAT}
+        assert await formats_of(sim) == {ANY_NAME_FORMAT}
 
     with SimCluster(Sum, kinds=KINDS) as sim:
         sim.run(story())
@@ -48,7 +49,7 @@ def test_a_new_cluster_takes_new_characters_even_after_restarts() -> None:
 def test_the_first_call_of_a_new_cluster_may_have_new_characters() -> None:
     with SimCluster(Sum, kinds=KINDS) as sim:
         sim.run(sim.node(2).create_group(NEW, kind=NEW))
-        assert sim.run(formats_of(sim)) == {formats.ANY_NAME_FORMAT}
+        assert sim.run(formats_of(sim)) == {ANY_NAME_FORMAT}
 
 
 def test_an_upgraded_cluster_takes_new_characters_only_after_its_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
