@@ -21,7 +21,6 @@ from paxos.typed.codec.class_codec import ClassCodec, TolerantCodec
 from paxos.typed.codec.classes import describe, is_foreign, is_immutable, type_name
 from paxos.typed.codec.errors import Unstorable
 from paxos.typed.codec.hints import annotations_of, choices_of, is_typed_dict
-from paxos.typed.codec.urls import check_urls
 from paxos.typed.methods import CallDecoder, Declaration, Method, Signature
 from paxos.typed.tables.declared import SETTINGS, check_indexed_fields, check_state, table_shape
 
@@ -63,7 +62,6 @@ class ClassRules:
         for error in {error: None for each in commands.values() for error in each.raises}:
             _declare_attributes(known, error)
         _declare_subclasses(known, known.classes, owner)
-        check_urls(known.classes)
         #: The codec for results, exceptions and queries.
         self.results = ClassCodec(known.classes, known.fields)
         #: The codecs that a caller tries for an outcome or an event.

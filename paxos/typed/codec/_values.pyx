@@ -41,6 +41,7 @@ import msgspec
 from paxos.typed.codec import _shapes, classes, containers, leaves
 from paxos.typed.codec.errors import Malformed, MissingResource, Unknown, Unstorable
 from paxos.typed.codec.set_order import in_order
+from paxos.typed.codec.urls import url_prefix
 
 cdef extern from "Python.h":
     object PyType_GenericAlloc(PyTypeObject *cls, Py_ssize_t items)
@@ -525,7 +526,7 @@ cdef class Writer:
             self.put_byte(access.leaf)
             data = encode_leaf(access.leaf, value)
             if access.leaf == URL or access.leaf == MULTI_HOST_URL:
-                data = self.codec.url_prefix(value) + data
+                data = url_prefix(value) + data
             if self.mode == CALL:
                 _check_leaf(len(data))
             return self.put_sized(data)

@@ -24,7 +24,6 @@ from paxos.typed.codec.hints import alias_value, annotations_of, bounds_of, is_a
 from paxos.typed.codec.leaves import leaf_of, real_class
 from paxos.typed.codec.stored_names import retired_of
 from paxos.typed.codec.texts import exact
-from paxos.typed.codec.urls import with_url_class
 
 _SETS: Final = (set, frozenset)
 #: Classes whose objects the codec writes without a layout.
@@ -157,8 +156,7 @@ class Annotations:
         if hint is None:
             hint = type(None)
         if origin is Annotated:
-            inner, extras = with_url_class(arguments[0], arguments[1:])
-            return self._limited(self.shape(inner, site), list(_limits(extras)))
+            return self._limited(self.shape(arguments[0], site), list(_limits(arguments[1:])))
         if origin in _WRAPPERS:
             return self.shape(arguments[0], site)
         if origin in (typing.Union, types.UnionType):
@@ -171,7 +169,7 @@ class Annotations:
             return self.shape(hint.__supertype__, site)
         if isinstance(hint, TypeVar):
             return self._union([self.shape(each, site) for each in bounds_of(hint)])
-        cls = origin or with_url_class(hint, ())[0]
+        cls = origin or hint
         if is_alias(cls):
             return self._alias(cls, arguments, site)
         if not isinstance(cls, type) or cls in (Any, object):  # also Self, and the inner name of a recursive alias

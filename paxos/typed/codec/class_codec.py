@@ -58,7 +58,6 @@ from paxos.typed.codec.errors import Malformed, Undeclared, Unknown, Unstorable
 from paxos.typed.codec.leaves import leaf_of
 from paxos.typed.codec.stored_names import renames_of, retired_of, stored_name
 from paxos.typed.codec.texts import brief
-from paxos.typed.codec.urls import allows, stand_ins
 
 #: Classes that need no annotation.
 _ALWAYS: Final = (
@@ -127,7 +126,6 @@ class ClassCodec(Codec):
         #: The classes by their stored names.
         self.by_name = {name: cls for cls, name in self._names.items()}
         self._fields = fields
-        self._urls = stand_ins(self._names)
 
     def encoded_default(self, value: object) -> bytes | None:
         """Returns the bytes by which a writer recognizes a default, or None if the default cannot be recognized."""
@@ -175,10 +173,6 @@ class ClassCodec(Codec):
         if type(member).__members__.get(member._name_) is not member:
             raise Unstorable(member, f"is not a member of {type(member).__name__}. Add it to the enum")
         return name_of_member(member).encode()
-
-    def url_prefix(self, url: Any) -> bytes:
-        cls = next((each for each in self._urls if each.core is type(url) and allows(each, url.scheme)), type(url))
-        return b"" if cls.__module__.startswith("pydantic_core") else f"{cls.__name__} ".encode()
 
     def layout_to_write(self, value: object, names: tuple[Any, ...]) -> Layout:
         cls = type(value)

@@ -23,7 +23,7 @@ from paxos.typed.codec.containers import CONTAINERS, Container
 from paxos.typed.codec.errors import Unstorable
 from paxos.typed.codec.hints import alias_value, annotations_of, is_alias, resolved
 from paxos.typed.codec.leaves import leaf_of, real_class
-from paxos.typed.codec.urls import core_name, with_url_class
+from paxos.typed.codec.urls import core_name
 
 #: The slot in which a pydantic model has the names of the fields that were given.
 FIELDS_SET: Final = "__pydantic_fields_set__"
@@ -120,7 +120,7 @@ def _generic_parts(hint: Any) -> Iterator[type]:
 
 
 def name_in_checksums(cls: type) -> str:
-    """Like :func:`type_name`, but for the class of a value. That of a URL depends on the release of pydantic."""
+    """Like :func:`type_name`, but for the class of a value. All wrappers of a URL have one name."""
     return f"pydantic_core.{name}" if (name := core_name(cls)) else type_name(cls)
 
 
@@ -343,10 +343,10 @@ def _model_annotations(cls: Any) -> tuple[dict[str, Any], tuple[Any, ...]]:
     """Returns the annotations of the fields of a pydantic model, and those of its private attributes."""
     if not cls.__pydantic_complete__:
         cls.model_rebuild(raise_errors=False)
-    fields = {}
-    for name, info in cls.model_fields.items():
-        hint = resolved(info.annotation, cls.__module__, {cls.__name__: cls}, cls.__name__)
-        fields[name] = with_url_class(hint, info.metadata)[0]
+    fields = {
+        name: resolved(info.annotation, cls.__module__, {cls.__name__: cls}, cls.__name__)
+        for name, info in cls.model_fields.items()
+    }
     if not cls.__private_attributes__:
         return fields, ()
     private = tuple(hint for name, hint in _inherited_annotations(cls).items() if name in cls.__private_attributes__)

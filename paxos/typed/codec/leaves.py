@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from paxos.typed.codec.errors import Malformed, MissingResource, Unstorable
-from paxos.typed.codec.urls import core_name, stand_ins, url_classes
+from paxos.typed.codec.urls import core_name, url_classes
 
 _TIME: Final = struct.Struct("<BBBIB")  # the last byte is the fold
 _TIMEDELTA: Final = struct.Struct("<iII")
@@ -82,14 +82,14 @@ def _pydantic(name: str) -> Any:
 
 
 def _url(core: str, data: bytes) -> object:
-    """Runs no validator. The name of a class and a space may precede the text; see ``ClassCodec.url_prefix``."""
+    """Runs no validator. The name of a class and a space may precede the text; see ``url_prefix``."""
     name, text = data.decode().split(" ", 1) if re.match(rb"\w+ ", data) else ("", data.decode())
     url = _pydantic(core)(text)
     if name and name not in url_classes():
         raise MissingResource(f"a value contains a {name:.80} of pydantic: install a newer pydantic on this machine")
     if name and core_name(url_classes()[name]) != core:
         raise Malformed(f"a {name} is no {core}")
-    if not name or stand_ins([url_classes()[name]]):
+    if not name:
         return url
     wrapper = object.__new__(url_classes()[name])
     wrapper._url = url

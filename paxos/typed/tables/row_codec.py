@@ -114,7 +114,7 @@ class RowCodec(Codec):
     """
 
     def __init__(self, classes: ClassCodec, recorded: Mapping[str, Form] = {}, unbound: Set[str] = frozenset()) -> None:
-        self.classes, self.url_prefix = classes, classes.url_prefix
+        self.classes = classes
         self._unbound = unbound
         #: By the stored name of the class.
         self.forms = dict(recorded)
@@ -328,7 +328,6 @@ class RowCodec(Codec):
             optional = [each for each in self._hidden.get(name, ()) if form.fields.get(each)]
             forms[name] = Form(form.base, form.fields | dict.fromkeys(optional, NO_VALUE))
         bare = BareCodec(forms)
-        bare.url_prefix = self.url_prefix
         hidden = {bare.class_named(class_id(name)): fields for name, fields in self._hidden.items()}
         retired = {
             name: retired_of(self.classes.by_name[name]) | {each for each in fields if DROPPED_MARK in each}

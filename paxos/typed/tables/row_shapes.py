@@ -12,7 +12,6 @@ from typing import Annotated, Any, Final, Literal, get_args, get_origin
 from paxos.typed.codec._shapes import SchemaViolation, Shape, row_violation
 from paxos.typed.codec.annotations import ANY_NAME, Annotations, AnnotationSite
 from paxos.typed.codec.classes import Description, describe, is_foreign, type_name
-from paxos.typed.codec.urls import with_url_class
 
 _SITE: Final = AnnotationSite("a row", False)
 _ANY: Final = Shape("Any")
@@ -58,7 +57,7 @@ class RowShapes(Annotations):
 
     def shape(self, hint: Any, site: AnnotationSite = _SITE) -> Shape:
         if get_origin(hint) is Annotated:  # limits such as ge=0 are left to validators
-            hint, extras = with_url_class(get_args(hint)[0], get_args(hint)[1:])
+            hint, *extras = get_args(hint)
             return _ANY if any(map(_may_replace, extras)) else self.shape(hint, site)
         shape = super().shape(hint, site)
         if self._enums_as_values and (isinstance(hint, enum.EnumType) or get_origin(hint) is Literal):
