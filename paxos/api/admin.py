@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, BinaryIO, Concatenate
 
 from paxos.api.backend import GroupCalls, NodeCalls
+from paxos.api.pickling import Unpicklable
 from paxos.api.waiting import Waiter, blocking, blocking_iterator, changes, unchanged
 from paxos.config import voter_ids
 from paxos.errors import ConfigError, NotAvailable
@@ -18,7 +19,7 @@ from paxos.group.tasks.subscriptions import checked_callback
 from paxos.status import BackupInfo, GroupInfo, Leader, UnusedData
 
 
-class _Admin:
+class _Admin(Unpicklable):
     """The base of Admin and SyncAdmin. ``node`` is None for a named group."""
 
     def __init__(self, group: GroupCalls, node: NodeCalls | None, waiter: Waiter) -> None:

@@ -12,6 +12,7 @@ from types import TracebackType
 from typing import Any, Final, Self
 
 from paxos.api.backend import GroupCalls
+from paxos.api.pickling import Unpicklable
 from paxos.api.waiting import GRACE_SECONDS, STUCK, Waiter, blocking
 from paxos.errors import ConfigError, NodeClosed, NotAvailable, VersionRefused
 from paxos.group.events.cursors import cursor_text
@@ -77,7 +78,7 @@ async def _call_after(change: Future[None], call: Callable[[], object]) -> None:
         logger.exception("the function of when_ready() has raised an error")
 
 
-class _AnySubscription:
+class _AnySubscription(Unpicklable):
     """The base of the subscriptions for asyncio and for threads. The arguments are those of :meth:`Group.events`."""
 
     def __init__(

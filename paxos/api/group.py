@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Literal, Protocol, cast, ove
 from paxos.api.admin import Admin, SyncAdmin
 from paxos.api.backend import GroupCalls, NodeCalls
 from paxos.api.events import Subscription, SyncSubscription
+from paxos.api.pickling import Unpicklable
 from paxos.api.waiting import ThreadWaiter, Waiter, blocking, blocking_iterator, changes, then_blocking, unchanged
 from paxos.errors import NotAvailable
 from paxos.group.members.member_table import Members
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 type PlainQuery = bytes | str | float | tuple[Any, ...] | list[Any] | dict[Any, Any] | None
 
 
-class Group:
+class Group(Unpicklable):
     """A group, for asyncio: its own values, state machine, leader and checkpoints. :meth:`Node.group` returns it.
 
     A :class:`Node` and a :class:`Client` are groups, too: they stand for the first group of the cluster. The methods work
@@ -655,7 +656,7 @@ def _of_threads[**P](method: Callable[Concatenate[Any, P], Group]) -> Callable[C
     return cast("Callable[Concatenate[Any, P], SyncGroup]", method)
 
 
-class SyncGroup:
+class SyncGroup(Unpicklable):
     """A group, for programs with threads. It has the methods of :class:`Group`, but they wait for their result.
 
     You may call them on any thread, except on those of the library. There, a method that would have to wait raises

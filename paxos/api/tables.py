@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator, Iterable
 from typing import Any, NamedTuple
 
 from paxos.api.backend import GroupCalls
+from paxos.api.pickling import Unpicklable
 from paxos.api.row import PlannedChange, Row, effect_of
 from paxos.api.waiting import Waiter, blocking, blocking_iterator
 from paxos.errors import ConfigError, InvalidValue, NotAvailable, VersionRefused
@@ -23,7 +24,7 @@ class Loaded(NamedTuple):
     problem: tuple[int, str] | None
 
 
-class _Common:
+class _Common(Unpicklable):
     def __init__(
         self, calls: GroupCalls, waiter: Waiter, machine_class: type[Replicated], machine: int | None, timeout: float
     ) -> None:
