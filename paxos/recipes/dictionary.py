@@ -10,7 +10,7 @@ import zlib
 from collections import deque
 from dataclasses import dataclass, replace
 from itertools import takewhile
-from typing import Annotated, Any, ClassVar, Final, Generic, Literal, Self, TypeVar, cast, overload
+from typing import Annotated, Any, ClassVar, Final, Literal, Self, cast, overload
 
 import msgspec
 
@@ -29,8 +29,6 @@ from paxos.recipes.handle import AnyGroup, AnySubscription, Handle, Seconds, wai
 from paxos.recipes.loop_or_thread import blocking, finish
 from paxos.typed.tables.stored import copy_for
 
-V = TypeVar("V", default=Any)
-
 #: The maximum size of a value in an event, in bytes. Larger values would evict the group's other events too soon.
 LARGEST_IN_EVENT_BYTES: Final = 16 << 10
 #: One query reads at most this many keys. It also stops once its values exceed this many bytes.
@@ -45,7 +43,7 @@ Key = Annotated[str, msgspec.Meta(max_length=1000)]
 
 
 @dataclass(frozen=True)
-class Change(Generic[V]):
+class Change[V = Any]:
     """A change of one key, as reported by a watch, or the mark after the present values."""
 
     key: str
@@ -79,7 +77,7 @@ class Page:
     """The number of the newest change of any key."""
 
 
-class Dict(Recipe, Generic[V]):
+class Dict[V = Any](Recipe):
     """A state machine that is a dict. Keys are strings of up to 1,000 characters. ``None`` means that there is no value.
 
     Values are plain data, such as numbers, strings, bytes, dates, tuples, lists and dicts. They are read back as is. Name classes
@@ -223,7 +221,7 @@ class _DictHandle(Handle):
         self._machine_class = machine_class
 
 
-class AsyncDict(_DictHandle, Generic[V]):
+class AsyncDict[V = Any](_DictHandle):
     """A replicated dict, for asyncio. :meth:`Dict.on` returns it.
 
     The errors are those of :meth:`paxos.Group.execute` and :meth:`paxos.Group.read`. A ``ttl`` is a number of seconds on the
@@ -292,7 +290,7 @@ class AsyncDict(_DictHandle, Generic[V]):
         return AsyncWatch(self._machine_class, self._group, self._machine, self._timeout, prefix, after)
 
 
-class SyncDict(_DictHandle, Generic[V]):
+class SyncDict[V = Any](_DictHandle):
     """Like :class:`AsyncDict`, but for threads. Several threads may use it at once."""
 
     set = blocking(AsyncDict[V].set)
@@ -342,7 +340,7 @@ class _Listing:
         )
 
 
-class _AnyWatch(_DictHandle, Generic[V]):
+class _AnyWatch[V = Any](_DictHandle):
     """The base of the watches for asyncio and threads. Each step stores its result at once, so any wait may be cancelled."""
 
     def __init__(
@@ -438,7 +436,7 @@ class _AnyWatch(_DictHandle, Generic[V]):
         return Change(key, value, changed.kind, event.cursor)
 
 
-class AsyncWatch(_AnyWatch[V]):
+class AsyncWatch[V = Any](_AnyWatch[V]):
     """The values of some keys, and then their changes in order: ``async for change in watch``. ``async with`` closes it.
 
     The watch starts at the first wait. A cancelled wait loses no change. Neither does an error: the next wait retries. Only one
@@ -473,7 +471,7 @@ class AsyncWatch(_AnyWatch[V]):
         self.close()
 
 
-class SyncWatch(_AnyWatch[V]):
+class SyncWatch[V = Any](_AnyWatch[V]):
     """Like :class:`AsyncWatch`, but for threads: ``for change in watch``. One thread at a time may wait, but any may close it."""
 
     def get(self, timeout: float | None = None) -> Change[V] | None:

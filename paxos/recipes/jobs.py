@@ -15,7 +15,7 @@ and a late ``take_job`` with it does nothing. Timers use *steady time*, the mono
 
 import itertools
 from dataclasses import dataclass, field
-from typing import Annotated, Any, ClassVar, Final, Generic, TypeVar
+from typing import Annotated, Any, ClassVar, Final
 
 import msgspec
 
@@ -23,8 +23,6 @@ from paxos import Table, command, query
 from paxos.recipes.base import Recipe, schedule
 from paxos.typed.tables._transaction import store_of
 from paxos.typed.tables.stored import copy_for
-
-T = TypeVar("T", default=Any)
 
 #: The topic prefix of the event that wakes the worker of a waiting ticket. The rest of the topic is the ticket.
 CALLS: Final = "queues/"
@@ -48,7 +46,7 @@ _JOB, _TICKET, _WAIT_LIST, _RESUME = range(4)  # the kinds of timers
 
 
 @dataclass(frozen=True)
-class Job(Generic[T]):
+class Job[T = Any]:
     """One attempt of a worker at an item."""
 
     id: int
@@ -63,7 +61,7 @@ class Job(Generic[T]):
 
 
 @dataclass(frozen=True)
-class DeadLetter(Generic[T]):
+class DeadLetter[T = Any]:
     """An item that has used up its attempts. It stays until somebody retries or deletes it."""
 
     id: int
@@ -124,7 +122,7 @@ def _timer_of(id_: int) -> _Timer:
     return _JOB, f"{id_:020}"  # with the zeros, jobs that are due at the same time keep their order
 
 
-class JobMachine(Recipe, Generic[T]):
+class JobMachine[T = Any](Recipe):
     """The base of :class:`Queue` and :class:`Outbox`. Their handles call these commands and queries."""
 
     emits: ClassVar[Any] = JobReady

@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, overload
 
 from paxos import (
     ConfigError,
@@ -43,7 +43,6 @@ from paxos.typed.codec.texts import brief
 if TYPE_CHECKING:  # a client must not load the engine
     from paxos import Client, Node, SyncClient, SyncNode
 
-T = TypeVar("T", default=Any)
 
 _TOPIC: Final = "outbox/"
 _NAME: Final = "\0outbox"  # the name of the outbox's queue; the class may also be a Queue with other queues
@@ -64,7 +63,7 @@ _PAUSE_SECONDS: Final = 0.1, 5.0
 
 
 @dataclass(frozen=True)
-class Effect(Generic[T]):
+class Effect[T = Any]:
     """One attempt at a side effect, for the handler of :func:`run_outbox`."""
 
     id: str
@@ -78,7 +77,7 @@ class Effect(Generic[T]):
     """The number of this attempt, from 1."""
 
 
-class Outbox(JobMachine[T]):
+class Outbox[T = Any](JobMachine[T]):
     """A base class for your state machine, with the classes of its side effects: ``class Seats(Outbox[Mail | Sms])``.
 
     Its commands call :meth:`add_effect`, and :func:`run_outbox` carries the effects out. A group may have one outbox.
@@ -129,13 +128,13 @@ def effect_id(group: str, job: Job[Any]) -> str:
 
 
 @overload
-def run_outbox(
+def run_outbox[T](
     node: Node | Client, outboxes: type[Outbox[T]] | Sequence[type[Outbox[Any]]],
     handler: Callable[[Effect[T]], Awaitable[object]], *, attempts: int | None = None, pause: float = 1.0,
     time_limit: float = 60.0, visibility: float = 10.0, concurrency: int = 8,
 ) -> Coroutine[Any, Any, None]: ...  # fmt: skip
 @overload
-def run_outbox(
+def run_outbox[T](
     node: SyncNode | SyncClient, outboxes: type[Outbox[T]] | Sequence[type[Outbox[Any]]],
     handler: Callable[[Effect[T]], object], *, attempts: int | None = None, pause: float = 1.0,
     time_limit: float = 60.0, visibility: float = 10.0, concurrency: int = 8,

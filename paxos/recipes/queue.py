@@ -3,7 +3,7 @@
 import math
 import os
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar, overload
+from typing import Any, Self, overload
 
 from paxos import Group, SyncGroup, command
 from paxos.recipes.handle import AnyGroup, wait_limit
@@ -11,10 +11,8 @@ from paxos.recipes.jobs import Delay, Job, JobMachine, Name
 from paxos.recipes.loop_or_thread import blocking, finish
 from paxos.recipes.workers import AsyncJobs, Jobs, Rules, SyncJobs, Worker
 
-T = TypeVar("T", default=Any)
 
-
-class Queue(JobMachine[T]):
+class Queue[T = Any](JobMachine[T]):
     """A state machine with any number of queues. Names have up to 1,000 characters. :meth:`on` returns one queue.
 
     Items are plain data, and workers get exact copies. Name classes of your own in a subclass, so that the nodes know them:
@@ -76,7 +74,7 @@ class _QueueHandle(Jobs):
         self._worker = Worker(machine_class, group, name, machine, timeout, rules)
 
 
-class AsyncQueue(_QueueHandle, AsyncJobs[T]):
+class AsyncQueue[T = Any](_QueueHandle, AsyncJobs[T]):
     """A queue, for asyncio. :meth:`Queue.on` returns it. Several tasks may use the same object.
 
     ``async for job in queue`` calls :meth:`get` again and again. The errors are those of :meth:`paxos.Group.execute`.
@@ -132,7 +130,7 @@ class AsyncQueue(_QueueHandle, AsyncJobs[T]):
         return await self.get()
 
 
-class SyncQueue(_QueueHandle, SyncJobs[T]):
+class SyncQueue[T = Any](_QueueHandle, SyncJobs[T]):
     """Like :class:`AsyncQueue`, but for threads: ``with queue.job() as job:``, or ``for job in queue:``."""
 
     put = blocking(AsyncQueue[T].put)
@@ -160,7 +158,7 @@ class SyncQueue(_QueueHandle, SyncJobs[T]):
         return self.get()
 
 
-class _JobBlock(Generic[T]):
+class _JobBlock[T = Any]:
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
         self._used = False
@@ -180,7 +178,7 @@ class _JobBlock(Generic[T]):
             await self._worker.end(self._job, error, stopped=not isinstance(error, Exception))
 
 
-class AsyncJobBlock(_JobBlock[T]):
+class AsyncJobBlock[T = Any](_JobBlock[T]):
     """The result of :meth:`AsyncQueue.job`."""
 
     async def __aenter__(self) -> Job[T]:
@@ -192,7 +190,7 @@ class AsyncJobBlock(_JobBlock[T]):
         await self._exit(error)
 
 
-class SyncJobBlock(_JobBlock[T]):
+class SyncJobBlock[T = Any](_JobBlock[T]):
     """The result of :meth:`SyncQueue.job`."""
 
     def __enter__(self) -> Job[T]:

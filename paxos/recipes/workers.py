@@ -12,7 +12,7 @@ import traceback
 import weakref
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from paxos import (
     Applied,
@@ -29,8 +29,6 @@ from paxos import (
 from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, Handle, renewal_timeout
 from paxos.recipes.jobs import CALLS, LONGEST_ERROR_CHARS, Counts, DeadLetter, Job, JobMachine
 from paxos.recipes.loop_or_thread import Flag, blocking
-
-T = TypeVar("T", default=Any)
 
 logger: Final = logging.getLogger("paxos")
 #: The longest pause between two attempts in seconds, unless the first pause is longer.
@@ -72,7 +70,7 @@ class Jobs(Handle):
         self._count = machine_class.count_jobs(name)  # also checks the name
 
 
-class AsyncJobs(Jobs, Generic[T]):
+class AsyncJobs[T = Any](Jobs):
     """An operator's interface to a queue or an outbox, for asyncio."""
 
     async def counts(self) -> Counts:
@@ -98,7 +96,7 @@ class AsyncJobs(Jobs, Generic[T]):
         return await self._execute(self._machine_class.delete_job(self._name, id))
 
 
-class SyncJobs(Jobs, Generic[T]):
+class SyncJobs[T = Any](Jobs):
     """Like :class:`AsyncJobs`, but for threads."""
 
     counts = blocking(AsyncJobs.counts)
