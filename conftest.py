@@ -115,6 +115,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         ("linux_calls", "linux_calls", "calls that only Linux has"),
         ("tcp_filters", "tcp_filters", "packet filters on TCP sockets"),
         ("tsan", "tsan", "ThreadSanitizer"),
+        ("python315", "python315", "features of Python 3.15"),
     ):
         wanting = [item for item in items if item in marked.get(marker, ())]
         if wanting and (reason := importlib.import_module(module).missing()) is not None:

@@ -13,7 +13,7 @@ from typing import Any, Final
 from paxos import InvalidValue, Replicated, Table, query
 from paxos.machine.inspection import annotated_names
 from paxos.typed._calls import ANSWERING
-from paxos.typed.codec.hints import choices_of
+from paxos.typed.codec.hints import choices_of, is_typed_dict
 from paxos.typed.methods import Declaration
 from paxos.typed.tables.stored import copy_for
 
@@ -73,7 +73,7 @@ def named_classes(owner: type, recipe: type) -> Iterator[type]:
             if isinstance(origin := typing.get_origin(base), type) and issubclass(origin, recipe):
                 for hint in typing.get_args(base):
                     for choice in choices_of(hint):
-                        cls = dict if typing.is_typeddict(choice) else typing.get_origin(choice) or choice
+                        cls = dict if is_typed_dict(choice) else typing.get_origin(choice) or choice
                         if isinstance(cls, type) and cls not in (Any, object):
                             yield cls
 

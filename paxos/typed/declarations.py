@@ -9,18 +9,19 @@ classes on its allowlist. There are three such lists, each of which includes the
 """
 
 import contextlib
+import copyreg
 import inspect
 from collections.abc import Collection, Iterator
-from typing import Any, get_args
+from typing import Any
 
 from paxos.typed.codec._shapes import Shape
 from paxos.typed.codec.annotations import Annotations, AnnotationSite
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.call_codec import CallCodec
-from paxos.typed.codec.class_codec import ClassCodec, TolerantCodec
+from paxos.typed.codec.class_codec import ClassCodec, TolerantCodec, with_frozen_dict
 from paxos.typed.codec.classes import describe, is_foreign, is_immutable, type_name
 from paxos.typed.codec.errors import Unstorable
-from paxos.typed.codec.hints import annotations_of, choices_of, is_typed_dict
+from paxos.typed.codec.hints import annotations_of, base_arguments, choices_of, is_typed_dict
 from paxos.typed.methods import CallDecoder, Declaration, Method, Signature
 from paxos.typed.tables.declared import SETTINGS, check_indexed_fields, check_state, table_shape
 
@@ -42,7 +43,7 @@ class ClassRules:
         #: The classes of the events, with their annotations.
         self.events = {cls: self.logged.shape(cls, AnnotationSite(f"{owner.__name__}.emits", False)) for cls in emitted}
         # A command's validity must depend only on the schema, so the argument codec knows only the schema's classes.
-        arguments = ClassCodec(self.logged.classes, self.logged.fields)
+        arguments = ClassCodec(with_frozen_dict(self.logged.classes), self.logged.fields)
 
         #: Like ``logged``, plus the subclasses that the state may contain.
         self.stored = self.logged.copy()
@@ -63,7 +64,7 @@ class ClassRules:
             _declare_attributes(known, error)
         _declare_subclasses(known, known.classes, owner)
         #: The codec for results, exceptions and queries.
-        self.results = ClassCodec(known.classes, known.fields)
+        self.results = ClassCodec(with_frozen_dict(known.classes), known.fields)
         #: The codecs that a caller tries for an outcome or an event.
         self.readers = self.results, TolerantCodec(self.results, self.stored.in_state)
 
@@ -87,8 +88,9 @@ class ClassRules:
         if description is None or description.container is not None:
             raise TypeError(f"{name} must not be derived from a built-in class. Keep the content in an attribute")
         for base in self.owner.__mro__:  # class Orders(Store[Order])
-            for hint in [hint for generic in vars(base).get("__orig_bases__", ()) for hint in get_args(generic)]:
+            for hint in base_arguments(base):
                 annotations.shape(hint, AnnotationSite(name, True))
+        annotations.declare_defaults(description, AnnotationSite(name, True))
         hints = {each: hint for each, hint in description.fields.items() if each not in SETTINGS}
         shapes = {each: table_shape if each in description.tables else Annotations.shape for each in hints}
         return hints, {
@@ -104,6 +106,14 @@ class ClassRules:
 def rules_of(owner: type) -> ClassRules:
     """Returns the rules of a class. Annotations are read at the first call, so they may name classes defined later."""
     return ClassRules(owner)
+
+
+def _method_of(owner: type, name: str) -> Method:
+    return rules_of(owner).method(name)
+
+
+# The pickle of a command or a query has its bytes, its class and the name of its method.
+copyreg.pickle(Method, lambda method: (_method_of, (method.owner, method.name)))
 
 
 def own_events(owner: type) -> Iterator[type]:
@@ -188,5 +198,4 @@ def _declare_attributes(annotations: Annotations, error: type) -> None:
         for annotated in () if is_foreign(cls) else (cls, inspect.getattr_static(cls, "__init__")):
             with contextlib.suppress(TypeError):  # an unsupported attribute reaches the caller as text
                 for hint in annotations_of(annotated, cls).values():
-                    for each in (annotations.copy(), annotations):  # dry run first, so a failure changes nothing
-                        each.shape(hint, AnnotationSite(cls.__name__, False))
+                    annotations.declare_if_valid(hint, AnnotationSite(cls.__name__, False))

@@ -60,6 +60,6 @@ class Labels:
 def _items_sorted_together(name: str, base: str) -> int | None:
     """Returns how many items of a container are sorted as one: 0 if their order counts. None: the class is no container."""
     for cls, container in CONTAINERS.items():
-        if base == cls.__name__ or (not base and name == type_name(cls)):
+        if base == container.base or (not base and name == type_name(cls)):
             return 0 if cls is OrderedDict else container.keys
     return CONTAINERS[dict].keys if name == type_name(Counter) else None

@@ -44,7 +44,7 @@ SCHEMA = (
         "narrower-rows-not-checked",
         "85: a narrower field is accepted without a look at the rows",
         "typed/tables/narrowing.py:_is_narrowed",
-        "not self._types.widens(union.parts[name].allows, part.allows)",
+        "self._is_narrower(class_name, part, union.parts[name].allows, part.allows)",
         "False",
         hunt=_CHANGES + "a_wider_type_is_free_and_a_narrower_one_needs_fitting_rows",
     ),

@@ -19,6 +19,7 @@ from paxos.offline.exports.header import FORMAT
 from paxos.offline.exports.leaf_texts import parse_leaf
 from paxos.offline.exports.stored_types import NO_HINT, TYPE, VALUE, Hint, StoredTypes
 from paxos.old_formats import exported_row
+from paxos.typed.codec.annotations import ITEMS
 from paxos.typed.codec.classes import EXTRA
 from paxos.typed.codec.type_texts import ANY, either
 from paxos.typed.tables.names import ROOT
@@ -48,13 +49,16 @@ class Columns:
         texts: dict[str, str] = {}
         for choice in types.choices(row):
             texts |= {
-                name: either(texts.get(name, text), text) for name, text in choice.fields.items() if name != EXTRA
+                name: either(texts.get(name, text), text)
+                for name, text in choice.fields.items()
+                if name not in (EXTRA, ITEMS)
             }
         self._reserved = {*self._keys, _ROW, EXACT, _NAMES, _OTHERS}
         if len({name.lower() for name in texts} - self._reserved) < len(texts):  # SQLite ignores the case of names
             texts = {}
         #: Empty if one column has the whole row.
         self.fields = {name: types.hint(text) for name, text in texts.items()}
+        self._extra_items = types.hint(types.hint(row).fields.get(ITEMS, ANY))
         self._hints = self._keys | (self.fields or {_ROW: types.hint(row)})
         self._binary = [name for name, hint in self._hints.items() if _sql_type(hint) == "BLOB"]
 
@@ -114,9 +118,10 @@ class Columns:
             return read(next(iter(cells.values()), None), self._hints[_ROW])
         row = {}
         for name, cell in cells.items():
-            hint = self.fields.get(name, NO_HINT)
+            hint = self.fields.get(name, self._extra_items)
             takes_default = is_csv and cell == "" and not hint.allows_none and "str" not in hint.bases
-            if not takes_default:
+            is_absent = cell is None and name not in self.fields and not hint.allows_none
+            if not (takes_default or is_absent):
                 row[name] = read(cell, hint)
         return row
 

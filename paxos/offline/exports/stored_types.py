@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from paxos.offline.exports.header import MachineHeader
+from paxos.typed.codec.annotations import ITEMS
 from paxos.typed.codec.classes import type_name
 from paxos.typed.codec.type_texts import ANY, classes_in
 from paxos.typed.tables._keys import CODES, DOTS, OR_NONE
@@ -45,7 +46,8 @@ class Hint(NamedTuple):
         return self.argument(index if self.name == "tuple" and "..." not in self.arguments else 0)
 
     def entry(self, key: object) -> str:
-        return self.fields[key] if type(key) is str and key in self.fields else self.argument(1)
+        other = self.fields.get(ITEMS) or self.argument(1)
+        return self.fields.get(key, other) if type(key) is str else other
 
 
 NO_HINT: Final = Hint(ANY)
@@ -80,7 +82,9 @@ class StoredTypes:
             stored = generic if generic in self.fields else name
             if stored in self._names and self._names[stored].sort == TYPED_DICT:
                 found.append(Hint("dict", (), self.fields[stored]))
-            elif stored in self.fields:
+            elif (
+                stored in self.fields and stored != "frozendict"
+            ):  # a schema lists that container like a class of the user
                 found.append(Hint(stored, (), self.fields[stored]))
             else:
                 found.append(Hint(_USUAL.get(name, name), tuple(arguments)))

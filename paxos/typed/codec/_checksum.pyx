@@ -17,6 +17,7 @@ from paxos.typed.codec._objects cimport ContentAccess, access_of, int_bytes
 from paxos.typed.codec import classes
 from paxos.typed.codec.classes import OLD_MEMBER_NAMES, name_of_member, type_name
 from paxos.typed.codec.errors import Unstorable
+from paxos.typed.codec.sentinels import as_member
 
 cdef dict RENAMED = OLD_MEMBER_NAMES
 
@@ -137,6 +138,8 @@ cdef class Checksum:
     cdef int visit_object(self, object value, int depth) except -1:
         cdef ContentAccess access = access_of(value)
         cdef list values = []
+        if access.is_enum and (member := as_member(value)) is not value:
+            return self.visit_object(member, depth)
         self.mix_blob(15, access.name)
         if access.leaf >= 0:
             if type(value) is complex:

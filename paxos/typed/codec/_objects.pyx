@@ -10,6 +10,7 @@ from paxos.typed.codec._cache cimport Cache
 from paxos.typed.codec.classes import describe, is_value, name_in_checksums
 from paxos.typed.codec.errors import Unstorable
 from paxos.typed.codec.leaves import leaf_of
+from paxos.typed.codec.sentinels import is_sentinel_class
 from paxos.typed.codec.stored_names import renames_of
 
 cdef extern from "Python.h":
@@ -27,7 +28,7 @@ cdef class ContentAccess:
         self.leaf = -1 if code is None else code
         self.name = name_in_checksums(cls).encode()
         self.renames = dict(renames_of(cls))
-        self.is_enum = issubclass(cls, enum.Enum)
+        self.is_enum = issubclass(cls, enum.Enum) or is_sentinel_class(cls)
         self.is_flag = issubclass(cls, enum.Flag)
         if code is not None or self.is_enum:
             return

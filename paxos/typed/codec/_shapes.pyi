@@ -39,8 +39,11 @@ class Shape:
         """Tuples of a fixed length."""
 
     def mapping(self, classes: tuple[type, ...], key: Shape, item: Shape) -> Shape: ...
-    def keys(self, items: dict[str, Shape], required: tuple[str, ...], further: tuple[str, ...]) -> Shape:
-        """A TypedDict, or the attributes of an object. Other names must begin with one of the texts in ``further``."""
+    def keys(
+        self, items: dict[str, Shape], required: tuple[str, ...], further: tuple[str, ...], rest: Shape | None = None
+    ) -> Shape:
+        """A TypedDict, or the attributes of an object. Other names need a value of the shape ``rest``, or else must begin with
+        one of the texts in ``further``."""
 
     def limited(self, inner: Shape, allows: Callable[[Any], bool]) -> Shape: ...
     def violation(self, value: object) -> SchemaViolation | None: ...

@@ -23,6 +23,7 @@ import sys
 from enum import EnumType
 
 from paxos.typed.codec.classes import is_foreign
+from paxos.typed.codec.containers import DICTS
 from paxos.typed.codec.leaves import leaf_of
 
 cdef extern from "Python.h":
@@ -76,6 +77,7 @@ cdef class Shape:
     cdef bint is_leaf       # whether `first_class` is a leaf or an enum, so that it has no fields
     cdef tuple further
     cdef tuple names, shapes    # of KEYS: the keys and the values of `parts`
+    cdef Shape rest             # of KEYS: the shape of the values under other keys, or None
     cdef dict guides
 
     def __init__(self, str text not None):
@@ -105,8 +107,8 @@ cdef class Shape:
     def mapping(self, tuple classes not None, Shape key not None, Shape item not None):
         return self.become(MAPPING, classes, key, item)
 
-    def keys(self, dict items not None, tuple required not None, tuple further not None):
-        self.further = further
+    def keys(self, dict items not None, tuple required not None, tuple further not None, Shape rest=None):
+        self.further, self.rest = further, rest
         self.names = tuple([sys.intern(name) if type(name) is str else name for name in items])     # as attribute names are
         self.shapes = tuple([<Shape?>shape for shape in items.values()])
         return self.become(KEYS, (dict,), items, required)
@@ -137,9 +139,9 @@ cdef class Shape:
         if self.sort == INSTANCE and cls in self.more:
             return [(None, None, (<Shape?>self.more[cls]).parts)]
         if self.sort == POSITIONS or (self.sort == KEYS and cls is dict):
-            return [(None, None, self.parts if self.sort == KEYS else dict(enumerate(self.parts)))]
+            return [(None, self.rest, self.parts if self.sort == KEYS else dict(enumerate(self.parts)))]
         if self.sort in (ITEMS, MAPPING) and is_foreign(cls):      # a user's class may yield other items than it stores
-            return [(self.parts, self.more if issubclass(cls, dict) else self.parts, {})]
+            return [(self.parts, self.more if issubclass(cls, DICTS) else self.parts, {})]
         return [(None, None, {})]
 
     cdef inline bint is_plainly(self, object value) noexcept:
@@ -234,6 +236,8 @@ cdef class Shape:
                 found = (<Shape>self.more).check(item, depth, walk)
             elif key in <dict>self.parts:
                 found = (<Shape?>(<dict>self.parts)[key]).check(item, depth, walk)
+            elif isinstance(key, str) and self.rest is not None:
+                found = self.rest.check(item, depth, walk)
             elif isinstance(key, str) and key.startswith(self.further):
                 continue
             else:

@@ -40,6 +40,7 @@ import msgspec
 
 from paxos.typed.codec import _shapes, classes, containers, leaves
 from paxos.typed.codec.errors import Malformed, MissingResource, Unknown, Unstorable
+from paxos.typed.codec.sentinels import as_member, from_member
 from paxos.typed.codec.set_order import in_order
 from paxos.typed.codec.urls import url_prefix
 
@@ -94,6 +95,7 @@ cdef object ABSENT = _shapes.ABSENT
 cdef tuple NO_ARGUMENTS = (), NO_NAMES = ()
 cdef object BY_ADDRESS = object.__hash__
 cdef object DICTS = containers.CONTAINERS[dict], DEFAULT_DICTS = containers.CONTAINERS[defaultdict]
+cdef tuple FROZEN_DICTS = containers.FROZEN_DICTS
 cdef object TOO_LARGE = pow(<object>10, <object>MOST_DIGITS)
 cdef int LEAVES = len(leaves.LEAVES), URL = leaves.URLS[0], MULTI_HOST_URL = leaves.URLS[1]
 cdef str FIELDS_SET = classes.FIELDS_SET
@@ -453,7 +455,8 @@ cdef class Writer:
             return False
         if number is not None:
             if self.at_once and self.mode == ROW:       # the reader would have to hash an object that may be incomplete
-                raise Unstorable(value, "is mutable, and is both in a frozenset and elsewhere in its row. Use a set, or a copy")
+                raise Unstorable(value, "is mutable, and is both in a frozenset and elsewhere in its row, or both in a key of a "
+                                        "frozendict and elsewhere. Use a set or a dict, or a copy")
             if not self.second_pass:
                 if self.repeated is None:
                     self.repeated = set()
@@ -533,7 +536,8 @@ cdef class Writer:
         if access.is_enum:
             names = self.codec._members.get(value)
             if names is None:
-                names = self.codec._members.add(value, (self.codec.name_of(type(value), value), self.codec.member_name(value)))
+                member = as_member(value)
+                names = self.codec._members.add(value, (self.codec.name_of(type(member), member), self.codec.member_name(member)))
             self.put_byte(MEMBER)
             self.put_sized((<tuple>names)[0])
             return self.put_sized((<tuple>names)[1])
@@ -581,7 +585,10 @@ cdef class Writer:
             parts[count:] = [parts[count + index] for index in layout.positions]
         if container is not None:
             self.put_number(<uint64_t>count)
-            if container.fill is None and container.make is not None:       # the reader needs these items at once
+            if container.fill is None and container.keys == 2:
+                self.frozen_dict(parts, count, depth)
+                del parts[:count]
+            elif container.fill is None and container.make is not None:     # the reader needs these items at once
                 if depth > 2 * MOST_LEVELS:
                     raise Unstorable(value, _too_deep(self.codec, self.mode))
                 was, self.at_once = self.at_once, True
@@ -590,6 +597,18 @@ cdef class Writer:
                 self.at_once = was
                 del parts[:count]
         return self.content(parts, len(parts), layout, depth)
+
+    cdef int frozen_dict(self, list parts, Py_ssize_t count, int depth) except -1:
+        """Writes the items with the bytes that a subclass of dict would get. They cannot wait in the queue, as those may."""
+        cdef Py_ssize_t index
+        cdef bint was = self.at_once
+        if depth >= MOST_LEVELS:
+            raise Unstorable(None, _too_deep(self.codec, self.mode))
+        for index in range(count):
+            self.at_once = was or index % 2 == 0        # only the keys must be complete
+            self.value(PyList_GET_ITEM(parts, index), 0, depth + 1)
+        self.at_once = was
+        return 0
 
     cdef int put_layout(self, Layout layout) except -1:
         if self.mode == ROW:
@@ -1021,8 +1040,9 @@ cdef class Reader:
         name, data = self.sized(), self.sized()
         if self.mode == CALL:
             _check_leaf(len(data))
-        value = self.codec.member_named(name, data)
-        if size <= there and isinstance(value, Enum):       # a stand-in must be new each time
+        member = self.codec.member_named(name, data)
+        value = from_member(member)
+        if size <= there and isinstance(member, Enum):      # a stand-in must be new each time
             self.codec._members.add((self.at - size)[:size], value)
         return value
 
@@ -1071,6 +1091,8 @@ cdef class Reader:
                     raise Malformed("a named tuple has a wrong length")
             elif container.fill is not None:
                 target = container.make(layout.cls, []) if container.make else container.cls.__new__(layout.cls)
+            elif container.keys == 2:
+                target, count = self.frozen_dict(layout, count, depth, guide), 0
             else:
                 if depth > 2 * MOST_LEVELS:
                     raise Malformed(f"a value {_too_deep(self.codec, self.mode)}")
@@ -1087,15 +1109,38 @@ cdef class Reader:
 
     cdef object frozen_set(self, Layout layout, list items, Py_ssize_t first):
         """Makes a frozenset, which cannot be filled later. The containers within its items begin at `hashed[first]`."""
+        if not self.is_trial:
+            self.fill_all((self.hashed or [])[first:])
+        return self.frozen(layout, items)
+
+    cdef object frozen_dict(self, Layout layout, Py_ssize_t count, int depth, tuple guide):
+        """Makes a frozendict. Its keys are complete by then, and its values may be filled later."""
+        cdef Py_ssize_t index, first
+        cdef bint was = self.at_once
+        cdef list items = []
+        if depth >= MOST_LEVELS:
+            raise Malformed(f"a value {_too_deep(self.codec, self.mode)}")
+        for index in range(count):
+            self.promised -= 1
+            if guide is not None:
+                self.expected = guide[index % 2]
+            first, self.at_once = len(self.hashed or ()), was or index % 2 == 0
+            items.append(self.value(depth + 1))
+            if index % 2 == 0 and self.hashed and not self.is_trial:
+                self.fill_all(self.hashed[first:])
+        self.at_once = was
+        return self.frozen(layout, items)
+
+    cdef object frozen(self, Layout layout, list items):
+        container = layout.container
         if self.is_trial:
-            return layout.container.make(layout.cls, [])
-        self.fill_all((self.hashed or [])[first:])
-        _check_keys(items, 1)
+            return container.make(layout.cls, [])
+        _check_keys(items, container.keys)
         if self.mode == CALL:
-            _check_hashes(self.codec, items, True)
-        target = layout.container.make(layout.cls, items)
-        if frozenset.__len__(target) != len(items):
-            raise Malformed("a set has two equal keys")
+            _check_hashes(self.codec, items[::container.keys], container.keys == 1)
+        target = container.make(layout.cls, items)
+        if container.cls.__len__(target) * container.keys != len(items):
+            raise Malformed("a mapping or a set has two equal keys")
         return target
 
     cdef list items(self, object container, Py_ssize_t count, int depth, tuple guide):
@@ -1413,6 +1458,11 @@ cdef bint _hash_ends(object key, int depth, bint in_mutable, Py_ssize_t *left) e
     if isinstance(key, tuple):
         for part in tuple.__iter__(key):
             if not _hash_ends(part, depth + 1, in_mutable, left):
+                return False
+        return True
+    if isinstance(key, FROZEN_DICTS):
+        for part in containers.pairs_of(key):
+            if not _hash_ends(part, depth + OBJECT_LEVELS, in_mutable, left):
                 return False
         return True
     hashing = type(key).__hash__

@@ -7,6 +7,7 @@ A *foreign* class belongs to Python or to a library that the codec knows, and no
 
 import collections
 import collections.abc as abc
+import contextlib
 import datetime
 import enum
 import inspect
@@ -19,9 +20,22 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, TypeVar
 
 from paxos.typed.codec._shapes import Shape
 from paxos.typed.codec.classes import MISPLACED_TABLE, Description, describe, is_foreign, is_table, type_name
+from paxos.typed.codec.containers import FROZEN_DICTS
 from paxos.typed.codec.errors import Unstorable
-from paxos.typed.codec.hints import alias_value, annotations_of, bounds_of, is_alias, is_typed_dict, is_unpacked
+from paxos.typed.codec.hints import (
+    alias_value,
+    annotations_of,
+    base_arguments,
+    bounds_of,
+    default_of,
+    extra_items_of,
+    is_alias,
+    is_typed_dict,
+    is_unpacked,
+    written_value,
+)
 from paxos.typed.codec.leaves import leaf_of, real_class
+from paxos.typed.codec.sentinels import as_member, is_sentinel
 from paxos.typed.codec.stored_names import retired_of
 from paxos.typed.codec.texts import exact
 
@@ -42,8 +56,19 @@ MODEL_BASES: Final = ("pydantic.BaseModel", "pydantic.RootModel", "msgspec.Struc
 #: Each name begins with the empty text; see :meth:`Shape.keys`.
 ANY_NAME: Final = ("",)
 #: Without brackets, these annotations allow objects of any class.
-_OPEN: Final = re.compile(r"Any|list|tuple|dict|(frozen)?set|collections\.\w+|paxos\.\w+Set|types\.SimpleNamespace")
+_OPEN: Final = re.compile(
+    r"Any|list|tuple|dict|(frozen)?set|frozendict|collections\.\w+|paxos\.\w+Set|types\.SimpleNamespace"
+)
 _WRAPPERS: Final = (Final, typing.Required, typing.NotRequired, typing.ReadOnly)
+#: These annotations allow any value. A name in quotes is left only within a recursive alias.
+_ANY_VALUE: Final = (Any, object, typing.Self, Final)
+_ANY_VALUE_CLASSES: Final = (
+    str, typing.ForwardRef, typing.TypeVarTuple, typing.ParamSpec, typing.ParamSpecArgs, typing.ParamSpecKwargs,
+)  # fmt: skip
+_ANY_VALUE_ORIGINS: Final = (typing.Unpack, typing.Concatenate, typing.TypeGuard, typing.TypeIs)
+_NO_VALUE: Final = (typing.Never, typing.NoReturn)
+#: Stands for the ``extra_items`` of a TypedDict, and for the type arguments of a state machine's bases, as in ``Queue[Mail]``.
+ITEMS: Final = "[items]"
 #: The limits in ``Annotated``, by the attribute that msgspec, pydantic and annotated-types use for them.
 _LIMITS: Final[dict[str, Callable[[Any, Any], object]]] = {
     "gt": operator.gt,
@@ -130,7 +155,7 @@ class Annotations:
     def copy(self) -> Annotations:
         """Returns a copy, to which more annotations can be added."""
         other = Annotations()
-        vars(other).update({name: found.copy() for name, found in vars(self).items()})
+        vars(other).update({name: getattr(self, name).copy() for name in vars(other)})
         return other
 
     def classes_in(self, shapes: Iterable[Shape], *, any_is_all: bool = True) -> set[type]:
@@ -159,22 +184,51 @@ class Annotations:
             return self._limited(self.shape(arguments[0], site), list(_limits(arguments[1:])))
         if origin in _WRAPPERS:
             return self.shape(arguments[0], site)
-        if origin in (typing.Union, types.UnionType):
+        if origin is typing.Union:
             return self._union([self.shape(each, site) for each in arguments])
         if origin is Literal:
             for each in arguments:
-                self.shape(type(each), site)
+                self.shape(type(as_member(each)), site)
             return Shape(f"Literal[{', '.join(sorted(map(exact, arguments)))}]").literal(arguments)
+        if is_sentinel(hint):
+            return Shape(self.shape(type(as_member(hint)), site).text).literal((hint,))
+        if hint in _NO_VALUE:
+            return Shape("Never").literal(())
         if isinstance(hint, typing.NewType):
             return self.shape(hint.__supertype__, site)
         if isinstance(hint, TypeVar):
+            self._declare_default(hint, site)
             return self._union([self.shape(each, site) for each in bounds_of(hint)])
-        cls = origin or hint
+        cls = str if hint is typing.LiteralString else origin or hint
         if is_alias(cls):
-            return self._alias(cls, arguments, site)
-        if not isinstance(cls, type) or cls in (Any, object):  # also Self, and the inner name of a recursive alias
+            return self._alias(hint, site)
+        if cls in _ANY_VALUE or origin in _ANY_VALUE_ORIGINS or isinstance(hint, _ANY_VALUE_CLASSES):
             return Shape("Any")
+        if not isinstance(cls, type):
+            raise TypeError(
+                f"{site} has {_unknown_text(hint)} in its annotation, which is no type that the library can check. Write a "
+                "type there, or typing.Any to allow any value"
+            )
         return self._of_class(class_of_values(cls), arguments, site)
+
+    def _declare_default(self, variable: TypeVar, site: AnnotationSite) -> None:
+        """Lets a bare ``Box`` name the classes that ``Box[Order]`` would. An unusable default is no obstacle to ``Box[int]``."""
+        if variable.has_default() and (variable, *site.use) not in self._named:
+            self._named[variable, *site.use] = Shape("Any")
+            with contextlib.suppress(TypeError):
+                self.declare_if_valid(default_of(variable), site)
+
+    def declare_if_valid(self, hint: Any, site: AnnotationSite) -> None:
+        """Declares the classes of an annotation. If it is invalid, changes nothing."""
+        with contextlib.suppress(TypeError):
+            self.copy().shape(hint, site)
+            self.shape(hint, site)
+
+    def declare_defaults(self, description: Description, site: AnnotationSite) -> None:
+        """A frozendict as a default names its class, as in ``tags: Mapping[str, str] = frozendict()``."""
+        for make in description.defaults.values():
+            if type(default := make()) in FROZEN_DICTS:
+                self.declare(type(default), site)
 
     @staticmethod
     def _limited(inner: Shape, limits: list[tuple[str, Any]]) -> Shape:
@@ -188,15 +242,29 @@ class Annotations:
         text = " | ".join(sorted({each.text for each in choices}, key=lambda text: (text == "None", text)))
         return choices[0] if len(choices) == 1 else Shape(text).union(tuple(choices))
 
-    def _alias(self, alias: Any, arguments: tuple[Any, ...], site: AnnotationSite) -> Shape:
-        texts = [self.shape(each, site).text for each in arguments]
+    def _alias(self, hint: Any, site: AnnotationSite) -> Shape:
+        """A generic alias has the text of its value, in which an inner use of itself is Any."""
+        alias = typing.get_origin(hint) or hint
+        if not alias.__type_params__:
+            return self._plain_alias(alias, site)
+        arguments = [each for each in typing.get_args(hint) if not isinstance(each, list | tuple) and each is not ...]
+        key = (alias, *(self._argument_text(each, site) for each in arguments)), *site.use
+        if key not in self._named:
+            inner_use = self._named[key] = Shape("Any")
+            self._named[key] = self.shape(alias_value(hint), site)
+            inner_use.union((self._named[key],))
+        return self._named[key]
+
+    def _argument_text(self, hint: Any, site: AnnotationSite) -> str:
+        return f"*{hint}" if is_unpacked(hint) else self.shape(hint, site).text
+
+    def _plain_alias(self, alias: Any, site: AnnotationSite) -> Shape:
         if (alias, *site.use) not in self._named:
             shape = self._named[alias, *site.use] = Shape(alias.__name__)
-            inner = self.shape(alias_value(alias), site)
+            inner = self.shape(written_value(alias), site)
             shape.union((inner,))
             self.aliases[alias.__name__] = inner.text
-        named = self._named[alias, *site.use]
-        return Shape(f"{named.text}[{', '.join(texts)}]").union((named,)) if texts else named
+        return self._named[alias, *site.use]
 
     def _of_class(self, cls: type, arguments: tuple[Any, ...], site: AnnotationSite) -> Shape:
         if cls is abc.Callable or issubclass(cls, abc.Iterator | abc.Awaitable):  # type: ignore[comparison-overlap]
@@ -210,7 +278,7 @@ class Annotations:
                     each if isinstance(each, types.GenericAlias) or not is_unpacked(each) else each.__args__[0], site
                 )
             arguments = ()
-        inner = [self.shape(each, site) for each in arguments if each is not ... and not isinstance(each, list)]
+        inner = [self.shape(each, site) for each in arguments if each is not ... and not isinstance(each, list | tuple)]
         texts = [each.text for each in inner]
         if ... in arguments:
             texts.append("...")
@@ -246,7 +314,11 @@ class Annotations:
             qualifiers = {key: _required_qualifier(hint) for key, hint in hints.items()}
             required = [key for key in hints if qualifiers[key] is typing.Required or key in cls.__required_keys__]
             required = [key for key in required if qualifiers[key] is not typing.NotRequired]
-            shape.keys(dict.fromkeys(retired_of(cls), Shape("Any")) | items, tuple(required), self.further)
+            extra = extra_items_of(cls)
+            rest = None if extra in _NO_VALUE else self.shape(extra, site.within(f"an extra item of {cls.__name__}"))
+            shape.keys(dict.fromkeys(retired_of(cls), Shape("Any")) | items, tuple(required), self.further, rest)
+            if rest is not None:
+                items[ITEMS] = rest
             self.fields[cls] = {
                 key: item if key in required else Shape(f"NotRequired[{item.text}]") for key, item in items.items()
             }
@@ -272,9 +344,10 @@ class Annotations:
         except Unstorable as error:
             raise TypeError(f"{site} {error}") from None
         _check_class(description, site)
-        for base in getattr(cls, "__orig_bases__", ()):  # class Orders(dict[str, Order])
-            for each in typing.get_args(base):
-                self.shape(each, site)
+        # class Orders(dict[str, Order])
+        for each in base_arguments(next((base for base in cls.__mro__ if "__orig_bases__" in vars(base)), cls)):
+            self.shape(each, site)
+        self.declare_defaults(description, site)
         for hint in description.private:
             self.shape(hint, site)
         self.fields[cls] = {name: self._field(description, name, site) for name in description.fields}
@@ -290,6 +363,12 @@ class Annotations:
         if name in description.defaults and description.defaults[name]() is None:  # `note: str = None`
             return self.or_none(shape)
         return shape
+
+
+def _unknown_text(hint: object) -> str:
+    if isinstance(hint, types.ModuleType):
+        return f"the module {hint.__name__}"
+    return f"the function {hint.__name__}" if inspect.isroutine(hint) else f"{hint!r:.80}"
 
 
 def _required_qualifier(hint: Any) -> object:

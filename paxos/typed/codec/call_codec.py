@@ -20,6 +20,7 @@ from paxos.typed.codec._shapes import first_violation
 from paxos.typed.codec._values import Layout, crowd_together
 from paxos.typed.codec.class_codec import FACTORIES, ClassCodec, read_layout
 from paxos.typed.codec.classes import Description
+from paxos.typed.codec.containers import DICTS, pairs_of
 from paxos.typed.codec.errors import Unknown, Unstorable
 from paxos.typed.codec.texts import parts_of
 
@@ -129,6 +130,8 @@ def _rivals(keys: Iterable[object]) -> int:
 
 
 def _rivals_within(value: object) -> int:
-    keys = dict.keys(value) if isinstance(value, dict) else value if isinstance(value, set | frozenset) else ()
+    keys: Iterable[object] = value if isinstance(value, set | frozenset) else ()
+    if isinstance(value, DICTS):
+        keys = [key for key, _ in pairs_of(value)]
     own = max(Counter(str(hash(key)) for key in keys).values(), default=1)
     return own * max([_rivals_within(part) for _, part in parts_of(value)], default=1)

@@ -53,9 +53,10 @@ from paxos.typed.codec.classes import (
     tuple_fields,
     type_name,
 )
-from paxos.typed.codec.containers import CONTAINERS
+from paxos.typed.codec.containers import CONTAINERS, FROZEN_DICTS
 from paxos.typed.codec.errors import Malformed, Undeclared, Unknown, Unstorable
 from paxos.typed.codec.leaves import leaf_of
+from paxos.typed.codec.sentinels import as_member
 from paxos.typed.codec.stored_names import renames_of, retired_of, stored_name
 from paxos.typed.codec.texts import brief
 
@@ -94,6 +95,14 @@ def names_for(classes: Iterable[type]) -> dict[type, str]:
     return {cls: name for name, cls in by_name.items()}
 
 
+def with_frozen_dict(classes: Collection[type]) -> list[type]:
+    """Returns the classes of calls, results and events. They take a frozendict unnamed, unless another class has its name.
+
+    A row does not, because only a recorded name tells a node of Python 3.14 to refuse the row.
+    """
+    return [*classes, *(each for each in FROZEN_DICTS if type_name(each) not in map(type_name, classes))]
+
+
 def setter_of(description: Description, name: str) -> object:
     """Returns how an attribute is set; see :class:`Layout`."""
     if name in description.slots:
@@ -111,7 +120,8 @@ def _is_plain(value: object) -> bool:
         return all(map(_is_plain, value))
     if type(value) in (list, dict):
         return not value
-    return type(value) in (type(None), *FACTORIES) or isinstance(value, enum.Enum) or leaf_of(type(value)) is not None
+    is_member = isinstance(as_member(value), enum.Enum)
+    return type(value) in (type(None), *FACTORIES) or is_member or leaf_of(type(value)) is not None
 
 
 class ClassCodec(Codec):
@@ -180,7 +190,7 @@ class ClassCodec(Codec):
         description = describe(cls)
         types = self._types(cls)
         stored = self.stored_names(value, names)
-        base = [description.container.cls.__name__] if description.container and cls not in _ALWAYS else []
+        base = [description.container.base] if description.container and cls not in _ALWAYS else []
         # This tuple is a _Written, which leaves out an empty base.
         text = msgspec.msgpack.encode((name.decode(), types, None if stored == (*types,) else stored, *base))
         made: dict[str, Callable[[], object]] = {**description.defaults, EXTRA: lambda: None, PRIVATE: lambda: None}
@@ -376,7 +386,7 @@ class BareResults(ClassCodec):
     """Reads results without any class of the user. An object becomes a stand-in, and a member of an enum becomes a text."""
 
     def __init__(self) -> None:
-        super().__init__((), {})
+        super().__init__(FROZEN_DICTS, {})
 
     def member_named(self, name: bytes, member: bytes) -> Any:
         return f"{name.decode()}.{member.decode()}"
@@ -397,7 +407,7 @@ def _layout_of_stand_in(title: str, text: bytes) -> Layout:
 @cached
 def stand_in(text: str, base: str = "") -> type:
     """Returns a class in the place of one that the reader lacks. ``base`` names its built-in container."""
-    bases = tuple(each for each in CONTAINERS if each.__name__ == base)
+    bases = tuple(each for each in CONTAINERS if each.__name__ == base and each not in FROZEN_DICTS)
     return type("StandIn", bases, {"__stands_for__": text, "__hash__": object.__hash__, "__eq__": object.__eq__})
 
 

@@ -19,10 +19,11 @@ from typing import Annotated, Any, ClassVar, Final
 import msgspec
 
 from paxos.typed.codec.caching import cached
-from paxos.typed.codec.containers import CONTAINERS, Container
+from paxos.typed.codec.containers import CONTAINERS, FROZEN_DICTS, Container, pairs_of
 from paxos.typed.codec.errors import Unstorable
 from paxos.typed.codec.hints import alias_value, annotations_of, is_alias, resolved
 from paxos.typed.codec.leaves import leaf_of, real_class
+from paxos.typed.codec.sentinels import is_sentinel, is_sentinel_class
 from paxos.typed.codec.urls import core_name
 
 #: The slot in which a pydantic model has the names of the fields that were given.
@@ -38,6 +39,10 @@ _UNCHANGING: Final = (
     type(None), bool, int, float, str, bytes, enum.Enum, type, types.FunctionType, types.MappingProxyType, re.Pattern,
     struct.Struct, logging.Logger,
 )  # fmt: skip
+#: The objects of these classes cannot change, though their items may.
+IMMUTABLE_BASES: Final = (tuple, frozenset, str, bytes, int, float, *FROZEN_DICTS)
+#: A stored name must not change with the Python. So a package that came after 3.14 counts as the user's, whose name it may have.
+_STANDARD_PACKAGES: Final = sys.stdlib_module_names - {"profiling"}
 #: The table class is identified by name, because it is defined in a layer above the codec.
 TABLE: Final = "paxos.Table"
 MISPLACED_TABLE: Final = (
@@ -86,7 +91,7 @@ class Description(msgspec.Struct, frozen=True):
 def is_foreign(cls: type) -> bool:
     """Whether a class belongs to Python or to a library that the codec knows. Its internals may change with a release."""
     package = cls.__module__.partition(".")[0]
-    if package in sys.stdlib_module_names:
+    if package in _STANDARD_PACKAGES:
         # Check that the module really holds the class: make_dataclass, for example, gives user classes a standard module name.
         found = getattr(sys.modules.get(cls.__module__), cls.__name__, None)
         return package == "builtins" or (isinstance(found, type) and real_class(found) is cls)
@@ -207,8 +212,8 @@ def _container_of(cls: type) -> Container | None:
     if cls is object:
         raise Unstorable(
             cls,
-            "is of the class object, so a copy would be another marker. Use None, or a member of an enum that an "
-            "annotation names",
+            "is of the class object, so a copy would be another marker. Use None, or a sentinel or a member of an enum "
+            "that an annotation names",
         )
     raise Unstorable(cls, f"is of the class {cls.__name__}, whose content cannot be stored. Use plain data")
 
@@ -286,7 +291,7 @@ def _pydantic_default(name: str, info: Any) -> tuple[str, Any, Any, object]:
 
 def _makes_empty(factory: object) -> bool:
     """Whether a default factory makes an empty container. That counts as a constant."""
-    return factory in (list, dict, tuple, set, frozenset, deque, Counter, OrderedDict)
+    return factory in (list, dict, tuple, set, frozenset, deque, Counter, OrderedDict, *FROZEN_DICTS)
 
 
 def _defaults(cls: type, fields: Mapping[str, Any]) -> dict[str, Callable[[], object]]:
@@ -394,7 +399,7 @@ def describe(cls: type) -> Description:
 
 def is_value(cls: type) -> bool:
     """Whether objects of this class are interchangeable with their copies. They cannot change, though their parts may."""
-    if issubclass(cls, tuple | frozenset | str | bytes | int | float) or leaf_of(cls) is not None:
+    if issubclass(cls, IMMUTABLE_BASES) or is_sentinel_class(cls) or leaf_of(cls) is not None:
         return True
     description = describe(cls)
     is_frozen = description.frozen or (is_foreign(cls) and description.container is None and bool(cls.__hash__))
@@ -404,10 +409,12 @@ def is_value(cls: type) -> bool:
 def is_immutable(value: Any) -> bool:
     """Whether several objects may share a value, because nobody can change it or its parts."""
     cls = type(value)
-    if isinstance(value, _UNCHANGING) or cls is object or leaf_of(cls) is not None:
+    if isinstance(value, _UNCHANGING) or cls is object or is_sentinel(value) or leaf_of(cls) is not None:
         return True
     if isinstance(value, tuple | frozenset):
         return all(map(is_immutable, value))
+    if isinstance(value, FROZEN_DICTS):
+        return all(map(is_immutable, pairs_of(value)))
     if _is_model(cls) and (value.__pydantic_private__, value.__pydantic_extra__) != (None, None):
         return False  # these dicts can change, even in a frozen model
     return _style(cls)[1] and all(is_immutable(getattr(value, name, None)) for name in describe(cls).fields)

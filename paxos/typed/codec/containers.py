@@ -5,16 +5,20 @@ The functions call only methods of the built-in class, because a subclass may ov
 
 import _random
 import array
+import builtins
 import functools
 import types
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain
+from itertools import batched, chain
 from typing import Any, Final, NamedTuple
 
 from paxos.typed.codec.errors import Unstorable
 
 _PIECE_BYTES: Final = 1 << 16  # buffers are split into items of this many bytes
+#: The class ``frozendict``, which Python 3.14 lacks.
+FROZEN_DICTS: Final[tuple[Any, ...]] = (vars(builtins)["frozendict"],) if "frozendict" in vars(builtins) else ()
+DICTS: Final[tuple[Any, ...]] = (dict, *FROZEN_DICTS)
 
 
 class Container(NamedTuple):
@@ -32,6 +36,16 @@ class Container(NamedTuple):
     copies: bool = False
     """Whether the object holds copies of its items, which are texts, bytes or numbers."""
 
+    @property
+    def base(self) -> str:
+        """The name in the bytes. A frozendict is written like a subclass of dict, so that each Python can read its items."""
+        return "dict" if self.cls in FROZEN_DICTS else self.cls.__name__
+
+
+def pairs_of(mapping: Any) -> Iterable[tuple[Any, Any]]:
+    """Returns the items of an object of one of the :data:`DICTS`."""
+    return (dict if isinstance(mapping, dict) else FROZEN_DICTS[0]).items(mapping)
+
 
 def _mapping(cls: Any) -> Container:
     def fill(mapping: object, items: list[Any]) -> None:
@@ -40,6 +54,13 @@ def _mapping(cls: Any) -> Container:
             cls.__setitem__(mapping, items[index], items[index + 1])
 
     return Container(cls, lambda mapping: chain.from_iterable(cls.items(mapping)), fill, keys=2)
+
+
+def _frozen_mapping(cls: Any) -> Container:
+    def make(subclass: type, items: list[Any]) -> object:
+        return cls.__new__(subclass, batched(items, 2, strict=True))
+
+    return _mapping(cls)._replace(fill=None, make=make)
 
 
 def _scalar(cls: Any, plain: Callable[[Any], object]) -> Container:
@@ -82,6 +103,7 @@ CONTAINERS: Final = {
         _mapping(dict),
         _mapping(defaultdict),
         _mapping(OrderedDict),
+        *map(_frozen_mapping, FROZEN_DICTS),
         Container(list, list.__iter__, list.__init__),
         Container(tuple, tuple.__iter__),  # the reader fills a tuple in place, because it may be a part of a cycle
         Container(set, set.__iter__, set.__init__, keys=1),

@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from paxos.typed.codec.sentinels import from_member, is_sentinel
+
 #: Many people annotate attributes in ``__init__``. So a message that asks for an annotation also says where to put it.
 IN_THE_BODY: Final = "in the body of its class (Python drops an annotation in __init__)"
 
@@ -19,7 +21,10 @@ class Undeclared(Unstorable):
 
     def __init__(self, value: object, cls: type) -> None:
         name = cls.__name__
-        super().__init__(value, f"needs the class {name}, which no annotation names. Name {name} in the annotation")
+        noun = "sentinel" if is_sentinel(from_member(value)) else "class"
+        super().__init__(
+            from_member(value), f"needs the {noun} {name}, which no annotation names. Name {name} in the annotation"
+        )
         self.cls = cls
 
 

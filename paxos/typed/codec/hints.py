@@ -1,7 +1,7 @@
-"""Reads annotations and signatures in the same way on every Python version.
+"""Reads annotations in the same way, whether they are lazy or, with ``from __future__ import annotations``, strings.
 
-Python 3.14 evaluates annotations lazily, on first access. By then the body of the class is complete, so a method ``list``
-hides the class ``list`` even in the lines above it. Older Pythons evaluate each annotation where it is written.
+Python evaluates annotations on first access. By then the body of the class is complete, so a method ``list`` would hide the class
+``list`` even in the lines above it.
 """
 
 import inspect
@@ -12,6 +12,8 @@ from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final
+
+from paxos.typed.codec.sentinels import is_sentinel
 
 _TYPING: Final = ("typing", "typing_extensions", "annotationlib")
 _BODY: Final = "__classdict__"  # the cell through which lazy annotations access their class namespace
@@ -33,7 +35,7 @@ def resolved(hint: Any, module: str, names: Mapping[str, Any], what: str, advice
 def _reading(what: str, where: str = "its module", advice: str = "") -> Iterator[None]:
     try:
         yield
-    except (NameError, AttributeError) as error:
+    except (NameError, AttributeError, ImportError) as error:
         raise TypeError(
             f"an annotation of {what} cannot be read: {error}. Define or import it at the top of {where}, also outside "
             f"`if TYPE_CHECKING:`{advice}"
@@ -61,18 +63,43 @@ def _defining_module(annotated: Any) -> str | None:
 
 def annotations_of(annotated: Any, owner: type) -> dict[str, Any]:
     """Returns the own annotations of a class or a function that is in the body of ``owner``. Raises TypeError."""
-    names = {name: each for cls in owner.__mro__[::-1] for name, each in vars(cls).items() if is_type(each)}
+    with _reading(annotated.__qualname__):  # this call evaluates the annotations
+        written = _written(annotated, owner)
+    return _resolved_in(annotated, owner, written)
+
+
+def _resolved_in(annotated: Any, owner: type, written: Mapping[str, Any]) -> dict[str, Any]:
+    """Evaluates the strings in some annotations of a class or a function that is in the body of ``owner``."""
+    members = [member for cls in owner.__mro__[::-1] for member in vars(cls).items()]
+    names = {name: each for name, each in members if _defines_type(name, each)}
     what = annotated.__qualname__
     defining_class = next((cls for cls in owner.__mro__ if cls.__qualname__ == what.rpartition(".")[0]), owner)
     for each in (owner, *_type_parameters(defining_class), *getattr(annotated, "__type_params__", ())):
         names[each.__name__] = each
-    with _reading(what):  # from Python 3.14 on, this call evaluates the annotations
-        written = _written(annotated, owner)
     module = _defining_module(annotated)
     advice = "" if module else f". If another module defines {what}, set {what}.__module__ to the name of that module"
     if module and module != annotated.__module__:
         names = {**_visible_names(annotated), **names}
     return {name: resolved(hint, module or annotated.__module__, names, what, advice) for name, hint in written.items()}
+
+
+def base_arguments(cls: type) -> list[Any]:
+    """Returns the type arguments that a class gives its bases, such as ``Mail`` in ``Queue[Mail]``. Raises TypeError."""
+    hints = [each for base in vars(cls).get("__orig_bases__", ()) for each in typing.get_args(base)]
+    hints = [each for each in hints if not isinstance(each, tuple) and each is not ...]
+    return [*_resolved_in(cls, cls, {str(at): each for at, each in enumerate(hints)}).values()] if hints else []
+
+
+def extra_items_of(cls: Any) -> Any:
+    """Returns the ``extra_items`` of a TypedDict, which it may inherit. Never: it has no other keys. Raises TypeError."""
+    hint = vars(cls).get("__extra_items__", typing.Never)
+    if getattr(cls, "__closed__", None):
+        return typing.Never
+    if "__extra_items__" in vars(cls) and repr(hint).rpartition(".")[2] != "NoExtraItems":
+        return _resolved_in(cls, cls, {"": hint})[""]
+    bases = [typing.get_origin(each) or each for each in vars(cls).get("__orig_bases__", ())]
+    inherited = [extra_items_of(each) for each in bases if is_typed_dict(each)]
+    return next((each for each in inherited if each is not typing.Never), typing.Never)
 
 
 def _visible_names(annotated: Any) -> Mapping[str, Any]:
@@ -93,9 +120,22 @@ def bounds_of(variable: typing.TypeVar) -> list[Any]:
     """Returns the annotations for which a type variable may stand. Raises TypeError."""
     with _reading(variable.__name__):
         bounds = variable.__constraints__ or [variable.__bound__ or Any]
-    if variable.__module__ in _TYPING:  # a PEP 695 type parameter does not record its defining module
-        return list(bounds)
-    return [resolved(each, variable.__module__, {}, variable.__name__) for each in bounds]
+    return [_resolved_for(variable, each) for each in bounds]
+
+
+def default_of(variable: Any) -> Any:
+    """Returns the default of a type parameter, or else the parameter itself. Raises TypeError."""
+    if not isinstance(variable, typing.TypeVar) or not variable.has_default():
+        return variable
+    with _reading(variable.__name__):
+        return _resolved_for(variable, variable.__default__)
+
+
+def _resolved_for(variable: Any, hint: Any) -> Any:
+    """A parameter in brackets does not record its module, but the functions that evaluate its parts have its globals."""
+    functions = variable.evaluate_bound, variable.evaluate_constraints, variable.evaluate_default
+    module = next((each.__globals__["__name__"] for each in functions if inspect.isfunction(each)), variable.__module__)
+    return resolved(hint, module, {}, variable.__name__)
 
 
 def is_unpacked(hint: object) -> bool:
@@ -114,10 +154,50 @@ def is_alias(hint: Any) -> bool:
 
 
 def alias_value(hint: Any) -> Any:
-    """Returns the annotation for which a ``type`` alias stands. Raises TypeError."""
+    """Returns the annotation for which a ``type`` alias stands, with its arguments or their defaults. Raises TypeError."""
     alias = typing.get_origin(hint) or hint
+    arguments, parameters = [*typing.get_args(hint)], alias.__type_params__
+    given: dict[Any, list[Any]] = {}
+    for at, each in enumerate(parameters, 1):
+        count = max(len(arguments) - len(parameters) + at, 0) if isinstance(each, typing.TypeVarTuple) else 1
+        if hint is not alias and len(arguments) >= count:
+            given[each], arguments = arguments[:count], arguments[count:]
+        elif isinstance(each, typing.TypeVar):
+            given[each] = _substituted(default_of(each), given, None)
+    if arguments:
+        raise TypeError(
+            f"{hint} has more arguments than the alias {alias.__name__} has parameters. Remove the last ones"
+        )
+    return _substituted(written_value(alias), given, alias)[0]
+
+
+def written_value(alias: Any) -> Any:
+    """Returns the right side of a ``type`` statement. Raises TypeError."""
     with _reading(alias.__name__):
-        return resolved(alias.__value__, alias.__module__, {}, alias.__name__)
+        names = {each.__name__: each for each in alias.__type_params__}
+        return resolved(alias.__value__, alias.__module__, names, alias.__name__)
+
+
+def _substituted(hint: Any, given: Mapping[Any, list[Any]], alias: object) -> list[Any]:
+    """Replaces the type parameters in the value of an alias. Returns a list, because ``*Ts`` may stand for several arguments."""
+    origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+    if model := getattr(hint, "__pydantic_generic_metadata__", None):  # pydantic makes a class for Page[T]
+        origin, arguments = model["origin"], model["args"]
+    if isinstance(hint, typing.TypeVar):
+        return given.get(hint, [hint])
+    if is_unpacked(hint) and isinstance(arguments[0], typing.TypeVarTuple):
+        return given.get(arguments[0], [hint])
+    if origin is None or origin is typing.Literal or not given:
+        return [hint]
+    types_given = arguments[:1] if origin is typing.Annotated else arguments
+    new = [each for argument in types_given for each in _substituted(argument, given, alias)]
+    # In `type Nest[T] = T | Nest[list[T]]`, the arguments would grow without end.
+    grows = origin is alias and any(typing.get_origin(each) and not is_unpacked(each) for each in arguments)
+    if grows or new == [*types_given]:
+        return [hint]
+    new += arguments[len(types_given) :]
+    made = origin[new[0] if len(new) == 1 else tuple(new)]
+    return [*made] if getattr(hint, "__unpacked__", False) is True else [made]
 
 
 def choices_of(hint: Any) -> tuple[Any, ...]:
@@ -126,7 +206,7 @@ def choices_of(hint: Any) -> tuple[Any, ...]:
         return (hint,)
     if is_alias(hint):
         return choices_of(alias_value(hint))
-    if typing.get_origin(hint) in (typing.Union, types.UnionType):
+    if typing.get_origin(hint) is typing.Union:
         hint = typing.get_args(hint)
     return tuple(choice for each in hint for choice in choices_of(each)) if isinstance(hint, tuple) else (hint,)
 
@@ -156,12 +236,19 @@ def _written(annotated: Any, owner: type) -> dict[str, Any]:
 def is_type(value: object) -> bool:
     """Whether a value is a class, or something like ``list[int]`` or a type variable."""
     special = type(value).__module__ in _TYPING or type(value).__name__ == "InitVar"
-    return special or isinstance(value, type) or typing.get_origin(value) is not None
+    return (special and not is_sentinel(value)) or isinstance(value, type) or typing.get_origin(value) is not None
+
+
+def _defines_type(name: str, member: Any) -> bool:
+    """Whether annotations may use a member of a class. A sentinel under another name than its own is a default."""
+    return getattr(member, "__name__", name).rpartition(".")[2] == name if is_sentinel(member) else is_type(member)
 
 
 def _names_type(name: str, annotated: Any) -> bool:
     """Whether a name stands for a type, or for a module with types, outside the class."""
     found = _visible_names(annotated).get(name)
+    if isinstance(found, getattr(types, "LazyImportType", ())):  # `lazy import uuid`, before its first use
+        found = found.resolve()  # type: ignore[union-attr]
     return is_type(found) or isinstance(found, types.ModuleType)
 
 
@@ -175,7 +262,7 @@ def _without_hiding(annotated: Any) -> Callable[[int], dict[str, Any]] | None:
     body = cells[_BODY].cell_contents
     # A dataclass removes `field()` from the body, but only after Python has cached the annotations.
     members = {*body, *getattr(annotated, "__dataclass_fields__", ())}.intersection(code.co_names)
-    hiding = {name for name in members if not is_type(body.get(name)) and _names_type(name, annotated)}
+    hiding = {name for name in members if not _defines_type(name, body.get(name)) and _names_type(name, annotated)}
     if not hiding:
         return None
     cells[_BODY] = types.CellType({name: each for name, each in body.items() if name not in hiding})

@@ -1,6 +1,7 @@
 """The names under which classes, fields and members are stored, and the names that a class has retired (rule 85)."""
 
 import enum
+import re
 from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
@@ -8,6 +9,8 @@ from paxos.typed.codec.classes import STORED_FIELDS, STORED_NAME, type_name
 from paxos.typed.codec.hints import is_typed_dict
 
 _RETIRED: Final = "__paxos_retired__"
+#: A name has no control characters and no surrogates. ``str.isprintable`` would depend on the Unicode tables of the Python.
+_NAME: Final = re.compile(r"[^\x00-\x1f\x7f-\x9f\ud800-\udfff]+")
 
 
 def stored_as[C: type](name: str | None = None, /, **fields: str) -> Callable[[C], C]:
@@ -70,7 +73,7 @@ def retired[C: type](*names: str) -> Callable[[C], C]:
 
 
 def _check_texts(names: Collection[object], usage: str) -> None:
-    if not names or not all(type(each) is str and each and each.isprintable() for each in names):
+    if not names or not all(type(each) is str and _NAME.fullmatch(each) for each in names):
         raise TypeError(f"the decorator takes names as texts, but has got {[*names]!r:.100}. Write {usage}")
 
 

@@ -10,8 +10,10 @@ from paxos.typed.codec._checksum import Checksum
 from paxos.typed.codec._objects import attributes
 from paxos.typed.codec._shapes import ABSENT
 from paxos.typed.codec.classes import STORED_FIELDS, name_in_checksums, name_of_member, type_name
+from paxos.typed.codec.containers import DICTS, pairs_of
 from paxos.typed.codec.errors import Unstorable
 from paxos.typed.codec.leaves import leaf_of
+from paxos.typed.codec.sentinels import as_member, is_sentinel
 from paxos.typed.codec.set_order import in_order
 
 _CHECKSUM_STEPS: Final = 1 << 14  # for the checksum of a value
@@ -29,7 +31,7 @@ def exact(value: object) -> str:
     """Returns a text that identifies a value, and is the same on every Python version. Calls no methods of the value."""
     if _is_short(value) or (type(value) in (list, tuple, dict) and not value):
         return ascii(value)
-    if isinstance(value, enum.Enum):
+    if isinstance(value := as_member(value), enum.Enum):
         return f"{type_name(type(value))}.{name_of_member(value)}"
     checksum = Checksum(_CHECKSUM_STEPS)
     checksum.add(value)
@@ -38,6 +40,8 @@ def exact(value: object) -> str:
 
 def brief(value: Any) -> str:
     """Returns a short text for a message. Calls no methods of the value."""
+    if is_sentinel(value):
+        return type(as_member(value)).__name__
     if isinstance(value, enum.Enum) and hasattr(type(value), STORED_FIELDS):
         return f"{type(value).__name__}.{value._name_}"
     if _is_short(value) or isinstance(value, enum.Enum):
@@ -69,8 +73,8 @@ def parts_of(value: Any) -> Iterator[tuple[Any, object]]:
     """Yields each direct part of a value, after the step that leads to it."""
     if type(value) in _SCALARS or isinstance(value, type) or leaf_of(type(value)) is not None:
         return
-    if isinstance(value, dict):
-        for key, item in dict.items(value):
+    if isinstance(value, DICTS):
+        for key, item in pairs_of(value):
             yield "keys()", key
             yield [key], item
     elif isinstance(value, list | tuple | deque | set | frozenset):

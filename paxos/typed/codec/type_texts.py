@@ -78,6 +78,12 @@ def either(first: str, second: str) -> str:
     return " | ".join(known + [each for each in _split(second, " | ") if each not in known])
 
 
+def without_type(union: str, part: str) -> str:
+    """Returns a union without the choices of ``part``, if it has all of them."""
+    known, unwanted = _split(union, " | "), _split(part, " | ")
+    return " | ".join(each for each in known if each not in unwanted) if {*unwanted} <= {*known} else union
+
+
 def _class_of(choice: _Choice) -> _Choice:
     """Replaces a literal by its class."""
     name, arguments = choice

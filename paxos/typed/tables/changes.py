@@ -27,6 +27,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from paxos.errors import listed
+from paxos.typed.codec.annotations import ITEMS
 from paxos.typed.codec.classes import EXTRA, type_name
 from paxos.typed.codec.type_texts import TypeOrder
 from paxos.typed.declarations import rules_of
@@ -35,7 +36,6 @@ from paxos.typed.tables.names import (
     ENUM,
     FIELD,
     FLAGS,
-    ITEMS,
     PRIVATE_ATTRIBUTE,
     ROOT,
     TYPED_DICT,

@@ -16,6 +16,7 @@ import re
 import struct
 import typing
 from collections.abc import Collection, Iterator, Mapping
+from types import GenericAlias
 from typing import Annotated, Any, Final, Literal, get_args, get_origin
 
 from paxos.machine.inspection import of_library
@@ -24,6 +25,7 @@ from paxos.typed.codec._shapes import Shape
 from paxos.typed.codec.annotations import Annotations, AnnotationSite, class_of_values
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.classes import (
+    IMMUTABLE_BASES,
     MISPLACED_TABLE,
     TABLE,
     class_constants,
@@ -37,6 +39,7 @@ from paxos.typed.codec.classes import (
     own_classes,
     type_name,
 )
+from paxos.typed.codec.containers import FROZEN_DICTS
 from paxos.typed.codec.errors import IN_THE_BODY, Unstorable
 from paxos.typed.codec.hints import alias_value, annotations_of, choices_of, is_alias, is_type, is_typed_dict
 from paxos.typed.tables._keys import CODES, DOTS, OR_NONE
@@ -179,7 +182,7 @@ def _mistakes_of_attribute(owner: type, name: str, hint: Any) -> Iterator[str]:
             yield f"{where} is a table, which __init__ cannot take. Write `{name}: paxos.{text_of(hint)} = field(init=False)`"
     elif _names_table(get_args(hint)):
         yield f"{where} {MISPLACED_TABLE}"
-    elif _is_mutable(hint, []):
+    elif _is_mutable(_with_default(hint, getattr(owner, name, None)), []):
         yield f"{where} is `{text_of(hint)}`, which {_NO_UNDO}. {_instead(owner, name, hint)}"
 
 
@@ -200,19 +203,27 @@ def _is_mutable(hint: Any, seen: list[Any]) -> bool:
     hint = _bare(hint)
     cls, parts = get_origin(hint) or hint, [*get_args(hint)]
     if isinstance(cls, type) and len(choices_of(hint)) == 1 and not issubclass(cls, enum.Enum):
-        if issubclass(cls, _MUTABLE) or cls is abc.Callable or _is_open_value(cls):  # type: ignore[comparison-overlap]
+        is_container = issubclass(cls, _MUTABLE) and not issubclass(cls, FROZEN_DICTS)
+        if is_container or cls is abc.Callable or _is_open_value(cls):  # type: ignore[comparison-overlap]
             return True
         (known := Annotations()).shape(cls, AnnotationSite(cls.__name__, False))
         if cls in known.classes and not known.abstract:
-            parts += describe(cls).fields.values()
+            fields, defaults = describe(cls).fields, describe(cls).defaults
+            parts += [_with_default(fields[name], defaults[name]() if name in defaults else None) for name in fields]
             if not is_value(cls):
                 return True
     return any(_is_mutable(each, seen) for each in parts)
 
 
+def _with_default(hint: Any, default: object) -> Any:
+    """A ``Mapping`` that begins as a frozendict is meant to remain one."""
+    is_frozen = type(default) in FROZEN_DICTS and (get_origin(hint) or hint) is abc.Mapping
+    return GenericAlias(type(default), get_args(hint)) if is_frozen else hint
+
+
 def _is_open_value(cls: type) -> bool:
     """Whether a class looks immutable, as a subclass of str does, but its objects take attributes."""
-    return issubclass(cls, tuple | frozenset | str | bytes | int | float) and bool(cls.__dictoffset__)
+    return issubclass(cls, IMMUTABLE_BASES) and bool(cls.__dictoffset__)
 
 
 # -- advice

@@ -19,9 +19,10 @@ import msgspec
 from msgspec.structs import replace
 
 from paxos.typed.codec._values import NO_VALUE
+from paxos.typed.codec.annotations import ITEMS
 from paxos.typed.codec.class_codec import stands_for
 from paxos.typed.codec.classes import FIELDS_SET
-from paxos.typed.tables.names import FIELD, ITEMS, ROOT, TYPED_DICT, Names
+from paxos.typed.tables.names import FIELD, ROOT, TYPED_DICT, Names
 from paxos.typed.tables.row_codec import DROPPED_MARK, BareCodec, Form, class_id
 from paxos.typed.tables.stored import StoredState
 from paxos.typed.tables.view import Recorded

@@ -26,6 +26,7 @@ from paxos.errors import VersionRefused
 from paxos.typed.codec._shapes import ABSENT
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.classes import FIELDS_SET, describe
+from paxos.typed.codec.containers import DICTS
 from paxos.typed.codec.errors import Malformed, Unstorable
 from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.codec.texts import parts_of
@@ -38,6 +39,7 @@ Lacked = Set[str | tuple[type, str]]
 _MOST_ROW_COPIES: Final = 32
 #: A row leaves out its defaults, which may be longer than the row.
 _SPARE_BYTES: Final = 1 << 20
+_PLAIN_CONTAINERS: Final = (list, tuple, set, frozenset, *DICTS)
 _NUMBERS: Final = bool, int, float, Decimal
 
 
@@ -193,8 +195,8 @@ def _may_come_from(value: Any, default: Any) -> bool:
     """Whether a value may stem from this default. A validator may have converted it, so the answer is True in doubt."""
     if default is None or default is ABSENT:
         return value is default
-    if type(default) in (list, tuple, dict, set, frozenset) and not default:
-        return not (type(value) in (list, tuple, dict, set, frozenset) and value)
+    if type(default) in _PLAIN_CONTAINERS and not default:
+        return not (type(value) in _PLAIN_CONTAINERS and value)
     if type(value) is type(default) and (type(value) in (bool, int, float, str, bytes) or isinstance(value, enum.Enum)):
         return bool(value == default) or repr(value) == repr(default) == "nan"
     return True

@@ -18,15 +18,16 @@ so the order of the Structs' fields and the texts of sorts and traits are part o
 import enum
 import re
 from collections.abc import Iterator, Mapping
-from typing import Any, Final, TypeVar, get_args
+from typing import Any, Final, TypeVar
 
 import msgspec
 
 from paxos.typed.codec._shapes import Shape
-from paxos.typed.codec.annotations import AnnotationSite
+from paxos.typed.codec.annotations import ITEMS, AnnotationSite
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.classes import EXTRA, describe, is_foreign, model_slots, private_defaults, type_name
-from paxos.typed.codec.hints import is_typed_dict
+from paxos.typed.codec.containers import FROZEN_DICTS
+from paxos.typed.codec.hints import base_arguments, is_typed_dict
 from paxos.typed.codec.stored_names import check_stored_names, members_of, retired_of, stored_name
 from paxos.typed.codec.texts import exact
 from paxos.typed.codec.type_texts import ANY, either, without_aliases
@@ -38,8 +39,6 @@ from paxos.typed.tables.row_shapes import RowShapes
 
 #: Stands for the class of the state machine, so that it can be renamed at any time.
 ROOT: Final = ""
-#: Stands for the type arguments of its bases, such as ``Mail`` in ``Queue[Mail]``.
-ITEMS: Final = "[items]"
 #: Sorts of parts and of classes. Error messages show them as they are.
 ATTRIBUTE, FIELD, TYPED_DICT, ENUM, FLAGS = "an attribute", "a field", "a TypedDict", "an enum", "an enum of flags"
 PRIVATE_ATTRIBUTE: Final = "a private attribute"
@@ -154,7 +153,9 @@ def names_of(owner: type) -> Names:
     shapes = [*rules.attributes.values(), *(Shape(type_name(cls)) for cls in named)]
     in_state = {*rules.stored.in_state, *rules.stored.classes_in(shapes, any_is_all=False)}  # with the subclasses
     names = {ROOT: StoredClass("", _by_stored_name(owner, owner, _attributes(owner)), sorted(retired_of(owner)))}
-    for cls in [each for each in {**rules.stored.classes, **rules.stored.fields} if not is_foreign(each)]:
+    for cls in {**rules.stored.classes, **rules.stored.fields}:
+        if is_foreign(cls) and cls not in FROZEN_DICTS:  # a node of Python 3.14 must learn that it lacks that class
+            continue
         if issubclass(cls, enum.Enum):
             sort = FLAGS if issubclass(cls, enum.Flag) else ENUM
             parts = _members(cls)
@@ -201,8 +202,7 @@ def _attributes(owner: type) -> Iterator[StoredPart]:
                 shapes_of(owner).shape(hint).text,
                 _default_text(owner, name),
             )
-    bases = [each for base in owner.__mro__ for each in vars(base).get("__orig_bases__", ())]
-    if hints := [hint for base in bases for hint in get_args(base) if not isinstance(hint, TypeVar)]:
+    if hints := [hint for base in owner.__mro__ for hint in base_arguments(base) if not isinstance(hint, TypeVar)]:
         yield StoredPart(ITEMS, ITEMS, " | ".join(rules.stored.shape(hint, _SITE).text for hint in hints))
 
 
@@ -285,6 +285,8 @@ def _traits(owner: type, cls: type) -> Iterator[str]:
             yield "frozen"  # an attribute may hold it
         if cls.__hash__ is not None:
             yield "hashed by identity" if cls.__hash__ is object.__hash__ else HASHED
+    if ITEMS in (keys := rules_of(owner).stored.fields.get(cls, {})):  # a new key may have been an extra item
+        yield f"extra items beside {', '.join(sorted(keys.keys() - {ITEMS}))}"
     if not _pydantic_config(cls).get("use_enum_values"):
         return
     for each in classes:

@@ -12,14 +12,17 @@ from typing import Any
 
 from paxos.typed.codec._shapes import ABSENT, Shape, row_violation
 from paxos.typed.codec._values import NO_VALUE
+from paxos.typed.codec.annotations import ITEMS
 from paxos.typed.codec.class_codec import stands_for
 from paxos.typed.codec.classes import EXTRA, describe, type_name
 from paxos.typed.codec.errors import Malformed, Unstorable
+from paxos.typed.codec.hints import annotations_of
 from paxos.typed.codec.texts import path_text, path_to, with_class
-from paxos.typed.codec.type_texts import ANY, TypeOrder
+from paxos.typed.codec.type_texts import ANY, TypeOrder, without_type
 from paxos.typed.declarations import rules_of
 from paxos.typed.tables.declared import row_hint
-from paxos.typed.tables.names import ENUM, FLAGS, HASHED, ITEMS, ROOT, TYPED_DICT, Names, names_of, shapes_of
+from paxos.typed.tables.loose_types import LooseTypes
+from paxos.typed.tables.names import ENUM, FLAGS, HASHED, ROOT, TYPED_DICT, Names, StoredPart, names_of, shapes_of
 from paxos.typed.tables.row_codec import RowCodec, class_id
 
 
@@ -62,6 +65,8 @@ class Narrowing:
         stored = rules_of(owner).stored
         self._union, self._own, self._owner, self.codec = union, names_of(owner), owner, codec
         self._types, self._shapes = TypeOrder([*stored.classes, *stored.fields]), shapes_of(owner)
+        self._classes = {ROOT: owner} | {type_name(cls): cls for cls in stored.fields}
+        self._loose = LooseTypes()
         # Also the classes that only calls name, because a command may store their enum members where Any stands.
         names = [name for name, each in union.items() if name != ROOT and (each.in_state or each.sort != TYPED_DICT)]
         known = [name for name in names if name in self._own]
@@ -82,10 +87,22 @@ class Narrowing:
             elif not self._validated[name] and EXTRA not in self._union[name].parts:
                 yield cls, self._shapes.shape(cls)
 
+    def _is_narrower(self, class_name: str, part: StoredPart, union: str, own: str) -> bool:
+        """Whether the type ``own`` of a part allows less than the ``union`` of its types, apart from its own loose type."""
+        if self._types.widens(union, own):
+            return False
+        cls = self._classes[class_name]
+        hints = annotations_of(cls, cls) if self._own[class_name].sort == TYPED_DICT else describe(cls).fields
+        if part.name not in hints:
+            return True
+        others = without_type(union, self._loose.text(hints[part.name]))
+        return bool(others) and not self._types.widens(others, own)
+
     def _validated_fields(self, class_name: str) -> Iterator[str]:
         """Yields the fields whose annotation is narrower, although their validator lets a command store any type."""
         for name, own in self._own[class_name].parts.items():
-            if own.allows == ANY and not self._types.widens(self._union[class_name].parts[name].type, own.type):
+            union = self._union[class_name].parts[name]
+            if own.allows == ANY and self._is_narrower(class_name, own, union.type, own.type):
                 yield own.name
 
     def _is_narrowed(self, class_name: str) -> bool:
@@ -100,7 +117,7 @@ class Narrowing:
         if own.sort == TYPED_DICT and lacking.difference(own.retired):
             return True
         for name, part in own.parts.items():
-            if not self._types.widens(union.parts[name].allows, part.allows):
+            if self._is_narrower(class_name, part, union.parts[name].allows, part.allows):
                 return True
             # An open class that lacks the field may have stored any value under its name.
             if union.parts[name].may_lack and (
@@ -117,7 +134,7 @@ class Narrowing:
         """Returns a check for each attribute and table that needs one, by its name in the code."""
         checks = {}
         for stored, part in self._own[ROOT].parts.items():
-            is_narrower = not self._types.widens(self._union[ROOT].parts[stored].allows, part.allows)
+            is_narrower = self._is_narrower(ROOT, part, self._union[ROOT].parts[stored].allows, part.allows)
             marks = (b"",) if is_narrower else self._marks
             if marks and stored != ITEMS:
                 checks[part.name] = RowCheck(self, self._shape(part.name), marks)

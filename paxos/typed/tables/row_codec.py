@@ -58,7 +58,7 @@ class Form(msgspec.Struct, frozen=True, array_like=True):
 def base_of(cls: type) -> str:
     """Returns :attr:`Form.base` for a class. A named tuple has fields, like a dataclass."""
     container = describe(cls).container if ClassCodec.has_layout(cls) and not tuple_fields(cls) else None
-    return "" if container is None else container.cls.__name__
+    return "" if container is None else container.base
 
 
 def _fields_of(cls: type) -> list[str]:

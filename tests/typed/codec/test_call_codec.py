@@ -38,7 +38,7 @@ from paxos.recipes import Dict
 from paxos.testing import SimCluster
 from paxos.typed.codec import call_codec
 from paxos.typed.codec._values import crowd_together
-from paxos.typed.codec.containers import CONTAINERS
+from paxos.typed.codec.containers import CONTAINERS, FROZEN_DICTS
 from paxos.typed.codec.leaves import LEAVES, leaf_of
 from paxos.typed.declarations import rules_of
 from paxos.typed.outcomes import is_refusal
@@ -92,6 +92,7 @@ class Blob(bytes): ...
 class Box(paxos.Replicated):
     rows: paxos.Table[int, Any]
     named: paxos.Table[int, Key | Model | Bits | Text | Whole | Real | Blob | Line | Pair]
+    frozen: paxos.Table[int, tuple[int, *FROZEN_DICTS]]
 
     @paxos.command
     def put(self, value: Any) -> None:
@@ -348,7 +349,7 @@ SAMPLES = [
     1j, Fraction(1, 3), range(10**18), pathlib.PurePosixPath("a"), pathlib.PureWindowsPath("a"), pathlib.Path("a"), msgspec.UNSET,
     *[make(at) for make in (ipaddress.ip_address, ipaddress.ip_network, ipaddress.ip_interface) for at in ("1.1.1.1", "::1")],
     pydantic.TypeAdapter(datetime).validate_python("2020-01-01T00:00+01:00").tzinfo, pydantic_core.Url("http://a"),
-    pydantic_core.MultiHostUrl("redis://a,b"), list, Random(1),
+    pydantic_core.MultiHostUrl("redis://a,b"), list, Random(1), *[each(a=1) for each in FROZEN_DICTS],
 ]  # fmt: skip
 #: Values that grow with a count.
 LONG: dict[str, Callable[[int], object]] = {
