@@ -6,8 +6,7 @@ import os
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, BinaryIO, Concatenate
 
-from paxos.api.backend import GroupCalls, NodeCalls
-from paxos.api.pickling import Unpicklable
+from paxos.api.backend import GroupCalls, NodeCalls, Unpicklable
 from paxos.api.waiting import Waiter, blocking, blocking_iterator, changes, unchanged
 from paxos.config import voter_ids
 from paxos.errors import ConfigError, NotAvailable

@@ -8,7 +8,7 @@ are in seconds.
 
 import io
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, Protocol
 
 from paxos.group.events.feed import Feed
 from paxos.group.members.member_table import Members
@@ -90,3 +90,15 @@ class NodeCalls(GroupCalls, Protocol):
     def open_backup(self, partial: bool, timeout: float) -> io.RawIOBase: ...
 
     def open_values(self, group: str, first: int, end: int) -> io.RawIOBase: ...
+
+
+class Unpicklable:
+    """The base of the objects that hold such calls. ``multiprocessing`` pickles the arguments of a child, unless it forks."""
+
+    __slots__ = ()
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(
+            f"a {type(self).__name__} cannot be pickled or copied, because it uses the sockets of this process. Give the other "
+            "process the address of a node that has serve=, and call paxos.connect_sync(address) or paxos.connect(address) there"
+        )

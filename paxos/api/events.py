@@ -11,8 +11,7 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Any, Final, Self
 
-from paxos.api.backend import GroupCalls
-from paxos.api.pickling import Unpicklable
+from paxos.api.backend import GroupCalls, Unpicklable
 from paxos.api.waiting import GRACE_SECONDS, STUCK, Waiter, blocking
 from paxos.errors import ConfigError, NodeClosed, NotAvailable, VersionRefused
 from paxos.group.events.cursors import cursor_text

@@ -5,9 +5,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, Concatenate, Literal, Protocol, cast, overload
 
 from paxos.api.admin import Admin, SyncAdmin
-from paxos.api.backend import GroupCalls, NodeCalls
+from paxos.api.backend import GroupCalls, NodeCalls, Unpicklable
 from paxos.api.events import Subscription, SyncSubscription
-from paxos.api.pickling import Unpicklable
 from paxos.api.waiting import ThreadWaiter, Waiter, blocking, blocking_iterator, changes, then_blocking, unchanged
 from paxos.errors import NotAvailable
 from paxos.group.members.member_table import Members

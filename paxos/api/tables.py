@@ -3,8 +3,7 @@
 from collections.abc import AsyncIterator, Iterable
 from typing import Any, NamedTuple
 
-from paxos.api.backend import GroupCalls
-from paxos.api.pickling import Unpicklable
+from paxos.api.backend import GroupCalls, Unpicklable
 from paxos.api.row import PlannedChange, Row, effect_of
 from paxos.api.waiting import Waiter, blocking, blocking_iterator
 from paxos.errors import ConfigError, InvalidValue, NotAvailable, VersionRefused
