@@ -88,7 +88,7 @@ NEWEST := PYTHON=python3.15 VENV=build/venv-3.15
 MIXED   = $(shell grep -rl --include="test_*.py" "other_pythons" tests)
 
 test-newest: build
-	$(MAKE) demo $(NEWEST)
+	$(MAKE) demo $(NEWEST) ARGS=
 	$(MAKE) test $(NEWEST)
 	PAXOS_OTHER_PYTHONS=$(abspath $(PY)) $(MAKE) test $(NEWEST) TESTS="$(MIXED)"
 
