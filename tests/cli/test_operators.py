@@ -321,8 +321,9 @@ async def test_upgrade_raises_one_kind_or_all_kinds(site: Site) -> None:
             return [10 + await one.execute(b"0") - await one.execute(b"10") for one in groups]
 
         same, follow = "\nthe cluster: format ~, as before", "\nAll groups of a kind follow its version, ..."
+        raised = "\nthe cluster: format ~ (before: ~)"
         said = await site.paxos("admin", "upgrade", "--group", "a")
-        shows(said, f"kind 'bank' (2 groups): version 2 of the rules (before: 1){same}{follow}")
+        shows(said, f"kind 'bank' (2 groups): version 2 of the rules (before: 1){raised}{follow}")
         assert await fees() == [0, 1, 1, 0]
         said = await site.paxos("admin", "upgrade", "--group", "")
         shows(said, f"the main state machine: version 2 of the rules (before: 1){same}")

@@ -69,7 +69,7 @@ class Rpc:
 
     @cached_property
     def _struct(self) -> type[msgspec.Struct]:
-        fields = [*self.arguments.items(), ("format", _Format, 0)]
+        fields: list[Any] = [*self.arguments.items(), ("format", _Format, 0)]
         return msgspec.defstruct("Arguments", fields, forbid_unknown_fields=True, omit_defaults=True)
 
     def encode(self, arguments: dict[str, object]) -> bytes:

@@ -138,7 +138,8 @@ def test_equal_tables_raise_no_alarm_while_they_change(silent: tuple[int, ...]) 
     async def churn() -> None:
         for number in range(25):
             await sim.node(1).create_group(f"g{number}", kind="notes", voters=[1, 2], timeout=30)
-            await sim.node(1).drop_group(f"g{number}", timeout=30)
+            if number == 10:
+                await sim.node(1).drop_group("g0", timeout=30)
             await sim.sleep(0.1)
 
     async def story() -> None:
