@@ -18,7 +18,7 @@ def _checked_uri(address: str, group: str, **options: Any) -> str:
 def django_settings(
     address: str, group: str, *, timeout: float = 5.0, password: str | None = None, **options: Any
 ) -> dict[str, Any]:
-    """Returns an entry of ``DATABASES``, for Django 5.1 or later. It does not connect, so it needs no running node.
+    """Returns an entry of ``DATABASES`` for Django. It does not connect, so it needs no running node.
 
     Each ``atomic`` block takes the write lock at its beginning. If a commit fails, the ``__cause__`` of Django's
     ``OperationalError`` is :exc:`NotCommitted` or :exc:`MayBeCommitted`. Tests use a plain database in memory.

@@ -145,7 +145,6 @@ def calling(code: Any, *bases: type, raises: Any = (), **options: Any) -> tuple[
 @contextlib.contextmanager
 def tracing(function: Any) -> Iterator[None]:
     before = sys.gettrace()
-    sys._getframe().f_trace_opcodes = True  # Python 3.12 needs this before settrace
     sys.settrace(function)
     try:
         yield

@@ -119,7 +119,7 @@ cdef class TaskFuture:
 
 
 cdef int _send(TaskFuture future, PyObject *ignored, PyObject **out) except -1:
-    """Like `__next__`. Python 3.11 prefers this slot, and a result then needs no StopIteration."""
+    """Like `__next__`. Python prefers this slot, and a result then needs no StopIteration."""
     out[0] = NULL
     if future.state == PENDING:
         future._asyncio_future_blocking = True

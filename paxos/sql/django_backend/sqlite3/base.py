@@ -7,18 +7,12 @@ from functools import cached_property
 from typing import Any, Final
 from urllib.parse import parse_qsl, quote, unquote
 
-import django
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.sqlite3 import base, client, creation
 from django.db.utils import DatabaseErrorWrapper
 
 from paxos.sql.connection import Connection, mixed, with_callbacks
 from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable
-
-if django.VERSION < (5, 1):
-    raise ImproperlyConfigured(
-        f"paxos.sql needs the option transaction_mode of Django 5.1, but this is {django.__version__}"
-    )
 
 _SCHEME: Final = "file:paxos:"
 
