@@ -58,7 +58,7 @@ def test_each_spelling_of_the_path_leads_to_the_database(site: Site, redirect: R
     spellings += [f"{path.as_uri()}?{query}" for query in ("mode=rwc", "cache=shared&nolock=1", "vfs=unix-excl")]
     for name in spellings:
         assert rows(sqlite3.connect(name, uri=str(name).startswith("file:"))) == [(7,)], name
-    assert rows(sqlite3.dbapi2.connect(database=path)) == rows(_sqlite3.connect(path, 1.0, 0, None)) == [(7,)]
+    assert rows(sqlite3.dbapi2.connect(database=path)) == rows(_sqlite3.connect(path, timeout=1.0)) == [(7,)]
     assert rows(sqlite3.connect(path), "pragma database_list") == [(0, "main", str(path))]
     for query in ("mode=ro", "immutable=1"):
         with pytest.raises(sqlite3.OperationalError, match="readonly"):

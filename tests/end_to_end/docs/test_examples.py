@@ -262,8 +262,8 @@ def test_no_value_makes_the_state_machine_of_an_example_raise(body: list[ast.stm
     names: dict[str, Any] = {}
     exec(compile(ast.Module(body, []), "example", "exec"), names)
     cls = names[body[-1].name]  # type: ignore[attr-defined]
-    given = {"int": 1, "str": str(tmp_path / "state")}
-    machine = cls(*[given[each.annotation] for each in inspect.signature(cls).parameters.values()])
+    given = {int: 1, str: str(tmp_path / "state")}
+    machine = cls(*[given[each.annotation] for each in inspect.signature(cls, eval_str=True).parameters.values()])
     (tmp_path / "files").mkdir()  # as a node does
     machine.open_files(tmp_path / "files")
     for instance, value in enumerate(UNEXPECTED):

@@ -6,6 +6,7 @@ import gc
 import importlib
 import itertools
 import weakref
+from annotationlib import Format, get_annotations
 from collections.abc import Awaitable, Callable, Coroutine
 from pathlib import Path
 from typing import Any, assert_type
@@ -208,8 +209,8 @@ def test_each_command_of_a_list_is_checked_with_its_own_method() -> None:
 @pytest.mark.parametrize("cls", [paxos.Group, paxos.Node, paxos.Client])
 def test_no_public_method_returns_a_plain_future(cls: type) -> None:
     for name in dir(cls):
-        returns = getattr(getattr(cls, name), "__annotations__", {}).get("return", "")
-        assert name.startswith("_") or "Future" not in returns, name
+        if not name.startswith("_") and callable(method := getattr(cls, name)):
+            assert "Future" not in get_annotations(method, format=Format.STRING).get("return", ""), name
 
 
 @pytest.mark.parametrize("started", [False, True])
