@@ -1047,8 +1047,8 @@ def test_a_state_goes_on_when_a_full_disk_has_room(
     monkeypatch.setattr(Folders, "has_space", lambda *_: bool(room))
 
     def watching(restore: Callable[..., None], real: Any, sizes: list[int]) -> Callable[..., None]:
-        def watched(table: Any, reader: object) -> None:
-            restore(table, reader)
+        def watched(table: Any, reader: object, instance: int = -1) -> None:
+            restore(table, reader, instance)
             if table is real:
                 sizes.append(len(table.rows))
 
