@@ -96,7 +96,13 @@ def create_group(
         needed = format_for(name, kind) if isinstance(name, str) and isinstance(kind, str) else 0
         steps, since = _Steps(link, first, "CREATEGROUP", timeout), 0
         while True:
-            arguments = {"name": name, "kind": kind, "voters": voters, "since": since, "format": needed}
+            arguments: dict[str, object] = {
+                "name": name,
+                "kind": kind,
+                "voters": voters,
+                "since": since,
+                "format": needed,
+            }
             try:
                 created: Created = await steps.ask("CREATEGROUP", RPCS["CREATEGROUP"].encode(arguments))
             except ConfigError as error:
