@@ -8,18 +8,19 @@ archive and one cluster. The functions leave invalid input to the reader, or rai
 import base64
 import io
 import struct
+import zlib
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, Final
 
 import msgspec
 
 #: The oldest version of each kind of file that this release reads. These are the versions of format 10.
-OLDEST_SEGMENT: Final = 10
-OLDEST_MANIFEST: Final = 2
-OLDEST_SYSTEM_STATE: Final = 15
-OLDEST_BACKUP: Final = 10
-OLDEST_JOINED: Final = 1
-OLDEST_EXPORT: Final = 1
+OLDEST_SEGMENT_VERSION: Final = 10
+OLDEST_MANIFEST_VERSION: Final = 2
+OLDEST_SYSTEM_STATE_VERSION: Final = 15
+OLDEST_BACKUP_VERSION: Final = 10
+OLDEST_JOINED_VERSION: Final = 1
+OLDEST_EXPORT_VERSION: Final = 1
 
 #: The name that the file ``schemas`` had.
 SCHEMAS_FILE: Final = "classes"
@@ -117,7 +118,16 @@ def with_cluster_token(text: bytes) -> bytes:
     return msgspec.json.encode(_renamed(msgspec.json.decode(text), _TOKEN))
 
 
-# -- archives and exports
+# -- archives, exports and cursors
+
+
+def listing_cursor(cursor: str) -> str:
+    """Translates the cursor of a ``Dict``'s watch among the present values. Users store it. It lacks the awaited change."""
+    *parts, checksum = cursor.split(".")
+    if len(parts) != 3 or checksum != f"{zlib.crc32('.'.join(parts).encode()):08x}":
+        return cursor
+    text = ".".join([*parts[:2], "0", parts[2]])
+    return f"{text}.{zlib.crc32(text.encode()):08x}"
 
 
 def archive_index(version: int, data: bytes) -> bytes:

@@ -41,7 +41,7 @@ from paxos.native.log._data_dir import DataDir, sync_directory
 from paxos.native.log.disk_formats import check_version
 from paxos.native.network._engine import Engine
 from paxos.native.network.credentials import Credentials, Sources
-from paxos.old_formats import OLDEST_JOINED, with_cluster_token
+from paxos.old_formats import OLDEST_JOINED_VERSION, with_cluster_token
 from paxos.syscalls import sync_all
 
 #: The connect timeout and the response timeout, in seconds. A member closes the connection after 5 s.
@@ -62,7 +62,7 @@ class _Joined(msgspec.Struct):
 
     cluster_token: str = ""
     addresses: dict[int, str] = {}
-    version: int = OLDEST_JOINED  # the first version has no such key
+    version: int = OLDEST_JOINED_VERSION  # the first version has no such key
 
 
 class Sockets:
@@ -372,7 +372,7 @@ def _read_joined(top: Path) -> _Joined:
         raise StorageError(
             f"{top / 'joined'} cannot be read: {error}. Move this file away, and name the other nodes in cluster="
         ) from error
-    check_version(str(top / "joined"), joined.version, OLDEST_JOINED, JOINED_VERSION)
+    check_version(str(top / "joined"), joined.version, OLDEST_JOINED_VERSION, JOINED_VERSION)
     return joined
 
 

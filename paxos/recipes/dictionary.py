@@ -24,6 +24,7 @@ from paxos import (
     command,
     query,
 )
+from paxos.old_formats import listing_cursor
 from paxos.recipes.base import Recipe, schedule
 from paxos.recipes.handle import AnyGroup, AnySubscription, Handle, Seconds, wait_limit
 from paxos.recipes.loop_or_thread import blocking, finish
@@ -327,10 +328,10 @@ class _Listing:
     @classmethod
     def of(cls, cursor: str) -> _Listing:
         try:
-            start, newest, awaited, key, _ = cursor.split(".")
+            start, newest, awaited, key, _ = (text := listing_cursor(cursor)).split(".")
             after = None if key == _NO_KEY else base64.urlsafe_b64decode(key).decode("utf-8", "surrogatepass")
             found = cls(start, int(newest), after, int(awaited))
-            if found.cursor() == cursor:
+            if found.cursor() == text:
                 return found
         except ValueError:
             found = None  # the error below says more

@@ -126,7 +126,7 @@ class BackupReader:
                 f"{name}, offset 0: this is not a backup. Name a file that `paxos backup create` has written"
             )
         body = self._record("the head", _MAX_TEXT_BYTES)
-        check_version(name, self._decode(body, _Version).version, old_formats.OLDEST_BACKUP, VERSION)
+        check_version(name, self._decode(body, _Version).version, old_formats.OLDEST_BACKUP_VERSION, VERSION)
         self.head = self._decode(body, BackupHead, old_formats.with_cluster_token)
 
     def sections(self) -> Iterator[Section]:

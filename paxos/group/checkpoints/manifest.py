@@ -13,7 +13,7 @@ from paxos.errors import CorruptCheckpoint, StorageError
 from paxos.native.log.disk_formats import MANIFEST_MAGIC, MANIFEST_VERSION, check_version
 from paxos.native.log.disk_formats import MAX_MANIFEST_BYTES as MAX_MANIFEST_BYTES
 from paxos.native.protocol._codec import checksum
-from paxos.old_formats import OLDEST_MANIFEST
+from paxos.old_formats import OLDEST_MANIFEST_VERSION
 
 PIECE_BYTES: Final = 1 << 20
 UNCOMPRESSED: Final = 0
@@ -165,7 +165,7 @@ def _verify(data: bytes, name: str) -> int:
         raise CorruptCheckpoint(f"{name}, offset 8: the manifest has {len(data)} bytes, but its head says {size}")
     if checksum(memoryview(data)[_COVERED_OFFSET:]) != crc:
         raise CorruptCheckpoint(f"{name}, offset 4: the checksum of the manifest is wrong")
-    check_version(name, version, OLDEST_MANIFEST, MANIFEST_VERSION)
+    check_version(name, version, OLDEST_MANIFEST_VERSION, MANIFEST_VERSION)
     if any(zeros):
         raise CorruptCheckpoint(f"{name}, offset 13: bytes that must be zero are not")
     return int(version)

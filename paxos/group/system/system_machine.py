@@ -49,7 +49,7 @@ def _opened(reader: SnapshotReader) -> tuple[int, Callable[[int], bytes]]:
         return read_exactly(reader, size, "the versions, keys and callers")
 
     (version,) = _VERSION.unpack(take(_VERSION.size))
-    if not old_formats.OLDEST_SYSTEM_STATE <= version <= VERSION:
+    if not old_formats.OLDEST_SYSTEM_STATE_VERSION <= version <= VERSION:
         raise ValueError(f"the system state in the checkpoint has format {version}; this release knows {VERSION}")
     return version, old_formats.system_state(version, take, LONGEST_JSON_BYTES)
 

@@ -78,9 +78,9 @@ from paxos.native.protocol._types cimport (
     SEGMENT_VERSION, xrealloc, xzalloc,
 )
 
-from paxos.old_formats import OLDEST_SEGMENT
+from paxos.old_formats import OLDEST_SEGMENT_VERSION
 
-cdef uint32_t oldest_version = OLDEST_SEGMENT
+cdef uint32_t oldest_version = OLDEST_SEGMENT_VERSION
 
 _REASONS = {
     NO_WRITE: "no valid write begins here",

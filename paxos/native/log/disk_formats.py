@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from paxos.errors import StorageError
 from paxos.native.protocol._codec import checksum
-from paxos.old_formats import OLDEST_MANIFEST, OLDEST_SEGMENT
+from paxos.old_formats import OLDEST_MANIFEST_VERSION, OLDEST_SEGMENT_VERSION
 
 MANIFEST_MAGIC: Final = b"PXCP"
 #: The format version of checkpoints, including the system state that they contain.
@@ -29,8 +29,8 @@ class _Kind(NamedTuple):
     oldest: int
 
 
-_SEGMENT: Final = _Kind(".seg", b"PXS1", slice(8, 12), 4096, OLDEST_SEGMENT)
-_MANIFEST: Final = _Kind(".manifest", MANIFEST_MAGIC, slice(12, 13), MAX_MANIFEST_BYTES, OLDEST_MANIFEST)
+_SEGMENT: Final = _Kind(".seg", b"PXS1", slice(8, 12), 4096, OLDEST_SEGMENT_VERSION)
+_MANIFEST: Final = _Kind(".manifest", MANIFEST_MAGIC, slice(12, 13), MAX_MANIFEST_BYTES, OLDEST_MANIFEST_VERSION)
 
 
 def check_version(name: str, version: int, oldest: int, newest: int, error: type[StorageError] = StorageError) -> None:

@@ -320,7 +320,7 @@ class ClusterArchive:
                 raise self.corruption_error(name, "its checksum is wrong")
         version, encrypted = data[len(MAGIC) : _HEAD_OFFSET]
         check_version(
-            f"{self.store.location}/{full}", version, old_formats.OLDEST_BACKUP, VERSION, UnknownArchiveFormat
+            f"{self.store.location}/{full}", version, old_formats.OLDEST_BACKUP_VERSION, VERSION, UnknownArchiveFormat
         )
         if encrypted != (self._cipher is not None):
             advice = "encrypted: add ?key=FILE to its URL" if encrypted else "not encrypted: a key needs a new location"

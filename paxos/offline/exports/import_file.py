@@ -15,7 +15,7 @@ from paxos.errors import listed
 from paxos.offline.exports.exact_json import Invalid, duplicate_in, parse_json
 from paxos.offline.exports.export import quoted
 from paxos.offline.exports.header import FORMAT, Header
-from paxos.old_formats import OLDEST_EXPORT
+from paxos.old_formats import OLDEST_EXPORT_VERSION
 
 #: The limit for one record. No command may change more bytes than this.
 MOST_RECORD_BYTES: Final = 64 << 20
@@ -54,7 +54,7 @@ class ImportFile:
         self.place = ""
         if not isinstance(data, dict) or "paxos_export" not in data:
             raise ValueError("this is no file of `paxos export`. For another file, name one table, and give --key")
-        if data["paxos_export"] not in range(OLDEST_EXPORT, FORMAT + 1):
+        if data["paxos_export"] not in range(OLDEST_EXPORT_VERSION, FORMAT + 1):
             raise ValueError(f"the export has the format {data['paxos_export']!r:.20}. Use the release that wrote it")
         header = msgspec.convert(data, Header, str_keys=True)
         self.version = header.paxos_export
