@@ -1,1 +1,1 @@
-"""The promise of docs/reference/compatibility.md: what each release has written, and the public names."""
+"""The promises of docs/reference/compatibility.md: what each format has written, and the public names."""

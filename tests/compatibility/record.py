@@ -1,20 +1,26 @@
-"""Records a directory, a backup, an archive and the recipes of this release, in a new folder beside this file.
+"""Records the files of a new format in a new folder below ``formats/``. Merge the code of the format first, and then run:
 
-Run it once for each release: ``PYTHONPATH=tests:tests/support .venv/bin/python -m promise.record``.
+PYTHONPATH=tests:tests/support .venv/bin/python -m compatibility.record
 """
 
+import hashlib
 import json
+import os
+import shutil
+import subprocess
+import sys
 import tarfile
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-import paxos
-from compatibility import recipes
+from compatibility import layouts, recipes
 from compatibility import shop as shops
-from compatibility.service import fill, running
-from compatibility.versions import spoken
+from compatibility.cluster import NODES, new_cluster
+from compatibility.service import DEADLINE, fill, running
+from compatibility.versions import PRESENT, spoken
 from ports import free_port
 from process_cluster import wait_until
+from sources import TOP
 
 
 def anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo:
@@ -22,28 +28,67 @@ def anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo:
     return member
 
 
-def pack(source: Path, file: Path) -> None:
-    with tarfile.open(file, "w:xz") as packed:
-        packed.add(source, source.name, filter=anonymous)
+def pack(file: Path, *sources: Path) -> None:
+    with tarfile.open(file, "x:xz") as packed:
+        for source in sources:
+            packed.add(source, source.name, filter=anonymous)
+
+
+def record_crash(folder: Path, release: Path) -> None:
+    """Records the directories and the archive of a cluster that was killed under load, and two exports of its first group."""
+    with new_cluster() as cluster:
+        cluster.crash(release)
+        pack(folder / "crash.tar.xz", *[cluster.folder / str(name) for name in (*NODES, "archive", "acks")])
+        exports = [cluster.folder / name for name in ("export.jsonl", "export.sqlite")]
+        for file in exports:
+            words = [sys.executable, "-P", "-m", "paxos", "export", file, "--path", cluster.folder / "1"]
+            subprocess.run(words, env=os.environ | {"PYTHONPATH": str(release)}, check=True)
+        pack(folder / "exports.tar.xz", *exports)
 
 
 def record(folder: Path) -> None:
-    folder.mkdir()  # the files of a release are never made again
     with TemporaryDirectory() as scratch:
         directory, archive, code = (Path(scratch, name) for name in ("1", "archive", "code"))
         with shops.loaded(code, shops.FIRST) as shop:
             with running(directory, 1, {1: f"127.0.0.1:{free_port()}"}, shop, archive) as (node, serve):
+                node.wait_ready(DEADLINE)
+                node.admin.upgrade(timeout=DEADLINE)
                 noted = fill(node, serve, shop)
                 wait_until(lambda: node.status().archive_lag == 0, "the archive has all writes")
-            pack(directory, folder / "directory.tar.xz")
-            pack(archive, folder / "archive.tar.xz")
+            pack(folder / "directory.tar.xz", directory)
+            pack(folder / "archive.tar.xz", archive)
             # Only now, because a backup makes checkpoints, and a start from them would not read the values in the log.
             with running(directory, 1, {1: f"127.0.0.1:{free_port()}"}, shop) as (node, _):
                 node.admin.backup(folder / "backup.paxos")
+    record_crash(folder, TOP)
     recipes.save(folder)
+    (folder / "layouts.json").write_bytes(layouts.encoded())
     noted |= {"versions": spoken()}
     (folder / "noted.json").write_text(json.dumps(noted, indent=2) + "\n")
+    (folder / "commit").write_bytes(subprocess.check_output(["git", "log", "-1", "--format=%H", "paxos"], cwd=TOP))
+    seal(folder)
+
+
+def seal(folder: Path) -> None:
+    lines = [f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}\n" for file in sorted(folder.iterdir())]
+    (folder / "SHA256SUMS").write_text("".join(lines))
+
+
+def main() -> None:
+    if PRESENT.exists():
+        raise SystemExit(
+            f"{PRESENT} exists, and a format is never recorded again. If stored bytes have changed, raise NEWEST_FORMAT "
+            "first: see docs/internals/changes.md"
+        )
+    if subprocess.check_output(["git", "status", "--porcelain", "paxos"], cwd=TOP):
+        raise SystemExit(
+            "Commit the changes in paxos/ first, and merge them: `make nightly` builds the commit of each format"
+        )
+    with TemporaryDirectory() as scratch:  # a failure must leave no folder
+        record(Path(scratch))
+        shutil.copytree(scratch, PRESENT)
+    print(f"Commit {PRESENT}")
 
 
 if __name__ == "__main__":
-    record(Path(__file__).resolve().with_name(paxos.__version__))
+    main()

@@ -1,6 +1,7 @@
 """The recorded formats, and the versions in which this build talks to other nodes and to clients."""
 
 import re
+import tarfile
 from pathlib import Path
 
 from paxos.group.backups import backup_format
@@ -30,3 +31,12 @@ def spoken() -> dict[str, list[int]]:
         "cluster": [formats.OLDEST_FORMAT, formats.NEWEST_FORMAT],
         "clients": [replies.VERSION, replies.VERSION],
     }
+
+
+def unpack(file: Path, folder: Path) -> None:
+    with tarfile.open(file) as packed:
+        packed.extractall(folder, filter="tar")
+
+
+def content(folder: Path) -> dict[Path, bytes | None]:
+    return {path: path.read_bytes() if path.is_file() else None for path in folder.rglob("*")}

@@ -5,16 +5,16 @@ If a test here fails, your change would lock users out of their data. Let paxos/
 
 import json
 import shutil
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from commands import printed
 from compatibility import shop as shops
-from compatibility.service import DEADLINE, GROUPS, check, running
-from compatibility.versions import FORMATS, ROLLING, spoken
+from compatibility.service import DEADLINE, GROUPS, ROUNDS, check, running
+from compatibility.versions import ROLLING, content, spoken, unpack
 from paxos.offline import Recovery, make_cluster, restore, verify, verify_backup
 from paxos.recipes import Counter
 from ports import free_port
@@ -25,23 +25,14 @@ from support.alarm_causes import causes
 OF_THE_MACHINE = {"time-ahead", "stuck"}
 
 
-@pytest.fixture(params=FORMATS, ids=lambda folder: folder.name)
-def release(request: pytest.FixtureRequest) -> Path:
-    return request.param
+@pytest.fixture
+def noted(recorded: Path) -> dict[str, Any]:
+    return json.loads((recorded / "noted.json").read_text())
 
 
 @pytest.fixture
-def noted(release: Path) -> dict[str, Any]:
-    return json.loads((release / "noted.json").read_text())
-
-
-def unpack(file: Path, folder: Path) -> None:
-    subprocess.run(["tar", "-xmf", file, "-C", folder], check=True)
-
-
-@pytest.fixture
-def directory(release: Path, tmp_path: Path) -> Path:
-    unpack(release / "directory.tar.xz", tmp_path)
+def directory(recorded: Path, tmp_path: Path) -> Path:
+    unpack(recorded / "directory.tar.xz", tmp_path)
     return tmp_path / "1"
 
 
@@ -55,14 +46,16 @@ def address() -> str:
     return f"127.0.0.1:{free_port()}"
 
 
-@pytest.mark.parametrize("release", ROLLING, ids=lambda folder: folder.name)
+@pytest.mark.parametrize("recorded", ROLLING, ids=lambda folder: folder.name)
 def test_this_build_shares_a_version_of_each_protocol_with_the_release(noted: dict[str, Any]) -> None:
     for protocol, (oldest, newest) in spoken().items():
         assert oldest <= noted["versions"][protocol][1] <= newest, protocol
 
 
 def test_the_directory_is_verified(directory: Path) -> None:
+    before = content(directory)
     report = verify(directory)
+    assert content(directory) == before
     assert report.findings == []
     assert report.all_checkpoints == len(GROUPS) + 1
 
@@ -99,16 +92,16 @@ def test_the_directory_is_recovered(directory: Path, shop: Any, noted: dict[str,
         check(node, serve, shop, noted, restored=True)
 
 
-def test_the_backup_is_verified_and_restored(release: Path, shop: Any, noted: dict[str, Any], tmp_path: Path) -> None:
-    info = verify_backup(release / "backup.paxos")
+def test_the_backup_is_verified_and_restored(recorded: Path, shop: Any, noted: dict[str, Any], tmp_path: Path) -> None:
+    info = verify_backup(recorded / "backup.paxos")
     assert (set(info.instances), info.missing) == ({"", *GROUPS}, {})
-    restore(release / "backup.paxos", to=tmp_path / "new", nodes=[7], copy=False)
+    restore(recorded / "backup.paxos", to=tmp_path / "new", nodes=[7], copy=False)
     with running(tmp_path / "new" / "7", 7, {7: address()}, shop) as (node, serve):
         check(node, serve, shop, noted, restored=True)
 
 
-def test_the_archive_is_restored(release: Path, shop: Any, noted: dict[str, Any], tmp_path: Path) -> None:
-    unpack(release / "archive.tar.xz", tmp_path)
+def test_the_archive_is_restored(recorded: Path, shop: Any, noted: dict[str, Any], tmp_path: Path) -> None:
+    unpack(recorded / "archive.tar.xz", tmp_path)
     restore(tmp_path / "archive", to=tmp_path / "new", nodes=[7], copy=False)
     with running(tmp_path / "new" / "7", 7, {7: address()}, shop) as (node, serve):
         check(node, serve, shop, noted, restored=True)
@@ -116,9 +109,9 @@ def test_the_archive_is_restored(release: Path, shop: Any, noted: dict[str, Any]
 
 @pytest.mark.long
 def test_a_node_continues_the_archive(
-    release: Path, directory: Path, shop: Any, noted: dict[str, Any], tmp_path: Path
+    recorded: Path, directory: Path, shop: Any, noted: dict[str, Any], tmp_path: Path
 ) -> None:
-    unpack(release / "archive.tar.xz", tmp_path)
+    unpack(recorded / "archive.tar.xz", tmp_path)
     with running(directory, 1, {1: address()}, shop, tmp_path / "archive") as (node, _):
         node.group("counter").execute(Counter.add("later", 3), timeout=DEADLINE)
         wait_until(lambda: node.status().archive_lag == 0, "the archive has all writes")
@@ -126,3 +119,14 @@ def test_a_node_continues_the_archive(
     with running(tmp_path / "new" / "7", 7, {7: address()}, shop) as (node, serve):
         assert node.group("counter").read(Counter.total("later"), timeout=DEADLINE) == 3
         check(node, serve, shop, noted, restored=True)
+
+
+@pytest.mark.parametrize("source", ["backup.paxos", "archive"])
+def test_a_group_is_restored_into_a_running_cluster(recorded: Path, shop: Any, source: str, tmp_path: Path) -> None:
+    unpack(recorded / "archive.tar.xz", tmp_path)
+    shutil.copy(recorded / "backup.paxos", tmp_path)
+    with running(tmp_path / "new", 7, {7: address()}, shop) as (node, serve):
+        node.wait_ready(DEADLINE)
+        words = "--group", "counter", "--as", "earlier", "--at", serve, "--app", "paxos.recipes:Counter"
+        printed(0, "backup", "restore", tmp_path / source, *words)
+        assert node.group("earlier").execute(Counter.add("visits", 4), timeout=DEADLINE) == sum(ROUNDS) + 4

@@ -1,0 +1,90 @@
+"""The commit of each format is built, and runs a cluster under load. This build goes on with that cluster.
+
+The builds stay in ``build/formats/``. They need the history of the repository.
+"""
+
+import os
+import subprocess
+import sys
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from compatibility.cluster import NODES, holds_object, new_cluster
+from compatibility.ledger import DEADLINE
+from compatibility.versions import FORMATS, PRESENT, ROLLING, content
+from paxos.native.engine.formats import NEWEST_FORMAT
+from sources import TOP
+
+pytestmark = [pytest.mark.long, pytest.mark.nightly, pytest.mark.processes]
+
+
+def git(*words: str | Path) -> str:
+    return subprocess.check_output(["git", *words], cwd=TOP, text=True).strip()
+
+
+def built(recorded: Path) -> Path:
+    """Returns a checkout of the commit that has recorded a format, with its modules for this Python."""
+    commit = (recorded / "commit").read_text().strip()
+    top = TOP / "build/formats" / commit
+    if not (done := top / f"built-{sys.implementation.cache_tag}").exists():
+        top.mkdir(parents=True, exist_ok=True)
+        git("archive", "--output", top / "source.tar", commit)
+        with tarfile.open(top / "source.tar") as source:
+            source.extractall(top, filter="data")
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("PAXOS_")}
+        environment |= {"CFLAGS": "-O0 -g0", "PAXOS_BUILD_KEPT": str(top.with_name("kept"))}
+        subprocess.run(
+            [sys.executable, "setup.py", "-q", "build_ext", "--inplace"], cwd=top, env=environment, check=True
+        )
+        done.touch()
+    return top
+
+
+@pytest.mark.timeout(3600)  # for the build
+def test_a_killed_cluster_goes_on_with_this_build(recorded: Path) -> None:
+    release = built(recorded)
+    with new_cluster() as cluster:
+        cluster.crash(release)
+        cluster.start(TOP, *NODES)
+        cluster.let_write(30)
+        cluster.kill(*NODES)  # the next start reads a log with both formats
+        cluster.start(TOP, *NODES)
+        cluster.let_write(5)
+        cluster.finish(has_object=holds_object(recorded))
+        if recorded not in ROLLING:
+            before = content(cluster.folder / "1")
+            cluster.start(release, 1)
+            assert cluster.processes.pop(1).wait(DEADLINE) == 1
+            assert content(cluster.folder / "1") == before
+
+
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("recorded", ROLLING, ids=lambda folder: folder.name)
+def test_nodes_upgrade_one_at_a_time_and_go_back(recorded: Path) -> None:
+    """A killed node replays the log that the other release has written. Each process also has a client of its release."""
+    old = built(recorded)
+    with new_cluster() as cluster:
+        cluster.start(old, *NODES)
+        cluster.let_write(10)
+        for release in TOP, old, TOP:
+            for node in NODES:
+                (cluster.kill if node == 2 else cluster.stop)(node)
+                cluster.let_write(30 if node == 3 else 1)  # node 3 then needs a checkpoint of the other release
+                cluster.start(release, node)
+                cluster.let_write(10)
+                cluster.check_alarms()
+        with cluster.client(1) as client:
+            client.admin.upgrade(timeout=DEADLINE)
+            cluster.wait(lambda: client.status().format == NEWEST_FORMAT, "the newest format is in force")
+        cluster.let_write(10)
+        cluster.finish(has_object=False)
+
+
+def test_each_commit_has_written_its_format() -> None:
+    assert PRESENT in FORMATS
+    for folder in FORMATS:
+        commit, (backups, cluster) = (folder / "commit").read_text().strip(), folder.name.split("-")
+        assert f"VERSION: Final = {backups}\n" in git("show", f"{commit}:paxos/group/backups/backup_format.py")
+        assert f"NEWEST_FORMAT: Final = {cluster}\n" in git("show", f"{commit}:paxos/native/engine/formats.py") + "\n"
