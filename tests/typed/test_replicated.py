@@ -229,7 +229,7 @@ def test_help_shows_the_signature_and_the_docstring_of_a_command_and_of_a_query(
             """Lists the books."""
             return []
 
-    put = "put(title: 'str', *tags: 'str', copies: 'int' = 1) -> 'Command[int | None]'"
+    put = "put(title: str, *tags: str, copies: int = 1) -> 'Command[int | None]'"
     assert f"put{inspect.signature(Shelf.put)}" == put
     assert inspect.signature(Shelf().put).parameters == inspect.signature(Shelf.put).parameters
     for thing, texts in (
