@@ -21,6 +21,8 @@ from paxos.offline.stopped_node import StoppedNode
 from ports import free_port
 from sources import TOP
 
+pytestmark = pytest.mark.slow
+
 
 class NamesItsNotes(Ledger):
     """A new state takes only the classes that its annotations name."""
