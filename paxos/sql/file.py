@@ -393,7 +393,7 @@ class DatabaseFile(Pages):
     def start_writing(self) -> bool:
         if self._inherited:
             self.refuse_inherited()
-        if (main := _plain.get(self.owner)) is not None and main.plain.autocommit is False:
+        if (main := _plain.get(self.owner)) is not None and getattr(main.plain, "autocommit", None) is False:
             raise NotCommitted(
                 f"not committed: a plain connection with autocommit=False cannot write to the database {self._group!r}. "
                 f"After a failed commit, each of its statements would commit alone. {_FACTORY}"
