@@ -79,7 +79,7 @@ def test_other_paths_and_the_arguments_stay_as_they_are(redirect: Redirect) -> N
     with closing(sqlite3.connect(path, isolation_level="EXCLUSIVE", factory=Own)) as db:
         assert (isinstance(db, Own), isinstance(db, paxos.sql.Connection)) == (True, True)
         assert db.isolation_level == "EXCLUSIVE"
-    for arguments, keywords in [((), {}), ((7,), {}), ((path, 1), {"timeout": 1}), ((path,), {"wrong": 1})]:
+    for arguments, keywords in [((), {}), ((7,), {}), ((path,), {"database": path}), ((path,), {"wrong": 1})]:
         with pytest.raises(TypeError):
             sqlite3.connect(*arguments, **keywords)
 

@@ -257,10 +257,11 @@ def test_a_truncated_snapshot_is_refused_and_changes_nothing() -> None:
         assert state(table) == before, size
 
 
-def test_a_snapshot_of_an_unknown_format_is_refused() -> None:
+@pytest.mark.parametrize("version", [14, 18])
+def test_a_snapshot_of_an_unknown_format_is_refused(version: int) -> None:
     data = bytearray(state(filled()))
-    data[0] = 15
-    with pytest.raises(ValueError, match="has format 15; this release knows 17"):
+    data[0] = version
+    with pytest.raises(ValueError, match=f"has format {version}; this release knows 17"):
         system().restore(io.BytesIO(data))
 
 

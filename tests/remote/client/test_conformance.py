@@ -6,6 +6,7 @@ import io
 import math
 import operator
 import tempfile
+from annotationlib import Format
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 from dataclasses import replace
@@ -348,7 +349,7 @@ def played(face: type, named: bool) -> Script:
 def methods(face: type) -> dict[str, list[inspect.Parameter]]:
     admin = paxos.SyncAdmin if issubclass(face, paxos.SyncGroup) else paxos.Admin
     return {
-        prefix + name: list(inspect.signature(getattr(owner, name)).parameters.values())
+        prefix + name: [*inspect.signature(getattr(owner, name), annotation_format=Format.STRING).parameters.values()]
         for prefix, owner in (("", face), ("admin.", admin))
         for name in dir(owner)
         if name[0] != "_" and name not in ("admin", "in_process", "open", "close")
