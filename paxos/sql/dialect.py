@@ -1,6 +1,7 @@
 """The SQLAlchemy driver ``sqlite+paxos``: the SQLite dialect, with replicated connections and transactions that cover reads."""
 
-from contextlib import closing
+import sqlite3
+from contextlib import closing, suppress
 from typing import Any, Final
 
 from sqlalchemy import URL
@@ -54,6 +55,15 @@ class Dialect(SQLiteDialect_pysqlite):
     def do_begin(self, dbapi_connection: Any) -> None:
         with closing(dbapi_connection.cursor()) as cursor:
             cursor.execute(ANNOUNCEMENT)
+
+    def do_commit(self, dbapi_connection: Any) -> None:
+        """SQLite keeps a transaction whose commit it refuses, with the write lock. SQLAlchemy would never roll it back."""
+        try:
+            dbapi_connection.commit()
+        except sqlite3.Error:
+            with suppress(sqlite3.Error):  # the caller needs the outcome of the commit
+                dbapi_connection.rollback()
+            raise
 
     def get_isolation_level_values(self, dbapi_connection: Any) -> list[str]:
         return list(_LEVELS)

@@ -356,6 +356,22 @@ def test_the_pooled_connection_of_sqlalchemy_works_after_an_error(site: Site, fa
     assert run("select a from t") == [(2,), (3,)]
 
 
+def test_a_refused_commit_of_sqlalchemy_ends_its_transaction(site: Site) -> None:
+    from sqlalchemy import event, exc
+
+    db = site.connect()
+    db.executescript("create table p (i primary key); create table c (p references p deferrable initially deferred)")
+    event.listen(engine := engine_of(site), "connect", lambda db, _: db.execute("pragma foreign_keys = on"))
+    with engine.connect() as connection:
+        connection.exec_driver_sql("insert into c values (7)")
+        with pytest.raises(exc.IntegrityError):
+            connection.commit()
+        connection.rollback()
+        connection.exec_driver_sql("insert into p values (7)")
+        connection.commit()
+    assert db.execute("select count(*) from p union all select count(*) from c").fetchall() == [(1,), (0,)]
+
+
 FORKING = """
 import multiprocessing, sys, paxos.sql, sqlalchemy
 from sqlalchemy import orm
