@@ -210,6 +210,11 @@ def test_a_sentinel_needs_an_annotation() -> None:
         cls.put(value)
 
 
+def test_a_class_of_the_user_may_have_the_name_sentinel() -> None:
+    cls, value = store("sentinel", "sentinel(5)", more="@dataclass\nclass sentinel:\n    a: int")
+    assert cls().put(value) == value
+
+
 def test_a_sentinel_as_a_default_hides_no_class() -> None:
     cls, value = store("Item", "Item(DAY)", more="@dataclass\nclass Item:\n    date: date | UNSET = UNSET")
     assert cls().put(value) == value
@@ -234,7 +239,9 @@ def test_an_unknown_annotation_is_refused_at_the_start(hint: str, body: str, pla
         module(machine_text(classes, body.format(hint)))["M"]()._paxos_check()
 
 
-@pytest.mark.parametrize("hint", ["Self | None", "Final", "object", "tuple[*Ts]", "Call[[int], int]", "Call[..., int]"])
+@pytest.mark.parametrize(
+    "hint", ["Self | None", "Final", "TypeAlias", "object", "tuple[*Ts]", "Call[[int], int]", "Call[..., int]"]
+)
 def test_these_annotations_are_understood(hint: str) -> None:
     classes = f"class Call[**P, R]: ...\n@dataclass\nclass Item[*Ts]:\n    a: {hint} = None"
     cls, value = store("Item", "Item()", more=classes)
@@ -371,7 +378,7 @@ def test_a_reader_without_frozendict_refuses_it() -> None:
     _, value = store("int", "frozendict(a=[1])")
     data, lacking = ClassCodec([type(value)], {}).encode_result(value), ClassCodec([], {})
     for reader in lacking, TolerantCodec(lacking, ()):
-        with pytest.raises(Unknown, match="no class 'frozendict'"):
+        with pytest.raises(Unknown, match=r"no class 'frozendict'.* 3\.15"):
             reader.decode_result(data)
 
 

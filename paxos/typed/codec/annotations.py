@@ -61,7 +61,7 @@ _OPEN: Final = re.compile(
 )
 _WRAPPERS: Final = (Final, typing.Required, typing.NotRequired, typing.ReadOnly)
 #: These annotations allow any value. A name in quotes is left only within a recursive alias.
-_ANY_VALUE: Final = (Any, object, typing.Self, Final)
+_ANY_VALUE: Final = (Any, object, typing.Self, typing.TypeAlias, Final)
 _ANY_VALUE_CLASSES: Final = (
     str, typing.ForwardRef, typing.TypeVarTuple, typing.ParamSpec, typing.ParamSpecArgs, typing.ParamSpecKwargs,
 )  # fmt: skip

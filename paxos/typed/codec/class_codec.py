@@ -204,7 +204,7 @@ class ClassCodec(Codec):
         text = name.decode()
         cls = self.by_name.get(text)
         if cls is None:
-            raise Unknown(f"there is no class {text!r:.80}")
+            raise Unknown(f"there is no class {text!r:.80}" + ", which needs Python 3.15" * (text == "frozendict"))
         return cls
 
     def member_named(self, name: bytes, member: bytes) -> enum.Enum:

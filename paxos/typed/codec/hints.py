@@ -38,7 +38,7 @@ def _reading(what: str, where: str = "its module", advice: str = "") -> Iterator
     except (NameError, AttributeError, ImportError) as error:
         raise TypeError(
             f"an annotation of {what} cannot be read: {error}. Define or import it at the top of {where}, also outside "
-            f"`if TYPE_CHECKING:`{advice}"
+            f"`if TYPE_CHECKING:`, or write typing.Any{advice}"
         ) from None
 
 

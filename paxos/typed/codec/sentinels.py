@@ -9,6 +9,8 @@ from typing import Any, Final
 
 from paxos.typed.codec.caching import cached
 
+#: The name of the member that stands for a sentinel.
+SENTINEL_MEMBER: Final = "SENTINEL"
 _SENTINEL: Final = "__paxos_sentinel__"
 
 
@@ -25,7 +27,7 @@ def is_sentinel(value: object) -> bool:
 def _member_for(sentinel: Any) -> Any:
     # The texts of types give a meaning to the other characters of ASCII.
     name = re.sub(r"[^0-9A-Za-z\x80-\U0010ffff]", "_", sentinel.__name__)
-    cls: Any = enum.Enum(name, {"SENTINEL": 0}, module=sentinel.__module__)  # type: ignore[misc]
+    cls: Any = enum.Enum(name, {SENTINEL_MEMBER: 0}, module=sentinel.__module__)  # type: ignore[misc]
     setattr(cls, _SENTINEL, sentinel)
     return cls(0)
 

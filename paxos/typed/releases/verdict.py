@@ -29,6 +29,8 @@ from msgspec.structs import replace
 from paxos.errors import listed
 from paxos.group.system.recorded_schemas import KEPT_SCHEMAS, RecordedSchemas, are_variants
 from paxos.group.system.records import SchemasSeen
+from paxos.typed.codec.annotations import ITEMS
+from paxos.typed.codec.sentinels import SENTINEL_MEMBER
 from paxos.typed.tables.dropping import full_name
 from paxos.typed.tables.names import ENUM, Names, bound_by, decode_names, fields_in, without_defaults
 from paxos.typed.tables.stored import StoredState
@@ -151,7 +153,8 @@ def _stored_types(description: str, union: str) -> list[Names]:
 
 def _stored_names(names: Names) -> set[str]:
     """Returns the attributes, tables and fields of a state, such as ``orders`` and ``Order.price``."""
-    return {full_name(class_name, name) for class_name, each in names.items() if each.in_state for name in each.parts}
+    parts = [(class_name, name) for class_name, each in names.items() if each.in_state for name in each.parts]
+    return {full_name(class_name, name) for class_name, name in parts if name not in (ITEMS, SENTINEL_MEMBER)}
 
 
 def _skipped_backfill(stored: Names, shown: Names, own: Names) -> Iterator[str]:

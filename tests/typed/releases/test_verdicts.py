@@ -381,6 +381,15 @@ def test_a_node_warns_of_a_skipped_backfill_and_the_skipped_release_helps(caplog
     simulate(release("x: int = 0"), story)
 
 
+def test_a_new_sentinel_is_no_sign_of_a_skipped_backfill() -> None:
+    async def story(cluster: SimCluster) -> None:
+        await cluster.execute(PLAIN.do("self.rows[0] = Row('', 5)"))
+        above = f"import typing_extensions\nUNSET = typing_extensions.Sentinel('UNSET')\n{RETIRED}"
+        assert not (await rehearsed(cluster, release("y: int | UNSET = 0", above))).warnings
+
+    simulate(release("x: int = 0; y: int = 0"), story)
+
+
 def test_a_build_that_all_nodes_had_but_none_ran_leaves_no_default_silently(caplog: pytest.LogCaptureFixture) -> None:
     async def story(cluster: SimCluster) -> None:
         await cluster.execute(PLAIN.do("self.rows[0] = Row('')"))
