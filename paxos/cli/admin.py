@@ -32,6 +32,7 @@ from paxos.cli.member import protect_keys
 from paxos.cli.params import Commands, json_option
 from paxos.cli.target import Operator, RequestFailed, Target, at_option
 from paxos.errors import group_title, how_to_name, kind_title, listed
+from paxos.native.engine.formats import NEWEST_FORMAT
 from paxos.status import FailedValue
 
 #: The time limit of upgrade, skip, resume and reset-time, in seconds.
@@ -226,6 +227,8 @@ async def _upgrade(client: Operator, group: str | None) -> None:
         groups = f" ({counts[kind]} group{'' if counts[kind] == 1 else 's'})" if kind else ""
         click.echo(f"{kind_title(kind)}{groups}: version {new[kind]} of the rules{_change(old[kind], new[kind])}")
     click.echo(f"the cluster: format {after.format}{_change(before.format, after.format)}")
+    if after.format < NEWEST_FORMAT:
+        click.echo(f"Format {NEWEST_FORMAT} waits for a node that is down or has an older release. See `paxos status`")
     if any(kind and counts[kind] and old[kind] != new[kind] for kind in shown):
         click.echo(
             "All groups of a kind follow its version, each with its next instance. A group needs a leader for this"

@@ -309,6 +309,13 @@ class FeeSum(Sum):
 
 
 @story
+async def test_upgrade_says_if_an_older_node_keeps_the_format(site: Site) -> None:
+    async with site.running(machine=Sum) as node:
+        node._runtime.first.agreed.newest_format = (await node.status()).format
+        assert "older release" in await site.paxos("admin", "upgrade")
+
+
+@story
 async def test_upgrade_raises_one_kind_or_all_kinds(site: Site) -> None:
     kinds = {"a": "bank", "b": "bank", "c": "shop"}
     async with site.running(machine=Sum, bank=Sum, shop=Sum, idle=Sum):

@@ -93,6 +93,8 @@ def test_a_node_with_another_table_serves_no_group_until_it_is_repaired() -> Non
             await sim.node(3).wait_ready(30)
             await sim.sleep(0.1)
         assert await health(sim, 1) == "degraded"
+        with pytest.raises(paxos.NotAvailable, match=r"not that of nodes 1\b.* 2,"):
+            await sim.node(3).group("acme").read(Notes.get(1), timeout=2)
         await assert_own_rows(sim, 1, 2)
         client = await sim.connect(3, 1)
         assert await client.group("acme").read(Notes.get(1)) == "of acme"

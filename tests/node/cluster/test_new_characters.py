@@ -127,7 +127,7 @@ def test_a_client_does_not_let_an_old_node_propose_new_characters(monkeypatch: p
         monkeypatch.setattr(Rpc, "parse", parse_as_format_5_did)
         assert await (await client.create_group(NEW, kind="sum")).execute(b"4") == 7
         await client.create_group("東京", kind="sum")
-        with pytest.raises(paxos.ConfigError, match=r"U\+1FA77.*paxos admin upgrade"):
+        with pytest.raises(paxos.ConfigError, match=r"its name .*U\+1FA77.*paxos admin upgrade"):
             await client.create_group(NEW + "2", kind="sum")
         assert [group.name for group in await client.groups()] == [NEW, "東京"]
 
