@@ -19,6 +19,7 @@ from paxos.typed.codec.class_codec import stands_for
 from paxos.typed.codec.classes import describe
 from paxos.typed.codec.errors import Unstorable
 from paxos.typed.codec.leaves import leaf_of
+from paxos.typed.codec.sentinels import as_member, is_sentinel
 from paxos.typed.declarations import rules_of
 from paxos.typed.replicated import Replicated
 from paxos.typed.tables._keys import CODES, DOTS, OR_NONE
@@ -40,6 +41,8 @@ def state_of(machine: StateMachine) -> object:
 
 def _level(value: object, length: int | None = None) -> object:
     """Converts one level: returns a dict or a list of the value's unconverted parts, or a scalar."""
+    if is_sentinel(value):
+        return type(as_member(value)).__name__
     if isinstance(value, enum.Enum):
         return stands_for(value) or value.name or value.value
     if isinstance(value, bytes | bytearray | memoryview):

@@ -1,6 +1,7 @@
 """What the recorded files cannot show: the two writes with which a node leaves an old format, and rare spellings."""
 
 import errno
+import io
 import itertools
 import json
 import shutil
@@ -16,6 +17,7 @@ import paxos
 from commands import complaint, printed
 from compatibility.versions import FORMATS, unpack
 from nodes import DEADLINE, book
+from paxos import old_formats
 from paxos.group.backups.backup_format import FRAME, Framer
 from paxos.group.system import records
 from paxos.group.system.recorded_schemas import RecordedSchema, RecordedSchemas, read_schemas, write_schemas
@@ -189,6 +191,18 @@ def test_a_watch_goes_on_after_an_old_cursor_among_the_present_values(tmp_path: 
             ]
         with pytest.raises(paxos.ConfigError, match="not a cursor"):
             entries.watch(after=f"{old}.00000000")
+
+
+def test_an_old_system_state_has_a_limit_of_size() -> None:
+    with pytest.raises(ValueError, match="the limit is 5"):
+        old_formats.system_state(15, io.BytesIO(struct.pack("<I", 6) + b'{"":1}').read, 5)
+
+
+@pytest.mark.parametrize(("version", "cell", "read"), [(1, "dGVh", b"tea"), (2, "dGVh", "dGVh")])
+def test_an_edited_cell_of_an_old_export_wins_over_its_exact_value(version: int, cell: str, read: object) -> None:
+    exact = {"data": {"$type": "Blob", "$value": "b2xk"}}
+    cells, _ = old_formats.exported_row(version, {"key": 1, "data": cell}, exact, ["key"], ["data"])
+    assert cells["data"] == read
 
 
 def make_older(cluster: Path) -> None:

@@ -13,6 +13,7 @@ from paxos.offline.exports.exact_json import parse_json
 from paxos.offline.exports.header import MachineHeader
 from paxos.offline.exports.json_reader import JsonReader
 from paxos.offline.exports.json_writer import JsonWriter
+from paxos.offline.json_data import to_json
 from paxos.testing import SimCluster
 from paxos.typed.codec.class_codec import ClassCodec, TolerantCodec
 from paxos.typed.codec.errors import Malformed, Unknown
@@ -202,6 +203,11 @@ def test_a_sentinel_is_an_attribute_and_a_default() -> None:
     assert moved(machine, cls).owner == "ada"
     machine.give()
     run(moved(machine, cls), "assert self.owner is UNSET")
+
+
+def test_the_tools_show_a_sentinel_by_its_name() -> None:
+    _, value = store("str | UNSET", "UNSET")
+    assert to_json([value]) == ["UNSET"]
 
 
 def test_a_sentinel_needs_an_annotation() -> None:

@@ -189,6 +189,7 @@ FOR_CLI = {
     "paxos.group.tasks.children",
     "paxos.group.tasks.garbage",  # only the command line owns its process
     "paxos.native.engine._running.end_process_after",
+    "paxos.native.engine.formats.NEWEST_FORMAT",  # `paxos admin upgrade` may have asked a node of an older release
     "paxos.api.node.on_waiting",  # only the command line reports to systemd
     "paxos.remote.client",  # for the calls of RPCS that the public classes do not offer
     "paxos.remote.rpc",
