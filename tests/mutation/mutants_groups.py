@@ -746,6 +746,14 @@ GROUPS: Final[tuple[Mutant, ...]] = (
         hunt="test node/checks/test_table_comparison.py::test_equal_tables_raise_no_alarm_while_they_change",
     ),
     Mutant(
+        "wrong-table-is-replayed",
+        "19: a repaired node builds its table of groups from the log again",
+        "node/checks/table_comparison.py:__init__",
+        "first.recovery.await_checkpoint()",
+        "return",
+        hunt="test node/checks/test_table_comparison.py::test_a_repaired_node_replays_no_name_that_the_majority_refused",
+    ),
+    Mutant(
         "new-character-proposed-early",
         "38: a node proposes a name that a node of the older release may refuse",
         "node/cluster/cluster_runtime.py:_create",

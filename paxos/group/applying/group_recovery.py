@@ -81,6 +81,7 @@ class GroupRecovery:
         self._next = 0  # the instance after the last one that was taken from `_values`
         #: The chosen watermark of the log at the start. The engine's status reports it only after the engine's first step.
         self.chosen_at_start = 0
+        self._awaits_checkpoint = False
         self._unopened_at: int | None = None  # where the log began when a full disk interrupted the startup
 
     # -- startup
@@ -294,9 +295,16 @@ class GroupRecovery:
 
     # -- a suspension
 
+    def await_checkpoint(self) -> None:
+        """Suspends the group until it has a checkpoint. Call this before it has applied anything."""
+        self._awaits_checkpoint = True
+        self._applier.suspend()
+
     def advance(self, read_records: ReadRecords, until: int) -> None:
         """Runs the next recovery step of a suspended group. Call this only while its state machines are idle."""
         applier = self._applier
+        if self._awaits_checkpoint and not self._checkpoints.newest:
+            return
         if not applier.stopped and self._machines.corruption is None:
             self._applier.load_system()
         if not applier.stopped and self._machines.corruption is not None:

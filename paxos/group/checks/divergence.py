@@ -83,8 +83,8 @@ class TableCheck(Protocol):
     """The part of a comparison that concerns the table of groups. A checksum comes with the instance after which it holds."""
 
     @property
-    def undecided(self) -> int:
-        """The number of consecutive comparisons with the outcome OPEN."""
+    def is_due(self) -> bool:
+        """Whether even an idle node must compare, because no majority has confirmed its table, or a difference is open."""
 
     def checksum_up_to(self, instance: int) -> tuple[int, int] | None:
         """Returns this node's checksum after this instance or an earlier one, or None."""
@@ -160,7 +160,7 @@ class Divergence:
                 return
             if self._instance >= 0:
                 self._conclude()
-            is_undecided = self._undecided or (self._tables is not None and self._tables.undecided)
+            is_undecided = self._undecided or (self._tables is not None and self._tables.is_due)
             if interval == 0 or is_undecided or self.compared < self._engine.chosen():
                 self.compare()
 

@@ -8,10 +8,14 @@ answers even after it has stopped. A node of a release without this comparison s
 
     the majority has another table --> stop all groups and all votes. The next start sets the log and all checkpoints aside
     no majority has the same table --> stop all groups, and keep everything. The next start compares again
+
+A replay could build the wrong table again: the log does not show whether nodes of format 5 have refused a name. So a node whose
+table was wrong applies nothing until it has a checkpoint of the first group from another node.
 """
 
 from collections.abc import Mapping
 from functools import partial
+from typing import Final
 
 from paxos.errors import Diverged
 from paxos.group.checks.divergence import OPEN_ROUNDS, Agreement, decide
@@ -19,8 +23,12 @@ from paxos.group.group_runtime import GroupRuntime
 from paxos.group.members.known_members import electorate
 from paxos.group.members.member_table import node_names
 from paxos.group.system.wrong_state import note_wrong
-from paxos.native.log.quarantine_mark import mark
+from paxos.native.log.quarantine_mark import mark, replace
 from paxos.node.cluster.groups import Groups
+
+#: The file that says that this node's table has once been wrong.
+WRONG_TABLE: Final = "wrong-table"
+FETCH_AGAIN_SECONDS: Final = 0.5
 
 
 class TableComparison:
@@ -28,8 +36,22 @@ class TableComparison:
 
     def __init__(self, groups: Groups) -> None:
         self._groups, self._first = groups, groups.first
-        self.undecided = 0
-        self._has_compared = self._is_wrong = False
+        self._undecided = 0
+        self._has_compared = self._is_confirmed = self._is_wrong = False
+        first = self._first
+        if WRONG_TABLE in first.engine.files().names() and first.checkpoints.supported and not first.checkpoints.newest:
+            first.recovery.await_checkpoint()
+            first.tasks.start(self._fetch_table())
+
+    async def _fetch_table(self) -> None:
+        while not self._first.checkpoints.newest:
+            self._first.fetcher.fetch_at_least(1, urgent=True)
+            await self._first.tasks.sleep(FETCH_AGAIN_SECONDS)
+        self._first.engine.poke()
+
+    @property
+    def is_due(self) -> bool:
+        return bool(self._undecided or (self._groups.table.rows and not self._is_confirmed))
 
     @property
     def is_urgent(self) -> bool:
@@ -58,10 +80,12 @@ class TableComparison:
         }
         if self._is_wrong or not differences:
             return
-        agreement = decide(0, differences, electorate(self._first.engine))
+        voters = electorate(self._first.engine)
+        agreement = decide(0, differences, voters)
+        self._is_confirmed |= voters.votes(0, differences).count(0) >= voters.majority
         self._has_compared |= final or differences.keys() >= self._first.engine.node.peers().keys()
         if final:
-            self.undecided = self.undecided + 1 if agreement is Agreement.OPEN else 0
+            self._undecided = self._undecided + 1 if agreement is Agreement.OPEN else 0
         others = node_names(sorted(node for node, differs in differences.items() if differs))
         text = (
             f"the table of groups of this node is not that of {others}, so a name may lead to the data of another group"
@@ -73,7 +97,7 @@ class TableComparison:
             )
             divergence.give_up_log(partial(_mark_as_wrong, [*self._groups.running.values()], text))
         elif (
-            agreement is Agreement.NOBODY or (final and self.undecided >= OPEN_ROUNDS)
+            agreement is Agreement.NOBODY or (final and self._undecided >= OPEN_ROUNDS)
         ) and self._groups.stopped_by is None:
             self._stop(
                 f"{text}. No majority agrees, so this node stops all groups, but still votes. Start all other voters with "
@@ -94,3 +118,5 @@ def _mark_as_wrong(groups: list[GroupRuntime], why: str) -> None:
         if group.applier.machines.stored():
             note_wrong(group.engine.files(), why)
         mark(group.engine.files(), 0, why)
+        if not group.id:
+            replace(group.engine.files(), WRONG_TABLE, why.encode())

@@ -419,6 +419,7 @@ class Versions:
                 with contextlib.suppress(VersionRefused):  # a member is down, or runs an older release
                     await self._ask_for_format(needed, deadline)
                     await self._commit(Raise([], needed).encode(), deadline)
+                    logger.warning("a new group has raised the format of the cluster to %d, for its name", needed)
         return agreed.format >= needed
 
     async def _raise_format(self, deadline: int) -> None:

@@ -56,6 +56,7 @@ class ArchivedCluster:
             self._fetch_needed(0, limit)
         self._table, self._table_in_log = _table_at_end(self._sources[0])
         rows = _existing_groups(self._table)
+        _check_names(rows, catalog)
         self._fetch([row.id for row in rows if row.id in catalog.rows and row.id not in self._sources], limit)
         self._lost = self._lost_groups(rows, limit)
         self._keep_only(rows)
@@ -155,6 +156,16 @@ def _table_at_end(first: ArchiveSource) -> tuple[GroupTable, bool]:
             if cluster.torn:
                 raise UnknownVersion(f"instance {instance} has a record of a newer release of paxos. Use that release")
     return cluster.table, cluster.table.revision != revision_at_checkpoint
+
+
+def _check_names(rows: list[GroupRow], catalog: Catalog) -> None:
+    """Raises RecoveryRefused if the replay has given an id to another group than the nodes did (rule 19)."""
+    for row in rows:
+        if (uploaded := catalog.rows.get(row.id, row)).name != row.name:
+            raise RecoveryRefused(
+                f"the nodes have archived group {row.id} as {uploaded.name!r}, but their log gives this id to {row.name!r}. So a "
+                "restore would mix up the groups. Restore a backup, or each group by itself with --as. See `paxos help repair`"
+            )
 
 
 def _existing_groups(table: GroupTable) -> list[GroupRow]:

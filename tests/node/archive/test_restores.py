@@ -10,6 +10,8 @@ import pytest
 
 import paxos
 from archives import Archiving, Notes, notes_in, scene
+from paxos.errors import RecoveryRefused
+from paxos.group.system.group_table import GroupAnswer, GroupTable
 from paxos.offline import NewCluster, restore
 from paxos.offline.backups.archive_origin import ArchivedCluster
 from paxos.offline.backups.archive_reader import HistoryLimit, group_in_archive
@@ -52,6 +54,21 @@ async def test_all_groups_come_back_as_they_were(sim: Archiving, tmp_path: Path)
     assert restored("newest") == {"": [1, 3, 5], "late": []}
     assert restored("time", before=time) == {"": [1, 3], "early": [2, 4]}
     assert restored("instance", before=wrong, group="early") == {"": [1, 3], "early": [2]}
+
+
+@scene(window=70)
+async def test_a_replay_that_would_shift_the_ids_of_groups_is_refused(sim: Archiving, tmp_path: Path) -> None:
+    """The nodes refuse a name, as those of format 5 did with a character that their Python lacked."""
+    with patch.object(GroupTable, "_create", return_value=GroupAnswer(refusal="no")):
+        with pytest.raises(paxos.PaxosError):
+            await sim.nodes[0].create_group("refused", kind="notes")
+        await sim.sleep(1)  # until all nodes have applied the record
+    await sim.nodes[0].create_group("acme", kind="notes")
+    await sim.add(1, group="acme")
+    await sim.caught_up()
+    with pytest.raises(RecoveryRefused, match=r"'acme'.*'refused'"):
+        restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=True, accept_loss=True)
+    assert not (tmp_path / "new").exists()
 
 
 @scene()

@@ -26,7 +26,8 @@ class Notes(paxos.Replicated):
 
 
 def cluster() -> SimCluster:
-    sim = SimCluster(Notes, kinds={"notes": Notes}, seed=1)
+    tuning = paxos.Tuning(log_hold=10_000)  # as on real nodes, an empty node can replay the log from its beginning
+    sim = SimCluster(Notes, kinds={"notes": Notes}, seed=1, tuning=tuning)
     sim.cluster.tolerate(Diverged)
     return sim
 
@@ -36,14 +37,19 @@ def compare_no_tables(sim: SimCluster, node: int) -> None:
     sim.node(node)._runtime.first.divergence.compare_tables_with(None)
 
 
+def refuse_team(sim: SimCluster, node: int) -> None:
+    """Lets a node refuse the group "team" until its next start, as an older release did with a new character."""
+    table = sim.node(node)._runtime.groups.table
+    create, refusal = table._create, GroupAnswer(refusal="not printable")
+    table._create = lambda at, record, begin: refusal if record.name == "team" else create(at, record, begin)
+
+
 async def split_tables(sim: SimCluster, odd: int) -> None:
     """The node ``odd`` refuses the group "team", so it gives that id to "acme". Each node has its table in a checkpoint."""
     await sim.settle()
     for id_ in 1, 2, 3:
         compare_no_tables(sim, id_)
-    table = sim.node(odd)._runtime.groups.table
-    create = table._create
-    table._create = lambda at, record, begin: GroupAnswer() if record.name == "team" else create(at, record, begin)
+    refuse_team(sim, odd)
     for name in "team", "acme", "zeta":
         group = await sim.node(1).create_group(name, kind="notes")
         if name != "zeta":
@@ -106,6 +112,38 @@ def test_a_node_with_another_table_serves_no_group_until_it_is_repaired() -> Non
 
     with cluster() as sim:
         sim.run(story())
+
+
+def test_a_repaired_node_replays_no_name_that_the_majority_refused() -> None:
+    async def story() -> None:
+        await sim.settle()
+        for id_ in 1, 2, 3:
+            compare_no_tables(sim, id_)
+        for id_ in 2, 3:
+            refuse_team(sim, id_)
+        with pytest.raises(paxos.PaxosError):
+            await sim.node(2).create_group("team", kind="notes", timeout=2)
+        for name in "acme", "zeta":
+            await (await sim.node(2).create_group(name, kind="notes")).execute(Notes.put(1, f"of {name}"))
+        for node in sim.nodes:
+            await node.admin.checkpoint()
+        await sim.deploy(1)
+        await sim.sleep(11.5)  # its first comparisons meet only older nodes
+        await sim.deploy(2)
+        await sim.deploy(3)
+        await sim.sleep(3)
+        assert "diverged" in (await sim.node(1).status()).alarms
+
+        for _ in range(2):
+            await sim.deploy(1)
+            await sim.sleep(20)
+            assert "diverged" not in (await sim.node(1).status()).alarms
+            assert [group.name for group in await sim.node(1).groups()] == ["acme", "zeta"]
+            assert await sim.node(1).group("acme").read(Notes.get(1)) == "of acme"
+        assert await health(sim, 2) == "healthy"
+
+    with cluster() as sim:
+        sim.run(story(), limit=400)
 
 
 def test_two_tables_without_a_majority_stop_both_nodes_until_the_third_one_decides() -> None:
