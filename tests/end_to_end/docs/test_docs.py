@@ -258,7 +258,7 @@ def expected_in_terminal(part: str) -> list[str]:
             texts.append(f"`paxos_{name}` ({catalog.type_of(name)}): {text}")
     return texts + {
         "api": ["paxos.Node.execute = ", inspect.getsource(paxos.NodeStatus)],
-        "recipes": ["set(key: 'Key', value: 'Any', ttl: 'Seconds | None' = None) -> 'Command[None]'"],
+        "recipes": ["key: Annotated[str, msgspec.Meta(max_length=1000)],", ") -> Command[None]"],
         "testing": [sim_cluster.__doc__.partition("\n")[0]],
     }.get(part, [])
 
