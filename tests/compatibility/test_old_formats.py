@@ -1,4 +1,4 @@
-"""What the recorded files cannot show: the two writes with which a node leaves an old format, and rare spellings."""
+"""Tests the two writes with which a node leaves an old format, and rare spellings. The recorded files have neither."""
 
 import errno
 import io

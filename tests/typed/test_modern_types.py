@@ -188,7 +188,7 @@ def test_a_state_machine_names_classes_in_its_head(head: str) -> None:
     run(module(text)["M"](), "self.rows[1] = Order('tea')")
 
 
-def test_an_unusable_default_is_no_obstacle() -> None:
+def test_an_unusable_default_is_not_refused() -> None:
     cls, value = store("Lazy[int]", "Lazy(1)", more="@dataclass\nclass Lazy[T = Callable[[], int]]:\n    content: T")
     assert cls().put(value) == value
 
@@ -254,7 +254,7 @@ def test_these_annotations_are_understood(hint: str) -> None:
     assert cls().put(value) == value
 
 
-def test_an_unknown_annotation_of_an_exception_is_no_obstacle() -> None:
+def test_an_unknown_annotation_of_an_exception_is_not_refused() -> None:
     classes = "class Why: ...\nclass Oops(Exception):\n    code: ClassVar[int] = 1\n    why: Why"
     names = module(machine_text(classes, "@paxos.command(raises=Oops)\n    def fail(self) -> None: ..."))
     assert paxos.typed.declarations.rules_of(names["M"]).results.by_name["Why"] is names["Why"]

@@ -258,9 +258,8 @@ class Report(Message, frozen=True):
     applied: Annotated[int, Meta(ge=-1)]  # the last applied instance of the first group
     #: By kind: the lowest and the highest known version.
     spans: Annotated[dict[Text, tuple[U64, U64]], Meta(max_length=1 << 16)]
-    founders_format: U32 = (
-        0  # a format that all nodes knew when they bootstrapped the cluster; 0: the sender knows of none
-    )
+    #: A format that all nodes knew when they bootstrapped the cluster. 0: the sender knows of none.
+    bootstrap_format: U32 = 0
 
 
 class AskReport(Report, frozen=True):

@@ -2,7 +2,7 @@
 
 Every cluster begins with the format ``OLDEST_FORMAT``. ``upgrade()`` raises the format with a chosen record, but only after each
 member has said that it knows the new format (rule 38). A node writes nothing in a newer format than that of its cluster. So
-each node can go back to the older release until the format is raised. A cluster whose founders all knew a newer format has
+each node can go back to the older release until the format is raised. A cluster whose first members knew a newer format has
 nothing to go back to. It raises the format by itself, as soon as a call needs that.
 """
 

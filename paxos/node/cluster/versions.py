@@ -14,8 +14,8 @@ Raise lifts a version only as far as the entries of all members allow: see :mod:
 have gone back to an older release since its last entry. So the format is raised only after each member has confirmed it in a
 fresh *report*, which is a message outside the log. A learner gets its vote only if its entry covers the versions in force.
 
-The *founders* of a cluster are the nodes that have bootstrapped it. If they all knew a format, no node needs a way back to an
-older one. So a call that needs this format raises it. Each founder remembers the format in the name of an empty file.
+If all nodes that bootstrapped a cluster knew a format, no node needs a way back to an older one. So a call that needs this
+format raises it. Each of these first members remembers the format in the name of an empty file.
 
 Each other group learns of a new version through the timestamps in its own log: see :mod:`paxos.node.cluster.timestamps`. Typed
 kinds have recorded schemas in place of versions: see :mod:`paxos.node.cluster.known_schemas`. ``Versions`` owns both parts.
@@ -63,8 +63,8 @@ MAX_WAIT_NS: Final = 5 * 10**9
 OVERDUE_NS: Final = 3600 * 10**9
 #: For ``promote_only``: any learner may become a voter. With ``NO_NODE_ID``, none may.
 ANY_LEARNER_ID: Final = 0
-#: The beginning of the name of a file in ``checkpoints/``. The rest is the format that all founders knew.
-FOUNDED: Final = "founded-"
+#: The beginning of the name of a file in ``checkpoints/``. The rest is the format that all first members knew.
+BOOTSTRAP_FORMAT_FILE: Final = "founded-"
 
 
 class Versions:
@@ -100,9 +100,9 @@ class Versions:
         self._incarnation: str = self._engine.node.incarnation
         # Whether this process bootstraps the cluster, and no value was chosen since.
         self._is_new_cluster = not self.bootstrapped
-        self._founding: Task | None = None
-        found = (re.fullmatch(FOUNDED + "([0-9]{1,9})", name) for name in self._engine.files().names())
-        self._founders_format = max((int(match[1]) for match in found if match), default=0)
+        self._format_poll: Task | None = None
+        found = (re.fullmatch(BOOTSTRAP_FORMAT_FILE + "([0-9]{1,9})", name) for name in self._engine.files().names())
+        self._bootstrap_format = max((int(match[1]) for match in found if match), default=0)
         self._catch_up_target: int | None = None  # after this many instances, the node has caught up
         self.classes = KnownSchemas(first, running, tasks, kinds, on_loopback=on_loopback)
         self._last_state: object = None  # if this changes, all groups need an update
@@ -182,8 +182,8 @@ class Versions:
         if not self.bootstrapped and first.members.now.members and self._engine.node.bootstrapped():
             self.bootstrapped = True
             self._update(first)
-            if self._kinds.versions and self._is_founder():  # only named groups need a newer format
-                self._founding = self._tasks.start(self._note_founders_format())
+            if self._kinds.versions and self._is_first_member():  # only named groups need a newer format
+                self._format_poll = self._tasks.start(self._note_bootstrap_format())
         if self._catch_up_target is None and first.leadership.settled:
             reported_chosen, _, _ = self._engine.backlog()
             self._catch_up_target = max(self._engine.chosen(), reported_chosen)
@@ -197,21 +197,21 @@ class Versions:
             self.starting = False
             self._update(first)
 
-    def _is_founder(self) -> bool:
+    def _is_first_member(self) -> bool:
         """Whether this node is among the first members of the cluster, and these have not changed."""
         return self._first.members.present().version == 0 and (self._first.node_id, self._incarnation) in self.members()
 
-    async def _note_founders_format(self) -> None:
-        """Asks the other founders for their formats. If that fails, the cluster needs ``upgrade()`` like an old one."""
+    async def _note_bootstrap_format(self) -> None:
+        """Asks the other first members for their formats. If that fails, the cluster needs ``upgrade()`` like an old one."""
         others = {node for node, _ in self.members()} - {self._first.node_id}
         if not await self._poll(lambda: others <= self._reports.keys(), self._tasks.now() + MAX_WAIT_NS, ask=True):
             return
         known = min([self._first.agreed.newest_format, *(self._reports[node].format for node in others)])
         if known > self._first.agreed.format:
-            self._founders_format, files = known, self._engine.files()
+            self._bootstrap_format, files = known, self._engine.files()
 
             def write() -> None:
-                files.create(f"{FOUNDED}{known}").close()
+                files.create(f"{BOOTSTRAP_FORMAT_FILE}{known}").close()
                 files.sync_directory()
 
             if (error := await self._tasks.submit(write).error()) is not None:
@@ -247,7 +247,7 @@ class Versions:
             # A new cluster has no old state, so it begins with the newest rules.
             status = self._engine.status()
             log_is_empty = status.commits == 0 and status.first_instance == 0
-            self._is_new_cluster = log_is_empty and self._is_founder()
+            self._is_new_cluster = log_is_empty and self._is_first_member()
             if self._is_new_cluster:
                 return self.known[FIRST][1]
         return self._first.agreed.versions.version_of(kind)
@@ -411,11 +411,11 @@ class Versions:
         if agreed.format >= needed:
             return True
         await catch_up(self._first, self._tasks, deadline)
-        await self._poll(lambda: self._founding is None or self._founding.done(), deadline)
+        await self._poll(lambda: self._format_poll is None or self._format_poll.done(), deadline)
         if agreed.format < needed:
             begun = self._tasks.now()
             await self._await_reports(lambda report: report.asked >= begun, deadline)
-            if max([self._founders_format, *(each.founders_format for each in self._reports.values())]) >= needed:
+            if max([self._bootstrap_format, *(each.bootstrap_format for each in self._reports.values())]) >= needed:
                 with contextlib.suppress(VersionRefused):  # a member is down, or runs an older release
                     await self._ask_for_format(needed, deadline)
                     await self._commit(Raise([], needed).encode(), deadline)
@@ -554,7 +554,7 @@ class Versions:
     def _send(self, node: int, message_type: type[Report], asked: int) -> None:
         first = self._first
         newest, applied = first.agreed.newest_format, first.applier.table_applied
-        first.peers.send(node, message_type(asked, newest, applied, self.known, self._founders_format))
+        first.peers.send(node, message_type(asked, newest, applied, self.known, self._bootstrap_format))
 
     def _receive(self, node: int, report: Report) -> None:
         if isinstance(report, AskReport):

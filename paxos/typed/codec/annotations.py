@@ -212,7 +212,7 @@ class Annotations:
         return self._of_class(class_of_values(cls), arguments, site)
 
     def _declare_default(self, variable: TypeVar, site: AnnotationSite) -> None:
-        """Lets a bare ``Box`` name the classes that ``Box[Order]`` would. An unusable default is no obstacle to ``Box[int]``."""
+        """Lets a bare ``Box`` name the classes that ``Box[Order]`` would. ``Box[int]`` works even with an unusable default."""
         if variable.has_default() and (variable, *site.use) not in self._named:
             self._named[variable, *site.use] = Shape("Any")
             with contextlib.suppress(TypeError):

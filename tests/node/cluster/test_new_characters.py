@@ -71,7 +71,7 @@ def test_an_upgraded_cluster_takes_new_characters_only_after_its_upgrade(monkeyp
         sim.run(story())
 
 
-def test_a_cluster_with_an_old_founder_keeps_its_way_back() -> None:
+def test_a_cluster_with_an_old_first_member_keeps_its_way_back() -> None:
     async def story() -> None:
         await sim.sleep(1)
         await (await sim.deploy(3)).wait_ready(30)
