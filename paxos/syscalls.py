@@ -23,6 +23,7 @@ DATA_SYNC: Final = "F_FULLFSYNC" if sys.platform == "darwin" else "fdatasync"
 #: The maximum length of a Unix socket path, in bytes.
 SOCKET_PATH_BYTES: Final = 107 if sys.platform == "linux" else 103
 _MONOTONIC_CLOCK: Final = getattr(time, "CLOCK_UPTIME_RAW", time.CLOCK_MONOTONIC)  # macOS uses the first
+_BOOT_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC_RAW)  # macOS uses the second
 
 _TIME_ERROR_CODE: Final = 5  # the result of adjtimex() if the clock is not synchronized
 
@@ -136,6 +137,11 @@ def wall_clock() -> int:
 def monotonic() -> float:
     """Like ``time.monotonic``. With freezegun, that function gives some threads the frozen time and others the real one."""
     return time.clock_gettime(_MONOTONIC_CLOCK)
+
+
+def boottime() -> float:
+    """Like :func:`monotonic`, but it also counts the time in which the machine was suspended. Leases need that."""
+    return time.clock_gettime(_BOOT_CLOCK)
 
 
 def process_start() -> int:

@@ -9,7 +9,7 @@ from typing import Any, overload
 from paxos import ConfigError, Context, Group, Leader, NodeClosed, PaxosError, Refused, SyncGroup
 from paxos.machine.inspection import signature_of
 from paxos.recipes.handle import AnyGroup
-from paxos.recipes.loop_or_thread import finish, runner_for
+from paxos.recipes.loop_or_thread import WATCH_SECONDS, finish, runner_for
 
 
 @overload
@@ -177,6 +177,6 @@ class _Term:
     async def _watch(self) -> None:
         """Stops the job in time, even if a confirmation hangs."""
         while (left := self._until - self._runner.now()) > 0:
-            if await self._over.wait_for(left):
+            if await self._over.wait_for(min(left, WATCH_SECONDS)):
                 return
         self._stop()

@@ -54,7 +54,7 @@ from paxos.recipes.handle import (
     is_number,
     renewal_timeout,
 )
-from paxos.recipes.loop_or_thread import finish, runner_for
+from paxos.recipes.loop_or_thread import WATCH_SECONDS, clock_of_loop, finish, runner_for
 
 Name = Annotated[str, msgspec.Meta(max_length=1000)]
 ClaimId = Annotated[bytes, msgspec.Meta(max_length=32)]
@@ -398,7 +398,7 @@ class _Claim(Handle):
         self._ended = self._runner.flag()
         self._lost = False
         self._process = os.getpid()
-        self._now = asyncio.get_running_loop().time if isinstance(terms.group, Group) else self._runner.now
+        self._now = clock_of_loop() if isinstance(terms.group, Group) else self._runner.now
         self.user = user
         #: Identifies the stack frame that contains the ``with`` block, if that frame is known.
         self.frame_key: object = None
@@ -413,6 +413,9 @@ class _Claim(Handle):
         if self._now() >= self.sure or self._process != os.getpid():
             self._lost = True
         return not (self._lost or self._ended.is_set())
+
+    def seconds_until_check(self) -> float:
+        return min(self.sure - self._now(), WATCH_SECONDS)
 
     def on_loss(self, call: Callable[[], None] | None) -> None:
         """Sets the callback that runs if a renewal shows that the lock was lost before the time ``sure``. None clears it."""
@@ -728,13 +731,13 @@ class _Guard:
         self._claim, self._task = claim, task
         self._earlier = task.cancelling()
         self._cancelled = False
-        self._timer = task.get_loop().call_at(claim.sure, self._check)
+        self._timer = task.get_loop().call_later(claim.seconds_until_check(), self._check)
         claim.on_loss(self._check)
 
     def _check(self) -> None:
         self._timer.cancel()
         if self._claim.holds():
-            self._timer = self._task.get_loop().call_at(self._claim.sure, self._check)
+            self._timer = self._task.get_loop().call_later(self._claim.seconds_until_check(), self._check)
         elif not self._cancelled and self._claim.user is self._task:
             self._cancelled = self._task.cancel()
 

@@ -17,8 +17,10 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Final, Protocol, cast
 
 from paxos import Group, SyncGroup
-from paxos.syscalls import monotonic, process_name
+from paxos.syscalls import boottime, process_name
 
+#: Timers stand still while the machine is suspended. So whoever waits for the end of a lease reads the clock this often.
+WATCH_SECONDS: Final = 0.25
 _tasks: Final[set[asyncio.Task[None]]] = set()  # an event loop refers to its tasks only weakly
 
 
@@ -36,7 +38,7 @@ class Runner(Protocol):
     """The event loop or the threads of a caller."""
 
     def now(self) -> float:
-        """Returns the time of a monotonic clock, in seconds."""
+        """Returns the time of a monotonic clock, in seconds. It keeps running while the machine is suspended."""
 
     async def result(self, called: Any) -> Any:
         """Resolves the return value of a group's or subscription's method: awaits it with asyncio, or else returns it as is."""
@@ -61,9 +63,15 @@ class _LoopFlag(asyncio.Event):
         return self.is_set()
 
 
+def clock_of_loop() -> Callable[[], float]:
+    """Returns :meth:`Runner.now` of the running event loop, as a function that any thread may call."""
+    loop = asyncio.get_running_loop()
+    return loop.time if hasattr(loop, "random_bytes") else boottime
+
+
 class _InLoop:
     def now(self) -> float:
-        return asyncio.get_running_loop().time()
+        return clock_of_loop()()
 
     async def result(self, called: Any) -> Any:
         return await called
@@ -106,7 +114,7 @@ class _ThreadFlag:
 
 class _OnThreads:
     def now(self) -> float:
-        return monotonic()
+        return boottime()
 
     async def result(self, called: Any) -> Any:
         return called
