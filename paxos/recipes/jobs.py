@@ -32,6 +32,10 @@ ANSWER_SECONDS: Final = 0.2
 MOST_WAKES: Final = 32
 #: Seconds after which a ticket expires. A live worker then asks again, so only dead workers drop off the wait list.
 TICKET_SECONDS: Final = 3600.0
+#: A nack with this delay puts its job before the untried ones at once. Without any delay, the job goes behind them.
+AT_ONCE: Final = 1e-9
+#: After so many attempts, a job that comes back goes behind the others. Jobs that always fail would otherwise starve them.
+PREFERRED_ATTEMPTS: Final = 10
 #: The maximum length of the error text that a job stores, in characters.
 LONGEST_ERROR_CHARS: Final = 1000
 #: A list of dead letters stops once its items exceed this many bytes.
@@ -112,10 +116,10 @@ class _JobQueue:
     calls: int = 1  # how many waiting workers the last round has woken
     places: int = 0
 
-    def next_place(self) -> int:
-        """Returns a place behind all others. Its negative is before all others."""
+    def next_place(self, *, first: bool = False) -> int:
+        """Returns a place behind all others. With ``first``, it is only behind the others that were ``first``."""
         self.places += 1
-        return self.places
+        return self.places - (1 << 62) if first else self.places
 
 
 def _timer_of(id_: int) -> _Timer:
@@ -185,7 +189,7 @@ class JobMachine[T = Any](Recipe):
 
     @command
     def void_ticket(self, name: Name, ticket: Ticket, unsure: bool) -> None:
-        """Withdraws a request. Its job returns to the front of the queue, and the attempt does not count.
+        """Withdraws a request. Its job goes before the untried ones, and the attempt does not count.
 
         ``unsure`` says that a ``take_job`` with this ticket may still be in flight. That command then does nothing.
         """
@@ -299,11 +303,11 @@ class JobMachine[T = Any](Recipe):
         """Makes a job ready after ``delay`` seconds. The job is new, or it was detached."""
         job = self._jobs[id_]
         queue = self._job_queue(name := job.queue)
-        if delay > 0:
+        if delay > AT_ONCE:
             queue.delayed += 1
             self._plan_job_timer(_timer_of(id_), self.paxos.steady + delay)
             return
-        job.place = -queue.next_place() if first else queue.next_place()
+        job.place = queue.next_place(first=first)
         self._ready_jobs[name, job.place] = id_
         queue.ready += 1
         if queue.ready == 1:
@@ -344,7 +348,7 @@ class JobMachine[T = Any](Recipe):
             self._dead_jobs[job.queue, job.place] = id_
             queue.dead += 1
         else:
-            self._offer(id_, delay)
+            self._offer(id_, delay, first=delay > 0 and job.attempts < PREFERRED_ATTEMPTS)
 
     # -- the wait list
 
@@ -406,7 +410,6 @@ class JobMachine[T = Any](Recipe):
                     self.emit(CALLS + key, JobReady())
                 self._plan_job_timer(timer, None)
             elif self._jobs[id_ := int(key)].ticket is not None:
-                self._fail(id_, 0, "the worker has not answered in time")
+                self._fail(id_, AT_ONCE, "the worker has not answered in time")
             else:
-                self._detach(id_)
-                self._offer(id_, 0)
+                self._offer(id_, 0, first=0 < self._detach(id_).attempts < PREFERRED_ATTEMPTS)

@@ -27,7 +27,7 @@ from paxos import (
     VersionRefused,
 )
 from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, Handle, renewal_timeout
-from paxos.recipes.jobs import CALLS, LONGEST_ERROR_CHARS, Counts, DeadLetter, Job, JobMachine
+from paxos.recipes.jobs import AT_ONCE, CALLS, LONGEST_ERROR_CHARS, Counts, DeadLetter, Job, JobMachine
 from paxos.recipes.loop_or_thread import Flag, blocking
 
 logger: Final = logging.getLogger("paxos")
@@ -124,7 +124,7 @@ class Worker(Jobs):
         """Returns the next job, or None if there is none for ``seconds``."""
         until, unreadable = self._runner.now() + seconds, set()
         while True:
-            with contextlib.suppress(ResultNotKept):  # retry: the job is back at the front of the queue
+            with contextlib.suppress(ResultNotKept):  # retry: the job is back in the queue, before the untried ones
                 job = await self._take(self._runner.new_id().hex(), until, seconds > 0)
                 if not isinstance(job, int):  # an int is the id of an unreadable job
                     return job
@@ -161,7 +161,7 @@ class Worker(Jobs):
 
     async def give_back(self, tickets: Sequence[str], *, unsure: bool) -> None:
         """Withdraws requests for jobs; see :meth:`JobMachine.void_ticket`."""
-        await self._clean_up(*[self._machine_class.void_ticket(self._name, each, unsure) for each in reversed(tickets)])
+        await self._clean_up(*[self._machine_class.void_ticket(self._name, each, unsure) for each in tickets])
 
     def _request(self, ticket: str, wait: bool) -> Command[Job[Any] | str | None]:
         return self._machine_class.take_job(self._name, ticket, self.rules.visibility, self.rules.attempts, wait)
@@ -309,7 +309,7 @@ class Worker(Jobs):
         elif (ended := _renewed.pop(job.ticket, None)) is not None:
             ended.set()
             # Stopping a worker does not mean that the job is bad, so the next worker need not wait.
-            delay = 0 if stopped else self.rules.pause_after(job.attempt)
+            delay = AT_ONCE if stopped else self.rules.pause_after(job.attempt)
             nack = self._machine_class.nack_job(job.ticket, delay, _short(_described(error)))
             if not isinstance(error, GeneratorExit):
                 await self._clean_up(nack)

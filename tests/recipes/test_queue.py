@@ -56,6 +56,7 @@ class Modelled:
     attempts: int = 0
     ticket: str = ""
     last: bool = False
+    first: bool = False
 
 
 class Model:
@@ -67,14 +68,15 @@ class Model:
         self.now = 0.0
 
     def having(self, queue: str, state: str) -> list[int]:
-        return [id_ for id_, job in self.jobs.items() if (job.queue, job.state) == (queue, state)]
+        found = [id_ for id_, job in self.jobs.items() if (job.queue, job.state) == (queue, state)]
+        return sorted(found, key=lambda id_: not self.jobs[id_].first)
 
     def held_by(self, name: str) -> int | None:
         return next((id_ for id_, job in self.jobs.items() if job.state == "taken" and job.ticket == name), None)
 
     def move(self, id_: int, state: str, seconds: float = math.inf) -> Modelled:
         job = self.jobs[id_] = self.jobs.pop(id_)
-        job.state, job.due = state, self.now + seconds
+        job.state, job.due, job.first = state, self.now + seconds, False
         return job
 
     def offer(self, id_: int, delay: float) -> Modelled:
@@ -87,7 +89,8 @@ class Model:
         self.now += seconds
         self.void = {name: until for name, until in self.void.items() if until > self.now}
         for _, id_ in sorted((job.due, id_) for id_, job in self.jobs.items() if job.due <= self.now):
-            (self.fail if self.jobs[id_].state == "taken" else self.offer)(id_, 0)
+            job = (self.fail if self.jobs[id_].state == "taken" else self.offer)(id_, 0)
+            job.first = job.state == "ready" and job.attempts > 0
 
 
 KINDS = ["put"] * 3 + ["take"] * 4 + ["void", "extend", "nack", "delete", "retry", "time", "time", "restore"]
@@ -124,7 +127,7 @@ def test_the_state_machine_follows_a_model(steps: list[tuple[str, str, int, int,
             model.void |= {name: model.now + TICKET_SECONDS} if unsure else {}
             if held is not None:
                 model.offer(held, 0).attempts -= 1
-                model.jobs = {held: model.jobs[held]} | model.jobs
+                model.jobs[held].first = True
         elif kind == "extend":
             assert machine.extend_job(name, seconds + 1) == bool(held and model.move(held, "taken", seconds + 1))
         elif kind == "nack":
