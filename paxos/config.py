@@ -1,5 +1,6 @@
 """The options of a node, and the addresses of a cluster."""
 
+import errno
 import inspect
 import ipaddress
 import os
@@ -13,6 +14,8 @@ from paxos.alarm import Alarm
 from paxos.errors import ConfigError
 from paxos.logger import logger
 
+#: How many connections may wait until they are accepted, as during a long write to the log. net.core.somaxconn may lower it.
+BACKLOG_CONNECTIONS: Final = 4096
 MAX_MEMBERS = 31
 MAX_ID = (1 << 32) - 2  # the largest node id
 #: An upper bound that is larger than any instance number.
@@ -570,6 +573,53 @@ def reachable_from(host: str) -> Literal["nowhere", "this machine", "anywhere"]:
     return "nowhere" if ip.is_unspecified else "this machine" if ip.is_loopback else "anywhere"
 
 
+def own_addresses(host: str, port: int) -> list[tuple[socket.AddressFamily, Any]]:
+    """Returns the families and socket addresses that a port tries in turn. On a system without IPv6, ``::`` means ``0.0.0.0``."""
+    found = [(each[0], each[4]) for each in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
+    return [*found, (socket.AF_INET, ("0.0.0.0", port))] if found[0][1][0] == "::" else found
+
+
+def only_loopback(option: str, host: str, listening: str) -> str | None:
+    """Returns a warning if a name that is meant for other machines has resolved to loopback, as on Debian and Ubuntu."""
+    if reachable_from(host) != "anywhere" or reachable_from(listening) != "this machine":
+        return None
+    return (
+        f"{option}: {host} resolves to {listening} here, so other machines cannot connect. Name an IP address of this "
+        "machine, or [::] for all of them"
+    )
+
+
+def listening_socket(host: str, port: int, option: str | None) -> socket.socket:
+    """Opens each TCP port of a node. ``::`` takes IPv6 and IPv4. Raises OSError. Without ``option``, it logs no warning."""
+    errors = []
+    for family, address in own_addresses(host, port):
+        both = family == socket.AF_INET6 and socket.has_dualstack_ipv6()
+        try:
+            sock = socket.create_server(address, family=family, backlog=BACKLOG_CONNECTIONS, dualstack_ipv6=both)
+        except OSError as error:
+            if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):  # this machine may have only one family
+                raise
+            errors.append(error)
+            continue
+        if option is not None and (warning := only_loopback(option, host, address[0])):
+            logger.warning("%s", warning)
+        return sock
+    raise errors[0]
+
+
+def listen(address: tuple[str, int], option: str, *, warn: bool = True) -> socket.socket:
+    """Like :func:`listening_socket`, but raises a ConfigError that says how to correct ``option``."""
+    try:
+        return listening_socket(*address, option if warn else None)
+    except (OSError, ValueError) as error:
+        why = {
+            errno.EADDRINUSE: "the port is in use. Stop the process that has it, or give another port in",
+            errno.EADDRNOTAVAIL: "this machine has no such address. Give one of its own in",
+            errno.EACCES: "this user may not use the port. Give one above 1023 in",
+        }.get(getattr(error, "errno", 0), f"{getattr(error, 'strerror', None) or error}. Correct the address in")
+        raise ConfigError(f"this node cannot listen on {address_text(*address)}: {why} {option}") from error
+
+
 def all_loopback(cluster: Mapping[int, str], bind: str | None) -> bool:
     """Returns the default of the option ``auto_init``."""
     return all(reachable_from(parse_address(at)[0]) == "this machine" for at in (*cluster.values(), bind) if at)
@@ -599,7 +649,12 @@ def doubts(node_id: int, book: Mapping[int, tuple[str, int]], listening: str, bo
     if set(far) - {node_id} and reach[node_id] == "anywhere" and reachable_from(listening) == "this machine":
         warnings.append(
             f"this node listens only on {listening}, so other machines cannot connect to it. To listen on all addresses, "
-            f"use bind=0.0.0.0:{book[node_id][1]}"
+            f"use bind=[::]:{book[node_id][1]}"
+        )
+    if listening == "0.0.0.0" and node_id in far and _has_only_ipv6(*book[node_id]):
+        warnings.append(
+            f"this node listens only on IPv4, but {book[node_id][0]} has only IPv6, so nobody can connect to it. Write [::] in "
+            "place of 0.0.0.0, for all its ports"
         )
     if bootstrapped or not far:  # a cluster on one machine is a test
         return warnings
@@ -614,6 +669,13 @@ def doubts(node_id: int, book: Mapping[int, tuple[str, int]], listening: str, bo
             f"cluster of {len(book) - 1}. Use three or five nodes"
         )
     return warnings
+
+
+def _has_only_ipv6(host: str, port: int) -> bool:
+    try:
+        return all(family == socket.AF_INET6 for family, _ in own_addresses(host, port))
+    except socket.gaierror:  # the name of a new container often does not resolve at first
+        return False
 
 
 def unprotected(book: Mapping[int, tuple[str, int]], bind: str | None, options: Options) -> str | None:

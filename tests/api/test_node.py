@@ -306,7 +306,7 @@ def test_a_cancelled_proposal_is_still_applied(tmp_path: Path) -> None:
     ("change", "message"),
     [
         ({"node_id": 9}, "node_id=9 is not in cluster="),
-        ({"cluster": {1: "192.0.2.1:7001"}, "insecure": True}, "This machine has no such address"),
+        ({"cluster": {1: "192.0.2.1:7001"}, "insecure": True}, "machine has no such address"),
         ({"window": 4}, r"write tuning=paxos.Tuning\(window="),
         ({"acl_file": "users"}, r"write access=paxos.Access\(acl_file="),
         ({"windows": 1}, "unknown option 'windows'"),
