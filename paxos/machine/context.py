@@ -34,7 +34,7 @@ class Context:
 
     instance: int
     """The number of the present instance; -1 before the first one. Several values may share an instance, and a number may recur
-    in a later epoch. So use :meth:`next_number` for ids. In ``restore`` it is the last instance of the snapshot.
+    in a later epoch. So it is no id. In ``restore`` it is the last instance of the snapshot.
     In a command it raises AttributeError, because the instance is not known yet."""
     now: float
     """The agreed time, in seconds since 1970. It follows the wall clocks of a majority, so it can jump forward. Use it for
@@ -85,10 +85,10 @@ class Context:
         return b"%d %d" % (self.epoch, self.instance)
 
     def next_number(self, last: int) -> int:
-        """Returns the number after ``last``, for a fencing token, an id or a cursor. Store the result as the next ``last``.
+        """Returns the number after ``last``, for a fencing token. Store the result as the next ``last``.
 
         In a new epoch, the result jumps above all numbers of earlier epochs, including those lost in a restore. It fits
-        a signed 64-bit integer.
+        a signed 64-bit integer, but not a number of JavaScript, so send it as text. For an id, take :meth:`uuid4`.
         """
         return max(last, self.epoch << COUNTER_BITS) + 1
 
@@ -141,7 +141,7 @@ class _OfCommands(Context):
     @property
     def instance(self) -> int:
         raise AttributeError(
-            "a command runs before its instance is known, so it has no self.paxos.instance. For a number that rises, write "
+            "a command runs before its instance is known, so it has no self.paxos.instance. For a fencing token, write "
             "`self.last = self.paxos.next_number(self.last)`"
         )
 

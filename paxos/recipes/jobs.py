@@ -54,7 +54,7 @@ class Job[T = Any]:
     """One attempt of a worker at an item."""
 
     id: int
-    """The number of the item. It is never used again, not even after a restore."""
+    """The number of the item. It is never used again, not even after a restore. It needs 63 bits: in JSON, send it as text."""
     item: T
     attempt: int
     """The number of attempts at the item, including this one."""
