@@ -18,7 +18,7 @@ from typing import Annotated, Final, Literal, NamedTuple, cast
 
 from msgspec import Meta, Struct
 
-from paxos.errors import WHY_LITTLE_SPACE, error_repr
+from paxos.errors import WHY_LITTLE_SPACE, error_repr, printable
 from paxos.logger import logger
 
 #: The kinds of alarms. ``HELP`` explains each.
@@ -246,12 +246,8 @@ def _handles_signal(frame: FrameType) -> bool:
 
 
 def text_of_peer(data: bytes) -> str:
-    """Decodes a text that another node has sent. All such texts pass through this function.
-
-    Replaces control characters, because they could forge lines of the log, or change the terminal that shows them.
-    """
-    text = data.decode("utf-8", "replace")
-    return text if text.isprintable() else "".join([c if c.isprintable() else "?" for c in text])
+    """Decodes a text from another node, and escapes its control characters. All such texts pass through this function."""
+    return printable(data.decode("utf-8", "replace"))
 
 
 @dataclass(frozen=True, slots=True)

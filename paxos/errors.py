@@ -362,9 +362,29 @@ def group_title(name: str) -> str:
     return f"group {name!r}" if name else "the main state machine"
 
 
+def printable(line: str) -> str:
+    """Escapes the control characters of a text. They could forge lines of the log, or command the terminal that shows it."""
+    return line if line.isprintable() else "".join([each if each.isprintable() else repr(each)[1:-1] for each in line])
+
+
+def shell_command(command: str, *operands: object, **options: object) -> str:
+    """Returns a command line for advice, in which each value stays one word. It leaves out an option that is None.
+
+    >>> shell_command("paxos admin drop", "acme #2")
+    "paxos admin drop 'acme #2'"
+    """
+    plain = [*map(str, operands)]
+    named = [
+        f"--{name.replace('_', '-')} {shlex.quote(str(value))}" for name, value in options.items() if value is not None
+    ]
+    if any(each.startswith("-") for each in plain):
+        return " ".join([command, *named, "--", *map(shlex.quote, plain)])
+    return " ".join([command, *map(shlex.quote, plain), *named])
+
+
 def how_to_name(group: str) -> tuple[str, str]:
     """Returns two ways to refer to a group in advice: the command-line option, and the Python expression."""
-    return (f" --group {shlex.quote(group)}", f"node.group({group!r})") if group else ("", "node")
+    return (shell_command("", group=group), f"node.group({group!r})") if group else ("", "node")
 
 
 def kind_title(kind: str) -> str:

@@ -8,9 +8,9 @@ import click
 
 from paxos import ConfigError, UnusedData
 from paxos.cli.inspect_sources import node_options
-from paxos.cli.output import columns, printable
+from paxos.cli.output import columns
 from paxos.cli.target import Operator, Target
-from paxos.errors import DirectoryInUse, group_title, listed
+from paxos.errors import DirectoryInUse, group_title, listed, printable
 from paxos.offline.drop_data import count_data, order_drops
 from paxos.offline.stopped_node import StoppedNode
 

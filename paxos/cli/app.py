@@ -83,7 +83,7 @@ def run(arguments: Sequence[str] | None, command: click.Command = cli) -> int:
     except (PaxosError, OSError) as error:
         # Keep the line breaks of these errors: they may show code to copy, or a list of invalid lines.
         has_lines = isinstance(error, ConfigError | SchemaDiffers) or isinstance(error.__cause__, VersionRefused)
-        text = str(error) if has_lines else " ".join(str(error).split())
+        text = str(error) if has_lines else re.sub(r"\s*\n\s*", " ", str(error).strip())  # spaces may be in a name
         for line in f"paxos: {text or type(error).__name__}".split("\n"):
             complain(line)
         return 1

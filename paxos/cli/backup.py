@@ -18,7 +18,7 @@ from paxos.cli.files import advise_on_zones, exit_on_sigterm, refusing, showing_
 from paxos.cli.inspect_sources import cluster_id_option, running_cluster
 from paxos.cli.params import Commands, json_option, parse_cluster, parsed
 from paxos.cli.target import Target, at_option
-from paxos.errors import group_title
+from paxos.errors import group_title, shell_command
 from paxos.offline import restore, save_backup
 from paxos.offline.moments import Moment, time_text
 
@@ -188,9 +188,12 @@ def restore_(
     if made.lost_groups:
         click.echo(f"LOST groups: {', '.join(map(repr, made.lost_groups))}", err=True)
     addresses = ",".join(f"{node}={address}" for node, address in cluster.items())
+    run = shell_command(
+        "paxos run", "copy.toml" if copy else "node.toml", node_id="ID", cluster=addresses, path="DIRECTORY"
+    )
     click.echo(
         "Move each directory to its machine. Never copy one twice. Then start your program on it, or:\n"
-        f"  paxos run {'copy' if copy else 'node'}.toml --node-id ID --cluster {addresses} --path DIRECTORY\n"
+        f"  {run}\n"
         "On several machines, the nodes need the setting secret or tls. No backup has their files: `paxos certs` makes new ones."
     )
     advise_on_zones(made.placed)

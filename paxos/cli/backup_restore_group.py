@@ -1,7 +1,6 @@
 """``paxos backup restore --as``: brings one group back under a new name, in the running cluster."""
 
 import json
-import shlex
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import redirect_stdout
@@ -18,7 +17,7 @@ from paxos.cli.files import showing_progress
 from paxos.cli.inspect_sources import advising_on_code, group_before
 from paxos.cli.params import before_option, parse_nodes, parsed
 from paxos.cli.target import Target, at_option
-from paxos.errors import group_title
+from paxos.errors import group_title, shell_command
 from paxos.offline.backups.archive_catalog import is_archive
 from paxos.offline.backups.restore_group import restore_group
 from paxos.offline.moments import Moment
@@ -79,6 +78,6 @@ def bring_back(
         click.echo(json.dumps(asdict(made)))
         return
     click.echo(f"The group {new_name!r} has the state of {group_title(group)} before instance {made.instances}.")
-    click.echo(f"Its timers, outbox and queues wait for: paxos admin resume --group {shlex.quote(new_name)}")
+    click.echo(f"Its timers, outbox and queues wait for: {shell_command('paxos admin resume', group=new_name)}")
     if made.warning:
         click.echo(f"warning: {made.warning}", err=True)

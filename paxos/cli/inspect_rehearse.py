@@ -23,9 +23,8 @@ from paxos.cli.app_option import app_option, revision_option
 from paxos.cli.config_option import app_of, options_to_repeat, revision_of, settings
 from paxos.cli.files import refusing, showing_progress
 from paxos.cli.inspect_sources import ExcerptRequest, group_at, node_options
-from paxos.cli.output import printable
 from paxos.cli.params import json_option
-from paxos.errors import group_title, kind_title, listed
+from paxos.errors import group_title, kind_title, listed, printable
 from paxos.offline.backups.backup_reader import groups_in_backup
 from paxos.offline.rehearsal import Rehearsal, drop_count_text, rehearse, rehearse_kind
 from paxos.offline.replay import GroupSource, StoredGroup, known_name, machines_of

@@ -3,7 +3,6 @@
 import asyncio
 import functools
 import json
-import shlex
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import asdict
@@ -18,7 +17,7 @@ from paxos.cli.output import columns, member_cells
 from paxos.cli.params import check_address, json_option, node_id, parse_nodes, parsed
 from paxos.cli.run_settings import REDIS
 from paxos.cli.target import Operator, Target, at_option
-from paxos.errors import listed
+from paxos.errors import listed, shell_command
 from paxos.group.members.placement import RebalancePlan, tolerated_losses
 
 #: Seconds between two polls for the reasons why a change is still pending.
@@ -113,15 +112,16 @@ def _advice(result: dict[str, Any], arguments: dict[str, Any]) -> list[str]:
     if new not in not_joined:
         return []
     context = click.get_current_context()
-    file = shlex.quote(str(context.meta["config"] or "node.toml"))
+    file = context.meta["config"] or "node.toml"
     cluster = {} if context.params["at"] else settings("cluster").cluster  # --at may name another cluster
     addresses = {member["node_id"]: member["address"] or cluster.get(member["node_id"]) for member in result["members"]}
     pairs = [f"{node}={address}" for node, address in addresses.items() if address]
     has_all_addresses = len(pairs) == len(result["members"])
     cluster_option = ",".join(pairs if has_all_addresses else ["LIST", *pairs])
     hint = "" if has_all_addresses else ". For LIST, give the cluster= of the other nodes"
+    run = shell_command("paxos run", file, node_id=new, cluster=cluster_option)
     return [
-        f"now start node {new}, with an empty directory: paxos run {file} --node-id {new} --cluster {cluster_option}{hint}",
+        f"now start node {new}, with an empty directory: {run}{hint}",
         "if the other nodes run your own program, run that instead, with the same id and cluster",
         f"if the other nodes have secret= or tls=, node {new} needs the same secret, or a certificate of its own",
         "a node with join= needs no list of the others, and may keep its directory from before a removal",

@@ -15,6 +15,8 @@ from contextlib import suppress
 from typing import Any, Final
 
 from paxos.cli.run_systemd import with_level
+from paxos.errors import printable
+from paxos.logger import indented
 
 #: Maximum number of queued messages. Further messages are dropped.
 _MOST_MESSAGES: Final = 10_000
@@ -33,7 +35,7 @@ class Output(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         """Logs a message."""
-        self._put(2, with_level(2, record.levelno, self.format(record)))
+        self._put(2, with_level(2, record.levelno, indented(self.format(record))))
 
     def say(self, line: str) -> None:
         """Writes a line to stdout."""
@@ -70,11 +72,6 @@ def _write(stream: int, line: str) -> None:
             select.select([], [stream], [])
         except OSError:  # the reader has gone, or the disk is full: the node continues without this message
             return
-
-
-def printable(line: str) -> str:
-    """Returns a line without control characters, which a terminal would interpret."""
-    return "".join(each if each.isprintable() else repr(each)[1:-1] for each in line)
 
 
 def complain(line: str) -> None:

@@ -19,7 +19,7 @@ from paxos.cli.group_classes import group_classes
 from paxos.cli.line_history import line_history, private_history
 from paxos.cli.shell_rows import text_of
 from paxos.cli.target import Target, at_option
-from paxos.errors import group_title
+from paxos.errors import group_title, printable
 
 _BANNER: Final = """\
 client: {group} at {address}
@@ -55,12 +55,17 @@ def _users_names(classes: Iterable[type]) -> dict[str, Any]:
     return {name: value for name, value in names.items() if not name.startswith("_")}
 
 
+def _printable_lines(report: Iterable[str]) -> str:
+    """The text of an exception may come from a row."""
+    return "\n".join(map(printable, "".join(report).rstrip().split("\n")))
+
+
 def _print_error() -> None:
     """Prints the present exception without the frames of the library, which would bury its message."""
     report = traceback.TracebackException(*sys.exc_info())
     hidden = os.path.dirname(os.path.dirname(__file__)) + os.sep, "paxos/", code.__file__  # Cython's paths are relative
     report.stack[:] = [frame for frame in report.stack if not frame.filename.startswith(hidden)]
-    report.print()
+    click.echo(_printable_lines(report.format()), err=True)
 
 
 class _Console(code.InteractiveConsole):
@@ -88,6 +93,9 @@ def _interact_with_ipython(names: dict[str, Any]) -> None:
         else:
             printer.text(text_of(value))
 
+    def show_error(shell: object, cls: type, error: BaseException, *_: object, **__: object) -> None:
+        click.echo(_printable_lines(traceback.format_exception_only(error)))
+
     try:
         history = str(private_history("shell_history.sqlite"))  # all users can read IPython's own file
     except OSError as error:
@@ -102,6 +110,7 @@ def _interact_with_ipython(names: dict[str, Any]) -> None:
             f"--HistoryManager.hist_file={history}",
         ]
     )
+    app.shell.set_custom_exc((Exception,), show_error)
     formatter = app.shell.display_formatter.formatters["text/plain"]
     for cls in paxos.Row, paxos.Command, paxos.Query, GeneratorType:
         formatter.for_type(cls, draw)

@@ -11,7 +11,7 @@ from rich.table import Column, Table
 from rich.text import Text
 
 from paxos import Command, Query, Row
-from paxos.cli.output import printable
+from paxos.errors import printable
 from paxos.offline.json_data import to_json
 
 #: Among several rows, a longer cell is cut.

@@ -11,6 +11,7 @@ import click
 from paxos.cli.app_option import load_name
 from paxos.cli.files import showing_progress
 from paxos.cli.params import parsed
+from paxos.errors import shell_command
 from paxos.testing.settings import Settings, current, parse_keep
 from paxos.testing.simulation import NothingChosen, Simulated, SimulationFailed
 
@@ -67,7 +68,7 @@ def command(
         raise click.UsageError(f"--trace {trace}: there is no folder {Path(trace).parent}")
 
     def again(seed: int, keep: str) -> str:
-        return f"paxos sim {name} --seed {seed} --keep {keep}"
+        return shell_command("paxos sim", name, seed=seed, keep=keep)
 
     context = contextvars.copy_context()
     try:

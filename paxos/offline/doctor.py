@@ -20,7 +20,7 @@ from typing import Final, Literal, NamedTuple
 from paxos.alarm import text_of_peer
 from paxos.api.node import Node
 from paxos.config import KEY, Options, Tuning, address_text, doubts, parse_address, parse_cluster, unprotected
-from paxos.errors import WHY_LITTLE_SPACE, ConfigError, PaxosError, StorageError
+from paxos.errors import WHY_LITTLE_SPACE, ConfigError, PaxosError, StorageError, shell_command
 from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.group.system.folders import SET_ASIDE
 from paxos.group.system.shared_folders import shared_folders
@@ -220,7 +220,9 @@ class Doctor:
         for path in dict.fromkeys([self._options.secret, *(Path(folder, KEY) for folder in folders)]):
             if isinstance(path, str | os.PathLike) and os.path.isfile(path) and os.stat(path).st_mode & stat.S_IROTH:
                 yield DoctorFinding(
-                    "certificates", "warning", f"the mode of {path} lets every user read it: chmod o-r {path}"
+                    "certificates",
+                    "warning",
+                    f"the mode of {path} lets every user read it: {shell_command('chmod o-r', path)}",
                 )
         of_nodes = None
         for who, id_, read in ports:

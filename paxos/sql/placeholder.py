@@ -2,13 +2,12 @@
 
 import contextlib
 import os
-import shlex
 import sqlite3
 import tempfile
 from pathlib import Path
 from typing import Final
 
-from paxos.errors import ConfigError
+from paxos.errors import ConfigError, shell_command
 from paxos.syscalls import sync_data
 
 #: This text is stored as a table name. So SQLite quotes it in its error, whatever the driver or language.
@@ -35,7 +34,7 @@ def refuse_real_file(path: str, group: str) -> None:
             raise ConfigError(f"{path} exists, and the database {group!r} would hide it. It is empty, so move it away")
         raise ConfigError(
             f"{path} exists, and the database {group!r} would hide it. Stop the programs that use the file, and copy its data "
-            f"with `paxos sql import {shlex.join([group, path])}`. Then move it away, with any -wal or -journal beside it"
+            f"with `{shell_command('paxos sql import', group, path)}`. Then move it away, with any -wal or -journal beside it"
         )
     for beside in (f"{path}-wal", f"{path}-journal"):
         if os.path.lexists(beside) and os.path.getsize(beside):

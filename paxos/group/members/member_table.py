@@ -28,7 +28,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from paxos.config import MAX_MEMBERS, address_text, member_id, parse_address, reachable_from
-from paxos.errors import WAS_REMOVED, ChangeRefused, ConfigError
+from paxos.errors import WAS_REMOVED, ChangeRefused, ConfigError, shell_command
 from paxos.machine.characters import is_printable
 
 #: The role of a member: see :class:`Member`.
@@ -502,7 +502,7 @@ def _join(table: MembershipTable, change: MembershipChange, situation: ClusterVi
     if was_removed:
         raise ChangeRefused(
             f"node {node} {WAS_REMOVED}, so it does not join by itself. To let it join again: "
-            f"paxos member add {node} {change.address}"
+            f"{shell_command('paxos member add', node, change.address)}"
         )
     if row is None:
         return _add(table, change, situation)

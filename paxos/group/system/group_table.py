@@ -25,7 +25,7 @@ from typing import Final, NamedTuple, Protocol
 import msgspec
 from msgspec.structs import replace
 
-from paxos.errors import ConfigError
+from paxos.errors import ConfigError, shell_command
 from paxos.group.members.member_table import VOTER, MemberRow, MembershipTable
 from paxos.group.members.placement import Placement
 from paxos.group.system import records as r
@@ -91,7 +91,7 @@ class GroupRow(msgspec.Struct, frozen=True):
     def taken(self) -> str:
         """Returns the error text for a restore that would reuse this group's name, or for a call during its restore."""
         if self.restoring:
-            return f"it is being restored. If that restore was broken off, use `paxos admin drop {self.name}`"
+            return f"it is being restored. If that restore was broken off, use `{shell_command('paxos admin drop', self.name)}`"
         return "it exists already, and a restore overwrites nothing. Choose another name"
 
     def is_on(self, *nodes: int) -> bool:

@@ -1,9 +1,9 @@
 """Helpers for the timers of both kinds of state machines. Each node runs those of bytes; only the leader runs typed ones."""
 
-import shlex
 from collections.abc import Mapping
 from typing import Final
 
+from paxos.errors import shell_command
 from paxos.group.system.records import TimerPauses
 from paxos.machine.statemachine import StateMachine
 
@@ -39,4 +39,4 @@ def awaits_resume(pauses: Mapping[int, TimerPauses]) -> bool:
 
 
 def how_to_resume(group: str) -> str:
-    return f"Deploy a correction, or remove the cause. Then run `paxos admin resume --group {shlex.quote(group)}`"
+    return f"Deploy a correction, or remove the cause. Then run `{shell_command('paxos admin resume', group=group)}`"

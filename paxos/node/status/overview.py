@@ -15,7 +15,6 @@ those of them whose answer is recent.
 """
 
 import functools
-import shlex
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 from typing import Final, Literal
@@ -24,7 +23,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from paxos.alarm import HELP, Help, Limit, kind_of
-from paxos.errors import IF_MAJORITY_LOST, NodeClosed, group_title, listed, no_cluster_advice
+from paxos.errors import IF_MAJORITY_LOST, NodeClosed, group_title, listed, no_cluster_advice, shell_command
 from paxos.group.calls.slow_calls import PARTS
 from paxos.group.members.group_members import ENOUGH_VOTERS, staying_voters
 from paxos.group.members.member_table import Member, node_names
@@ -245,7 +244,7 @@ def _paused_groups(rows: dict[int, GroupRow], facts: dict[int, Facts]) -> Iterat
         if len(names) > 10:
             titles += " and others"
         several = "--all" if "" in names else "--group NAME"  # resuming a restored copy would repeat side effects
-        option = several if len(names) > 1 else f"--group {shlex.quote(names[0])}"
+        option = several if len(names) > 1 else shell_command("", group=names[0]).lstrip()
         yield f"timers, outbox and queues are paused in {titles}. To allow them: paxos admin resume {option}"
 
 

@@ -31,6 +31,7 @@ from paxos.errors import (
     Refused,
     SchemaDiffers,
     group_title,
+    shell_command,
 )
 from paxos.group.checkpoints.checkpoint_store import CheckpointStore, Manifest
 from paxos.group.checkpoints.snapshot import Cut, Writing, has_checkpoints
@@ -261,5 +262,5 @@ class GroupRestore:
             error.add_note(f"The restore could not be taken back: {again}.")
         error.add_note(
             f"The group {self._name!r} may exist. If `paxos status` says that it is being restored, drop it with "
-            f"`paxos admin drop {self._name}`, and repeat the restore."
+            f"`{shell_command('paxos admin drop', self._name)}`, and repeat the restore."
         )

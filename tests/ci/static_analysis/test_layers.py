@@ -185,6 +185,7 @@ PAGE = "docs/internals/architecture.md"
 FOR_CLI = {
     *(f"paxos.{name}" for name in (*ON_TOP, "__version__", "errors", "config", "metrics", "offline", "testing")),
     "paxos.alarm",  # for the list in `paxos help`
+    "paxos.logger.indented",  # `paxos run` also writes the records of other loggers
     "paxos.syscalls",  # no other module may make these system calls
     "paxos.group.tasks.children",
     "paxos.group.tasks.garbage",  # only the command line owns its process
