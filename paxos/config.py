@@ -1,5 +1,6 @@
-"""The options of a node, and the addresses of a cluster."""
+"""The options of a node, the files that they name, and the addresses of a cluster."""
 
+import codecs
 import errno
 import inspect
 import ipaddress
@@ -8,6 +9,7 @@ import re
 import socket
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
+from pathlib import Path
 from typing import Any, Final, Literal, Self, TypedDict, Unpack
 
 from paxos.alarm import Alarm
@@ -28,11 +30,9 @@ CATCH_UP_SECONDS: Final = 30.0
 AUTHORITIES = "ca.crt"
 CERTIFICATE = "tls.crt"
 KEY = "tls.key"
-#: Matches PEM, several lines, a line of an ACL file, and at least 32 bytes in hexadecimal or base64.
-_CONTENT_OF_KEY_FILE: Final = re.compile(
-    r"""-----BEGIN|\n|^user .* [>#]|^[0-9a-fA-Fx\s'"]{64,}$"""
-    r"|^(?=.*[A-Z])(?=.*\d)((?!/)[A-Za-z0-9+/]{43,}|[A-Za-z0-9+/]{43,}=+|[A-Za-z0-9_=-]{43,})$"
-)
+_MOST_CREDENTIAL_BYTES: Final = 1 << 20
+#: Matches an empty path, a control character, white space, a byte order mark or a quote at an end, and the scheme of a URL.
+_STRAY: Final = re.compile(r"""^$|[\0-\x1f]|^[\s\ufeff'"]|\s$|^\w[\w+]*:/""")
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,20 +54,36 @@ class Bounds:
             )
 
 
-def _is_path(path: object) -> bool:
-    return isinstance(path, str | os.PathLike) and path != "" and "\0" not in str(path)
+def check_path(name: str, path: object) -> None:
+    """Raises ConfigError unless this is a path or None. The error omits the value, which may be a secret."""
+    text = os.fspath(path) if isinstance(path, os.PathLike) else path
+    if path is not None and not (isinstance(text, str) and (not _STRAY.search(text) or os.path.lexists(text))):
+        raise ConfigError(f"{name} must be a path: no URL, and no line break, quotes or white space around it")
 
 
-def _is_path_of_key(path: object) -> bool:
-    """Returns False for the content of a key or ACL file, too. The error about a missing file would show that content."""
-    return _is_path(path) and not _CONTENT_OF_KEY_FILE.search(str(path))
+def check_file(name: str, path: Any, hint: str = "Give the path of the file, not its text") -> None:
+    """Raises ConfigError if a credential's file is missing, and then hides the missing part: it may be the secret itself."""
+    check_path(name, path)
+    try:
+        if path is not None:
+            os.stat(path)
+    except OSError as error:
+        known = next(filter(os.path.lexists, (whole := Path(path).absolute(), *whole.parents)))
+        shown = whole if known == whole else known / "(not shown)"
+        raise ConfigError(f"{name} cannot be read: {shown}: {error.strerror}. {hint}") from None
 
 
-def path_of_key(name: str, path: Any) -> Any:
-    """Returns the path of a key, a certificate or a password, or None. Raises ConfigError, which does not quote the value."""
-    if path is not None and not _is_path_of_key(path):
-        raise ConfigError(f"{name} must be a path, such as /etc/paxos/NAME. Do not give the text that is in the file")
-    return path
+def read_credential(path: str | os.PathLike[str], name: str, flags: int = 0) -> bytes:
+    """Returns a file with secrets, without its byte order mark. Raises ConfigError. ``name`` is that of the setting."""
+    check_file(name, path)
+    try:
+        with open(path, "rb", opener=lambda file, usual: os.open(file, usual | flags)) as file:
+            data = file.read(_MOST_CREDENTIAL_BYTES + 1) or b""
+    except OSError as error:
+        raise ConfigError(f"{name} cannot be read: {path}: {error.strerror}. This user needs the file") from None
+    if len(data) > _MOST_CREDENTIAL_BYTES or data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        raise ConfigError(f"{name} {path} must be a text in UTF-8, with at most {_MOST_CREDENTIAL_BYTES} bytes")
+    return data.removeprefix(codecs.BOM_UTF8)
 
 
 def refuse_password(address: object) -> None:
@@ -192,7 +208,7 @@ class Access:
 
     def __post_init__(self) -> None:
         for option in fields(Access):
-            path_of_key(f"option access.{option.name}", getattr(self, option.name))
+            check_path(f"option access.{option.name}", getattr(self, option.name))
         if self.password_file is not None and self.acl_file is not None:
             raise ConfigError(
                 "give a password file or an ACL file, not both. This line of an ACL file replaces the password file: "
@@ -214,30 +230,23 @@ class ArchiveUrl:
     @classmethod
     def parse(cls, url: object) -> Self:
         """Parses the option, or raises ConfigError. Error messages omit the URL, because it may contain credentials."""
-        if not (isinstance(url, str | os.PathLike) and _is_path(url)):
+        if not isinstance(url, str | os.PathLike):
             raise ConfigError("option archive= must be a folder, or a URL such as s3://bucket/path")
         location, _, query = str(os.fspath(url)).partition("?")
         location = re.sub("^file://(?=/)", "", location)
         given = {name: value for name, _, value in [each.partition("=") for each in query.split("&") if each]}
         is_url = re.search(r"^\w+:/|://", location)
-        if (
-            not location
-            or (is_url and not re.fullmatch(r"(s3|gs|az)://[\w.-]+(/.*)?", location))
-            or given.keys() - {"days", "key", "credentials"}
-        ):
+        is_bucket = re.fullmatch(r"(s3|gs|az)://[\w.-]+(/.*)?", location)
+        if (is_url and not is_bucket) or given.keys() - {"days", "key", "credentials"}:
             raise ConfigError(
                 "an archive is a folder, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH, and only "
                 "?days=N&key=FILE&credentials=FILE may follow. Write credentials and endpoints into the file of credentials="
             )
-        # With these characters, the value may be the credentials, which the error about a missing file would show.
-        if "credentials" in given and not (is_url and re.fullmatch("[^:=]+", given["credentials"])):
-            raise ConfigError(
-                "credentials= of an archive must be the path of a file, and only a bucket has credentials"
-            )
-        if "key" in given and not _is_path_of_key(given["key"]):
-            raise ConfigError(
-                "the key of an archive must be the path of a file that `paxos certs --secret FILE` has made"
-            )
+        if "credentials" in given and not is_url:
+            raise ConfigError("credentials= of an archive: only a bucket has credentials")
+        check_path("option archive=", location.partition("://")[2] or location)
+        for name in given.keys() - {"days"}:
+            check_path(f"{name}= of an archive", given[name])
         days = given.get("days", "7")
         Bounds(0.0001, 36500, "days").check("archive: days", float(days) if re.fullmatch(r"\d*\.?\d+", days) else days)
         return cls(location, float(days), given.get("key"), given.get("credentials"))
@@ -330,7 +339,7 @@ class Options:
     require_mount: str | None = None
     """Mount point of the volume that holds the data directory. If nothing is mounted there, the node refuses to start.
     Without this option, it would start with an empty directory, and the other nodes would replace it with this new
-    incarnation."""
+    incarnation. Beyond loopback, a new directory on tmpfs or overlay needs this option, or ``auto_init``."""
     metrics: str | None = None
     """``HOST:PORT`` at which the node answers HTTP requests for the status page ``/``, ``/metrics``, ``/healthz`` and
     ``/readyz``, such as ``127.0.0.1:9464``. The pages need no password. They show the names of groups, but no values.
@@ -395,14 +404,11 @@ class Options:
                 f"option log_budget={self.log_budget} is less than four segments or four of the largest values: give a "
                 f"number from {least} on"
             )
-        path_of_key("option tls=", self.tls)
         refuse_password(self.serve)
-        is_key = isinstance(self.secret, bytes) and len(self.secret) == SECRET_BYTES
-        if not (self.secret is None or is_key or _is_path_of_key(self.secret)):  # this message must not show the value
-            raise ConfigError(
-                f"option secret= must be {SECRET_BYTES} random bytes, or the path of a file that `paxos certs --secret "
-                "FILE` has made. Do not give the text that is in this file"
-            )
+        check_path("option tls=", self.tls)
+        check_path("option require_mount=", self.require_mount)
+        if not (isinstance(self.secret, bytes) and len(self.secret) == SECRET_BYTES):
+            check_path(f"option secret=, unless it is {SECRET_BYTES} random bytes,", self.secret)
         if not isinstance(self.access, Access | None):  # this message must not show the value, which may be a password
             raise ConfigError("option access= must be a paxos.Access, as in access=paxos.Access(password_file=PATH)")
         if self.access not in (None, Access()) and (self.serve is None or str(self.serve).startswith("unix:")):
@@ -414,8 +420,6 @@ class Options:
             ArchiveUrl.parse(self.archive)
         if self.share is not None:
             _check_share(self.share)
-        if self.require_mount is not None and (not isinstance(self.require_mount, str) or not self.require_mount):
-            raise ConfigError(f"option require_mount={self.require_mount!r} must be the path of a mount point")
         if self.zone is not None and not (isinstance(self.zone, str) and re.fullmatch(r"[\w.:/-]{1,128}", self.zone)):
             raise ConfigError(f"option zone={self.zone!r:.200} must be a short name without spaces, such as 'rack-1'")
         is_name = isinstance(self.build, str) and 0 < len(self.build) <= 128 and self.build.isprintable()
@@ -424,7 +428,7 @@ class Options:
         for name in ("metrics", "join"):
             try:
                 if (address := getattr(self, name)) is not None:
-                    parse_address(address)
+                    given_address(address)
             except ConfigError as error:
                 raise ConfigError(f"option {name}: {error}") from None
         if not isinstance(self.auto_init, bool | None):
@@ -551,6 +555,17 @@ def parse_address(text: str) -> tuple[str, int]:
     return host, int(port)
 
 
+def given_address(text: str) -> tuple[str, int]:
+    """Like :func:`parse_address`, for what a user gives now. Also refuses an IPv4 address that people and the system read
+    differently: to the system, ``10.0.0.010`` is octal, and ``10.0.1`` is ``10.0.0.1``. Stored addresses must stay valid."""
+    host, port = parse_address(text)
+    is_short = host.count(".") != 3 and reachable_from(host) == "anywhere"
+    if re.fullmatch(r"[\d.]*\d", host) and (is_short or re.search(r"\b0+[1-9]\d", host)):
+        meant = socket.inet_ntoa(socket.inet_aton(host))
+        raise ConfigError(f"address {text!r} would mean {meant}. Write four numbers without leading zeros")
+    return host, port
+
+
 def address_text(host: str, port: int) -> str:
     """Returns ``HOST:PORT``, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
@@ -563,12 +578,10 @@ def reachable_from(host: str) -> Literal["nowhere", "this machine", "anywhere"]:
     - ``this machine``: a loopback address is reachable only from the same machine.
     """
     try:
-        ip = ipaddress.ip_address(host)
-    except ValueError:
-        try:
-            ip = ipaddress.IPv4Address(socket.inet_aton(host))  # the system also accepts short forms, such as 127.1
-        except OSError:
-            return "this machine" if host == "localhost" or host.endswith(".localhost") else "anywhere"
+        # Unlike ipaddress, the system also accepts short forms, such as 127.1.
+        ip = ipaddress.ip_address(host if ":" in host else socket.inet_aton(host))
+    except OSError, ValueError:
+        return "this machine" if host == "localhost" or host.endswith(".localhost") else "anywhere"
     ip = getattr(ip, "ipv4_mapped", None) or ip
     return "nowhere" if ip.is_unspecified else "this machine" if ip.is_loopback else "anywhere"
 
@@ -700,7 +713,7 @@ def own_name_known(node_id: int, cluster: Mapping[int, str], bind: str | None, s
 
     ``seconds`` is the time that the node has waited already. A failure is logged at the first attempt, and then every minute.
     """
-    host, port = parse_address(bind) if bind is not None else parse_cluster(node_id, cluster)[node_id]
+    host, port = given_address(bind) if bind is not None else parse_cluster(node_id, cluster)[node_id]
     try:
         socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except socket.gaierror as error:
@@ -738,7 +751,7 @@ def parse_cluster(node_id: int, cluster: Mapping[int, str]) -> dict[int, tuple[s
     member_id(node_id)
     if not cluster or len(cluster) > MAX_MEMBERS:
         raise ConfigError(f"cluster= must name 1 to {MAX_MEMBERS} nodes, not {len(cluster)}")
-    book = {member_id(node): parse_address(address) for node, address in cluster.items()}
+    book = {member_id(node): given_address(address) for node, address in cluster.items()}
     if len(set(book.values())) != len(book):
         raise ConfigError(f"cluster= gives two nodes the same address: {dict(cluster)!r}")
     if node_id not in book:

@@ -213,7 +213,7 @@ class Admin(_Admin):
             answers reads and takes proposals.
         :raises ChangeRefused: another member has this address, the member with this id has another address, or
             there are 31 members already.
-        :raises ConfigError: the id or the address is not valid.
+        :raises ConfigError: the id or the address is not valid. Without TLS or ``insecure``, only loopback addresses are.
         :raises NodeClosed: the node was closed.
         :raises NotAvailable: this node is not a member any more.
         :raises Overloaded: too many changes are waiting at this node.

@@ -16,6 +16,8 @@ SUBCOMMANDS: Final = (
     "admin", "backup", "bench", "certs", "demo", "doctor", "export", "help", "import", "init", "inspect", "member",
     "recover", "run", "shell", "sim", "sql", "status",
 )  # fmt: skip
+#: A URL that was given in place of a file or a name may have a password after its user, or in its query.
+_PASSWORD_IN_URL: Final = re.compile(r"(?i)(:/+[^\s/:]*:)\S+(?=@)|([?&;]\w*(?:pass|pwd|secret|token|sig)\w*=)[^\s&']+")
 
 EXAMPLES = """\b
 Examples:
@@ -72,7 +74,7 @@ def run(arguments: Sequence[str] | None, command: click.Command = cli) -> int:
         path = error.ctx.command_path if error.ctx is not None else "paxos"
         message = " ".join(error.format_message().split())
         message = re.sub(r"(?<=:)(?!/)\S+@", "***@", message)  # click quotes an unexpected USER:PASSWORD@HOST
-        complain(f"{path}: {message} (see {path} --help)")
+        complain(f"{path}: {_PASSWORD_IN_URL.sub(r'\1\2***', message)} (see {path} --help)")
         return 2
     except click.Abort, KeyboardInterrupt:
         complain("paxos: interrupted")
@@ -85,7 +87,7 @@ def run(arguments: Sequence[str] | None, command: click.Command = cli) -> int:
         has_lines = isinstance(error, ConfigError | SchemaDiffers) or isinstance(error.__cause__, VersionRefused)
         text = str(error) if has_lines else re.sub(r"\s*\n\s*", " ", str(error).strip())  # spaces may be in a name
         for line in f"paxos: {text or type(error).__name__}".split("\n"):
-            complain(line)
+            complain(_PASSWORD_IN_URL.sub(r"\1\2***", line))
         return 1
     except SystemExit as error:
         return error.code if isinstance(error.code, int) else 1

@@ -9,9 +9,14 @@ from typing import Any, Final
 import click
 
 from paxos import ConfigError
-from paxos.config import BEYOND_ALL_INSTANCES, BOUNDS, DEFAULTS, MAX_ID, parse_address, refuse_password
+from paxos.config import BEYOND_ALL_INSTANCES, BOUNDS, DEFAULTS, MAX_ID, given_address, refuse_password
 
 _SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+
+
+def trimmed(text: str) -> str:
+    """Removes what a file leaves around a setting that was made from it: white space, and a byte order mark."""
+    return text.removeprefix("\ufeff").strip()
 
 
 def parse_cluster(text: str) -> dict[int, str]:
@@ -24,7 +29,7 @@ def parse_cluster(text: str) -> dict[int, str]:
             raise ConfigError(
                 f"'{item.strip()}' is not ID=HOST:PORT (IDs from 1 to {MAX_ID}), for example 1=127.0.0.1:7101"
             )
-        parse_address(address)
+        given_address(address)
         if cluster.get(int(number)) == address.strip():
             continue  # allow an exact duplicate: a shared template may list the initial nodes plus the node itself
         if int(number) in cluster:
@@ -37,7 +42,7 @@ def parse_cluster(text: str) -> dict[int, str]:
 
 def check_address(text: str) -> str:
     """Validates ``HOST:PORT``, and returns it unchanged."""
-    parse_address(text)
+    given_address(text)
     return text
 
 

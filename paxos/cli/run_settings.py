@@ -12,6 +12,7 @@ import re
 import tomllib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from fractions import Fraction
 from pathlib import Path
 from types import UnionType
 from typing import Any, Final, Literal, get_args, get_origin, get_type_hints
@@ -19,7 +20,7 @@ from typing import Any, Final, Literal, get_args, get_origin, get_type_hints
 import click
 
 from paxos import Access, ConfigError, Consistency, config
-from paxos.cli.params import parse_cluster
+from paxos.cli.params import parse_cluster, trimmed
 from paxos.config import Bounds, Options, parse_address, reachable_from
 from paxos.remote.rpc.addresses import parse_endpoint
 
@@ -157,9 +158,9 @@ def _nearest(name: str) -> str:
 
 # ---- the values ----
 
-_UNITS: Final = {"K": 1 << 10, "M": 1 << 20, "G": 1 << 30, "T": 1 << 40}
+_SIZE: Final = re.compile(r"([\d_.+]+)\s*(?:([KMGT])I?B?|B)")
 _WORDS: Final = {"yes": True, "no": False, "true": True, "false": False}
-_WANTED: Final = {bool: "true or false", int: "a whole number, as in 4096 or 64M", float: "a number", str: "a text"}
+_WANTED: Final = {bool: "true or false", int: "a whole number, as in 4096 or 1.5G", float: "a number", str: "a text"}
 
 
 def _typed(annotation: Any, value: Any) -> Any:
@@ -183,8 +184,8 @@ def _typed(annotation: Any, value: Any) -> Any:
         raise wrong
     text = str(value)
     try:
-        if annotation is int and text[-1:].upper() in _UNITS:
-            return int(text[:-1]) * _UNITS[text[-1].upper()]
+        if annotation is int and (size := _SIZE.fullmatch(text.upper())):
+            return int(Fraction(size[1]) * 1024 ** "BKMGT".index(size[2] or "B"))
         return _WORDS[text.lower()] if annotation is bool else annotation(text)
     except KeyError, ValueError:
         raise wrong from None
@@ -207,23 +208,28 @@ class _Given:
     folder: Path = Path()
 
     def parse(self, key: str, node_id: int) -> Any:
-        value = self.value
-        if isinstance(value, str) and "{node_id}" in value:
+        given: Any = self.value
+        if isinstance(given, str) and "{node_id}" in given:
             if not node_id:
                 raise _missing("node_id")
-            value = value.replace("{node_id}", str(node_id))
+            given = given.replace("{node_id}", str(node_id))
+        value = trimmed(given) if isinstance(given, str) else given
         try:
             if value == "" and get_origin(KEYS[key]) is not Sequence:
                 raise ValueError("the value is empty")
-            if KEYS[key] is Path and key not in ("path", "require_mount", "archive"):
-                config.path_of_key("the value", value)  # an absolute path would no longer look like a key
+            if isinstance(value, str) and re.fullmatch(r"""(?s)(['"]).*\1""", value):
+                raise ValueError("remove the quotes around the value")
+            if KEYS[key] is Path and key != "archive":
+                config.check_path("the value", value)  # an absolute path would no longer look like a URL
+            if key == "path" and given != value and os.path.lexists(other := self._absolute(given)):
+                raise ValueError(f"white space around the value is ignored, but {other!r} exists. Rename that folder")
             typed = _typed(str if KEYS[key] is Path else KEYS[key], value)
             if key == "archive":
                 return config.ArchiveUrl.parse(typed).with_paths(self._absolute)
             if key == "node_id":
                 config.member_id(typed)
             elif key in ("bind", "redis.bind"):
-                parse_address(typed)
+                config.given_address(typed)
             elif key == "serve" and isinstance(socket := parse_endpoint(typed), str):
                 return f"unix:{self._absolute(socket)}"
             return self._absolute(typed) if KEYS[key] is Path else typed
@@ -231,8 +237,8 @@ class _Given:
             raise ConfigError(f"{self.source}: {key}: {error}") from None
 
     def _absolute(self, path: str) -> str:
-        if placeholder := re.search(r"\{\w*\}", path):  # unexpanded, it would give all nodes the same path
-            raise ValueError(f"{placeholder[0]} is not replaced: only {{node_id}} is")
+        if re.search(r"\{\w*\}", path):  # unexpanded, it would give all nodes the same path
+            raise ValueError("only {node_id} is replaced in a path")
         return os.path.abspath(self.folder / os.path.expanduser(path))
 
 
@@ -241,11 +247,11 @@ class _Given:
 
 def _from_file(file: Path) -> Iterator[tuple[str, _Given]]:
     try:
-        found = tomllib.loads(file.read_text(encoding="utf-8"))
+        found = tomllib.loads(file.read_text(encoding="utf-8-sig"))
     except OSError as error:
         raise ConfigError(f"the file of settings {file} cannot be read: {error.strerror}") from None
     except ValueError as error:
-        advice = "Write texts in quotes, and true and false in lower case"
+        advice = "Save it as UTF-8. Write texts in quotes, and true and false in lower case"
         raise ConfigError(f"{file} is not a TOML file: {error}. {advice}") from None
     for key, value in found.items():
         if key in _TABLES and isinstance(value, dict):
@@ -262,7 +268,7 @@ def _from_environment() -> Iterator[tuple[str, _Given]]:
     injected = tuple(service + rest for service in services for rest in ("_SERVICE_", "_PORT"))
     for name, value in os.environ.items():
         if name in keys:
-            if value:  # treat an empty variable as unset, because templates produce these
+            if trimmed(value):  # treat an empty variable as unset, because templates produce these
                 yield keys[name], _Given(value, name)
         elif is_setting(name) and not name.startswith(injected):
             nearest = _variable(_nearest(name.removeprefix("PAXOS_").lower()))

@@ -8,7 +8,7 @@ import errno
 import functools
 import io
 import os
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -18,7 +18,7 @@ import click
 
 from paxos import AccessDenied, Client, ConfigError, NotAvailable, OutcomeUnknown, PaxosError
 from paxos.cli.config_option import config_options, has_config, setting, settings
-from paxos.cli.params import parsed
+from paxos.cli.params import parsed, trimmed
 from paxos.config import AUTHORITIES, CATCH_UP_SECONDS, CERTIFICATE, address_text, parse_address, reachable_from
 from paxos.remote.client import link
 from paxos.remote.client.admin_calls import ask
@@ -160,12 +160,12 @@ def at_option(command: Callable[..., Any]) -> Callable[..., Any]:
         reads_files = at is None and (given.get("path") or given.get("backup"))
         makes_new_cluster = "new_name" in given and given["new_name"] is None  # `backup restore` without --as
         offline = reads_files or makes_new_cluster
-        return command(at=None if offline else _target(at, **credentials), **given)
+        return command(at=None if offline else _target(at, credentials), **given)
 
     for name, text in reversed(_OPTIONS.items()):
         click.option(
             f"--{name.replace('_', '-')}",
-            type=str if name == "user" else click.Path(dir_okay=False, path_type=Path),
+            metavar="NAME" if name == "user" else "FILE",
             envvar=f"PAXOS_{name.upper()}",
             show_envvar=True,
             help=text,
@@ -177,18 +177,12 @@ def at_option(command: Callable[..., Any]) -> Callable[..., Any]:
 
 def own_node() -> Target:
     """Returns the configured node, with credentials from the settings or the environment. Raises UsageError."""
-    user, *files = (os.environ.get(f"PAXOS_{name.upper()}") or None for name in _OPTIONS)
-    return _target(None, user, *(Path(file) if file else None for file in files))
+    return _target(None, {name: os.environ.get(f"PAXOS_{name.upper()}") for name in _OPTIONS})
 
 
-def _target(
-    at: str | None,
-    user: str | None,
-    password_file: Path | None,
-    tls_ca: Path | None,
-    tls_cert: Path | None,
-    tls_key: Path | None,
-) -> Target:
+def _target(at: str | None, credentials: Mapping[str, str | None]) -> Target:
+    user, *files = (trimmed(credentials[name] or "") or None for name in _OPTIONS)
+    password_file, tls_ca, tls_cert, tls_key = (Path(file) if file else None for file in files)
     address = at or setting("serve", "--at ADDRESS")
     if isinstance(endpoint := parse_endpoint(address), str):  # the permissions of the socket decide who may connect
         return Target(address, UserCredentials())

@@ -6,7 +6,6 @@ import re
 from typing import Final, NamedTuple
 
 from paxos.errors import ConfigError, StorageError
-from paxos.logger import logger
 from paxos.syscalls import mounted
 
 #: File systems that lose their files, each with a text that says when.
@@ -25,6 +24,7 @@ class FileSystem(NamedTuple):
     kind: str
     loss: str | None  #: when it loses its files, and what to do; None if it keeps them
     remote: bool
+    point: str
 
 
 def check_mount(mount: str, directory: str | os.PathLike[str]) -> None:
@@ -69,13 +69,7 @@ def file_system(path: str | os.PathLike[str]) -> FileSystem:
     kinds = _mount_points()
     point = max((point for point in kinds if os.path.commonpath([point, data]) == point), key=len, default="")
     kind = kinds.get(point, "an unknown file system")
-    return FileSystem(kind, _FLEETING.get(kind), bool(_REMOTE.fullmatch(kind)))
-
-
-def warn_of_volume(directory: str | os.PathLike[str]) -> None:
-    """Logs a warning if the file system of the data directory is not persistent."""
-    if loss := file_system(directory).loss:
-        logger.warning("the data directory %s %s for it", os.path.realpath(directory), loss)
+    return FileSystem(kind, _FLEETING.get(kind), bool(_REMOTE.fullmatch(kind)), point)
 
 
 def _mount_points() -> dict[str, str]:

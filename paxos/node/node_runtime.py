@@ -139,7 +139,7 @@ class NodeRuntime:
         archiver: Archiver | None,
     ) -> None:
         self.archiver = archiver
-        self.engine = platform.engine
+        self.engine, self.unprotected = platform.engine, platform.unprotected
         self._platform = platform
         #: The tasks of the node. Their steps also run while the state machine of a group runs on its own thread.
         self.tasks = tasks

@@ -16,6 +16,7 @@ from paxos.config import (
     Options,
     address_text,
     all_loopback,
+    check_path,
     engine_options,
     own_name_known,
     parse_address,
@@ -33,6 +34,7 @@ from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.group.system.shared_folders import prepare_shared, shared_folders
 from paxos.group.tasks.background import Background, Threads
 from paxos.group.tasks.children import open_standard_streams
+from paxos.logger import logger
 from paxos.machine.statemachine import StateMachineFactory
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.native.network._engine import Engine
@@ -41,7 +43,7 @@ from paxos.node.assemble import assemble
 from paxos.node.certificate_expiry_and_renewal import NodeCertificates
 from paxos.node.cluster.kinds import Kinds
 from paxos.node.joining import AddressBook, Sockets, has_joined, joined_addresses, refuse_half_moved
-from paxos.node.mounts import check_mount, has_log, misplaced, warn_of_volume
+from paxos.node.mounts import check_mount, file_system, has_log, misplaced
 from paxos.node.node_runtime import NodeRuntime
 from paxos.node.platform import Platform
 from paxos.syscalls import wall_clock
@@ -75,8 +77,7 @@ def may_open(
         return False
     if options.join is None:
         return True
-    refuse_in_child()
-    _check_surroundings(path, options)
+    _check_surroundings(path, cluster, bind, options)
     if options.archive is not None:
         archive_beside(path, options.archive)  # a node that cannot start must not join
     book = parse_cluster(node_id, cluster)
@@ -100,12 +101,12 @@ def open_node(
     :param call: function that runs ``on_alarm`` on the right thread; see :class:`Alarms`.
     :param exposed: the text of the alarm, if ``insecure=True`` has left the address in ``serve=`` open to other machines.
     """
-    refuse_in_child()
+    _check_surroundings(path, cluster, bind, options)
     code = loaded_code() if options.mirror else None
-    _check_surroundings(path, options)
     shared = shared_folders(path, options.share)
     archive = None if options.archive is None else archive_beside(path, options.archive)
-    warn_of_volume(path)
+    if loss := file_system(path).loss:
+        logger.warning("the data directory %s %s for it", os.path.realpath(path), loss)
     refuse_half_moved(path)
     book = joined_addresses(path) | parse_cluster(node_id, cluster)
     if (refusal := unprotected(book, bind, options)) is not None:  # rule 40
@@ -145,7 +146,7 @@ def open_node(
         addresses=addresses,
         free_space=lambda: shutil.disk_usage(directory).free, connect_failures=engine.connect_failures, shared=shared,
         salt=os.urandom(16), archive=None if archive is None else (archive, _request_threads(threads)),
-        call_slots=mapped_slots(directory), on_loopback=local,
+        call_slots=mapped_slots(directory), on_loopback=local, unprotected=credentials is None and not options.insecure,
     )  # fmt: skip
     alarms, runtime = Alarms(node_id, options.on_alarm, call, engine.now), None
     try:
@@ -189,12 +190,22 @@ def _request_threads(threads: Threads) -> RequestThreads:
     return RequestThreads(threads)
 
 
-def _check_surroundings(path: str | os.PathLike[str], options: Options) -> None:
+def _check_surroundings(
+    path: str | os.PathLike[str], cluster: Mapping[int, str], bind: str | None, options: Options
+) -> None:
+    refuse_in_child()
+    check_path("path=", path)
     open_standard_streams()
     if options.require_mount is not None:
         check_mount(options.require_mount, path)
     if not has_log(path) and (text := misplaced(path)):  # before the node puts files beside the data
         raise ConfigError(text)
+    is_meant = has_log(path) or options.require_mount or options.auto_init or all_loopback(cluster, bind)
+    if not is_meant and (disk := file_system(path)).loss:
+        raise ConfigError(
+            f"the new data directory {os.path.realpath(path)} {disk.loss} for it. If the data do not matter, set "
+            f"require_mount={disk.point!r}"
+        )
     largest = resource.getrlimit(resource.RLIMIT_FSIZE)[0]
     if largest != resource.RLIM_INFINITY and largest < max(options.tuning.segment_bytes, LARGEST_FILE_BYTES):
         raise ConfigError(

@@ -57,6 +57,8 @@ class Platform:
     """The addresses in ``cluster=``, and those that members have sent, by node. More may be added while the node runs."""
     on_loopback: bool = False
     """Whether only this machine can reach the addresses of the cluster, as while somebody develops."""
+    unprotected: bool = False
+    """Whether the node has neither TLS nor the option ``insecure``. It then takes members only on loopback (rule 40)."""
     call_slots: mmap | bytearray = field(default_factory=lambda: bytearray(SIZE))
     """Memory that outlives the process, for the calls that run now."""
     call_clock: Callable[[Extension], object] = lambda extension: extension.new_call_clock(None)

@@ -6,6 +6,7 @@ from typing_extensions import disjoint_base
 
 from paxos.sql._tree import Trees
 
+NO_FILE: str
 ROUTINES: dict[str, int]
 
 @disjoint_base

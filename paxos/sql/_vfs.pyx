@@ -33,7 +33,7 @@ from cpython.ref cimport Py_DECREF, Py_INCREF
 from libc.stdint cimport int64_t, uint32_t, uintptr_t
 from libc.stdio cimport snprintf
 from libc.stdlib cimport calloc, free, realloc
-from libc.string cimport memcmp, memcpy, memset, strcmp, strlen, strncmp
+from libc.string cimport memcmp, memcpy, memset, strcmp, strlen, strncmp, strstr
 from posix.dlfcn cimport RTLD_LAZY, dlopen, dlsym
 from posix.fcntl cimport F_GETLK, F_RDLCK, F_UNLCK, fcntl, flock
 from posix.strings cimport strcasecmp
@@ -102,6 +102,10 @@ cdef object hooks = None    # see `register`
 # attached file, SQLite makes a real "super-journal" of a similar name, which must be found when the attached file is recovered.
 cdef const char *FOLDER = b"/var/tmp/"
 cdef const char *SCHEME = b"paxos:"
+#: Ends the name in a URI, and is too long for any file system. So a library that takes the URI for a path fails.
+NO_FILE = "-is-no-file-so-use-paxos.sql.redirect".ljust(256, "~")
+cdef bytes no_file_bytes = NO_FILE.encode()
+cdef const char *no_file = no_file_bytes
 cdef const char *JOURNAL_MODES[6]
 JOURNAL_MODES[:] = [b"wal", b"delete", b"persist", b"off", b"truncate", b"memory"]
 
@@ -879,7 +883,9 @@ cdef int layer_access(Vfs *vfs, const char *name, int flags, int *answer) noexce
 cdef int layer_path(Vfs *vfs, const char *name, int size, char *path) noexcept nogil:
     if strncmp(name, SCHEME, strlen(SCHEME)) != 0:
         return usual.full_path(usual, name, size, path)
-    return OK if snprintf(path, size, b"%s%s", FOLDER, name) < size else CANTOPEN
+    cdef const char *end = strstr(name, no_file)
+    cdef int length = <int>strlen(name) if end == NULL else <int>(end - name)
+    return OK if snprintf(path, size, b"%s%.*s", FOLDER, length, name) < size else CANTOPEN
 
 
 cdef int layer_sleep(Vfs *vfs, int microseconds) noexcept nogil:

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any, Literal, Self
 from urllib.parse import quote, urlencode
 from weakref import WeakSet
 
-from paxos.config import path_of_key, refuse_password
-from paxos.sql._vfs import ConnectionGate, by_statement, finalize, guarded, register
+from paxos.config import check_file, check_path, refuse_password
+from paxos.sql._vfs import NO_FILE, ConnectionGate, by_statement, finalize, guarded, register
 from paxos.sql.file import OPTIONS, READS, DatabaseFile, opening
 from paxos.sql.protocol import LEASE_SECONDS
 from paxos.sql.write_thread import Definitions, WriteThread
@@ -57,7 +57,7 @@ def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: A
     :func:`last_error` explains a plain connection's errors. A plain connection is refused with ``check_same_thread=False`` or
     under gevent, and cannot write with ``autocommit=False``. Close each cursor that has rows left, or the garbage collector may
     make a call hang. Its ``timeout`` does not extend the wait for a node. ``factory=paxos.sql.Connection`` lifts these limits.
-    ``ATTACH`` also accepts the name if the main database is replicated. For a library that expects a path, use ``redirect``.
+    ``ATTACH`` also accepts the name if the main database is replicated. No file can have this name: for a path, use ``redirect``.
 
     :param address: the option ``serve`` of a node on this machine: ``unix:PATH`` or ``HOST:PORT``.
     :param group: the name of a group whose state machine is a :class:`Database`.
@@ -80,8 +80,8 @@ def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: A
         raise TypeError(f"the address must be that of one node on this machine, not {address!r}")
     if unknown := options.keys() - set(OPTIONS):
         raise TypeError(f"uri() got an unexpected keyword argument {min(unknown)!r}")
-    for name in ("tls_ca", "tls_cert", "tls_key"):
-        path_of_key(f"{name}=", options.get(name))  # error pages show the URI
+    for name, check in ("tls_ca", check_path), ("tls_cert", check_path), ("tls_key", check_file):
+        check(f"{name}=", options.get(name))  # error pages show the URI
     if (limit := options.get("lock_timeout")) is not None:
         try:
             valid = LEASE_SECONDS[0] <= float(limit) <= LEASE_SECONDS[1]  # options from a SQLAlchemy URL are strings
@@ -102,7 +102,7 @@ def uri(address: str, group: str, *, reads: Reads = "linearizable", **options: A
         if each is not None
     }
     parameters = {"vfs": "paxos", "cache": "private", "address": os.fsencode(address), "reads": reads, **given}
-    return f"file:paxos:{quote(group, safe='')}?{urlencode(parameters, safe=':/', quote_via=quote)}"
+    return f"file:paxos:{quote(group, safe='')}{NO_FILE}?{urlencode(parameters, safe=':/', quote_via=quote)}"
 
 
 def connect(address: str, group: str, *, reads: Reads = "linearizable", **arguments: Any) -> Connection:
@@ -269,10 +269,8 @@ class Connection(sqlite3.Connection):
             vars(self).update(attributes)  # sqlite3 clears the attributes if __init__ runs again
         if self._paxos_gate.main is None and (path := _cursor(self).execute("PRAGMA database_list").fetchall()[0][2]):
             self._paxos_close()
-            raise sqlite3.NotSupportedError(  # the parameters of a URI may have a password
-                f"{path.partition('?')[0]} is a local file, and no replicated database. If a library takes paxos.sql.uri() "
-                "for a path, give it a real path, and use `paxos sql exec` or paxos.sql.redirect"
-            )
+            local = path.partition("?")[0]  # the parameters of a URI may have a password
+            raise sqlite3.NotSupportedError(f"{local} is a local file. Use paxos.sql.uri(), or paxos.sql.redirect")
         if not hasattr(super().__init__, "__func__"):  # else a later base class may have set its own authorizer
             _set_authorizer(self, None)
 

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 import paxos
+from any_disk import mount_of
 from handles import leads
 from nodes import DEADLINE, Journal, book, cluster, leader_of, until
 from paxos.config import doubts
@@ -317,6 +318,7 @@ def test_a_cancelled_proposal_is_still_applied(tmp_path: Path) -> None:
 )
 def test_impossible_options_are_refused(tmp_path: Path, change: dict[str, Any], message: str) -> None:
     arguments: dict[str, Any] = {"node_id": 1, "cluster": book(1), "state_machine": Journal, **change}
+    arguments["require_mount"] = mount_of(tmp_path)
 
     async def main() -> None:
         node = await paxos.Node.open(tmp_path / "1", **arguments)
@@ -350,6 +352,7 @@ def test_a_node_warns_once_of_a_doubtful_configuration(
     """The addresses 192.0.2.* belong to nobody."""
     port = free_port()
     arguments: dict[str, Any] = {"path": tmp_path, "insecure": True, **options}
+    arguments["require_mount"] = mount_of(arguments["path"])
     if "bind" in options:
         arguments["bind"] = f"{options['bind']}:{port}"
 

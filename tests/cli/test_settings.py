@@ -89,13 +89,14 @@ def test_a_relative_path_starts_where_it_was_written(tmp_path: Path) -> None:
         ("databases = ['redis']", "choose another name"),
         ("kinds.redis = 'm:A'", "kinds.redis is built in"),
         ("kinds.sql = 'm:A'", "kinds.sql is built in"),
-        ("path = 1", "is not a text"),
+        ("path = 1", "must be a path"),
+        ("zone = 1", "is not a text"),
         ("path = ''", "the value is empty"),
         ("path = '{node_id}'", "node_id is missing"),
-        ("path = '{id}'", "{id} is not replaced"),
+        ("path = '{id}'", "only {node_id} is replaced"),
         ("insecure = True", "true and false in lower case"),
         ("path = data", "is not a TOML file.*line 1"),
-        (f"secret = '{'5e' * 32}'", "^(?!.*5e5e).*Do not give the text"),
+        ("secret = 5555", "^(?!.*5555).*must be a path"),
     ],
 )
 def test_a_mistake_is_refused(text: str, words: str) -> None:

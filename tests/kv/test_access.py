@@ -124,7 +124,7 @@ def test_a_wrong_rule_is_refused_with_its_place_but_not_quoted(acl: Path, line: 
 @pytest.mark.parametrize("option", ["acl_file", "password_file"])
 @pytest.mark.parametrize("path", ["/dev/null", "/dev/zero", "missing"])
 def test_an_unusable_file_does_not_open_the_port(option: str, path: str) -> None:
-    with pytest.raises(ConfigError, match=path):
+    with pytest.raises(ConfigError, match=path.replace("missing", "No such file")):
         RedisGate(Access(**{option: path}))
 
 

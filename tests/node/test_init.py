@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 import paxos
+from any_disk import mount_of
 from model_checking._sim_access import ask_init
 from nodes import DEADLINE, Journal, book
 from paxos.cli import main
@@ -35,7 +36,9 @@ class Site:
         given = {"cluster": self.at, "bind": self.at[node].replace("127.0.0.1", "0.0.0.0"), "secret": SECRET} | options
         path = self.path / (folder or str(node))
         return self.stack.enter_context(
-            paxos.SyncNode.open(path, node_id=node, state_machine=Journal, mirror=False, **given)
+            paxos.SyncNode.open(
+                path, node_id=node, state_machine=Journal, mirror=False, require_mount=mount_of(path), **given
+            )
         )
 
 

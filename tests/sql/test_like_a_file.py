@@ -247,7 +247,21 @@ def test_a_later_connection_reads_wal_back(site: Site) -> None:
     assert (cursor.description[0][0], cursor.fetchall()) == ("journal_mode", [("wal",)])
 
 
-def test_a_uri_that_a_library_takes_for_a_path_is_refused(tmp_path: Path) -> None:
-    path = tmp_path / paxos.sql.uri("unix:s", "shop", user="me", password="hush")
+def test_a_uri_that_a_library_takes_for_a_path_makes_no_file(tmp_path: Path) -> None:
+    name = paxos.sql.uri("unix:s", "shop")
+    for path in tmp_path / name, tmp_path / name.partition("?")[0].removeprefix("file:"):
+        with pytest.raises(sqlite3.OperationalError, match="unable to open"):
+            sqlite3.connect(path)
+    assert not list(tmp_path.iterdir())
+
+
+def test_a_name_from_an_earlier_release_opens_the_same_database(site: Site) -> None:
+    fill(site.connect(), 3)
+    name = f"file:paxos:shop?{site.uri().partition('?')[2]}"
+    assert letters(site.closing(sqlite3.connect(name, uri=True))) == [("a", 3)]
+
+
+def test_the_class_of_connections_refuses_a_local_file(tmp_path: Path) -> None:
+    path = tmp_path / "shop?password=hush"
     with pytest.raises(sqlite3.NotSupportedError, match=r"shop is a local file.*redirect"):
         sqlite3.connect(path, uri=True, factory=paxos.sql.Connection)

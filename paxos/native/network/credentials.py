@@ -7,13 +7,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from paxos.config import AUTHORITIES, CERTIFICATE, KEY, SECRET_BYTES, Options
+from paxos.config import AUTHORITIES, CERTIFICATE, KEY, SECRET_BYTES, Options, check_file, read_credential
 from paxos.errors import ConfigError
 from paxos.native.network._tls import check_credentials, holders, vouches_for
 
 #: Used instead of a node id when the credentials belong to a port for clients.
 CLIENTS_ID: Final = 0
-_LARGEST_FILE_BYTES: Final = 1 << 20  # bytes in a file
 _MOST_SECRETS: Final = 4
 
 
@@ -123,32 +122,30 @@ class Sources:
     def read(self) -> Credentials | None:
         """Returns the present credentials, or None if the node uses no TLS. Raises ConfigError."""
         if isinstance(self._secret, Path):
-            secrets = _secrets(_read(self._secret, "secret= names a file that `paxos certs --secret FILE` makes"))
+            secrets = _secrets(_read(self._secret, "secret=", "`paxos certs --secret FILE` makes such a file"))
         else:
             secrets = () if self._secret is None else (self._secret,)
         if self._folder is None:
             return Credentials(secrets) if secrets else None
-        hint = f"tls= names a folder with {AUTHORITIES}, {CERTIFICATE} and {KEY}. `paxos certs` makes FOLDER/node-ID"
-        return Credentials(secrets, *(_read(self._folder / name, hint) for name in (AUTHORITIES, CERTIFICATE, KEY)))
+        return Credentials(secrets, *_read_folder(self._folder, "tls=", AUTHORITIES, CERTIFICATE, KEY))
 
 
 def read_for_clients(folder: Path, authorities: Path | None) -> Credentials:
     """Returns the present credentials of a port for clients. Raises ConfigError."""
-    hint = f"For TLS with clients, name a folder with {CERTIFICATE} and {KEY}. `paxos certs` makes FOLDER/node-ID"
-    trusted = None if authorities is None else _read(authorities, "It must hold the authorities of the clients")
-    return Credentials((), trusted, _read(folder / CERTIFICATE, hint), _read(folder / KEY, hint), for_clients=True)
+    trusted = (
+        None if authorities is None else _read(authorities, "client_ca", "It holds the authorities of the clients")
+    )
+    return Credentials((), trusted, *_read_folder(folder, "tls for clients", CERTIFICATE, KEY), for_clients=True)
 
 
-def _read(path: Path, hint: str) -> CredentialFile:
-    try:
-        # Without O_NONBLOCK, a named pipe would block this thread for ever.
-        with open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK)) as file:
-            data = file.read(_LARGEST_FILE_BYTES + 1) or b""
-    except OSError as error:
-        raise ConfigError(f"{path} cannot be read: {error.strerror}. {hint}") from error
-    if len(data) > _LARGEST_FILE_BYTES:
-        raise ConfigError(f"{path} has more than {_LARGEST_FILE_BYTES} bytes. {hint}")
-    return CredentialFile(path, data)
+def _read(path: Path, name: str, hint: str) -> CredentialFile:
+    check_file(name, path, hint)
+    return CredentialFile(path, read_credential(path, name, os.O_NONBLOCK))  # a pipe would block this thread for ever
+
+
+def _read_folder(folder: Path, name: str, *files: str) -> list[CredentialFile]:
+    hint = f"Name a folder with {', '.join(files)}. `paxos certs` makes FOLDER/node-ID"
+    return [_read(folder / file, f"{file} of {name}", hint) for file in files]
 
 
 def _secrets(file: CredentialFile) -> tuple[bytes, ...]:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, cast
 
-from paxos.config import CATCH_UP_SECONDS
+from paxos.config import CATCH_UP_SECONDS, given_address, reachable_from
 from paxos.errors import ConfigError, NodeClosed, NotAvailable, PaxosError, UnknownGroup, no_cluster_advice
 from paxos.group.events.feed import Feed
 from paxos.group.group_runtime import GroupRuntime
@@ -479,6 +479,12 @@ class LocalNode(LocalGroup):
         self, done: Completion, timeout: float, *, kind: str, node_id: int, other: int, address: str, give_up: list[str]
     ) -> None:
         change = MembershipChange.checked(ChangeKind[kind], node_id, other, address, give_up)
+        reach = reachable_from(given_address(address)[0]) if change.address else None
+        if reach == "anywhere" and self._runtime.unprotected:  # rule 40
+            raise ConfigError(
+                f"{address} is not a loopback address, and this node has no TLS, so all data would travel in clear. First "
+                "restart the nodes with secret= or tls=, or with insecure=True. See `paxos help security`"
+            )
         self._runtime.cluster.changes.request(done, change, timeout)
 
     def set_voters(self, done: Completion, timeout: float, *, name: str, voters: Sequence[int] | None) -> None:

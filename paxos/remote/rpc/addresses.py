@@ -4,7 +4,7 @@ import os
 from collections.abc import Iterable
 from typing import Any, Final
 
-from paxos.config import parse_address, reachable_from, refuse_password
+from paxos.config import given_address, reachable_from, refuse_password
 from paxos.errors import ConfigError
 from paxos.syscalls import SOCKET_PATH_BYTES
 
@@ -23,7 +23,7 @@ def parse_endpoint(text: str) -> str | tuple[str, int]:
             raise ConfigError(
                 f"address {text!r}: write unix: before the path of a socket, as in unix:/run/app/paxos.sock"
             )
-        return parse_address(text)
+        return given_address(text)
     path = text.removeprefix(_UNIX)
     if not path or "\0" in path:
         raise ConfigError(f"address {text!r} has no path: write, for example, unix:/run/app/paxos.sock")

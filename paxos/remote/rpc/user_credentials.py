@@ -1,14 +1,16 @@
 """The credentials with which a client authenticates itself, and verifies the node."""
 
+import codecs
 import os
 import ssl
 from dataclasses import dataclass, field
 from typing import Final
 
-from paxos.config import path_of_key
+from paxos.config import check_file
 from paxos.errors import ConfigError
 from paxos.remote.rpc.tls_contexts import client_context
 
+#: A password must fit into the bytes that a client may send before it authenticates.
 MAX_PASSWORD_BYTES: Final = 4096
 type File = str | os.PathLike[str] | None
 
@@ -31,17 +33,18 @@ class UserCredentials:
             isinstance(self.password, str | bytes) and 1 <= len(self._password()) <= MAX_PASSWORD_BYTES
         ):
             raise ConfigError(f"password= must be a str or bytes with 1 to {MAX_PASSWORD_BYTES} bytes")
-        for name in ("tls_ca", "tls_cert", "tls_key"):
-            path_of_key(f"{name}=", getattr(self, name))
         if self.tls_key is not None and self.tls_cert is None:
             raise ConfigError("tls_key= needs tls_cert=")
         if self.tls_cert is not None and self.tls_ca is None:
             raise ConfigError("tls_cert= needs tls_ca=, to check the certificate of the node")
+        for name in ("tls_ca", "tls_cert", "tls_key"):
+            check_file(f"{name}=", getattr(self, name))
         self.context()
 
     def _password(self) -> bytes:
         given = self.password or b""
-        return given.encode("utf-8", "surrogateescape") if isinstance(given, str) else given
+        data = given.encode("utf-8", "surrogateescape") if isinstance(given, str) else given
+        return data.removeprefix(codecs.BOM_UTF8).rstrip(b"\r\n")  # as a node reads the file, from which it may come
 
     def args(self) -> tuple[str | bytes, ...]:
         """Returns the arguments of AUTH, or none if the client does not authenticate."""

@@ -8,14 +8,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from paxos.config import path_of_key
+from paxos.config import read_credential
 from paxos.errors import ConfigError
 from paxos.remote.rpc.user_credentials import MAX_PASSWORD_BYTES
 from paxos.remote.server.users import CATEGORIES, DEFAULT, Port, User, digest_of
 
-#: The maximum size of a file in bytes. (MAX_PASSWORD_BYTES must fit into the bytes that a client may send before it
-#: authenticates.)
-_MAX_FILE_BYTES: Final = 1 << 20
 #: These rules of Redis concern features that no port has, such as patterns of channels.
 _NO_EFFECT: Final = (b"allchannels", b"resetchannels", b"sanitize-payload", b"skip-sanitize-payload", b"clearselectors")
 
@@ -28,21 +25,9 @@ def _with_unchecked(user: User, port: Port) -> User:
     return replace(user, unchecked=frozenset(names), operator=operator, reads_all=user.keys and port.read in names)
 
 
-def _read(path: Path, what: str) -> bytes:
-    path_of_key(f"the {what}", path)
-    try:
-        with path.open("rb") as file:
-            data = file.read(_MAX_FILE_BYTES + 1)
-    except OSError as error:
-        raise ConfigError(f"the {what} {path} cannot be read: {error.strerror}") from None
-    if len(data) > _MAX_FILE_BYTES:
-        raise ConfigError(f"the {what} {path} has more than {_MAX_FILE_BYTES} bytes. Is it the right file?")
-    return data
-
-
 def read_password(path: Path) -> bytes:
     """Returns the only line of a file. Raises ConfigError."""
-    password = _read(path, "password file").rstrip(b"\r\n")
+    password = read_credential(path, "the password file").rstrip(b"\r\n")
     if not password.strip() or b"\n" in password or len(password) > MAX_PASSWORD_BYTES:
         raise ConfigError(
             f"the password file {path} must have one line with 1 to {MAX_PASSWORD_BYTES} bytes. This command prints a good "
@@ -60,7 +45,7 @@ def default_user(password: bytes | None, port: Port) -> User:
 def read_users(path: Path, port: Port) -> dict[bytes, User]:
     """Returns the users in an ACL file, by name. Raises ConfigError."""
     users: dict[bytes, User] = {}
-    for number, line in enumerate(_read(path, "ACL file").splitlines(), 1):
+    for number, line in enumerate(read_credential(path, "the ACL file").splitlines(), 1):
         words = line.split()
         if not words or words[0].startswith(b"#"):
             continue

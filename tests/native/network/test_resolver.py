@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 import paxos
+from any_disk import mount_of
 from engines import PATIENCE_SECONDS, SMALL, Engines
 from frames import MEMBERS, membership, row
 from model_checking._names import use_python
@@ -624,16 +625,15 @@ def test_a_node_opens_although_names_of_others_do_not_resolve(tmp_path: Path, na
     names.book["db2.test"] = UNKNOWN
     first, second = free_ports(2)
     cluster = {1: f"127.0.0.9:{first}", 2: "db2.test:7"}
+    options: dict[str, Any] = {"state_machine": Journal, "insecure": True, "require_mount": mount_of(tmp_path)}
 
     async def main() -> None:
         async with await paxos.Node.open(
-            tmp_path / "1", node_id=1, cluster=cluster, bind=f"127.0.0.1:{first}", state_machine=Journal, insecure=True
+            tmp_path / "1", node_id=1, cluster=cluster, bind=f"127.0.0.1:{first}", **options
         ) as node:
             socket.create_connection(("127.0.0.1", first), PATIENCE_SECONDS).close()
             assert not (await node.status()).leader_id
 
     asyncio.run(main())
-    with paxos.SyncNode.open(
-        tmp_path / "2", node_id=1, cluster=cluster, bind=f"127.0.0.1:{second}", state_machine=Journal, insecure=True
-    ):
+    with paxos.SyncNode.open(tmp_path / "2", node_id=1, cluster=cluster, bind=f"127.0.0.1:{second}", **options):
         socket.create_connection(("127.0.0.1", second), PATIENCE_SECONDS).close()

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 import paxos
+from any_disk import mount_of
 from nodes import DEADLINE, PATIENT, Journal, book, until
 from paxos.cli import main
 from paxos.group.tasks.children import environment
@@ -34,7 +35,9 @@ def certs(words: str) -> int:
 
 
 def alone(**options: Any) -> paxos.SyncNode:
-    return paxos.SyncNode.open("data", node_id=1, state_machine=Journal, **({"cluster": book(1)} | options))
+    return paxos.SyncNode.open(
+        "data", node_id=1, state_machine=Journal, **({"cluster": book(1), "require_mount": mount_of(".")} | options)
+    )
 
 
 def test_a_new_node_that_others_can_reach_needs_a_decision() -> None:
@@ -100,13 +103,13 @@ def test_certs_makes_certificates_that_only_clients_can_use() -> None:
 @pytest.mark.parametrize(
     ("mistake", "said"),
     [
-        ("rm tls.key", "tls.key cannot be read"),
+        ("rm tls.key", "tls.key of tls= cannot be read"),
         ("cp ../node-2/* .", "certificate of node 2, but this is node 1"),
         ("cp ../node-2/tls.key .", "is not the key of"),
         ("cp tls.crt tls.key", "must hold a private key"),
         ("truncate -s 300 tls.crt", "tls.crt: certificate 1 cannot be used"),
         ("rm ca.crt; mkfifo ca.crt", "ca.crt: certificate 1 cannot be used"),
-        ("ln -sf /dev/zero ca.crt", "has more than"),
+        ("ln -sf /dev/zero ca.crt", "at most 1048576 bytes"),
         ("cp ../../other/ca.crt .", "would refuse .* issuer"),
         ("cp ../../other/node-1/* .", "would refuse .* expired"),
         ("cp ../ca.crt tls.crt; cp ../ca.key tls.key", "names no node"),
@@ -124,7 +127,7 @@ def test_wrong_files_are_refused_before_the_log_is_made(mistake: str, said: str)
 def test_no_message_shows_a_secret() -> None:
     Path("weak").write_text("abcabc\n")
     for secret in (b"abcabc", "abcabc" + "0" * 58, "weak"):
-        with pytest.raises(paxos.ConfigError, match="paxos certs --secret") as refusal:
+        with pytest.raises(paxos.ConfigError, match=r"paxos certs --secret|32 random bytes") as refusal:
             alone(secret=secret)
         assert "abcabc" not in str(refusal.value)
     assert "aaaa" not in repr(paxos.Options(secret=b"a" * 32))

@@ -56,8 +56,8 @@ def test_a_url_names_the_place_the_days_and_the_key(url: str, parts: tuple) -> N
 
 @pytest.mark.parametrize(
     "url",
-    ["", 7, "?days=1", "s3://", Path("s3://b"), "file://host/a", "a?days=0", "a?days=nan", "a?key=", "a?key=" + "5ec" * 21 + "0",
-     "a?credentials=f", "s3://b?credentials=", "s3://b?credentials=me:5ec", "s3://b?credentials=AWS_SECRET_ACCESS_KEY=5ec",
+    ["", 7, "?days=1", "s3://", Path("s3://b"), "file://host/a", "a?days=0", "a?days=nan", "a?key=", "a?key=5ec\n",
+     "a?credentials=f", "s3://b?credentials=", "s3://b/a\r", "s3://b?credentials=https://me:5ec@b",
      "s3://me:5ec@b/a", "az://c?sig=5ec", "https://5ec@host/b", "s3+https://me:5ec@b/a", " s3://me:5ec@b/a"],
 )  # fmt: skip
 def test_a_wrong_url_is_refused_and_not_shown(url: object) -> None:

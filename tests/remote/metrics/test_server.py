@@ -18,6 +18,7 @@ import pytest
 
 import paxos
 import shim
+from any_disk import mount_of
 from nodes import DEADLINE, Journal, book, until
 from paxos.config import parse_address
 from paxos.remote.metrics.server import MAX_REQUEST_BYTES, MetricsServer
@@ -224,7 +225,7 @@ def test_only_probes_answer_to_a_foreign_host_name(
         return connect(f"GET {path} HTTP/1.1\r\nhOst: {host}\r\n\r\n".encode()).recv(12).endswith(b"421")
 
     options = arguments(at, cluster={1: "one.test:1"}, bind=book(1)[1], insecure=True, mirror=False)
-    with paxos.SyncNode.open(tmp_path, **options):
+    with paxos.SyncNode.open(tmp_path, require_mount=mount_of(tmp_path), **options):
         for host in (at, "10.0.0.1", "[::1]:9464", "LocalHost:1", socket.gethostname(), "one.test.:9464"):
             assert not refused("/metrics", host), host
         for host in ("evil.test:9464", "127.0.0.1.evil.test", "localhost.evil.test"):

@@ -11,6 +11,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.sqlite3 import base, client, creation
 from django.db.utils import DatabaseErrorWrapper
 
+from paxos.sql._vfs import NO_FILE
 from paxos.sql.connection import Connection, mixed, with_callbacks
 from paxos.sql.errors import MayBeCommitted, NotCommitted, Unavailable
 
@@ -19,7 +20,8 @@ _SCHEME: Final = "file:paxos:"
 
 def _group(name: object) -> str | None:
     """Returns the group in a name from :func:`paxos.sql.uri`, or None for the name of a plain database."""
-    return unquote(str(name).removeprefix(_SCHEME).partition("?")[0]) if str(name).startswith(_SCHEME) else None
+    path = str(name).partition("?")[0].removesuffix(NO_FILE)
+    return unquote(path.removeprefix(_SCHEME)) if path.startswith(_SCHEME) else None
 
 
 class DatabaseClient(client.DatabaseClient):
