@@ -24,14 +24,13 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import groupby
 from operator import itemgetter
-from pathlib import Path
 from typing import Final, NamedTuple
 
 import msgspec
 import zstandard
 
 from paxos import old_formats
-from paxos.config import ArchiveUrl
+from paxos.config import ArchiveUrl, read_credential
 from paxos.errors import ConfigError, CorruptBackup, StorageError
 from paxos.group.backups.backup_format import FRAME, VERSION, BackupReader, Framer
 from paxos.group.system.group_table import GroupRow
@@ -246,14 +245,11 @@ class _Cipher:
         try:
             from cryptography.exceptions import InvalidTag
             from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-
-            text = Path(file).read_bytes().strip()
         except ImportError as error:
             raise ConfigError(
                 "an archive with a key needs the package cryptography: install the extra `archive`"
             ) from error
-        except OSError as error:
-            raise ConfigError(f"the key of the archive cannot be read: {file}: {error.strerror}") from error
+        text = read_credential(file, "the key of the archive").strip()
         if not re.fullmatch(b"[0-9a-fA-F]{64}", text):
             raise ConfigError(f"{file} must have 64 hexadecimal digits: make a key with `paxos certs --secret FILE`")
         self._aes, self._invalid = AESGCM(bytes.fromhex(text.decode())), InvalidTag

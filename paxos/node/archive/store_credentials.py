@@ -2,9 +2,9 @@
 
 import os
 import re
-from pathlib import Path
 from typing import Any, Final
 
+from paxos.config import read_credential
 from paxos.errors import ConfigError
 
 #: The variables that configure the connections to a bucket, without a prefix such as ``AWS_``.
@@ -55,9 +55,4 @@ def _prefix(location: str) -> str:
 
 
 def _read(file: str, what: str) -> str:
-    try:
-        return Path(file).read_text(encoding="utf-8-sig", errors="replace")
-    except OSError as error:
-        raise ConfigError(
-            f"{what} cannot be read: {file}: {error.strerror}. The user of the node needs this file, and so do commands"
-        ) from None
+    return read_credential(file, what).decode(errors="replace")
