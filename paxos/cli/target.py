@@ -198,8 +198,8 @@ def _target(at: str | None, credentials: Mapping[str, str | None]) -> Target:
             authority = Path(access.tls, AUTHORITIES)
             tls_ca = authority if authority.exists() else Path(access.tls, CERTIFICATE)
     if at is None and reachable_from(endpoint[0]) == "nowhere":  # such as 0.0.0.0, which no certificate names
-        own, loopback = settings().cluster.get(settings().node_id), "::1" if ":" in endpoint[0] else "127.0.0.1"
-        address = address_text(parse_address(own)[0] if own and tls_ca else loopback, endpoint[1])
+        own = settings().cluster.get(settings().node_id)
+        address = address_text(parse_address(own)[0] if own and tls_ca else "127.0.0.1", endpoint[1])
     if tls_key and not tls_cert:
         raise click.UsageError("--tls-key needs --tls-cert")
     if tls_cert and not tls_ca:

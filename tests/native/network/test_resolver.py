@@ -590,11 +590,9 @@ def test_the_listening_address_may_be_a_name_that_resolves(tmp_path: Path, names
     engine = Engine(str(tmp_path / "1"), 1, address, bind=("here.test", port), **SMALL)
     socket.create_connection(("127.0.0.2", port), PATIENCE_SECONDS).close()
     engine.stop()
-    with pytest.raises(
-        ConfigError, match=r"bind=: the name 'nowhere.test' does not resolve .Name or service not known"
-    ):
+    with pytest.raises(ConfigError, match=r"nowhere.test.*Name or service not known.*bind="):
         Engine(str(tmp_path / "2"), 1, address, bind=("nowhere.test", port))
-    with pytest.raises(ConfigError, match=r"node 2 in cluster=: the name 'nowhere.test' does not resolve"):
+    with pytest.raises(ConfigError, match=r"nowhere.test.*Name or service not known.*cluster="):
         Engine(str(tmp_path / "2"), 2, address)
     assert not (tmp_path / "2").exists()
 
