@@ -33,7 +33,7 @@ def showing_progress() -> Iterator[Callable[[str, int, int], None]]:
     """Shows progress on stderr, if stderr is a terminal. Yields a function that updates the bar of a task."""
     console = Console(stderr=True)
     columns = (
-        TextColumn("{task.description}"),
+        TextColumn("{task.description}", markup=False),
         BarColumn(),
         TextColumn("{task.percentage:>3.0f} %"),
         TimeRemainingColumn(),
