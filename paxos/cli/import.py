@@ -9,10 +9,13 @@ import click
 
 from paxos import connect_sync
 from paxos.cli.app_option import app_option
+from paxos.cli.config_option import settings
 from paxos.cli.files import exit_on_sigterm, showing_progress
 from paxos.cli.group_classes import group_classes
 from paxos.cli.output import columns, complain
 from paxos.cli.target import RequestFailed, Target, at_option
+from paxos.config import DEFAULTS
+from paxos.offline.exports.csv_cells import READINGS
 from paxos.offline.exports.import_choice import read_export, table_named
 from paxos.offline.exports.import_file import FILE_ERRORS, ImportFile
 from paxos.offline.exports.import_sender import ImportSender
@@ -37,22 +40,24 @@ Examples:
     "--skip",
     metavar="NAME",
     multiple=True,
-    help="Leave out a column, or a name in an export that your code lacks. You may repeat this.",
+    help="Leave out a column, a recipe, or a name in an export that your code lacks. You may repeat this.",
 )
 @click.option("--zone", type=click.Choice(["utc", "none"]), help="With --key: the zone of times that name none.")
+@click.option("--read-as", type=click.Choice(READINGS), metavar="READING", multiple=True,
+              help=f"For ambiguous cells of CSV: {', '.join(READINGS)}. You may repeat this.")  # fmt: skip
 @click.option("--overwrite", is_flag=True, help="REPLACE rows that have other values, and attributes that you NAME.")
-@click.option("--ignore-counters", is_flag=True, help="Add int keys although an int attribute is left out.")
+@click.option("--ignore-counters", is_flag=True, help="Add keys although an int attribute is left out.")
 @click.option("--dry-run", is_flag=True, help="Only check and count.")
 @click.option("--group", metavar="NAME", default="", help="A named group.  [default: the main state machine]")
 @app_option
 @at_option
 def command(
     source: Path, names: Sequence[str], key: Sequence[str], from_table: str | None, overwrite: bool, dry_run: bool,
-    skip: Sequence[str], zone: str | None, ignore_counters: bool, group: str, app: Any, at: Target,
+    skip: Sequence[str], zone: str | None, read_as: Sequence[str], ignore_counters: bool, group: str, app: Any, at: Target,
 ) -> None:  # fmt: skip
-    """Load JSON Lines, CSV or SQLite into tables.
+    """Load JSON, CSV or SQLite into tables.
 
-    The cluster must run. The name of a CSV file must end with .csv.
+    The cluster must run.
 
     A file of `paxos export` brings all its tables and attributes, or those that you NAME. Any other FILE goes into the one table
     NAME, and needs --key.
@@ -60,20 +65,18 @@ def command(
     All rows are checked before any is written. An equal row counts as imported, so you can repeat an interrupted import.
     The command needs space for the rows in $SQLITE_TMPDIR, $TMPDIR or /var/tmp. See `paxos help your-data`.
     """
-    if (key or from_table or zone) and not (key and len(names) == 1):
+    if (key or from_table or zone or read_as) and not (key and len(names) == 1):
         raise click.UsageError("a file of another program needs the NAME of one table, and --key")
     if not source.is_file():
         raise click.UsageError(f"{source} is no regular file. Save the data in one first")
     classes = group_classes(at, group, app)
+    max_value = settings("max_value").options.get("max_value", DEFAULTS.max_value)
     with exit_on_sigterm(), closing(open_spool()) as spool, showing_progress() as progress:
-        file = ImportFile(source, progress)
+        file = ImportFile(source, progress, complain, max_value)
         try:
             if key:
                 tables = [table_named(names[0], classes, spool, zone)]
-                for record in file.foreign(from_table or tables[0].name):
-                    tables[0].add_foreign(file, {name: record[name] for name in record if name not in skip}, key)
-                if not tables[0].count:
-                    raise ValueError("the file has no rows")
+                tables[0].add_foreign(file, from_table or tables[0].name, key, skip, read_as)
             else:
                 tables = read_export(file, names, skip, classes, spool, complain)
         except FILE_ERRORS as error:

@@ -1,18 +1,22 @@
 """``paxos sql shell``: runs statements on a replicated SQLite database, and prints their rows."""
 
 import asyncio
+import codecs
 import contextlib
 import csv
 import io
-import json
+import itertools
 import math
+import re
 import signal
 import sqlite3
 import sys
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from types import SimpleNamespace
 from typing import Any, Final
 
 import click
+import msgspec
 from rich import box
 from rich.console import Console
 from rich.table import Column, Table
@@ -21,11 +25,16 @@ from rich.text import Text
 import paxos.sql
 from paxos.cli.line_history import line_history
 from paxos.cli.target import RequestFailed, Target, at_option
+from paxos.errors import printable
+from paxos.offline.exports.csv_cells import FORMULA
 
 #: A table is printed in parts of this many rows, so that a large result needs little memory.
 _TABLE_ROWS: Final = 1000
 #: Number of SQLite virtual machine steps between two checks for Ctrl-C.
 _STEPS_PER_CHECK: Final = 10_000
+_FORMATS: Final = "table", "csv", "json"
+#: JSON has no literal for infinity.
+_INFINITIES: Final[dict[object, object]] = {math.inf: msgspec.Raw(b"9e999"), -math.inf: msgspec.Raw(b"-9e999")}
 _HELP: Final = """\
 .tables          the names of the tables and views
 .indexes [NAME]  the names of all indexes, or of those of one table
@@ -78,14 +87,21 @@ def interruptible(db: sqlite3.Connection) -> Iterator[None]:
         signal.signal(signal.SIGINT, before)
 
 
+def _shown(text: str) -> str:
+    """The data must not be able to send commands to a terminal."""
+    return re.sub(r"[^\n\t]+", lambda found: printable(found[0]), text)
+
+
+def _write(text: str) -> None:
+    sys.stdout.write(_shown(text) if sys.stdout.isatty() else text)
+
+
 def _cell(value: object) -> Text:
     if value is None:
         return Text("NULL", style="dim")
     if isinstance(value, int | float):
         return Text(str(value), justify="right")
-    text = f"x'{value.hex()}'" if isinstance(value, bytes) else str(value)
-    # The data must not be able to send commands to the terminal.
-    return Text("".join(each if each.isprintable() or each == "\n" else ascii(each)[1:-1] for each in text))
+    return Text(_shown(f"x'{value.hex()}'" if isinstance(value, bytes) else str(value)))
 
 
 def _print_table(names: Sequence[str], cursor: sqlite3.Cursor) -> None:
@@ -100,41 +116,38 @@ def _print_table(names: Sequence[str], cursor: sqlite3.Cursor) -> None:
             return
 
 
-def _print_csv(names: Sequence[str], cursor: sqlite3.Cursor) -> None:
-    writer = csv.writer(sys.stdout, lineterminator="\n")
-    writer.writerow(names)
-    writer.writerows([value.hex() if isinstance(value, bytes) else value for value in row] for row in cursor)
-
-
-def _json(value: object) -> str:
-    if isinstance(value, float) and math.isinf(value):
-        return "9e999" if value > 0 else "-9e999"  # JSON has no literal for infinity
-    return json.dumps(value.hex() if isinstance(value, bytes) else value, ensure_ascii=False)
+def _print_csv(rows: Iterable[Sequence[object]], exact: bool) -> None:
+    output: Any = SimpleNamespace(write=_write)
+    plain = csv.writer(output, lineterminator="\n")
+    quoting = csv.writer(output, lineterminator="\n", quoting=csv.QUOTE_STRINGS)  # tells an empty text from NULL
+    guarded = 0
+    for row in rows:
+        cells = [rf"\x{value.hex()}" if isinstance(value, bytes) else value for value in row]
+        for at, cell in enumerate(() if exact else cells):
+            if isinstance(cell, str) and FORMULA.match(cell):
+                cells[at], guarded = f"'{cell}", guarded + 1
+        (quoting if "" in cells else plain).writerow(cells)
+    if guarded:
+        click.echo(f"cells that got a leading ' so that no spreadsheet runs them: {guarded:,}. See --exact", err=True)
 
 
 def _print_json(names: Sequence[str], cursor: sqlite3.Cursor) -> None:
-    sys.stdout.write("[")
+    # A reader would keep only the last of two equal names.
+    names = [f"{name}:{at}" if name in names[at:] else name for at, name in enumerate(names, 1)]
+    _write("[")
     for number, row in enumerate(cursor):
-        fields = ", ".join(f"{_json(name)}: {_json(value)}" for name, value in zip(names, row, strict=True))
-        separator = ",\n" if number else ""
-        sys.stdout.write(separator + "{" + fields + "}")
-    sys.stdout.write("]\n")
-
-
-_FORMATS: Final[dict[str, Callable[[Sequence[str], sqlite3.Cursor], None]]] = {
-    "table": _print_table,
-    "csv": _print_csv,
-    "json": _print_json,
-}
+        values = [value.hex() if isinstance(value, bytes) else _INFINITIES.get(value, value) for value in row]
+        line = msgspec.json.format(msgspec.json.encode(dict(zip(names, values, strict=True))), indent=0).decode()
+        _write(f",\n{line}" if number else line)
+    _write("]\n")
 
 
 class Shell:
     """Collects lines, and runs each statement as soon as it is complete. Its methods raise ``sqlite3.Error``."""
 
-    def __init__(self, db: sqlite3.Connection, format_: str) -> None:
+    def __init__(self, db: sqlite3.Connection, format_: str, exact: bool) -> None:
         db.text_factory = lambda data: data.decode(errors="backslashreplace")
-        self._db = db
-        self._format = format_
+        self._db, self._format, self._exact = db, format_, exact
         self._begun = ""  # the incomplete statement collected so far
         self._ended = False
 
@@ -158,7 +171,8 @@ class Shell:
                 return
             except (KeyboardInterrupt, sqlite3.Error, UnicodeError) as error:
                 self._begun = ""
-                click.echo("\ninterrupted" if isinstance(error, KeyboardInterrupt) else f"error: {error}", err=True)
+                said = "\ninterrupted" if isinstance(error, KeyboardInterrupt) else f"error: {error}"
+                click.echo(_shown(said), err=True)
 
     def _take(self, line: str) -> None:
         if self._ended or (not self._begun and line.lstrip().startswith("--")):
@@ -177,8 +191,11 @@ class Shell:
 
     def _execute(self, statement: str) -> None:
         with interruptible(self._db), contextlib.closing(self._db.execute(statement)) as cursor:
-            if cursor.description:
-                _FORMATS[self._format]([column[0] for column in cursor.description], cursor)
+            names = [column[0] for column in cursor.description or ()]
+            if names and self._format == "csv":
+                _print_csv(itertools.chain([names], cursor), self._exact)
+            elif names:
+                (_print_json if self._format == "json" else _print_table)(names, cursor)
         sys.stdout.flush()
 
     def _dot(self, words: list[str]) -> None:
@@ -199,7 +216,8 @@ class Shell:
                 self._db.execute("savepoint dump")  # read all tables from one snapshot
                 try:
                     with interruptible(self._db):
-                        sys.stdout.writelines(line + "\n" for line in self._db.iterdump())
+                        for line in self._db.iterdump():
+                            _write(f"{line}\n")
                 finally:
                     if self._db.in_transaction:
                         self._db.execute("release dump")
@@ -209,7 +227,8 @@ class Shell:
     def _show_schema(self, column: str, condition: str, table: str | None = None) -> None:
         own = "name not glob 'sqlite_*' and tbl_name = coalesce(?, tbl_name) collate nocase"
         for (line,) in self._db.execute(f"select {column} from sqlite_master where {own} and {condition}", [table]):
-            click.echo(line)
+            _write(f"{line}\n")
+        sys.stdout.flush()
 
 
 @click.command(
@@ -225,11 +244,16 @@ Examples:
 @click.argument("database")
 @click.argument("statements", metavar="[SQL]...", nargs=-1)
 @at_option
-@click.option("--format", "format_", type=click.Choice(list(_FORMATS)), default="table", show_default=True,
-              help="How rows are printed. Blobs are hexadecimal. In csv, NULL is an empty field.")  # fmt: skip
+@click.option("--format", "format_", type=click.Choice(_FORMATS), default="table", show_default=True,
+              help="How rows are printed. Blobs are hexadecimal, in csv after \\x. There, NULL is an empty field.")  # fmt: skip
+@click.option(
+    "--exact", is_flag=True, help="In csv, put no ' before a text such as =1+1. A spreadsheet may then run it."
+)
 @reads_option
 @timeout_option
-def command(database: str, statements: Sequence[str], at: Target, format_: str, reads: str, timeout: float) -> None:
+def command(
+    database: str, statements: Sequence[str], at: Target, format_: str, exact: bool, reads: str, timeout: float
+) -> None:
     """Run SQL on a database: the arguments, or else stdin. At a terminal, this is an interactive shell.
 
     Each statement outside BEGIN and COMMIT is a transaction of its own. The arguments and stdin stop at the first error. Ctrl-C
@@ -243,7 +267,7 @@ def command(database: str, statements: Sequence[str], at: Target, format_: str, 
       1  the database cannot be used, a statement has failed, or the last transaction has no COMMIT
     """
     with connected(at, database, reads=reads, timeout=timeout) as db:
-        shell = Shell(db, format_)
+        shell = Shell(db, format_, exact)
         if not statements and sys.stdin.isatty():
             with line_history("sql_history"):
                 shell.interact(database)
@@ -253,7 +277,7 @@ def command(database: str, statements: Sequence[str], at: Target, format_: str, 
                 for text in statements:
                     shell.run_lines(io.StringIO(text, "\n"))
                 if not statements:
-                    shell.run_lines(map(bytes.decode, sys.stdin.buffer))
+                    shell.run_lines(codecs.iterdecode(sys.stdin.buffer, "utf-8-sig"))
             except UnicodeError as error:
                 raise RequestFailed(f"the statements and the output must be text in UTF-8: {error}") from error
         if db.in_transaction:

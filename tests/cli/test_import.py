@@ -28,7 +28,7 @@ from nodes import DEADLINE, PATIENT, book
 from paxos import recipes
 from paxos.api.tables import load_page
 from paxos.cli import main
-from paxos.offline.exports import import_file, import_sender, import_table
+from paxos.offline.exports import import_sender, import_table
 from tests.support.two_releases import machine_text, module
 
 NAIVE = "--zone", "none"
@@ -297,8 +297,7 @@ def test_an_export_of_a_shop_answers_queries_and_comes_back(tmp_path: Path, caps
         assert ("without --key" in said, "--skip" in said) == (True, False)  # --skip _exact would round the prices
 
 
-def test_a_bad_row_in_a_later_page_changes_nothing(node: paxos.SyncNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(import_file, "MOST_RECORD_BYTES", 200_000)
+def test_a_bad_row_in_a_later_page_changes_nothing(node: paxos.SyncNode) -> None:
     node.execute(Blog.sign_up("ada"), timeout=DEADLINE)
     for line, message in [
         (b"5,x,old,\n", "value.age: it is the str 'old'"),
@@ -308,12 +307,11 @@ def test_a_bad_row_in_a_later_page_changes_nothing(node: paxos.SyncNode, monkeyp
         (b"5,ada,1,\n", "by_email is unique, and Blog.users[1] has 'ada'"),
         (b"1,x,1,\n", "--overwrite"),
         (b"5,x,1,2026-01-01T00:00:00Z\n", "time zone"),
-        (b"5,x,1,", "cut off"),
         (b"5,x\n", "it has 2 cells"),
         (b'5,"x\n\n', "end of data"),
         (b"5,\xff,1,\n", "UTF-8"),
         (b"5,%b,1,\n" % (b"x" * 30_000), "max_value"),
-        (b'"%b\n",' % (b"x" * 999) * 300, "at most 200,000 bytes"),
+        (b'"%b\n",' % (b"x" * 999) * 11_000, "at most 10,485,760 bytes"),
     ]:
         Path("a.csv").write_bytes(b"id,email,age,seen\n-2,a,1,2026-01-01T00:00:00\n-1,b,1,\n0,c,1,\n" + line)
         said = complaint(1, "import", "a.csv", "users", "--key", "id", *NAIVE, *into())
@@ -345,7 +343,7 @@ def test_corrupt_and_hostile_files_change_nothing(node: paxos.SyncNode) -> None:
         (lines[: lines.rindex(b"{")], "cut off"),
         (lines * 2, "has ended"),
         (gzip.compress(lines), "gunzip"),
-        (b"[" * 100_000, "line 1"),
+        (b'{"a":' + b"[" * 100_000, "line 1"),
         (lines.replace(b'"paxos_export":2', b'"paxos_export":99'), "format 99"),
         (lines.replace(b'"machines"', b'"x"'), "machines"),
         (lines.replace(b'"table":"users"', b'"table":"x"'), "does not name 'x'"),
@@ -432,7 +430,8 @@ def test_a_group_with_a_recipe_and_a_class(node: paxos.SyncNode, capsys: pytest.
     recipes.Counter.on(old, "visits").add(1)
     printed(0, "export", "a.sqlite", "--group", "old", "--at", "unix:node.sock")
     assert "recipe Counter" in complaint(1, "import", "a.sqlite", "_totals", "--group", "new", *into("SEVERAL"))
-    assert main(["import", "a.sqlite", "--group", "new", *into("SEVERAL")]) == 0
+    assert "--skip Counter" in complaint(1, "import", "a.sqlite", "--group", "new", *into("SEVERAL"))
+    assert main(["import", "a.sqlite", "--group", "new", "--skip", "Counter", *into("SEVERAL")]) == 0
     assert "recipe Counter is left out" in capsys.readouterr().err
     assert (users_in(new), users_in(node)) == ({1: User("ada")}, {})
 

@@ -108,7 +108,7 @@ def test_an_export_tells_which_attributes_are_assigned(move: Move) -> None:
     assert {"secret" in each: '"assigned":true' in each for each in lines} == {True: False, False: True}
 
 
-def test_int_keys_are_refused_while_their_counter_is_left_out(move: Move) -> None:
+def test_new_keys_are_refused_while_their_counter_is_left_out(move: Move) -> None:
     move.export(1, "all.jsonl")
     move.export(1, "users.db", "--table", "2.users")
     Path("a.csv").write_text("id,name\n1,ada\n")
@@ -116,7 +116,7 @@ def test_int_keys_are_refused_while_their_counter_is_left_out(move: Move) -> Non
     Path("edited.jsonl").write_text("".join(each for each in lines if '"attribute":"2.counter"' not in each))
     for words in (
         "users.db", "users.db --dry-run", "users.db --overwrite", "all.jsonl 2.visits", "a.csv 2.users --key id",
-        "edited.jsonl 2.users 2.counter",
+        "edited.jsonl 2.users 2.counter", "all.jsonl 2.notes",
     ):  # fmt: skip
         said = complaint(1, "import", *words.split(), *move.into)
         assert all(each in said for each in ("2.last_id (stored as 2.counter)", "--ignore-counters", "Nothing was"))
@@ -143,7 +143,7 @@ def test_other_imports_warn_of_the_counter_before_they_write(
     said: list[str] = []
     monkeypatch.setattr(ImportSender, "write", lambda *_: said.append(capsys.readouterr().err))
     move.export(1, "a.jsonl")
-    assert "not imported: 2.last_id (stored as 2.counter)." in warning("2.notes")
+    assert "not imported: 2.last_id (stored as 2.counter)." in warning("2.notes", "--ignore-counters")
     assert "last_id" in warning("2.users", "--ignore-counters")
     lines = (warning("2.users", "2.counter") + warning("2.sale")).splitlines()
     expected = [f"the import replaces any value that __init__ has given to 2.{each}" for each in ("last_id", "sale")]

@@ -79,6 +79,20 @@ def test_the_shell_runs_scripts_and_prints_rows(sql: Sql) -> None:
         assert copy.execute("select count(*) from log").fetchall() == [(2,)]
 
 
+def test_json_loses_no_column_and_a_script_may_have_a_byte_order_mark(sql: Sql) -> None:
+    _, out, _ = sql("shop", stdin=b"\xef\xbb\xbf.mode json\r\nselect 1 a, 2 a, 0.1 b;")
+    assert json.loads(out) == [{"a:1": 1, "a": 2, "b": 0.1}]
+
+
+def test_only_a_terminal_gets_no_escapes(sql: Sql, monkeypatch: pytest.MonkeyPatch) -> None:
+    sql("shop", 'create table "\x1b\x9b" as select char(27, 155) a')
+    rows = 'select * from "\x1b\x9b"'
+    for is_terminal in True, False:
+        monkeypatch.setattr(sys.stdout, "isatty", lambda answer=is_terminal: answer)
+        for words in (rows, "--format=csv"), (rows, "--format=json"), (".dump",), (".schema",), (".tables",):
+            assert {"\x1b", "\x9b"}.isdisjoint(sql("shop", *words)[1]) == is_terminal
+
+
 def test_a_script_stops_at_its_first_error_and_commits_nothing_unfinished(sql: Sql) -> None:
     assert sql("shop", "create table t (a)")[0] == 0
     for script, words in [

@@ -101,6 +101,11 @@ class Columns:
         row = record[_ROW] if record.keys() == {_ROW} else record
         return (key[0] if _KEY in self._keys else key), row
 
+    def hints_of(self, key: Sequence[str], names: Sequence[str]) -> dict[str, Hint]:
+        """Returns the hints for the columns of another program."""
+        known = dict(zip(key, self._keys.values(), strict=False)) | self.fields
+        return {name: known.get(name, self._hints.get(_ROW, self._extra_items)) for name in names}
+
     def key_data(self, cells: Sequence[object], *, is_csv: bool, is_sqlite: bool) -> Any:
         """Returns the key in some cells of another program. Raises ValueError."""
         if len(cells) != len(self._keys):
@@ -115,13 +120,15 @@ class Columns:
         if not self.fields:
             if len(cells) > 1:
                 raise ValueError(f"the rows have no fields, so they take one column, but not {', '.join(cells):.200}")
-            return read(next(iter(cells.values()), None), self._hints[_ROW])
+            return read(next(iter(cells.values())), self._hints[_ROW]) if cells else None
         row = {}
         for name, cell in cells.items():
             hint = self.fields.get(name, self._extra_items)
-            takes_default = is_csv and cell == "" and not hint.allows_none and "str" not in hint.bases
-            is_absent = cell is None and name not in self.fields and not hint.allows_none
-            if not (takes_default or is_absent):
+            if is_csv:
+                is_absent = not cell and not hint.allows_none and "str" not in hint.bases and _is_null(cell, hint)
+            else:
+                is_absent = cell is None and name not in self.fields and not hint.allows_none
+            if not is_absent:
                 row[name] = read(cell, hint)
         return row
 
@@ -148,7 +155,12 @@ def _cell(data: Any, hint: Hint) -> object:
 
 
 def _csv_data(cell: Any, hint: Hint) -> Any:
-    return None if cell == "" and hint.allows_none else _data(cell, hint)
+    return None if not cell and hint.allows_none and _is_null(cell, hint) else _data(cell or "", hint)
+
+
+def _is_null(empty: object, hint: Hint) -> bool:
+    """An empty cell of CSV is ``""`` if it has quotes. That is a value only for texts and bytes."""
+    return empty is None or hint.bases.isdisjoint(("str", "bytes", "bytearray", ANY))
 
 
 def _sqlite_data(cell: Any, hint: Hint) -> Any:

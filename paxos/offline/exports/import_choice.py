@@ -2,14 +2,15 @@
 
 An export has *stored names*, which a rename in the code does not change. ``owner`` is the user's class of a state machine, and
 ``names`` is the user's selection; empty means all. Without a selection, the import leaves out the names that the class has
-*retired*, and the state of *recipes*, the base classes from ``paxos.recipes``.
+*retired*. It cannot bring back the state of *recipes*, the base classes from ``paxos.recipes``.
 """
 
 import inspect
 import sqlite3
 from collections.abc import Callable, Sequence
+from typing import Final
 
-from paxos.errors import listed
+from paxos.errors import listed, shell_command
 from paxos.offline.exports.header import title
 from paxos.offline.exports.import_file import ImportFile
 from paxos.offline.exports.import_table import ImportTable
@@ -22,6 +23,8 @@ from paxos.typed.table_calls import recipe_of
 from paxos.typed.tables.names import ROOT, names_of
 
 _Classes = dict[int, type[Replicated]]
+#: Waiting workers have rows in these tables of a queue, even if it has no job.
+_WORKER_TABLES: Final = "_job_queues", "_job_waiters", "_job_wait_lists", "_job_timers", "_job_schedule"
 
 
 def table_named(wanted: str, classes: _Classes, spool: sqlite3.Connection, zone: str | None) -> ImportTable:
@@ -60,6 +63,15 @@ def read_export(
         for stored in [*header.attributes, *header.tables]:
             offered.append(exported := title(id_, stored))
             name = in_code.get(stored)
+            recipe = _recipe_name(owner, name) if owner and name else ""
+            # A lock ends with its holder anyway.
+            has_data = header.tables.get(stored) and recipe not in ("", "Lock") and stored not in _WORKER_TABLES
+            # With a timer, even an import of everything needs names.
+            if owner and has_data and recipe not in skip and (not names or _has_own_timer(owner)):
+                raise ValueError(
+                    f"the export has data of the recipe {recipe}, which only a backup brings back. To go on without them, "
+                    f"add --skip {recipe}"
+                )
             if names and exported not in names:
                 continue
             if owner and not names and stored in retired_of(owner):
@@ -68,10 +80,10 @@ def read_export(
                 continue
             elif owner is None or name is None or (name in describe(owner).tables) != (stored in header.tables):
                 raise ValueError(
-                    f"your code lacks {exported:.100}. Check --app and --group, or add --skip {exported:.100}"
+                    f"your code lacks {exported:.100}. Check --app and --group, or add{shell_command('', skip=exported):.120}"
                 )
-            elif not names and (recipe := recipe_of(owner, name)):
-                recipes.add(recipe.__name__)
+            elif not names and recipe:
+                recipes.add(recipe)
             else:
                 readers.append(reader := JsonReader(owner, header, skip=skip))
                 chosen[exported] = ImportTable(id_, owner, name, reader, spool)
@@ -88,6 +100,12 @@ def read_export(
         warn(f"the export is older than {listed(defaulted)}. Its rows get the present default, and not an earlier one")
     # Attributes go first. Otherwise a counter could hand out the key of an imported row to a running program.
     return sorted([chosen[name] for name in dict.fromkeys(names or chosen)], key=lambda each: not each.is_attribute)
+
+
+def _recipe_name(owner: type, name: str) -> str:
+    """Returns the recipe of a table or an attribute as users know it, such as Queue for its base JobMachine."""
+    recipes = [each for each in owner.__mro__ if each.__module__.startswith("paxos.recipes.")]
+    return next((each.__name__ for each in recipes if recipe_of(each, name)), "")
 
 
 def _has_name(machine: int, owner: type, wanted: str) -> bool:

@@ -1,30 +1,41 @@
-"""Reads the file of ``paxos import``: JSON Lines, CSV or SQLite, from ``paxos export`` or from another program."""
+"""Reads the file of ``paxos import``: JSON, CSV or SQLite, from ``paxos export`` or from another program."""
 
 import csv
 import itertools
 import json
+import re
 import sqlite3
 from collections.abc import Callable, Collection, Iterator
 from contextlib import closing, contextmanager
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TextIO
 
 import msgspec
 
-from paxos.errors import listed
-from paxos.offline.exports.exact_json import Invalid, duplicate_in, parse_json
+from paxos.errors import PaxosError, listed
+from paxos.offline.exports.exact_json import Invalid, parse_json
 from paxos.offline.exports.export import quoted
 from paxos.offline.exports.header import FORMAT, Header
 from paxos.old_formats import OLDEST_EXPORT_VERSION
 
-#: The limit for one record. No command may change more bytes than this.
-MOST_RECORD_BYTES: Final = 64 << 20
+#: A record of this size is always parsed. Its names may be longer than the row that it makes.
+_HARMLESS_BYTES: Final = 1 << 20
+#: The header of CSV must be within this start of the file. An array is read in such pieces.
+_PIECE_CHARS: Final = 1 << 16
+_NEXT_BRACE: Final = re.compile(r'(?:[^"{}]++|"(?:[^"\\]++|\\.)*+")*+[{}]')
 #: Reading raises these for a bad file.
 FILE_ERRORS: Final = ValueError, RecursionError, msgspec.DecodeError, csv.Error, sqlite3.Error
-_SQLITE_MAGIC: Final = b"SQLite format 3\0"
-_GZIP_MAGIC: Final = b"\x1f\x8b"
+_SQLITE_MAGIC: Final = "SQLite format 3\0"
+_GZIP_MAGIC: Final = "\x1f\udc8b"
 #: The progress bar moves after this many rows.
 _PROGRESS_ROWS: Final = 100
+
+_TOO_LARGE: Final = (
+    "a record may have at most {:,} bytes, because of max_value. If the nodes take its row, add --set max_value=64M"
+)
+_NO_ARRAY: Final = "the JSON array is cut off, or has something else than objects"
+_MOST_NAMED_LINES: Final = 20
 
 Record = dict[str, Any]
 
@@ -32,15 +43,27 @@ Record = dict[str, Any]
 class ImportFile:
     """Yields the records of a file. ``place`` names the one that is being read, for an error."""
 
-    def __init__(self, path: Path, progress: Callable[[str, int, int], None]) -> None:
-        self._path, self._progress, self._size = path, progress, path.stat().st_size
-        with path.open("rb") as file:
-            self.is_sqlite = file.read(len(_SQLITE_MAGIC)) == _SQLITE_MAGIC
-        self.is_csv = not self.is_sqlite and path.suffix.lower() == ".csv"
+    def __init__(
+        self, path: Path, progress: Callable[[str, int, int], None], warn: Callable[[str], None], max_value: int
+    ) -> None:
+        self._path, self._progress, self._warn, self._size = path, progress, warn, path.stat().st_size
+        self.most_bytes = max(max_value, _HARMLESS_BYTES)
+        with self._open() as file:
+            self.start = file.read(_PIECE_CHARS)
+        if self.start.startswith(_GZIP_MAGIC):
+            raise PaxosError(f"{path} is compressed. Unpack it with gunzip first")
+        first, suffix = self.start.lstrip()[:1], path.suffix.lower()
+        self.is_sqlite = self.start.startswith(_SQLITE_MAGIC)
+        self.is_csv = not self.is_sqlite and (suffix in (".csv", ".tsv") or not (first in "[{" or "json" in suffix))
+        self._is_array = first == "[" and not self.is_csv
         self.place = ""
         #: The format of an export. :meth:`header` sets it.
         self.version = FORMAT
-        self._record_bytes = 0
+        self._record_bytes = self._empty_lines = 0
+
+    def again(self) -> ImportFile:
+        """Returns a silent reader of the same file."""
+        return ImportFile(self._path, lambda *_: None, lambda _: None, self.most_bytes)
 
     def header(self) -> Header:
         """Returns the header of an export."""
@@ -49,7 +72,7 @@ class ImportFile:
             with self._database() as (db, tables):
                 if "_paxos_export" in tables:
                     data = _json(db.execute("select max(header) from _paxos_export").fetchone()[0])
-        elif not self.is_csv:
+        elif not (self.is_csv or self._is_array):
             data = next(self._json_records(), None)
         self.place = ""
         if not isinstance(data, dict) or "paxos_export" not in data:
@@ -83,64 +106,93 @@ class ImportFile:
         raise ValueError("the export is cut off after this line. Copy or export it again")
 
     def foreign(self, table: str) -> Iterator[Record]:
-        """Yields the records of another program. Only SQLite needs ``table``."""
+        """Yields the records of another program, unless they are CSV. Only SQLite needs ``table``."""
         if self.is_sqlite:
             return self._sqlite_records(table)
-        return self._csv_records() if self.is_csv else self._json_records()
+        return self._array_records() if self._is_array else self._json_records()
 
-    def _lines(self) -> Iterator[str]:
-        with self._path.open("rb") as file:
-            for number, line in enumerate(iter(lambda: file.readline(MOST_RECORD_BYTES + 1), b""), 1):
-                if number == 1 and line.startswith(_GZIP_MAGIC):
-                    raise ValueError("the file is compressed. Unpack it with gunzip first")
-                if not self._record_bytes:  # a record of CSV may have several lines
+    def _open(self) -> TextIO:
+        """An invalid byte passes here, so that :meth:`_count` can name its line."""
+        return self._path.open(encoding="utf-8-sig", errors="surrogateescape", newline="")
+
+    def _count(self, text: str) -> None:
+        """Checks a part of the present record, before it is parsed."""
+        try:
+            self._record_bytes += len(text.encode())
+        except UnicodeEncodeError:
+            raise ValueError("it is not UTF-8. Save the file as CSV or JSON in that encoding") from None
+        if self._record_bytes > self.most_bytes:
+            raise ValueError(_TOO_LARGE.format(self.most_bytes))
+
+    def lines(self) -> Iterator[str]:
+        """The reader calls :meth:`end_record` after each record, which may have several lines."""
+        line = "\n"
+        with self._open() as file:
+            for number, line in enumerate(iter(partial(file.readline, self.most_bytes + 1), ""), 1):
+                if not self._record_bytes:
                     self.place = f"line {number}"
-                self._record_bytes += len(line)
-                if self._record_bytes > MOST_RECORD_BYTES:
-                    raise ValueError(f"a row may have at most {MOST_RECORD_BYTES:,} bytes")
-                if self.is_csv and not line.endswith(b"\n"):  # the rest of a number would be a valid number
-                    raise ValueError("the file may be cut off. If it is complete, end it with a line break")
+                self._count(line)
                 if number % _PROGRESS_ROWS == 1:
-                    self._progress("reading", file.tell(), self._size)
-                try:
-                    yield line.decode("utf-8-sig" if number == 1 else "utf-8")
-                except UnicodeDecodeError as error:
-                    raise ValueError(f"byte {error.start + 1} is not valid. Save the file as UTF-8") from None
+                    self._progress("reading", file.buffer.tell(), self._size)
+                yield line
+        if self._empty_lines > _MOST_NAMED_LINES:
+            self._warn(f"empty lines that were skipped in all: {self._empty_lines:,}")
+        if self.is_csv and not line.endswith(("\r", "\n")):  # the rest of a number would be a valid number
+            self._warn(f"{self.place} has no line break, so the file may be cut off. Check that row")
+
+    def end_record(self) -> None:
+        self._record_bytes = 0
+
+    def skip(self, title: str = "") -> None:
+        """Reports a line that is no record."""
+        self._empty_lines += not title
+        if title or self._empty_lines <= _MOST_NAMED_LINES:
+            self._warn(f"{self.place} is skipped: {f'{title!r:.80} is above the header' if title else 'it is empty'}")
 
     def _json_records(self) -> Iterator[Record]:
-        for line in self._lines():
-            self._record_bytes = 0
-            if line.strip():
-                if not isinstance(record := _json(line), dict):
-                    raise ValueError("each line must be one JSON object")
+        for line in self.lines():
+            self.end_record()
+            if not line.strip():
+                self.skip()
+            elif isinstance(record := _json(line), dict):
                 yield record
-
-    def _csv_records(self) -> Iterator[Record]:
-        csv.field_size_limit(MOST_RECORD_BYTES)
-        names: list[str] = []
-        for cells in csv.reader(self._lines(), strict=True):
-            self._record_bytes = 0
-            if not any(cells) and len(cells) != 1:  # Excel writes the commas of rows that were cleared
-                continue
-            if not names:
-                names = cells
-                if len(set(names)) < len(names):
-                    raise ValueError(duplicate_in(names))
-            elif len(cells) == len(names):
-                yield dict(zip(names, cells, strict=True))
             else:
-                raise ValueError(f"it has {len(cells)} cells, but the first line names {len(names)} columns")
+                raise ValueError("each line must be one JSON object")
+
+    def _array_records(self) -> Iterator[Record]:
+        """Finds the end of each object by its braces. So an array needs no more memory than JSON Lines."""
+        text, number = "", 1
+        with self._open() as file:
+            while more := file.read(max(len(text), _PIECE_CHARS)):
+                self._progress("reading", file.buffer.tell(), self._size)
+                text, start, end, depth = text + more, 0, 0, 0
+                while found := _NEXT_BRACE.match(text, end):
+                    end = found.end()
+                    if not (depth := depth + (1 if text[end - 1] == "{" else -1)):
+                        self.place, self._record_bytes = f"item {number}", 0
+                        self._count(item := text[start:end].lstrip())
+                        if item[0] != ("," if number > 1 else "[") or not item[1:].lstrip().startswith("{"):
+                            raise ValueError(_NO_ARRAY)
+                        yield _json(item[1:])
+                        start, number = end, number + 1
+                self.place, self._record_bytes = f"item {number}", 0
+                self._count(text := text[start:])
+        if "".join(text.split()) != ("]" if number > 1 else "[]"):
+            raise ValueError(_NO_ARRAY)
 
     @contextmanager
     def _database(self) -> Iterator[tuple[sqlite3.Connection, list[str]]]:
         """Also yields the names of the real tables. A view or a virtual table could run for ever."""
         with closing(sqlite3.connect(f"{self._path.absolute().as_uri()}?mode=ro", uri=True)) as db:
-            db.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, MOST_RECORD_BYTES)
+            db.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, self.most_bytes)
             db.executescript("pragma trusted_schema=off; pragma cell_size_check=on")
             if self._size % db.execute("pragma page_size").fetchone()[0]:  # SQLite would fill the page with zeros
                 raise ValueError("the file is cut off. Copy it again")
             found = db.execute("select name from sqlite_master where type = 'table' and sql like 'create table%'")
-            yield db, [name for (name,) in found]
+            try:
+                yield db, [name for (name,) in found]
+            except sqlite3.DataError:
+                raise ValueError(_TOO_LARGE.format(self.most_bytes)) from None
 
     def _sqlite_records(self, table: str) -> Iterator[Record]:
         self.place = ""

@@ -48,7 +48,7 @@ class ImportSender:
         for table in [each for each in self._tables if not each.is_attribute]:
             names = self._counters_left_out(table)
             left_out.update(names)
-            if names and table.has_int_keys and self.counts[table.title]["new"] and not only_warn:
+            if names and self.counts[table.title]["new"] and not only_warn:
                 raise PaxosError(
                     f"the import leaves out {listed(names)}. If that counts the keys of {table.title}, new rows would overwrite "
                     "imported ones. Import it too, or set it to the highest key or above in `paxos shell` first. If you have set "

@@ -5,15 +5,15 @@ row's *place* is its line or row in the file, for messages. An *exported* row co
 from another program.
 """
 
-import shlex
 import sqlite3
 from collections.abc import Iterator, Sequence
 from datetime import datetime
 from functools import cached_property
 from typing import Any
 
-from paxos.errors import listed
+from paxos.errors import listed, shell_command
 from paxos.offline.exports.columns import EXACT, Columns
+from paxos.offline.exports.csv_file import CsvFile
 from paxos.offline.exports.header import title
 from paxos.offline.exports.import_file import ImportFile, Record
 from paxos.offline.exports.json_reader import JsonReader
@@ -61,10 +61,6 @@ class ImportTable:
     def _columns(self) -> Columns:
         return Columns(self._reader.types, self._stored)
 
-    @property
-    def has_int_keys(self) -> bool:
-        return self._reader.types.has_int(self._reader.types.keys[self._stored])
-
     def counters(self) -> dict[str, str]:
         """Returns the attributes that might count the keys of this table: their names in the code, by stored names."""
         types = self._reader.types
@@ -81,7 +77,21 @@ class ImportTable:
             self._add(file.place, record.get("key"), record.get("value"))
             self.is_assigned = bool(record.get("assigned"))
 
-    def add_foreign(self, file: ImportFile, record: Record, key_names: Sequence[str]) -> None:
+    def add_foreign(
+        self, file: ImportFile, source: str, key: Sequence[str], skip: Sequence[str] = (), readings: Sequence[str] = ()
+    ) -> None:
+        """Adds all rows of a file. Only SQLite needs the table ``source``, and only CSV has ``readings``."""
+        if file.is_csv:
+            csv_file = CsvFile(file, self._columns, key, skip, readings)
+            records, key = csv_file.records(), csv_file.key
+        else:
+            records = ({name: each[name] for name in each if name not in skip} for each in file.foreign(source))
+        for record in records:
+            self._add_record(file, record, key)
+        if not self.count:
+            raise ValueError("the file has no rows")
+
+    def _add_record(self, file: ImportFile, record: Record, key_names: Sequence[str]) -> None:
         if EXACT in record:
             raise ValueError(
                 f"the row is from an export, and only {EXACT} has all digits and types. Import the export itself, without "
@@ -101,9 +111,9 @@ class ImportTable:
         try:
             self._add(file.place, key, row)
         except ValueError as error:
-            unknown = [f"--skip {shlex.quote(name)}" for name in record if name not in (*columns.fields, *key_names)]
+            unknown = [shell_command("", skip=name) for name in record if name not in (*columns.fields, *key_names)]
             if columns.fields and unknown:
-                raise ValueError(f"{error}. Rename unknown columns, or add {' '.join(unknown):.300}") from None
+                raise ValueError(f"{error}. Rename unknown columns, or add{''.join(unknown):.300}") from None
             raise
 
     def _add(self, place: str, key_data: object, data: object) -> None:

@@ -19,6 +19,7 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Any, Final
 
+from paxos.errors import shell_command
 from paxos.offline.exports.exact_json import Invalid, Number
 from paxos.offline.exports.header import MachineHeader
 from paxos.offline.exports.json_writer import toggled_fields
@@ -122,7 +123,7 @@ class JsonReader:
         if isinstance(data, float) and hint.name in _JSON_TYPES:
             return _number(data, hint)
         if data is None or hint.name in _JSON_TYPES:
-            is_nested = isinstance(data, list | dict)
+            is_nested = isinstance(data, (list, dict))
             return self._from_entries(type(data).__name__, {VALUE: data}, NO_HINT) if is_nested else data
         form = self._bare.forms.get(hint.name)
         has_fields = isinstance(data, dict) and hint.name != "dict" and not (form and form.base)
@@ -246,7 +247,7 @@ class JsonReader:
                     continue
                 raise ValueError(
                     f"your code lacks the stored name {name}.{stored:.80}. If its release was withdrawn, leave these values "
-                    f"out with --skip {name}.{stored:.80}"
+                    f"out with{shell_command('', skip=f'{name}.{stored:.80}')}"
                 )
             if stored in retired or field.startswith("$") or field == FIELDS_SET:
                 raise ValueError(f"{cls.__name__} has no field {field!r:.80}")

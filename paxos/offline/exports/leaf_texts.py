@@ -81,9 +81,9 @@ def _is_exact(name: str, text: str, value: object) -> bool:
         return _text(value) == text
     if isinstance(value, UUID):
         return value.hex in text.lower().replace("-", "")
-    if isinstance(value, float | complex) and cmath.isinf(value):
+    if isinstance(value, (float, complex)) and cmath.isinf(value):
         return "inf" in text.lower()
-    if isinstance(value, int | float | complex | Decimal | Fraction):
+    if isinstance(value, (int, float, complex, Decimal, Fraction)):
         return "_" not in text  # only Python reads "2026_01" as a number
     return True
 

@@ -90,13 +90,6 @@ class StoredTypes:
                 found.append(Hint(_USUAL.get(name, name), tuple(arguments)))
         return found
 
-    def has_int(self, text: str) -> bool:
-        """Whether a type allows an int, also as an item of a tuple."""
-        return any(
-            each.name == "int" or (each.name == "tuple" and any(map(self.has_int, each.arguments)))
-            for each in self.choices(text)
-        )
-
     def _hint(self, text: str) -> Hint:
         choices = self.choices(text)
         allows_none = any(each.name in ("None", ANY) for each in choices)

@@ -240,10 +240,9 @@ def write(path: Path, key: Any, cell: Any) -> None:
 def imported(path: Path, owner: Any, *names: str) -> tuple[Any, Any]:
     """Returns the key and the cell that would be sent. A refusal must have one of the ``names``."""
     with closing(open_spool()) as spool:
-        file, table = ImportFile(path, silent), table_named("rows", {0: owner}, spool, "none")
+        file, table = ImportFile(path, silent, print, 1 << 20), table_named("rows", {0: owner}, spool, "none")
         try:
-            for record in file.foreign("rows"):
-                table.add_foreign(file, record, ["id"])
+            table.add_foreign(file, "rows", ["id"])
         except FILE_ERRORS as error:
             message = str(error)
         else:
