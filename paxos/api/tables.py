@@ -1,17 +1,30 @@
 """Reads and changes the rows of a typed class without its methods. :mod:`paxos.typed.table_calls` is the node's side."""
 
 from collections.abc import AsyncIterator, Iterable
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Self
 
 from paxos.api.backend import GroupCalls, Unpicklable
 from paxos.api.row import PlannedChange, Row, effect_of
 from paxos.api.waiting import Waiter, blocking, blocking_iterator
 from paxos.errors import ConfigError, InvalidValue, NotAvailable, VersionRefused
+from paxos.typed.codec.caching import cached
+from paxos.typed.codec.errors import Malformed, MissingResource
 from paxos.typed.codec.stored_names import stored_name
 from paxos.typed.declarations import rules_of
 from paxos.typed.replicated import Replicated
-from paxos.typed.table_calls import MOST_PAGE_ROWS, add_table_calls, recipe_of
-from paxos.typed.tables.declared import indexes_of
+from paxos.typed.table_calls import (
+    MOST_PAGE_ROWS,
+    Moment,
+    add_table_calls,
+    encoding_of,
+    keys_text,
+    recipe_of,
+    row_checksum,
+    split_page,
+)
+from paxos.typed.tables.declared import indexes_of, key_hint, key_type
+from paxos.typed.tables.pins import IDLE_SECONDS
+from paxos.typed.tables.view import view_of
 
 
 class Loaded(NamedTuple):
@@ -21,6 +34,29 @@ class Loaded(NamedTuple):
     replaced: int
     equal: int
     problem: tuple[int, str] | None
+
+
+class _Reader:
+    """Decodes the stored rows of a table or an index, which spares the node that work."""
+
+    def __init__(self, owner: type, name: str) -> None:
+        self._owner, self._spec = owner, next((each for each in indexes_of(owner) if each.name == name), None)
+        self._table = name if self._spec is None else self._spec.table
+        self._key_type = key_type(key_hint(rules_of(owner).hints[self._table]))
+        self.keys = keys_text(self._key_type, self._spec)
+        #: The encoding of the class for the recorded schema that a node has sent last, and that schema.
+        self.known = b"", b""
+
+    def rows(self, recorded: bytes, stored: list[bytes]) -> list[Row]:
+        table, decode = self._table, view_of(self._owner, recorded).codec.decode_row
+        try:
+            parts = split_page(stored, self._key_type, self._spec)
+            return [Row(table, key, decode(data), row_checksum(data), index_key) for key, index_key, _, data in parts]
+        except (Malformed, MissingResource) as error:
+            raise TypeError(f"this process cannot read a row of {self._owner.__name__}.{table}: {error}") from error
+
+
+_reader_of = cached(_Reader)
 
 
 class _Common(Unpicklable):
@@ -56,34 +92,91 @@ class _Common(Unpicklable):
             raise InvalidValue(f"{name} is an index, which follows its table. Change {table}")
         return stored_name(self._machine_class, name)
 
-    async def _read(self, call: str, name: str, *arguments: object) -> Any:
+    async def _read(self, call: str, name: str, *arguments: object, consistency: str = "linearizable") -> Any:
         table = self._table_of(name)
         query = self._makers[call](self._stored_name(table), "" if name == table else name, *arguments)
         done = self._expect(self._timeout, NotAvailable)
         # A single query would share its request with others of the client, and so its refusal for a missing right.
-        self._calls.read(done, [query], False, "linearizable", None, self._timeout, self._machine, False)
+        self._calls.read(done, [query], False, consistency, None, self._timeout, self._machine, False)
         return (await done)[0]
 
-    async def _find(self, call: str, name: str, *arguments: object) -> Any:
+    async def _find(self, call: str, name: str, *arguments: object, consistency: str = "linearizable") -> Any:
         """Also finds the rows that the class cannot read. A client first tries the other nodes, whose release may differ."""
         try:
-            return await self._read(call, name, *arguments, False)
+            return await self._read(call, name, *arguments, False, consistency=consistency)
         except VersionRefused:
-            return await self._read(call, name, *arguments, True)
+            return await self._read(call, name, *arguments, True, consistency=consistency)
 
     async def _execute(self, call: str, *arguments: object, key: str | bytes | None = None) -> Any:
         command, done = self._makers[call](*arguments), self._expect(self._timeout)
         self._calls.execute(done, command, key, self._timeout, self._machine)
         return await done
 
-    async def _page(self, name: str, after: Any, limit: int, **bounds: Any) -> list[Row]:
+
+class _Pages:
+    """Iterates over the rows of a range in parts, all from one moment.
+
+    The first read is linearizable, so it may go to the leader. If the rows need several answers, stale reads fetch them.
+    These stay at one node, which pins the table.
+    """
+
+    def __init__(self, tables: _Common, name: str, after: Any, limit: int | None, **bounds: Any) -> None:
+        self._tables, self._name, self._table = tables, name, tables._table_of(name)
+        self._bounds, self._limit, self._fetch = bounds, limit, _Pages._at_moment
+        self._moment: Moment = None
+        self._has_ended = False
         if isinstance(after, Row):
-            if after.table != self._table_of(name) or (after.table != name and after.index_key is None):
+            if after.table != self._table or (self._table != name and after.index_key is None):
                 raise InvalidValue(f"after= needs a row that was read from {name}, or a key")
-            bounds["after"] = after.key if after.table == name else after.index_key
+            self._pass(after)
         elif after is not None:
             bounds["after"] = after
-        return [Row(self._tables[name], *found) for found in await self._find("page", name, bounds, limit)]
+
+    def _pass(self, row: Row) -> None:
+        self._bounds["after"] = row.key if self._table == self._name else row.index_key
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> list[Row]:
+        if self._has_ended:
+            raise StopAsyncIteration
+        try:
+            rows = await self._fetch(self)
+        except VersionRefused:
+            if self._moment is not None:
+                raise
+            self._fetch = _Pages._from_older_node
+            rows = await self._fetch(self)
+        self._has_ended, self._limit = self._moment is None, self._limit and self._limit - len(rows)
+        if rows:
+            self._pass(rows[-1])
+        return rows
+
+    async def _at_moment(self) -> list[Row]:
+        tables, reader = self._tables, _reader_of(self._tables._machine_class, self._name)
+        encoding, recorded = reader.known
+        call = "page_at", self._name, self._bounds, self._limit, self._moment, encoding
+        page = (
+            await tables._find(*call, consistency="linearizable" if self._moment is None else "stale")
+            or await tables._read(*call, True, consistency="stale")  # the node with the pin may have refused a row
+            or await tables._find(*call)  # the client may have moved to a node that lags
+        )
+        if page is None:
+            raise NotAvailable(
+                f"{self._name} has changed during this read, and no node has kept its earlier rows. The node has gone, or the "
+                f"read has paused for {IDLE_SECONDS} seconds, or too many others ran. Begin again, or loop over page(after=...)"
+            )
+        stored, found, learned, self._moment = page
+        if learned:
+            reader.known = encoding_of(tables._machine_class, learned, reader.keys), learned
+        return reader.rows(recorded, stored) if stored else [Row(self._table, *each) for each in found]
+
+    async def _from_older_node(self) -> list[Row]:
+        """A node of release 0.2 has no pins, and marks the end with an empty page."""
+        found = await self._tables._find("page", self._name, self._bounds, self._limit or MOST_PAGE_ROWS)
+        self._moment = None if len(found) in (0, self._limit) else b""
+        return [Row(self._table, *each) for each in found]
 
 
 class Tables(_Common):
@@ -113,11 +206,12 @@ class Tables(_Common):
         """Returns the first rows of a range of a table or an index, all from one moment. :meth:`Table.keys` explains the ranges.
 
         :param after: the last :class:`Row` of the previous page, or its key in ``name``.
-        :param limit: the most rows, from 1 to 1,000. A page also ends at about 256 KiB, so only an empty page marks the end.
+        :param limit: the number of rows, from 1 to 1,000. A page has fewer only at the end of the range.
         """
         if not 1 <= limit <= MOST_PAGE_ROWS:
             raise ConfigError(f"limit={limit!r} must be from 1 to {MOST_PAGE_ROWS}. For more rows, use scan()")
-        return await self._page(name, after, limit, start=start, stop=stop, prefix=prefix, reverse=reverse)
+        pages = _Pages(self, name, after, limit, start=start, stop=stop, prefix=prefix, reverse=reverse)
+        return [row async for rows in pages for row in rows]
 
     async def scan(
         self,
@@ -129,12 +223,14 @@ class Tables(_Common):
         prefix: Any = None,
         reverse: bool = False,
     ) -> AsyncIterator[Row]:
-        """Yields all rows of a range, page by page. Each page has its own moment, so a row that moves may come twice or never."""
-        bounds = {"start": start, "stop": stop, "prefix": prefix, "reverse": reverse}
-        while rows := await self._page(name, after, MOST_PAGE_ROWS, **bounds):
+        """Yields all rows of a range as they were when the loop began. The node keeps them while the loop advances.
+
+        :raises NotAvailable: the table has changed, and the node has gone or has given up the earlier rows. It does so if 1,000
+            rows take the loop more than ten minutes, or if too many scans run. For a longer loop, use :meth:`page`.
+        """
+        async for rows in _Pages(self, name, after, None, start=start, stop=stop, prefix=prefix, reverse=reverse):
             for row in rows:
                 yield row
-            after = rows[-1]
 
     async def count(self, name: str) -> int:
         """Returns the number of rows in a table or an index. The node reads no row for this."""

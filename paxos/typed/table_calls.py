@@ -7,10 +7,10 @@ The *stored name* is the name in the data, which stays when the code renames a t
 returns a checksum with each row, and a change names the checksum that it expects.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import datetime
+from functools import lru_cache
 from hashlib import blake2b
-from itertools import islice
 from typing import Any, Final
 
 from paxos.errors import InvalidValue, PaxosError, RowChanged, VersionRefused
@@ -27,11 +27,15 @@ from paxos.typed.commands import CommandMethod, QueryMethod
 from paxos.typed.declarations import rules_of
 from paxos.typed.methods import Method, Signature
 from paxos.typed.tables._keys import decode_key
+from paxos.typed.tables._rows import Rows
 from paxos.typed.tables._transaction import TRANSACTIONS, store_of
 from paxos.typed.tables.attributes import is_absent
-from paxos.typed.tables.index import IndexView
+from paxos.typed.tables.index import IndexSpec, IndexView
+from paxos.typed.tables.pins import pins_of
+from paxos.typed.tables.table import stored_page
+from paxos.typed.tables.view import view_of
 
-#: A page ends with the row that reaches one of these limits. A longer query would hold up the node.
+#: An answer ends with the row that reaches one of these limits. A longer query would hold up the node.
 PAGE_BYTES: Final = 1 << 18
 MOST_PAGE_ROWS: Final = 1000
 #: An import has checked the depth of its rows. The page around them adds levels, and so does pydantic's set of fields.
@@ -43,6 +47,9 @@ _MISTAKES: Final = TypeError, ValueError, OverflowError
 
 #: A key, its row, the checksum of the stored row, its key in the index that has found it, and why the row is left out.
 Found = tuple[Any, Any, bytes, Any, str]
+#: Bytes name a pin. None asks for the present rows, but only if one answer has them all. Otherwise the answer has the number of
+#: an instance, which asks a node to pin that state or a later one.
+Moment = bytes | int | None
 
 
 def recipe_of(owner: type, name: str) -> type | None:
@@ -51,8 +58,38 @@ def recipe_of(owner: type, name: str) -> type | None:
     return next((base for base in recipes if name in annotated_names(base)), None)
 
 
-def _checksum(data: bytes) -> bytes:
+def row_checksum(data: bytes) -> bytes:
     return blake2b(data, digest_size=16).digest()
+
+
+def keys_text(key_type: object, spec: IndexSpec | None) -> str:
+    """Describes the bytes and the order of the keys of a table, or of its index."""
+    return repr((key_type, spec and (spec.key_type, spec.unique)))
+
+
+def _encoding_of(owner: type, recorded: bytes, keys: str) -> bytes:
+    """Classes with one *encoding* read the same from stored bytes. It is empty unless the class has the whole schema."""
+    try:
+        view = view_of(owner, recorded)
+    except TypeError:  # a caller's class has given a name another type
+        return b""
+    return b"" if view.has_changed or view.recorded != recorded else row_checksum(keys.encode() + recorded)
+
+
+encoding_of: Callable[[type, bytes, str], bytes] = lru_cache(maxsize=1024)(_encoding_of)
+
+
+def split_page(
+    stored: list[bytes], key_type: object, spec: IndexSpec | None, decode: Callable[[Any, bytes], Any] = decode_key
+) -> Iterator[tuple[Any, Any, bytes, bytes]]:
+    """Yields the key of each row, its key in the index, and the bytes of its key and of itself."""
+    parts = iter(stored)
+    for first in parts:
+        if spec is None:
+            yield decode(key_type, first), None, first, next(parts)
+        else:
+            values, key = decode(spec.key_type, first), decode(key_type, encoded := next(parts))
+            yield key, spec.key_of(values) if spec.unique else (*values, key), encoded, next(parts)
 
 
 class _Table:
@@ -85,6 +122,18 @@ class _Table:
         if index and index not in self.store.specs:
             raise VersionRefused(f"{self.store.name} has no index {index:.80} at this node. Deploy your release first")
         return IndexView(self.store, index) if index else self.rows
+
+    def present(self, index: str) -> list[Rows]:
+        """Returns the rows, and the entries of an index."""
+        return [self.store.rows, self.store.entries(self.store.specs[index]).rows] if index else [self.store.rows]
+
+    def decoded(self, index: str, stored: list[bytes], lenient: bool) -> list[Found]:
+        store, spec, found = self.store, self.store.specs.get(index), list[Found]()
+        for key, index_key, encoded, data in split_page(stored, store.key_type, spec, store.decoded_key):
+            why = store.check.violation(data) if lenient and store.check is not None else ""
+            row = None if why else store.fetch(encoded, data)
+            found.append((key, row, row_checksum(data), index_key, why and store.location(encoded) + why))
+        return found
 
     def key_for(self, index: str, key: Any) -> Any:
         """Returns the key in the table for a key that :meth:`sorted_by` has."""
@@ -192,11 +241,6 @@ def _table(machine: object, stored: str) -> _Table:
     return part
 
 
-def _found(part: _Table | _Attribute, key: object, data: bytes, index_key: object, lenient: bool) -> Found:
-    why = part.why_unreadable(key) if lenient else ""
-    return key, None if why else part.get(key), _checksum(data), index_key, why
-
-
 # -- the calls. A ``lenient`` read also finds the rows that this class cannot read, but leaves out their values
 
 
@@ -208,25 +252,49 @@ def get(machine: object, table: str, index: str, key: Any, lenient: bool) -> Fou
             return None
         key, index_key = indexed.key_for(index, key), key
     part = _part(machine, table)
-    data = part.stored(key)
-    return None if data is None else _found(part, key, data, index_key, lenient)
+    if (data := part.stored(key)) is None:
+        return None
+    why = part.why_unreadable(key) if lenient else ""
+    return key, None if why else part.get(key), row_checksum(data), index_key, why
 
 
 def page(machine: object, table: str, index: str, bounds: dict[str, Any], limit: int, lenient: bool) -> list[Found]:
-    """``bounds`` are arguments of :meth:`Table.items`. But here ``after=None`` means the key None, which sorts first."""
-    part, found, size = _table(machine, table), list[Found](), 0
-    positions = part.sorted_by(index).keys(**bounds)
-    if "after" in bounds and bounds["after"] is None:
-        positions = () if bounds["reverse"] else (each for each in positions if each is not None)
-    for position in islice(positions, min(limit, MOST_PAGE_ROWS)):
-        key = part.key_for(index, position)
-        encoded = part.encoded(key)
-        data = part.store.rows.get(encoded) or b""
-        found.append(_found(part, key, data, position if index else None, lenient))
-        size += len(encoded) + len(data)
-        if size >= PAGE_BYTES:
-            break
-    return found
+    """For the callers of release 0.2, which know no moments."""
+    part = _table(machine, table)
+    stored, _ = stored_page(part.sorted_by(index), bounds, part.present(index), min(limit, MOST_PAGE_ROWS), PAGE_BYTES)
+    return part.decoded(index, stored, lenient)
+
+
+def page_at(
+    machine: Any, table: str, index: str, bounds: dict[str, Any], limit: int | None, moment: Moment, encoding: bytes,
+    lenient: bool,
+) -> tuple[list[bytes], list[Found], bytes, Moment] | None:  # fmt: skip
+    """Returns the next of ``limit`` rows at a moment, or None if this node cannot show that moment.
+
+    The rows come as stored bytes if the caller's ``encoding`` is that of this node, and otherwise decoded. Then come the recorded
+    schema, if it may help the caller to the encoding, and the moment for the next call. That is None after the last row.
+    """
+    part, pins, state = _table(machine, table), pins_of(machine), TRANSACTIONS[id(machine)].hidden
+    mapping, present = part.sorted_by(index), part.present(index)
+    keys = keys_text(part.store.key_type, part.store.specs.get(index))
+    checksum = row_checksum(repr((table, index, keys, [each.checksum for each in present])).encode())
+    rows = pins.rows_at(pin := moment if isinstance(moment, bytes) else b"")
+    lags = isinstance(moment, int) and machine.paxos.instance < moment
+    if lags or (pin and not rows and not pin.startswith(checksum)):
+        return None
+    stored, has_more = stored_page(
+        mapping, bounds, rows or present, min(limit or MOST_PAGE_ROWS, MOST_PAGE_ROWS), PAGE_BYTES
+    )
+    own_encoding = encoding_of(type(machine), state.recorded, keys)
+    is_known = bool(own_encoding) and encoding == own_encoding
+    recorded = state.recorded if moment is None and own_encoding and not is_known else b""
+    has_more = has_more and len(stored) // (3 if index else 2) != limit
+    if moment is None and has_more:
+        return [], [], recorded, machine.paxos.instance
+    found = [] if is_known else part.decoded(index, stored, lenient)
+    if not has_more:
+        pins.end(pin)
+    return stored if is_known else [], found, recorded, pins.keep(pin, checksum, present) if has_more else None
 
 
 def count(machine: object, table: str, index: str) -> int:
@@ -243,7 +311,7 @@ def change(machine: object, changes: list[tuple[str, Any, bytes | None, bool, An
             raise ValueError(f"{part.location(key)} has two changes. Combine them into one")
         seen.add(place)
         data = part.stored(key)
-        if expected != (None if data is None else _checksum(data)):
+        if expected != (None if data is None else row_checksum(data)):
             what = "exists already" if expected is None else "was deleted" if data is None else "has another value now"
             raise RowChanged(f"{part.location(key)} {what}. Nothing was changed. Read it again, and make a new change")
         if deletes:
@@ -286,7 +354,7 @@ def add_table_calls(owner: type) -> dict[str, Callable[..., Any]]:
     # Unlike the arguments of commands, a row may have subclasses.
     for_rows, for_import = CallCodec(rules.results, MOST_ROW_LEVELS), CallCodec(rules.results, _MOST_PAGE_LEVELS)
     raises = RowChanged, *_MISTAKES
-    queries = QueryMethod(get), QueryMethod(page), QueryMethod(count)
+    queries = QueryMethod(get), QueryMethod(page), QueryMethod(page_at), QueryMethod(count)
     for each in (*queries, CommandMethod(change, raises), CommandMethod(load, raises)):
         name = BUILT_IN_MARK.decode() + each.function.__name__
         method_class, calls, makes = (

@@ -107,9 +107,11 @@ async def test_rows_are_read_by_key_and_by_range(group: Any, tables: Any) -> Non
 
 
 @at_node_and_client
-async def test_a_page_ends_at_its_bytes_even_at_the_key_none(group: Any, tables: Any) -> None:
+async def test_a_page_goes_on_after_a_large_row_with_the_key_none(group: Any, tables: Any) -> None:
     await tables.change(tables.to_insert("notes", None, bytes(PAGE_BYTES)), tables.to_insert("notes", 0, None))
-    assert keys(await tables.page("notes")) == [None]
+    assert keys(rows := await tables.page("notes")) == [None, 0]
+    assert keys(await tables.page("notes", after=rows[0])) == [0]
+    assert keys(await tables.page("notes", after=rows[0], reverse=True)) == []
     assert (await tables.get("notes", 0)).value is None
     assert [row.key async for row in tables.scan("notes")] == [None, 0]
     assert [row.key async for row in tables.scan("notes", reverse=True)] == [0, None]

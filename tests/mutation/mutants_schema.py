@@ -83,10 +83,18 @@ SCHEMA = (
     Mutant(
         "new-row-inherits-hidden-values",
         "85: a row gets the hidden values of a deleted one",
-        "typed/tables/_transaction.pyx:with_hidden",
+        "typed/tables/_transaction.pyx:replaced",
         "self.key in store.deleted",
         "False",
         hunt=_HIDDEN + "a_row_keeps_its_hidden_values",
+    ),
+    Mutant(
+        "hidden-values-stay-with-the-key",
+        "85: after a swap, each row has the hidden values of the other",
+        "typed/tables/_transaction.pyx:origin",
+        "self.key in self.store.moved",
+        "False",
+        hunt="test typed/releases/test_moved_rows.py::test_hidden_values_follow_the_object",
     ),
     Mutant(
         "attribute-loses-hidden-fields",

@@ -266,7 +266,7 @@ class Tasks:
     be called on any thread. Call ``close`` and ``abandon`` on the applying thread, or after that thread has ended.
     """
 
-    __slots__ = ("_make_error", "_tasks", "abandoned", "background", "now", "report")
+    __slots__ = ("__weakref__", "_make_error", "_tasks", "abandoned", "background", "now", "report")
 
     def __init__(
         self, background: Background, now: Callable[[], int], report: Callable[[BaseException], object]

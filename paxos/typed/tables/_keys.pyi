@@ -29,6 +29,9 @@ def encode_key(key_type: object, key: object) -> bytes: ...
 def encode_bound(key_type: object, key: object, is_prefix: bool) -> bytes:
     """Returns the bytes of a key, or of its beginning. Raises TypeError or ValueError, whose text continues a sentence."""
 
+def ranked_members(key_types: list[Any], data: bytes) -> list[tuple[bytes, int, bytes]]:
+    """For each member of an enum with ``ranks`` in joined keys: the bytes before it, its rank, and its name."""
+
 def has_datetimes(key_type: object) -> bool: ...
 def check_zones(key_type: object, key: object, data: bytes, rows: Rows) -> None:
     """Raises TypeError if a key with the bytes ``data`` would mix naive and aware datetimes, which Python cannot order.

@@ -297,6 +297,32 @@ cpdef object decode_key(object key_type, bytes data):
     return _read(key_type, data, &at, WHOLE)
 
 
+def ranked_members(list key_types not None, bytes data not None):
+    cdef Py_ssize_t at = 0
+    cdef list found = []
+    for key_type in key_types:
+        _find_members(key_type, data, &at, WHOLE, found)
+    return found
+
+
+cdef _find_members(object key_type, bytes data, Py_ssize_t *at, Role role, list found):
+    cdef int code = _code(key_type)
+    if code == TUPLE:
+        for each in <list>key_type:
+            _find_members(each, data, at, PART, found)
+    elif code == MORE:
+        while _take(data, at, 1)[0]:
+            _find_members(key_type[0], data, at, PART, found)
+    elif code == OPTIONAL:
+        if _take(data, at, 1)[0]:
+            _find_members(key_type[0], data, at, role, found)
+    else:
+        head = data[:at[0]]
+        part = _read(<int>STR if code == MEMBER else key_type, data, at, role)
+        if code == MEMBER and key_type.ranks:
+            found.append((head, key_type.ranks.get(part, len(key_type.ranks)), _utf8(part)))
+
+
 cdef inline const uint8_t *_take(bytes data, Py_ssize_t *at, Py_ssize_t size) except NULL:
     if size > len(data) - at[0]:
         raise ValueError("a stored key ends early")

@@ -34,6 +34,7 @@ cdef class TableTransaction:
     cdef object half_done       # the name and the exception of a nested command that has raised after a change
     cdef str misread            # why the class could not hold a value that the command or the query has asked for
     cdef set unknown            # the unknown fields that have values in the rows of the command or the query
+    cdef dict origins           # by id, if rows may have hidden values: the objects of rows and attributes, with their origins
     cdef frozenset lacked       # the fields of the arguments that the caller or this class lacks; or None
 
     cpdef bint is_open(self) noexcept

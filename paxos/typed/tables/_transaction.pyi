@@ -14,6 +14,7 @@ from paxos.typed.tables._rows import Rows
 from paxos.typed.tables.class_indexes import ClassIndexes
 from paxos.typed.tables.index import IndexSpec
 from paxos.typed.tables.index_keeper import IndexKeeper
+from paxos.typed.tables.key_order import KeyOrder
 from paxos.typed.tables.narrowing import RowCheck
 from paxos.typed.tables.row_codec import RowCodec
 from paxos.typed.tables.stored import StoredState
@@ -30,6 +31,9 @@ class RowStore:
     name: Final[str]
     key_type: Final[Any]
     specs: Final[dict[str, IndexSpec]]
+    orders: Final[dict[str, KeyOrder | None]]
+    """By the name of the index. "" stands for the table."""
+    check: Final[RowCheck | None]
     indexes: Final[list[Entries]]
     def __init__(
         self, transaction: TableTransaction, name: str, stored_name: str, key_type: Any, key_text: str, shape: Shape,
@@ -53,26 +57,24 @@ class RowStore:
     def clear(self) -> None: ...
     def location(self, encoded: bytes) -> str: ...
     def encoded(self, key: object, is_bound: bool = False, is_prefix: bool = False) -> bytes: ...
+    def decoded_key(self, key_type: Any, encoded: bytes) -> Any: ...
+    def fetch(self, key: bytes, data: bytes) -> Any: ...
     def scan(
-        self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool, stop: RangeEnd | None
-    ) -> Iterator[Any]:
+        self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool, stop: RangeEnd | None,
+        order: KeyOrder | None,
+    ) -> Iterator[Any]:  # fmt: skip
         """Yields keys, rows, pairs of both, or None, from ``low`` on and before ``high``. Skips the gaps of ``stop``."""
 
     def scan_index(
-        self,
-        spec: IndexSpec,
-        low: bytes,
-        high: bytes | None,
-        reverse: bool,
-        keys: bool,
-        rows: bool,
-        stop: RangeEnd | None,
-    ) -> Iterator[Any]: ...
+        self, spec: IndexSpec, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool, stop: RangeEnd | None,
+        order: KeyOrder | None,
+    ) -> Iterator[Any]: ...  # fmt: skip
 
 @disjoint_base
 class BaseTable:
     """The compiled methods of :class:`paxos.Table`."""
 
+    _order: KeyOrder | None
     def __new__(cls, store: RowStore) -> Self: ...
     def __len__(self) -> int: ...
     def __contains__(self, key: object, /) -> bool: ...
@@ -81,6 +83,10 @@ class BaseTable:
     def __delitem__(self, key: Any, /) -> None: ...
 
 def store_of(table: BaseTable) -> RowStore: ...
+def page_of(
+    rows: list[Rows], low: bytes, high: bytes | None, reverse: bool, stop: RangeEnd | None, order: KeyOrder | None,
+    most_rows: int, most_bytes: int,
+) -> tuple[list[bytes], bool]: ...  # fmt: skip
 
 @final
 class TableTransaction:

@@ -16,18 +16,20 @@ At a leader, each transaction ends by writing its changes to a journal (rule 86)
     TableTransaction   one for each state machine object: begin, commit and undo, and the attributes
     RowStore           one for each table: its encoded rows, its indexes, and the rows that the open transaction holds
     HeldRow            one such row
+    LoopCursor         the position of a loop over a table or an index
     CallWatch          notices whether a command or a query that another command calls has changed anything
 
 Other releases may have written the rows (rule 85). A *hidden* value is that of a field which this class lacks, and a write must
-preserve it. A row with a *mark* may have a type that this class does not allow, so it is checked when it is read; see
-narrowing.py. If that fails, `misread` keeps the reason, and the call is refused even if its code catches the error. A *keeper*
-maintains an index that only another release declares. `lacked` has the fields in which the caller's class differs; see
-lacked_fields.py.
+preserve it. It comes from the row's *origin*: the bytes that its object was read from, or else those that it replaces. A row
+with a *mark* may have a type that this class does not allow, so it is checked when it is read; see narrowing.py. If that fails,
+`misread` keeps the reason, and the call is refused even if its code catches the error. A *keeper* maintains an index that only
+another release declares. `lacked` has the fields in which the caller's class differs; see lacked_fields.py.
 """
 cimport cython
 from cpython.dict cimport PyDict_Next
 from cpython.list cimport PyList_SetSlice
 from cpython.object cimport PyObject
+from cpython.tuple cimport PyTuple_GET_ITEM
 from libc.stdint cimport uint64_t
 from paxos.typed.codec._objects cimport ContentAccess, access_of, int_bytes
 from paxos.typed.codec._shapes cimport violation_in_row
@@ -46,6 +48,7 @@ from weakref import getweakrefcount
 from paxos.errors import VersionRefused
 from paxos.typed.codec.classes import describe
 from paxos.typed.codec.errors import Malformed, MissingResource, Unstorable
+from paxos.typed.tables.key_order import order_of
 from paxos.typed.tables.lacked_fields import refuse_attribute_reset, refuse_reset
 from paxos.typed.tables.row_codec import comes_back_alike
 from paxos.typed.codec.texts import brief, path_text, path_to, with_class
@@ -106,9 +109,11 @@ cdef class HeldRow:
 
     cdef bytes checked(self, list shared):
         """Returns the bytes to store. Raises TypeError if the transaction has changed the row, and it does not fit."""
+        if shared is None and self.store.transaction.origins:
+            shared = []
         cdef bytes data = self.encoded(shared) if self.is_mutable else self.stored
         if self.is_mutable and (self.store.codec.hiding or self.store.check is not None):
-            data = self.with_hidden(data)
+            data = self.with_hidden(data, shared)
         if self.is_mutable and self.store.transaction.lacked is not None and (first := self.first()):
             refuse_reset(self.store.codec, self.store.transaction.lacked, self.store.location(self.key), first, data)
         if data is not None and data != self.before and (why := self.store.violation(self.key, self.row)):
@@ -120,17 +125,29 @@ cdef class HeldRow:
         """Returns the row as it was when the transaction began. So a release in between changes nothing."""
         return self.before if self.store.original is None else self.store.original.get(self.key)
 
-    cdef bytes with_hidden(self, bytes data):
-        """Adds the hidden values of the first row. Raises VersionRefused if data of another release would be lost."""
+    cdef bytes replaced(self):
+        """Like :meth:`first`, but returns None if the transaction has deleted that row."""
         cdef RowStore store = self.store
-        if store.is_cleared or (store.deleted is not None and self.key in store.deleted):
-            return data
-        cdef bytes first = self.first()
+        return None if store.is_cleared or (store.deleted is not None and self.key in store.deleted) else self.first()
+
+    cdef bytes origin(self):
+        """Returns the bytes that have the hidden values of this row, or None."""
+        return self.store.moved[self.key] if self.key in self.store.moved else self.replaced()
+
+    cdef bytes with_hidden(self, bytes data, list shared):
+        """Adds the hidden values of the origin. Raises VersionRefused if data of another release would be lost."""
+        cdef RowStore store = self.store
+        cdef bytes first = self.replaced()
+        for part in shared or ():
+            _, origin = store.transaction.origins.get(id(part), (None, None))
+            if origin and part is not self.row and (lost := (<object>store.codec).unknown_in(origin)):
+                raise VersionRefused(f"{self.location(part)} was a row, and would lose its value of {'.'.join(min(lost))}, which "
+                                     "only another release knows. Deploy a release that has this field, or retires it")
         if store.check is not None and first and first != data and _has_mark(first, store.check.marks_of_unknown):
             if why := store.check.violation(first):
                 raise VersionRefused(f"{store.location(self.key)}{why}. Delete the row first, or use the release that wrote it")
         try:
-            return store.codec.replacing(first, data)
+            return store.codec.replacing(self.origin(), data)
         except Unstorable as error:
             raise VersionRefused(f"{store.location(self.key)} {error}") from None
 
@@ -195,6 +212,11 @@ cdef inline object _field(row, name):
     return dict.get(<dict>row, name) if is_item else getattr(row, name, None)
 
 
+cdef bint _has_identity(value) except -1:
+    """Whether code can have this object only from the place where it was read. All share a member and the empty tuple."""
+    return not (value is MISSING or is_scalar(value) or access_of(value).is_enum or (type(value) is tuple and not value))
+
+
 cdef bint _has_mark(bytes data, tuple marks) except -1:
     cdef bytes mark
     for mark in marks:
@@ -246,6 +268,7 @@ cdef bint _is_in_reach(HeldRow held) except -1:
         outside -= 1
     for part in parts.values():
         outside += references(<PyObject *>part) - 2     # 2 = the dict and the variable
+        outside -= bool(held.store.transaction.origins) and id(part) in held.store.transaction.origins
     return outside != 0
 
 
@@ -306,9 +329,9 @@ cdef class RowStore:
     cdef uint64_t weight        # makes the checksums of two tables with the same rows differ
     cdef bint has_datetimes
     cdef object shape
-    cdef object check           # a RowCheck, if another class can store rows that this one cannot hold; or None
+    cdef readonly object check  # a RowCheck, if another class can store rows that this one cannot hold; or None
     cdef Py_ssize_t additions, loops
-    cdef readonly dict specs
+    cdef readonly dict specs, orders
     cdef readonly list indexes
     cdef tuple fields           # of all indexes, one index after the other
     cdef object source          # the ClassIndexes
@@ -321,13 +344,16 @@ cdef class RowStore:
     cdef Rows original          # the rows as they were at the beginning; None until a changed row is released
     cdef Rows added             # for each key that was added during a loop: the value of `additions` then; or None
     cdef set deleted            # the keys whose rows were deleted, if rows may have hidden values; or None
+    cdef dict moved             # for each key that has got the object of another row: the origin of that row
 
     def __init__(self, TableTransaction transaction not None, name, str stored_name, key_type, str key_text, shape, specs):
         self.transaction, self.name, self.key_type, self.key_text = transaction, name, key_type, key_text
-        self.codec = transaction.codec
+        self.codec, self.moved = transaction.codec, {}
         self.rows, self.held, self.has_datetimes, self.shape = Rows(), {}, has_datetimes(key_type), shape
         self.weight = zlib.crc32(stored_name.encode()) | 1
         self.specs, self.indexes, self.fields = {each.name: each for each in specs}, [], ()
+        self.orders = {each.name: order_of(each.key_type, *[key_type] * (not each.unique)) for each in specs}
+        self.orders[""] = order_of(key_type)
 
     def load(self, Rows rows not None, source, list keepers not None):
         self.rows, self.source, self.keepers, self.indexes, self.fields = rows, source, keepers, [], ()
@@ -347,7 +373,7 @@ cdef class RowStore:
             key = encoded
         return f"{self.name}[{key if isinstance(key, tuple) else brief(key)!s:.100}]"
 
-    cdef object decoded_key(self, key_type, bytes encoded):
+    cpdef object decoded_key(self, key_type, bytes encoded):
         try:
             return decode_key(key_type, encoded)
         except Malformed as error:
@@ -377,16 +403,14 @@ cdef class RowStore:
             return False
         return bool(_has_mark(data, self.check.marks_of_unknown) and self.check.violation(data))
 
-    def scan(self, bytes low, bytes high, bint reverse, bint keys, bint rows, RangeEnd stop):
+    def scan(self, bytes low, bytes high, bint reverse, bint keys, bint rows, RangeEnd stop, order):
         cdef Py_ssize_t additions = self.additions
         cdef bytes key, data
-        cdef tuple found = _next_row(self.visible(), high if reverse else low, True, reverse, stop)
+        cdef LoopCursor cursor = _cursor(self.visible(), low, high, reverse, stop, order)
         self.loops += 1
         try:
-            while found is not None:
+            while (found := cursor.step(self.visible())) is not None:
                 key, data = found
-                if (key < low) if reverse else (high is not None and key >= high):
-                    return
                 # Skip the keys that were added during the loop, or the loop might never end.
                 if self.transaction.is_open():
                     is_new = self.added is not None and int.from_bytes(self.added.get(key) or b"", "little") > additions
@@ -399,7 +423,6 @@ cdef class RowStore:
                         yield self.decoded_key(self.key_type, key), self.fetch(key, data)
                     else:
                         yield self.fetch(key, data) if rows else self.decoded_key(self.key_type, key) if keys else None
-                found = _next_row(self.visible(), key, False, reverse, stop)
         finally:
             self.loops -= 1
 
@@ -416,7 +439,7 @@ cdef class RowStore:
             raise type(error)(f"the keys of {self.name} are `{self.key_text}`, but {error}") from None
         return data
 
-    cdef object fetch(self, bytes key, bytes data):
+    cpdef object fetch(self, bytes key, bytes data):
         """Returns a row, or MISSING. `data` is the encoded row if the caller already has it, or None."""
         cdef bint is_open = self.transaction.is_open()
         cdef HeldRow held = self.held.get(key) if is_open else None
@@ -435,6 +458,8 @@ cdef class RowStore:
                 held.indexed = self.values_of(row)
         else:
             row, data = held.row, None
+        if self.codec.hiding and _has_identity(row):
+            self.transaction.origins[id(row)] = row, held.origin()
         for watch in self.transaction.watches:
             (<CallWatch>watch).add(held, data)
         if self.transaction.allowance < 0:
@@ -458,10 +483,13 @@ cdef class RowStore:
             elif self.codec.hiding or self.check is not None:
                 self.deleted = self.deleted or set()
                 self.deleted.add(key)
+                self.moved.pop(key, None)
             old = self.rows.swap(key, data)
         cdef HeldRow held = self.held.get(key)
         if held is None:
             held = self.hold(key, old)
+        if self.transaction.origins and held.row is not row and id(row) in self.transaction.origins:
+            self.moved[key] = self.transaction.origins[id(row)][1]
         held.row, held.stored, held.is_mutable = row, data, is_mutable
         if old is None:
             self.additions += 1
@@ -511,7 +539,7 @@ cdef class RowStore:
                 held.row, held.stored, held.is_mutable, held.indexed = MISSING, None, False, ()
 
     cdef int clear_rows(self) except -1:
-        self.is_cleared = True
+        self.is_cleared, self.moved = True, {}
         self.rows.become(Rows())
         for index in self.indexes:
             (<Entries>index).clear()
@@ -570,6 +598,8 @@ cdef class RowStore:
         for held in self.held.values():
             (<HeldRow>held).note_size()
         self.held.clear()
+        if self.moved:
+            self.moved = {}
         for each in self.tracked():
             (<TrackedRows>each).end()
         self.followed = None
@@ -608,19 +638,17 @@ cdef class RowStore:
             keeper.follow(changes, self.is_cleared, (<object>self).location)
         return 0
 
-    def scan_index(self, spec, bytes low, bytes high, bint reverse, bint keys, bint rows, RangeEnd stop):
+    def scan_index(self, spec, bytes low, bytes high, bint reverse, bint keys, bint rows, RangeEnd stop, order):
         cdef Entries index = self.entries(spec)
         cdef Rows pinned = index.rows.copy()    # so the loop meets no row twice, no matter when an entry moves
         cdef HeldRow held
         cdef bytes entry, key
-        cdef tuple found = _next_row(pinned, high if reverse else low, True, reverse, stop)
+        cdef LoopCursor cursor = _cursor(pinned, low, high, reverse, stop, order)
         if self.check is not None and not index.is_unique and index.rows.count < self.rows.count:
             if (self.transaction.is_open() or not self.transaction.thread) and not self.source.is_lookup(spec, low, high):
                 raise self.transaction.refuse(f"{spec.title} cannot sort a row of {self.name} that this code cannot hold")
-        while found is not None:
+        while (found := cursor.step(pinned)) is not None:
             entry, key = found[0], row_key(found[0], found[1])
-            if (entry < low) if reverse else (high is not None and entry >= high):
-                return
             if self.transaction.is_open() and (held := self.held.get(key)) is not None:
                 held.reindex(held.moves())
             if index.rows.root is pinned.root or index.rows.get(entry) is not None:
@@ -632,7 +660,6 @@ cdef class RowStore:
                         values = self.decoded_key(index.key_type, entry)
                         shown = spec.key_of(values) if index.is_unique else (*values, self.decoded_key(self.key_type, key))
                     yield (shown, row) if keys and rows else shown if keys else row
-            found = _next_row(pinned, entry, False, reverse, stop)
 
     cdef bint lacks(self, Entries index, bytes entry, bytes key) except -1:
         row = self.fetch(key, None)
@@ -671,12 +698,65 @@ cdef class RowStore:
         return 0
 
 
-cdef inline tuple _next_row(Rows rows, bytes key, bint is_first, bint reverse, RangeEnd stop):
-    """Takes a step of a loop. One search passes all rows that `stop` leaves out for the same None."""
-    cdef tuple found = rows.before(key) if reverse else rows.after(key, is_first)
-    while stop is not None and found is not None and (gap := stop.gap_at(found[0])) is not None:
-        found = rows.before(gap) if reverse else rows.after(stop.data[:len(gap)], True)
-    return found
+@cython.final
+@cython.internal
+@cython.no_gc
+@cython.freelist(8)
+cdef class LoopCursor:
+    """The position of a loop. `low` and `high` enclose what is left of its span. A KeyOrder yields further `spans`."""
+
+    cdef bytes low, high
+    cdef bint reverse, has_low
+    cdef RangeEnd stop
+    cdef object spans
+
+    cdef tuple step(self, Rows rows):
+        """Returns the next key and its row, or None. One search passes all rows that `stop` leaves out for the same None."""
+        cdef tuple found
+        while True:
+            found = rows.before(self.high) if self.reverse else rows.after(self.low, self.has_low)
+            while self.stop is not None and found is not None and (gap := self.stop.gap_at(found[0])) is not None:
+                found = rows.before(gap) if self.reverse else rows.after(self.stop.data[:len(gap)], True)
+            if found is not None and self.reverse and found[0] >= self.low:
+                self.high = found[0]
+                return found
+            if found is not None and not self.reverse and (self.high is None or found[0] < self.high):
+                self.low, self.has_low = found[0], False
+                return found
+            if self.spans is None or (span := next(self.spans, None)) is None:
+                return None
+            (self.low, self.high), self.has_low = span, True
+
+
+cdef LoopCursor _cursor(Rows rows, bytes low, bytes high, bint reverse, RangeEnd stop, order):
+    cdef LoopCursor cursor = LoopCursor.__new__(LoopCursor)
+    cursor.low, cursor.high, cursor.reverse, cursor.has_low, cursor.stop = low, high, reverse, True, stop
+    if order is not None:       # it begins with an empty span
+        cursor.low = cursor.high = b""
+        cursor.spans = order.spans(partial(_first_key, rows, reverse, stop), low, high, reverse)
+    return cursor
+
+
+def _first_key(Rows rows, bint reverse, RangeEnd stop, bytes low, bytes high):
+    found = _cursor(rows, low, high, reverse, stop, None).step(rows)
+    return found and found[0]
+
+
+def page_of(list rows not None, bytes low not None, bytes high, bint reverse, RangeEnd stop, order,
+            Py_ssize_t most_rows, Py_ssize_t most_bytes):
+    cdef Rows table = <Rows?>rows[0], source = <Rows?>rows[-1]
+    cdef LoopCursor cursor = _cursor(source, low, high, reverse, stop, order)
+    cdef bytes key, data
+    cdef list page = []
+    while (found := cursor.step(source)) is not None and most_rows > 0 and most_bytes > 0:
+        key, data = found
+        if source is not table:
+            page.append(key)
+            key = row_key(key, data)
+            data = table.get(key)
+        page += key, data
+        most_rows, most_bytes = most_rows - 1, most_bytes - len(key) - len(data)
+    return page, found is not None
 
 
 cdef class BaseTable:
@@ -688,6 +768,10 @@ cdef class BaseTable:
         if type(store) is not RowStore:
             raise TypeError("a table needs no value: write only `name: paxos.Table[KEY, ROW]` in the body of your class")
         self.store = store
+
+    @property
+    def _order(self):
+        return self.store.orders[""]
 
     def __len__(self):
         return self.store.visible().count
@@ -765,7 +849,7 @@ cdef class TableTransaction:
         self.used, self.watches, self.least_allowance, self.limit = [], [], HELD_BYTES, CallLimit()
         self.contexts = CallContexts()
         self.kept, self.unreadable, self.fallbacks, self.deferred = {}, {}, {}, []
-        self.unknown, self.unknown_in_attributes = set(), {}
+        self.unknown, self.unknown_in_attributes, self.origins = set(), {}, {}
 
     def use(self, Codec codec not None, bint has_changed, dict checks not None):
         self.codec, self.has_changed = codec, has_changed
@@ -803,6 +887,9 @@ cdef class TableTransaction:
         self.allowance, self.misread = self.least_allowance, None
         if self.unknown:
             self.unknown.clear()
+        if self.codec.hiding:
+            self.origins = {id(value): (value, self.kept.get(name)) for name, value in zip(self.names, self.values)
+                            if name not in self.tables and _has_identity(value)}
         self.checksum_before, self.thread = self.checksum() if self.tables else 0, PyThread_get_thread_ident()
         return 0
 
@@ -860,6 +947,8 @@ cdef class TableTransaction:
         self.thread, self.half_done, self.lacked = 0, None, None
         if self.deferred:       # the next transaction reuses an empty list
             self.deferred = []
+        if self.origins:
+            self.origins = {}
         for store in self.used:
             store.end()
         if self.used:
@@ -873,6 +962,10 @@ cdef class TableTransaction:
         for held in _held_in(self.used):
             if not held.release() and self.least_allowance >= 0:
                 self.allowance += ROW_OVERHEAD_BYTES + len(held.stored)
+        # The code cannot store an object again that only its entry refers to.
+        self.origins = {at: each for at, each in self.origins.items() if references(PyTuple_GET_ITEM(each, 0)) > 1}
+        if self.least_allowance >= 0:
+            self.allowance += ROW_OVERHEAD_BYTES * len(self.origins)
         return 0
 
     def run(self, machine, call):
@@ -1020,7 +1113,7 @@ cdef class TableTransaction:
             if self.lacked is not None:
                 before = self.kept.get(name) or self.codec.encode_row(self.saved().get(name, getattr(type(machine), name, None)))
                 refuse_attribute_reset(self.codec, self.lacked, type(machine), name, before, self.codec.encode_row(value))
-        if self.kept:
+        if self.kept or self.origins:
             self.kept = _with_hidden(self, type(machine).__name__, attributes)
         self.names, self.values = names, values
         return 0
@@ -1105,7 +1198,9 @@ cdef bytes _attribute_bytes(TableTransaction transaction, machine, name, value):
 cdef dict _with_hidden(TableTransaction transaction, owner, dict attributes):
     """Returns the new bytes of the attributes that may have hidden values."""
     cdef dict kept = {}, saved = transaction.saved()
-    for name, before in transaction.kept.items():
+    cdef dict moved = {name: transaction.origins[id(value)][1] for name, value in attributes.items()
+                       if id(value) in transaction.origins and value is not saved.get(name)}
+    for name, before in (transaction.kept | moved).items():
         value = attributes.get(name, MISSING)
         is_same = value is saved.get(name, MISSING)     # an unreadable attribute is missing in both
         if not is_same and (value is MISSING or is_scalar(value)):

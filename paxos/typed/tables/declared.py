@@ -34,10 +34,8 @@ from paxos.typed.codec.classes import (
     is_immutable,
     is_table,
     is_value,
-    name_of_member,
     object_annotations,
     own_classes,
-    type_name,
 )
 from paxos.typed.codec.containers import FROZEN_DICTS
 from paxos.typed.codec.errors import IN_THE_BODY, Unstorable
@@ -106,7 +104,7 @@ def _plain_key_type(hint: Any) -> Any:
         parts = [DOTS if each is ... else key_type(each) for each in get_args(hint)]
         return parts if parts and None not in parts else None
     if isinstance(hint, type) and issubclass(hint, enum.Enum) and not issubclass(hint, enum.Flag) and len(hint):
-        return KeyEnum(type_name(hint), {name_of_member(each): each for each in hint})
+        return KeyEnum.of(hint)
     return CODES.get(class_of_values(hint)) if isinstance(hint, type) else None
 
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from paxos.typed.codec.classes import name_of_member
+from paxos.typed.codec.classes import name_of_member, type_name
 from paxos.typed.codec.texts import brief
 from paxos.typed.tables._keys import CODES, DOTS, OR_NONE
 
@@ -15,7 +15,19 @@ class KeyEnum:
     """The key type of the enum ``name``. In a key type from a checkpoint, each member is None."""
 
     name: str
-    by_name: dict[str, Any] = field(compare=False)
+    by_name: dict[str, Any] = field(compare=False, repr=False)
+    ranks: dict[str, int] = field(compare=False, default_factory=dict)
+    """The place of each name, if Python sorts the members otherwise than by their names."""
+
+    @staticmethod
+    def of(cls: type[enum.Enum]) -> KeyEnum:
+        by_name: dict[str, Any] = {name_of_member(each): each for each in cls}
+        names = sorted(by_name)
+        try:
+            ranked = sorted(names, key=by_name.__getitem__)
+        except TypeError:  # a plain enum has no order
+            ranked = names
+        return KeyEnum(type_name(cls), by_name, {} if ranked == names else {name: at for at, name in enumerate(ranked)})
 
     def name_of(self, key: object) -> str:
         if isinstance(key, enum.Enum) and self.by_name.get(name := name_of_member(key)) is key:

@@ -1,14 +1,14 @@
 """Preserves the fields that this release does not know when a command rewrites a row, like Protobuf's unknown fields (rule 85).
 
 A field is *hidden* if another release has recorded it, and the class of this release lacks it. A command sees no hidden field, so
-the row that it writes has none. ``RowCodec.keep_hidden`` calls this module to copy their values over from the previous row.
+the row that it writes has none. ``RowCodec.keep_hidden`` calls this module to copy their values over from the row's origin.
 
     the object with hidden values is                     its hidden values are
     the outermost object of the row, of the same class   kept, as after an UPDATE in SQL
     any other object, unchanged and in the same place    kept
     changed, moved or removed                            dropped if this release has retired them; otherwise the write is refused
 
-**Why the difference.** The key of the row identifies the outermost object. An object further down has no key, so nothing shows
+**Why the difference.** The transaction follows the outermost object. An object further down has no key, so nothing shows
 that a changed object is still the same one. A guess could attach a value to the wrong object.
 
 The work is done on *stand-ins*: generic objects that have all stored fields as attributes, and need no class of the user.

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple, NoReturn, Self, overload
 from paxos.typed.codec.texts import brief
 from paxos.typed.tables._keys import RangeEnd, encode_bound
 from paxos.typed.tables._transaction import RowStore, store_of
+from paxos.typed.tables.key_order import KeyOrder
 from paxos.typed.tables.table import SortedMapping, end_of
 
 
@@ -102,10 +103,10 @@ def declared_indexes(owner: type) -> Iterator[IndexSpec]:
 class IndexView[V](SortedMapping[Any, V]):
     """An :class:`Index` of one object."""
 
-    __slots__ = ("_spec", "_store")
+    __slots__ = ("_order", "_spec", "_store")
 
     def __init__(self, store: RowStore, name: str) -> None:
-        self._store, self._spec = store, store.specs[name]
+        self._store, self._spec, self._order = store, store.specs[name], store.orders[name]
 
     @property
     def _title(self) -> str:
@@ -128,9 +129,10 @@ class IndexView[V](SortedMapping[Any, V]):
     __setitem__ = __delitem__ = _refuse
 
     def _scan(
-        self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool, stop: RangeEnd | None = None
-    ) -> Iterator[Any]:
-        return self._store.scan_index(self._spec, low, high, reverse, keys, rows, stop)
+        self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool, stop: RangeEnd | None = None,
+        order: KeyOrder | None = None,
+    ) -> Iterator[Any]:  # fmt: skip
+        return self._store.scan_index(self._spec, low, high, reverse, keys, rows, stop, order)
 
     def _span(self, key: Any) -> tuple[bytes, bytes | None]:
         spec = self._spec

@@ -7,7 +7,9 @@ from collections.abc import ItemsView, Iterator, KeysView, Mapping, MutableMappi
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from paxos.typed.tables._keys import RangeEnd
-from paxos.typed.tables._transaction import TRANSACTIONS, BaseTable, store_of
+from paxos.typed.tables._rows import Rows
+from paxos.typed.tables._transaction import TRANSACTIONS, BaseTable, page_of, store_of
+from paxos.typed.tables.key_order import KeyOrder, overlap
 
 #: An end of a range: a key, or the first parts of a tuple key. None: the range is open at this end.
 type Bound[K] = K | tuple[Any, ...] | None
@@ -16,9 +18,10 @@ _ROWS_SHOWN: Final = 10  # the number of rows that repr() shows
 
 
 class SortedMapping[K, V](Mapping[K, V]):
-    """A mapping in the order of its encoded keys: a table or an index."""
+    """A mapping in the order of its keys: a table or an index."""
 
     __slots__ = ()
+    _order: KeyOrder | None
 
     @property
     @abstractmethod
@@ -38,14 +41,15 @@ class SortedMapping[K, V](Mapping[K, V]):
 
     @abstractmethod
     def _scan(
-        self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool, stop: RangeEnd | None = None
-    ) -> Iterator[Any]: ...
+        self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool, stop: RangeEnd | None = None,
+        order: KeyOrder | None = None,
+    ) -> Iterator[Any]: ...  # fmt: skip
 
     def __iter__(self) -> Iterator[K]:
-        return self._scan(b"", None, False, True, False)
+        return self._scan(b"", None, False, True, False, None, self._order)
 
     def __reversed__(self) -> Iterator[K]:
-        return self._scan(b"", None, True, True, False)
+        return self._scan(b"", None, True, True, False, None, self._order)
 
     def __repr__(self) -> str:
         rows = [f"{key!r}: {row!r}" for key, row in itertools.islice(self.items(), _ROWS_SHOWN)]
@@ -123,9 +127,9 @@ class Table[K, V](BaseTable, SortedMapping[K, V], MutableMapping[K, V]):
     attributes of the class hold immutable values.
 
     **Keys** are ``str``, ``bytes``, ``int``, ``bool``, ``float``, ``Decimal``, ``date``, ``datetime``, ``time``, ``UUID``, enums
-    other than flags, or tuples of these. Each may be ``X | None``. None sorts first, and all enums sort by name. A key of
-    another type than the annotated one raises TypeError, and NaN raises ValueError. Equal keys name one row: a datetime with a
-    zone comes back in UTC, and ``Decimal("1.50")`` as ``Decimal("1.5")``.
+    other than flags, or tuples of these. Each may be ``X | None``. They come in the order of ``sorted()``. None sorts first, and
+    enums that Python cannot order sort by name. A key of another type than the annotated one raises TypeError, and NaN raises
+    ValueError. Equal keys name one row: a datetime with a zone comes back in UTC, and ``Decimal("1.50")`` as ``Decimal("1.5")``.
 
     **Rows** are stored as bytes. A command changes them in place, and stores them when it ends. It fails with TypeError if a row
     cannot be stored, if a changed row does not fit its annotation, or if two rows share a mutable object.
@@ -158,9 +162,10 @@ class Table[K, V](BaseTable, SortedMapping[K, V], MutableMapping[K, V]):
         return (data := store_of(self).encoded(key)), data + b"\0"
 
     def _scan(
-        self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool, stop: RangeEnd | None = None
-    ) -> Iterator[Any]:
-        return store_of(self).scan(low, high, reverse, keys, rows, stop)
+        self, low: bytes, high: bytes | None, reverse: bool, keys: bool, rows: bool, stop: RangeEnd | None = None,
+        order: KeyOrder | None = None,
+    ) -> Iterator[Any]:  # fmt: skip
+        return store_of(self).scan(low, high, reverse, keys, rows, stop, order)
 
     def __reduce__(self) -> tuple[Any, ...]:
         raise TypeError(f"{store_of(self).name} is a table, which belongs to its object. Copy its rows with dict(...)")
@@ -204,7 +209,7 @@ class _Range[T]:
         prefix: object,
         reverse: bool,
     ) -> None:
-        self._mapping, self._reverse = mapping, reverse
+        self._mapping, self._reverse, self._order = mapping, reverse, mapping._order
         self._low = b"" if start is None else mapping._bound(start, False)
         self._high = None if stop is None else mapping._bound(stop, False)
         self._stop = None if stop is None else mapping._end(stop)  # None sorts first, so `start` needs no gaps
@@ -214,38 +219,39 @@ class _Range[T]:
         if self._stop is not None:
             self._check_members(self._stop, self._low, head)
         if head:
-            self._narrow(head, end_of(head))
+            self._low, self._high = overlap(self._low, self._high, head, end_of(head))
         if after is not None:
-            first, end = mapping._span(after)
-            if reverse:
-                self._narrow(b"", first)
-            else:
-                self._narrow(end or first, None if end else first)  # without an end, no key follows
+            self._follow(after)
+
+    def _follow(self, key: object) -> None:
+        """Keeps only the keys that follow this one."""
+        first, end = self._mapping._span(key)
+        # Without an end, no key follows.
+        rest = (b"", first) if self._reverse else (end or first, None if end else first)
+        if self._order is None:
+            self._low, self._high = overlap(self._low, self._high, *rest)
+        else:
+            self._order = self._order._replace(after=first, rest=rest, rises=not self._reverse)
 
     def _check_members(self, end: RangeEnd, other_end: bytes, prefix: bytes) -> None:
         """Refuses a member of an enum, unless all keys of the range have it."""
         shared = end.data[: end.member_end]
         if end.member is not None and not (other_end.startswith(shared) or prefix.startswith(shared)):
             raise TypeError(
-                f"{self._mapping._title} sorts enums by name, so a range cannot begin or end at "
+                f"{self._mapping._title} stores enums by name, so a range cannot begin or end at "
                 f"{type(end.member).__name__}.{end.member.name}. Select one member with prefix=, or look it up if it "
-                "ends the key. To order by value, store the member's value in an `int` field"
+                "ends the key. To compare by value, store the member's value in an `int` field"
             )
 
-    def _narrow(self, low: bytes, high: bytes | None) -> None:
-        if low > self._low:
-            self._low = low
-        if high is not None and (self._high is None or high < self._high):
-            self._high = high
-
     def __iter__(self) -> Iterator[T]:
-        return self._mapping._scan(self._low, self._high, self._reverse, *self._yields, self._stop)
+        return self._mapping._scan(self._low, self._high, self._reverse, *self._yields, self._stop, self._order)
 
     def __reversed__(self) -> Iterator[T]:
-        return self._mapping._scan(self._low, self._high, not self._reverse, *self._yields, self._stop)
+        return self._mapping._scan(self._low, self._high, not self._reverse, *self._yields, self._stop, self._order)
 
     def __len__(self) -> int:
-        return sum(1 for _ in self._steps()) if self._low or self._high is not None else len(self._mapping)
+        is_whole = not self._low and self._high is None and self._order is self._mapping._order
+        return len(self._mapping) if is_whole else sum(1 for _ in self._steps())
 
     def __bool__(self) -> bool:
         return any(True for _ in self._steps())
@@ -253,14 +259,26 @@ class _Range[T]:
     def __repr__(self) -> str:
         return f"<{type(self).__name__.lower()} of {self._mapping._title}>"
 
-    def _steps(self) -> Iterator[None]:
-        return self._mapping._scan(self._low, self._high, False, False, False, self._stop)
+    def _steps(self, low: bytes = b"", high: bytes | None = None) -> Iterator[None]:
+        span = overlap(self._low, self._high, low, high)
+        return self._mapping._scan(*span, False, False, False, self._stop, self._order)
 
     def _has(self, key: object) -> bool:
-        data, _ = self._mapping._span(key)
-        if self._stop is not None and self._stop.gap_at(data):
-            return False
-        return key in self._mapping and self._low <= data and (self._high is None or data < self._high)
+        return key in self._mapping and any(True for _ in self._steps(*self._mapping._span(key)))
+
+
+def stored_page(
+    mapping: SortedMapping[Any, Any], bounds: dict[str, Any], rows: list[Rows], most_rows: int, most_bytes: int
+) -> tuple[list[bytes], bool]:
+    """Returns the first rows of a range, each as its entry (if any), its key and its bytes. Also says whether more follow.
+
+    ``rows`` has the rows of the table, and the entries of an index. In ``bounds``, ``after=None`` means the key None.
+    """
+    view = mapping.keys(**bounds)
+    if bounds.get("after", ...) is None:
+        view._follow(None)
+    bool(view)  # an index refuses a range that could miss a row
+    return page_of(rows, view._low, view._high, view._reverse, view._stop, view._order, most_rows, most_bytes)
 
 
 class Keys[K](_Range[K], KeysView[K]):

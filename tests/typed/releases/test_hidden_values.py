@@ -85,7 +85,7 @@ def test_each_item_of_a_set_keeps_its_own_hidden_values(kind: str) -> None:
 
 
 def test_clear_deletes_the_hidden_values() -> None:
-    code = "row = self.t[0]; self.t.clear(); self.t[0] = row"
+    code = "row = self.t[0]; self.t.clear(); self.t[0] = copy.copy(row)"
     assert not there_and_back(CLASSES.format(retired=""), "t: paxos.Table[int, Order]", FIRST, code).t[0].note
 
 

@@ -246,7 +246,7 @@ def test_a_release_builds_an_index_and_a_rollback_drops_it(style: str) -> None:
 
 
 def test_an_enum_in_an_index_may_get_members_and_names() -> None:
-    for mark, members, names in ("", "C = 0; B = 1; A = 2", "AB"), ("@paxos.stored_as(C='A')", "C = 1; B = 2", "CB"):
+    for mark, members, names in ("", "C = 0; B = 1; A = 2", "BA"), ("@paxos.stored_as(C='A')", "C = 1; B = 2", "CB"):
         style = f"«→{mark}»\nclass Name(enum.IntEnum): «A = 1; B = 2→{members}»\n{MUTABLE[0]}"
         old, new = modules(source(style=style, fields="name: Name"))
         machine = moved(filled(old["M"], old["Name"]), new["M"])

@@ -44,8 +44,8 @@ POSITIVE = [
 ]
 ORDERS = [
     (bool | None, [None, False, True]),
-    (Size, [Size.L, Size.LL, Size.M, Size.S]),
-    (Literal[Size.S, Size.M, None], [None, Size.M, Size.S]),
+    (Size, [Size.S, Size.M, Size.LL, Size.L]),
+    (Literal[Size.S, Size.M, None], [None, Size.S, Size.M]),
     (Annotated[Literal[True] | None, ""] | Literal[False], [None, False, True]),
     (str | None, [None, "", "\0", *("a" * size for size in range(123, 130))]),
     (tuple[int | None, ...] | None, [None, (), (None,), (None, 0), (-(2**70),), (2**60,) * 40]),
