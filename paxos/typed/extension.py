@@ -12,6 +12,7 @@ from paxos.typed._call_context import CallContexts
 from paxos.typed._call_limit import CallClock
 from paxos.typed.bookkeeping import limit_calls, use_contexts
 from paxos.typed.releases.schema import schema_of as schema_of
+from paxos.typed.tables.pins import pins_of
 from paxos.typed.write_sets.write_set_maker import WriteSetMaker
 from paxos.typed.write_sets.write_set_replication import WriteSetReplication
 from paxos.typed.write_sets.write_set_sender import WriteSetSender
@@ -34,6 +35,7 @@ def new_leader_work(
     run_queue: RunQueue,
 ) -> WriteSetMaker:
     for machine in host.agreed.machines.values():
+        pins_of(machine).watch_with(host.tasks)
         limit_calls(machine, call_clock)
         use_contexts(machine, CallContexts(decimal_context, host.node_id))
     sender = WriteSetSender(engine, proposals, host.node_id)
