@@ -70,14 +70,14 @@ class Proxy(ThreadingHTTPServer):
         self, method: str, path: str, body: bytes, headers: dict[str, str]
     ) -> tuple[int, dict[str, str], bytes]:
         if self.port is None:
-            status, headers, body = self._answer(method, path, body, headers.get("range", ""))
+            status, headers, body = self._answer(method, path, body)
             return status, headers | {"ETag": "1", "Content-Length": str(len(body))}, body
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=DEADLINE)) as connection:
             connection.request(method, path, body, headers)
             answer = connection.getresponse()
             return answer.status, dict(answer.headers), answer.read()
 
-    def _answer(self, method: str, path: str, body: bytes, span: str) -> tuple[int, dict[str, str], bytes]:
+    def _answer(self, method: str, path: str, body: bytes) -> tuple[int, dict[str, str], bytes]:
         name, _, query = path.partition("?")
         name = unquote(name)
         if query:
@@ -92,10 +92,7 @@ class Proxy(ThreadingHTTPServer):
             return 200, {}, b""
         if method == "DELETE":
             return 404 if self.objects.pop(name, None) is None else 204, {}, b""
-        if not (data := self.objects.get(name)):
-            return 404 if data is None else 416, {}, b""
-        part = data[: int(span.removeprefix("bytes=0-")) + 1]
-        return 206, {"Content-Range": f"bytes 0-{len(part) - 1}/{len(data)}"}, part
+        return (200, {}, self.objects[name]) if name in self.objects else (404, {}, b"")  # a store may ignore a range
 
 
 class _Handler(BaseHTTPRequestHandler):

@@ -8,9 +8,10 @@ in progress keeps its files, and needs no write permission. archive_format.py de
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
-from paxos.errors import CorruptBackup
+from paxos.errors import CorruptBackup, StorageError
 from paxos.group.system.skip_list import SkipList
 from paxos.node.archive.archive_format import GONE, ClusterArchive, Date, Notice, Saved
 
@@ -32,6 +33,7 @@ def prune(
     floors = _floors_with_checkpoints(notices[ripe[-1]], checkpoints) if ripe else {}
     begun = archive.checkpoints("parts")
     skips = {saved.group: SkipList() for saved in checkpoints + begun}  # has all groups of the archive
+    emptied = set[str]()
     for volume, index in archive.volumes([]):
         for group in index.spans.keys() - skips.keys():
             skips[group] = SkipList()
@@ -39,7 +41,9 @@ def prune(
             for value, decided in values:
                 skips[group].add(value, decided)
         if index.spans and all(span.end <= floors.get(id_, -1) for id_, spans in index.spans.items() for span in spans):
-            _delete_folder(archive, f"values/{volume}")
+            emptied.add(_empty_folder(archive, f"values/{volume}"))
+        elif not index.cluster_token:  # no head is readable, so an earlier audit may have left the folder
+            emptied.add(f"values/{volume}")
     staying = {saved for saved in checkpoints if saved.instance >= floors.get(saved.group, 0)}
     expired = sorted({*checkpoints} - staying, key=lambda saved: saved.date)  # object locks expire oldest first
     archive.delete(f"checkpoints/{saved.name}" for saved in expired)
@@ -48,7 +52,12 @@ def prune(
         # No age proves that an upload has ended. But if its last request arrives late, readers ignore it below the floor.
         is_expired = saved.instance < floors.get(saved.group, 0)
         if is_expired and saved not in staying and now.since(saved.date) > archive.window:
-            _delete_folder(archive, f"parts/{saved.name}")
+            emptied.add(_empty_folder(archive, f"parts/{saved.name}"))
+    # A store with real folders goes on listing an empty one, which would cost requests in each scan.
+    for parent in sorted({folder.partition("/")[0] for folder in emptied}):
+        for folder in sorted(emptied & {f"{parent}/{name}" for name in archive.names(parent, ".+")}):
+            with suppress(StorageError):  # it refuses a folder that has objects
+                archive.store.delete([f"{archive.id}/{folder}"])
     # The bucket's object lock may last for a whole window.
     archive.delete(name for name in ripe[:-1] if now.since(notices[name].date) > archive.window)
 
@@ -88,5 +97,6 @@ def _raise_floors(archive: ClusterArchive, floors: dict[int, int], old: list[Sav
     return corruption
 
 
-def _delete_folder(archive: ClusterArchive, folder: str) -> None:
+def _empty_folder(archive: ClusterArchive, folder: str) -> str:
     archive.delete(f"{folder}/{name}" for name in archive.names(folder))
+    return folder

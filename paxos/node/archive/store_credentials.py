@@ -16,6 +16,14 @@ CLIENT_OPTIONS: Final = (
     "PROXY_CA_CERTIFICATE",
     "PROXY_EXCLUDES",
 )
+#: A value is quoted, or consists of printable ASCII without spaces and quotes. Unlike in dotenv, a backslash is no escape.
+_VALUE: Final = """(?:"(.*)"|'(.*)'|([!#-&(-~]*))"""
+#: obstore prefers the second variable of each pair, or mixes it with the first, even if only the environment has it.
+_RIVALS: Final = (
+    ("AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN"),
+    ("AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_TOKEN"),
+    ("GOOGLE_SERVICE_ACCOUNT", "GOOGLE_BEARER_TOKEN"),
+)
 
 
 def read_store_credentials(location: str, file: str | None) -> dict[str, str]:
@@ -24,16 +32,16 @@ def read_store_credentials(location: str, file: str | None) -> dict[str, str]:
         return {}
     prefix, found = _prefix(location), {}
     for number, line in enumerate(map(str.strip, _read(file, "the credentials of the archive").splitlines()), 1):
-        # A value is quoted, or consists of printable ASCII without spaces and quotes.
-        if pair := re.fullmatch(rf"""(?:export )?({prefix}[A-Z0-9_]+)=(?:"(.+)"|'(.+)'|([!#-&(-~]+))""", line):
-            found[pair[1]] = pair[2] or pair[3] or pair[4]
+        if pair := re.fullmatch(rf"(?:export\s+)?({prefix}[A-Z0-9_]+)\s*=\s*{_VALUE}(?:\s+#.*)?", line):
+            if value := pair[2] or pair[3] or pair[4]:  # templates leave empty values
+                found[pair[1]] = value
         elif line and not line.startswith("#"):
-            raise ConfigError(f"{file}, line {number}: write {prefix}NAME=VALUE, and no comment behind it")
+            raise ConfigError(f"{file}, line {number}: write {prefix}NAME=VALUE, in UTF-8. Quote a value with spaces")
     if (name := f"{prefix}CA_BUNDLE") in found:
         found[name] = os.path.join(os.path.dirname(file), found[name])
-    # obstore would send the token of one set of credentials with the key of the other.
-    if "AWS_ACCESS_KEY_ID" in found and "AWS_SESSION_TOKEN" in os.environ.keys() - found.keys():
-        raise ConfigError(f"{file} has a key, but the environment has AWS_SESSION_TOKEN: unset that variable")
+    for key, rival in _RIVALS:
+        if key in found and rival in os.environ.keys() - found.keys():
+            raise ConfigError(f"{file} has {key}, but the environment has {rival}: unset that variable")
     return found
 
 
@@ -47,6 +55,13 @@ def store_options(location: str, credentials: dict[str, str]) -> dict[str, Any]:
             client[name.lower()] = value
     if authorities := rest.pop(name := f"{prefix}CA_BUNDLE", os.environ.get(name)):
         client["root_certificate"] = _read(authorities, name)
+    # obstore prefers these names, even if only the environment has them.
+    for name, *others in (
+        ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"),
+        ("AWS_REGION", "AWS_DEFAULT_REGION"),
+    ):
+        for other in filter(rest.__contains__, others):
+            rest.setdefault(name, rest[other])
     return {"client_options": client, **{name.lower(): value for name, value in rest.items()}}
 
 

@@ -16,8 +16,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, wait
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol
+from urllib.parse import unquote
 
 from paxos.config import ArchiveUrl
 from paxos.errors import ConfigError, StorageError
@@ -163,9 +165,11 @@ class Bucket:
         options = store_options(location, self._credentials)
         try:
             with self._translate_errors():
-                self._clients = [
-                    obstore.store.from_url(location, retry_config=retries, **options, **config) for config in configs
-                ]
+                make: Any = partial(obstore.store.from_url, location)
+                if location.startswith("s3"):  # from_url() refuses the key aws_endpoint_url_s3
+                    bucket, _, prefix = location.removeprefix("s3://").partition("/")
+                    make = partial(obstore.store.S3Store, bucket, prefix=unquote(prefix).strip("/") or None)
+                self._clients = [make(retry_config=retries, **options, **config) for config in configs]
         except StorageError as error:
             raise ConfigError(f"the archive cannot be used: {error}") from None
         self._store = self._clients[0]  # the client that made the last upload
@@ -233,14 +237,15 @@ class Bucket:
 
     def get(self, name: str, most: int) -> bytes | None:
         def get() -> bytes | None:
-            try:
-                return bytes(self._store.get_range(name, start=0, end=most))
-            except FileNotFoundError:
-                return None
-            except self._errors.GenericError as error:
-                if "416 Range Not Satisfiable" not in str(error):
-                    raise
-                return b""  # an empty object is corruption, not a failure of the store
+            data = bytearray()
+            with suppress(FileNotFoundError):
+                # Ask for no range: if it goes beyond the end of the object, stores answer with 206, 200 or 416.
+                for part in self._store.get(name).stream(min_chunk_size=min(most, 1 << 20)):
+                    data += part
+                    if len(data) >= most:
+                        break
+                return bytes(memoryview(data)[:most])
+            return None
 
         return self._read(get)
 

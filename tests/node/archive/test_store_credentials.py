@@ -66,12 +66,59 @@ def test_the_file_wins_over_the_environment_and_does_not_change_it(
     assert os.environ == before
 
 
-def test_a_key_is_not_mixed_with_the_token_of_other_credentials(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+ENDPOINTS = "AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"
+
+
+@pytest.mark.parametrize("in_file", ENDPOINTS)
+@pytest.mark.parametrize("other", ["http://127.0.0.1:1", ""])
+def test_the_endpoint_and_the_region_of_the_file_win_under_each_name(
+    tmp_path: Path, proxy: Proxy, monkeypatch: pytest.MonkeyPatch, in_file: str, other: str
 ) -> None:
-    monkeypatch.setenv("AWS_SESSION_TOKEN", "other")
-    with pytest.raises(ConfigError, match="unset that variable"):
-        Bucket("s3://backups", credentials_file(tmp_path, {"AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b"}))
+    for name, value in (dict.fromkeys(ENDPOINTS, other) | {"AWS_REGION": "theirs", "AWS_BUCKET": "theirs"}).items():
+        monkeypatch.setenv(name, value)
+    variables = proxy.environment | {"AWS_DEFAULT_REGION": "ours"}
+    variables[in_file] = variables.pop("AWS_ENDPOINT_URL")
+    store = Bucket("s3://backups/my%20shop/", credentials_file(tmp_path, variables))
+    store.put("a", b"1")
+    assert proxy.objects["/backups/my shop/a"] == b"1"
+    proxy.forward = lambda method, path, body, headers: (
+        200 if "/ours/s3/" in headers["authorization"] else 403, {"ETag": "1", "Content-Length": "0"}, b""
+    )  # fmt: skip
+    store.put("b", b"2")
+
+
+@pytest.mark.parametrize(
+    ("location", "key", "token"),
+    [
+        ("s3://b", "AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN"),
+        ("az://c", "AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_TOKEN"),
+        ("gs://b", "GOOGLE_SERVICE_ACCOUNT", "GOOGLE_BEARER_TOKEN"),
+    ],
+)
+def test_a_key_is_not_mixed_with_the_token_of_other_credentials(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, location: str, key: str, token: str
+) -> None:
+    monkeypatch.setenv(token, "other")
+    with pytest.raises(ConfigError, match=token):
+        read_store_credentials(location, credentials_file(tmp_path, {key: "a"}))
+
+
+@pytest.mark.parametrize(
+    ("line", "value"),
+    [
+        ("AWS_A = a", "a"),
+        ("export\tAWS_A=a  # ours", "a"),
+        ("AWS_A='a # b' # ours\r", "a # b"),
+        (r'AWS_A="a\tb\\${HOME}"', r"a\tb\\${HOME}"),
+        ('AWS_A="{"a": "b"}"', '{"a": "b"}'),
+        ("AWS_A=", None),
+        ('AWS_A=""', None),
+        ("AWS_A= # fill this in", None),
+    ],
+)
+def test_a_value_stays_as_it_is_written(tmp_path: Path, line: str, value: str | None) -> None:
+    (file := tmp_path / "f").write_text(line)
+    assert read_store_credentials("s3://b", str(file)).get("AWS_A") == value
 
 
 def test_credentials_may_have_comments_and_quotes(tmp_path: Path) -> None:
@@ -84,7 +131,7 @@ def test_credentials_may_have_comments_and_quotes(tmp_path: Path) -> None:
     [
         (HIDDEN, "line 1"),
         (f"\n{HIDDEN}==", "line 2"),
-        (f"AWS_SECRET_ACCESS_KEY={HIDDEN} # ours", "line 1"),
+        (f"AWS_SECRET_ACCESS_KEY={HIDDEN} ours", "line 1"),
         (f"AWS_SECRET_ACCESS_KEY='{HIDDEN}", "line 1"),
         (f"AZURE_STORAGE_ACCOUNT_KEY={HIDDEN}", "write AWS_NAME=VALUE"),
         (f"AWS_SECRET_ACESS_KEY={HIDDEN}", "aws_secret_acess_key"),
