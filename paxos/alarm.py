@@ -73,6 +73,7 @@ _KIND_OF: Final[dict[str, Kind]] = {
     "group-failed": "apply-failed",
     "state-corrupt": "apply-failed",
     "archive-behind": "archive-failed",
+    "archive-forked": "archive-failed",
     "archive-gap": "archive-failed",
     "archive-unpruned": "archive-failed",
     "archive-unrenewed": "archive-failed",
@@ -111,8 +112,8 @@ HELP: Final[dict[str, Help]] = {
         "Do what the alarm says. Usually, you remove the cause and restart the node; see `paxos help repair`",
     ),
     "archive-failed": Help(
-        "The archive cannot be used, is two minutes behind, has a gap, or is not renewed in time. Writes go on",
-        "Remove the cause. New credentials need a restart. The archive then catches up by itself; see `paxos help backup`",
+        "The archive cannot be used, lags two minutes, has a gap or another history, or is not renewed in time. Writes go on",
+        "Remove the cause. A new location or credentials need a restart. The archive then catches up; see `paxos help backup`",
     ),
     "bug": Help("The library itself has an error", "Report the bug, with the log of the node"),
     "callback-failed": Help(

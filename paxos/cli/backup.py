@@ -20,6 +20,7 @@ from paxos.cli.params import Commands, json_option, parse_cluster, parsed
 from paxos.cli.target import Target, at_option
 from paxos.errors import group_title, shell_command
 from paxos.offline import restore, save_backup
+from paxos.offline.backups.archive_catalog import is_archive
 from paxos.offline.moments import Moment, time_text
 
 #: Without ``--json``, the commands name at most this number of missing groups.
@@ -125,7 +126,9 @@ Examples:
 @click.option("--replace", is_flag=True, help="The old cluster is gone. Its clients move to the new one.")
 @click.option("--copy", is_flag=True,
               help="The old cluster lives on. No client moves, and side effects wait for `paxos admin resume`.")  # fmt: skip
-@click.option("--accept-loss", is_flag=True, help="Make the new cluster even if groups are missing, or end at a gap.")
+@click.option(
+    "--accept-loss", is_flag=True, help="Go on even if groups are missing or end at a gap, or newer writes may exist."
+)
 @json_option
 def restore_(
     files: tuple[str, ...], cluster: dict[int, str] | None, to: Path | None, replace: bool, copy: bool, accept_loss: bool,
@@ -144,7 +147,7 @@ def restore_(
     \b
     Exit status:
       0  the new cluster was made
-      1  a backup is corrupt, groups or values are missing, or the disk is full
+      1  a backup is corrupt, groups or values are missing, newer writes may exist, or the disk is full
       2  FILE cannot be opened, or DIR cannot be used
     """
     if one_group["new_name"] is not None and not (cluster or to or replace or copy or accept_loss):
@@ -163,6 +166,12 @@ def restore_(
         if copy:  # the original still uses these addresses
             cluster = dict.fromkeys(cluster, "HOST:PORT")
     backups = [sys.stdin.buffer if file == "-" else file for file in files] or [setting("archive", "ARCHIVE or FILE")]
+    running = replace and running_cluster()
+    if running and is_archive(backups[0]) and before is None and not accept_loss:
+        raise PaxosError(
+            f"the cluster {running} still runs, and a new one would lack its later writes. Stop all its nodes first, or accept "
+            "the loss (--accept-loss)"
+        )
     with exit_on_sigterm(), refusing(), showing_progress() as progress:
         made = restore(
             *backups, to=to, nodes=cluster, copy=copy, before=before, group=group or "", cluster_id=cluster_id,
@@ -181,7 +190,7 @@ def restore_(
     if copy:
         click.echo("It is a copy. Its timers, outbox and queues wait for: paxos admin resume --all")
         click.echo("Give it its own settings, copy.toml, which share no address, socket or path with the original.")
-    elif running := running_cluster():
+    elif running:
         click.echo(
             f"The cluster {running} STILL RUNS. Stop its nodes first. The new one lacks its later writes.", err=True
         )

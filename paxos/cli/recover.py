@@ -9,13 +9,33 @@ from pathlib import Path
 
 import click
 
+from paxos.cli.config_option import config_options, settings
 from paxos.cli.files import advise_on_zones, refusing, showing_progress
 from paxos.cli.params import parse_nodes, parsed
+from paxos.errors import RecoveryRefused, group_title, listed
 from paxos.offline import Found, NewCluster, Recovery, RecoveryReport, make_cluster
+from paxos.offline.backups.archive_catalog import Catalog, has_cluster
 from paxos.offline.recovery.new_cluster import check_target
+from paxos.offline.stopped_node import silent
 
 #: Without ``--json``, the command prints at most this number of instances from each list.
 INSTANCES_SHOWN = 20
+
+
+def _refuse_newer_archive(recovery: Recovery) -> None:
+    """Raises RecoveryRefused if the archive in the settings has instances that the new cluster would lack."""
+    archive, id_ = settings("archive").options.get("archive"), recovery.report.cluster_id
+    if archive is None or not has_cluster(archive, id_):
+        return
+    catalog = Catalog(archive, id_, silent)
+    kept = {0: recovery.report.kept} | {group: each.report.kept for group, each in recovery.groups.items()}
+    # The other groups of the table are dropped, or the report has them as lost.
+    living = [group for group in catalog.ids if group in kept or group > recovery.table.newest]
+    if ahead := [group_title(catalog.name_of(each)) for each in living if catalog.end_of(each) > kept.get(each, 0)]:
+        raise RecoveryRefused(
+            f"the archive has later writes of {listed(ahead)} than these directories. Restore it with `paxos backup restore "
+            "--replace`, or accept the loss (--accept-loss)"
+        )
 
 
 def _confirm(report: RecoveryReport, nodes: tuple[int, ...], to: Path, copies: bool) -> None:
@@ -141,7 +161,7 @@ def _made(made: NewCluster, nodes: tuple[int, ...]) -> Iterator[str]:
     epilog="""\b
 Examples:
   paxos recover /mnt/old2                                                  # only prints a report
-  paxos recover /mnt/old2 --new-cluster --to /srv/new                      # asks first
+  paxos recover /mnt/old2 --new-cluster --to /srv/new -c node.toml         # asks first
   paxos recover /mnt/old2 /mnt/old4 --new-cluster --to /srv/new --nodes 1,2,3 --yes --json
 """,
 )
@@ -158,6 +178,7 @@ Examples:
 @click.option("--no-quarantine", is_flag=True, help="Do not use the logs in quarantine/ of the directories.")
 @click.option("--accept-loss", is_flag=True,
               help="Make the new cluster even if some chosen values are in none of the directories.")  # fmt: skip
+@config_options
 @click.option("--dry-run", is_flag=True, help="Only print the report, even with --new-cluster.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @click.option("--json", "as_json", is_flag=True, help="Print only one JSON object. With --new-cluster it needs --yes.")
@@ -173,6 +194,7 @@ def command(
     The report says which instances are kept, and which may be lost. With --new-cluster the command also makes the data
     directories of a new cluster, which old nodes cannot join. It refuses if a majority of intact nodes is left:
     start those nodes instead. With --copies it makes a new cluster from copies of any nodes, for example to test it.
+    Give -c with the settings of a node: the command then refuses if their archive has later writes.
 
     \b
     Exit status:
@@ -199,6 +221,8 @@ def command(
                 click.echo(line)
         made: NewCluster | None = None
         if new_cluster and to is not None and not dry_run:
+            if not accept_loss:
+                _refuse_newer_archive(recovery)
             if not yes:
                 _confirm(report, nodes, to, copies)
             with showing_progress() as progress:

@@ -8,6 +8,38 @@ __all__ = ["ARCHIVE"]
 
 ARCHIVE: Final[tuple[Mutant, ...]] = (
     Mutant(
+        "archive-mixes-histories",
+        "74: a disk that was set back continues the archive of its undone writes",
+        "node/archive/archiver.py:_compare_histories",
+        "chain != archived.chain",
+        "chain is None",
+        hunt="test node/archive/test_forks.py::test_an_archive_takes_nothing_of_another_history",
+    ),
+    Mutant(
+        "archive-hides-a-fork",
+        "74: a restore takes undone writes for the newest state",
+        "node/archive/archiver.py:_stop_at",
+        "end + 1",
+        "end",
+        hunt="test node/archive/test_forks.py::test_an_archive_takes_nothing_of_another_history",
+    ),
+    Mutant(
+        "archive-forgets-a-fork",
+        "74: a restart takes a fork for a gap",
+        "node/archive/archiver.py:_compare_histories",
+        "if trimmed:",
+        "if False:",
+        hunt="test node/archive/test_forks.py::test_the_alarm_lasts_and_comes_again_after_the_log_has_lost_the_fork",
+    ),
+    Mutant(
+        "archive-of-a-minority-replaces",
+        "74: the folder of a node that has stopped replaces the cluster",
+        "offline/backups/archive_catalog.py:majority_elsewhere",
+        "2 * len(others) > len(voters)",
+        "False",
+        hunt="test node/archive/test_newer_sources.py::test_the_archive_of_a_minority_replaces_no_cluster",
+    ),
+    Mutant(
         "archive-hides-a-move",
         "74: a restore takes the state before a move for the newest one",
         "offline/backups/archive_reader.py:has_gap",

@@ -229,6 +229,10 @@ class Retention:
         self._deferred_trim = max(self._deferred_trim, instance)
         self.run_deferred_trim()
 
+    @property
+    def is_archived(self) -> bool:
+        return self._archive_needs_from is not None
+
     def keep_log_for_archive(self, instance: int) -> None:
         """Keeps the log from this instance on for the archive, up to a limit (rule 74)."""
         self._archive_needs_from = instance

@@ -132,6 +132,7 @@ class Divergence:
         self._next_chosen: dict[int, int] = {}  # chosen watermarks from the answers to the present comparison, by node
         # By instance: the requests that wait for a chain checksum from this node's engine, with their senders.
         self._questions: dict[int, list[tuple[int, AskChain]]] = {}
+        self._awaited: dict[int, Future[int]] = {}  # likewise, for `chain_after`
         self._undecided = 0  # the number of consecutive comparisons with the outcome OPEN
         #: This node and a majority have the same values in all instances below this one.
         self.compared = 0
@@ -314,10 +315,17 @@ class Divergence:
             self._engine.ask_chain(instance)
         self._questions[instance] += questions
 
+    def chain_after(self, instance: int) -> Future[int]:
+        """Returns the chain checksum after a chosen instance. It is 0 if the log no longer has that instance."""
+        self._ask_engine(instance)
+        return self._awaited.setdefault(instance, Future())
+
     def known(self, instance: int, chain: int) -> None:
         """Handles the engine's answer to ``ask_chain``. ``chain`` is 0 if the engine does not know the checksum."""
         if instance == self._instance:
             self._own = chain
+        if instance in self._awaited:
+            self._awaited.pop(instance).set_result(chain)
         for node, question in self._questions.pop(instance, ()):
             table = None if self._tables is None else self._tables.checksum_up_to(instance)
             self._peers.send(node, Chain(question.number, instance, chain, self._engine.chosen(), table))

@@ -17,6 +17,9 @@ consecutive values of one group, and a *volume* is a series of packs; see archiv
 still be missing, for example if the nodes had to delete their logs during a long outage of the store. Such a *gap* raises an
 alarm, and the group begins again with a checkpoint. Each run has chain checksums, so no restore crosses a gap unnoticed.
 
+**One history.** Disks that were copied or set back to a snapshot keep the id of the cluster, but choose other values. So a node
+compares each group's log with the archive before it uploads that group. At such a *fork*, it stops archiving there (rule 74).
+
 The group with the id 0 is the *first group*, which has the cluster's metadata. Its uploader also prunes the archive.
 """
 
@@ -28,13 +31,13 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from paxos.errors import PaxosError, StorageError, group_title, listed
+from paxos.errors import NotAvailable, PaxosError, StorageError, group_title, listed
 from paxos.group.system.records import EMPTY
 from paxos.group.tasks.completion import NOBODY
-from paxos.group.tasks.runner import Task, Tasks
+from paxos.group.tasks.runner import Future, Task, Tasks
 from paxos.native.log._log_tail import LogTail
-from paxos.node.archive.archive_format import VOLUME_PACKS, Date, Run, Volume
-from paxos.node.archive.backlog import Backlog, Coverage, Tracked, read_coverage, read_gaps
+from paxos.node.archive.archive_format import VOLUME_PACKS, ArchiveIndex, Date, Run, Volume
+from paxos.node.archive.backlog import Backlog, Coverage, Tracked, read_coverage, read_forks, read_gaps
 from paxos.node.archive.checkpoint_uploads import LATEST_SHARE, CheckpointUploads, index_of
 from paxos.node.archive.pruning import prune
 from paxos.node.archive.store_requests import PAUSE_SECONDS, StoreRequests
@@ -49,6 +52,8 @@ CLAIM_EVERY_NS: Final = 30 * 10**9
 AUDIT_SHARE: Final = 1 / 28
 #: Seconds for which a write may wait for the archive without an alarm.
 BEHIND_SECONDS = 120.0
+#: The seconds for which uploads wait for the comparison of a group with the archive. Then the other groups go on.
+COMPARE_SECONDS: Final = 2.0
 #: The ns for which a closing node waits for the archive, and the ns between two checks during that wait.
 FLUSH_NS, FLUSH_STEP_NS = 3 * 10**9, 10**8
 
@@ -84,6 +89,8 @@ class Archiver:
         self._stepped_at = 0
         self._audit_at = tasks.now() + int(requests.window * AUDIT_SHARE * 1e8)
         self._archived_revision = 0  # the archive knows the moves of groups up to this revision of the table of groups
+        self._archived_nodes = 0  # the number of nodes in the head of the last pack
+        self._has_forked = False
         self._may_have_gaps: set[int] = set()  # the groups to check when the present upload ends
         self._is_behind = False  # whether the alarm archive-behind is active
         self._read_failed = False  # whether the last attempt to read the log has failed
@@ -96,6 +103,8 @@ class Archiver:
         if not self._engine.bootstrapped() or self._groups.first.state.outside is not None:
             return  # a removed node receives no ArchiveUpdate, so it must leave the queue of uploaders
         self.backlog.find_new_values(changed)
+        if self._has_forked:
+            return
         self._decline_troubled_groups()
         self._uploaders.send_update()
         if self._uploading is None or self._uploading.done():
@@ -156,8 +165,6 @@ class Archiver:
         self._is_behind = behind
 
     def _why_behind(self, tracked: Tracked) -> str:
-        if self.backlog.is_foreign(tracked):
-            return "it has instances that this cluster lacks. If the disks were copied or set back, name a new location"
         if self._requests.failing:
             return next(iter(self._requests.failing.values()))
         archived = self.backlog.of(tracked.group.id)
@@ -176,12 +183,15 @@ class Archiver:
 
     async def _upload(self) -> None:
         """Brings the archive up to date, as far as that is this node's job."""
+        await self._compare_histories()
+        if self._has_forked:
+            return
         if self._claim_at is None or (self._tasks.now() >= self._claim_at and self._groups_to_upload()):
             await self._claim()
         if self._uploaders.uploads(0):  # a node may upload the first class of a kind before it has applied it
             with suppress(OSError):  # the upload of the next pack reports the error
                 await self._requests.put_typed_kinds()
-            self._publish_moves()
+            self._publish_nodes()
         await self._upload_packs()
         await self._find_gaps(self._may_have_gaps)
         self._may_have_gaps = set()
@@ -219,13 +229,14 @@ class Archiver:
                 for id_ in dropped:
                     self.backlog.forget(id_)
 
-    def _publish_moves(self) -> None:
-        """Makes sure that the archive learns of groups that have moved away from all nodes which use it.
+    def _publish_nodes(self) -> None:
+        """Makes sure that the archive learns of further nodes that use it, and of groups that have left all these nodes.
 
         Only the head of a pack can say so, and these nodes may be idle. So this proposes an empty record, which causes a pack.
         """
-        revision = self._groups.table.revision
-        if self._archived_revision != revision and self.backlog.moved_from(self._uploaders.windows):
+        revision, nodes = self._groups.table.revision, self._uploaders.windows
+        has_moves = self._archived_revision != revision and self.backlog.moved_from(nodes)
+        if has_moves or 0 < self._archived_nodes < len(nodes):
             with suppress(PaxosError):  # the next call tries again
                 self._groups.first.proposals.submit_cluster_record(NOBODY, EMPTY, 1.0)
         else:
@@ -282,7 +293,7 @@ class Archiver:
         if volume is None or self._is_finished(volume, date):
             volume = self._volumes[expires] = Volume(self._requests.unique(), date)
         head = index_of([groups[run.group] for run in runs], date.steady, self._uploaders.windows)
-        self._archived_revision = self._groups.table.revision
+        self._archived_revision, self._archived_nodes = self._groups.table.revision, len(head.nodes)
         head.rows.update(self.backlog.moved_from(head.nodes))
         name, head = volume.add(runs, replace(head, reached=self.backlog.reached()))
         # Report a gap before the upload: this process may end before the store answers, and no other node would notice it.
@@ -353,6 +364,10 @@ class Archiver:
         with suppress(StorageError):  # the audit reports a failure. Renew now: this process may end before an audit
             await self._requests.once(lambda archive: archive.renew_descriptions(date))
         coverage, steady = await self._requests.make(read_coverage)
+        self.backlog.unchecked = {id_: has for id_, has in coverage.items() if has.end}
+        await self._compare_histories()
+        if self._has_forked:
+            return
         was_replaced = self._uploaders.archive is not None and self._uploaders.archive not in numbers
         if was_replaced:
             self._checkpoints.cancel()
@@ -368,6 +383,64 @@ class Archiver:
         await self._find_gaps(suspects)
         with suppress(StorageError):  # the audit retries the renewal, and reports a failure
             await self._checkpoints.renew()
+
+    async def _compare_histories(self) -> None:
+        """Compares the unchecked groups with the archive. A group that lags stays unchecked until it has caught up."""
+        unchecked, groups = self.backlog.unchecked, self.backlog.groups
+        forks, trimmed = dict[int, int](), set[tuple[int, int]]()
+
+        async def compare(tracked: Tracked, archived: Coverage) -> None:
+            group = tracked.group
+            with suppress(PaxosError):
+                if (chain := await self._own_chain(tracked, archived.end)) == 0:
+                    trimmed.add((group.id, archived.end))
+                elif chain != archived.chain:
+                    forks[group.id] = archived.end
+                del unchecked[group.id]
+
+        await self._tasks.gather(compare(groups[id_], unchecked[id_]) for id_ in sorted(unchecked.keys() & groups))
+        if trimmed:  # an earlier process may have seen a fork
+            forks.update(trimmed & await self._requests.make(read_forks))
+        if forks:
+            await self._stop_at(forks)
+
+    async def _own_chain(self, tracked: Tracked, end: int) -> int | None:
+        """Returns the chain checksum at ``end``. 0: the log begins later. None: the group is up to date, and ends earlier.
+
+        Raises PaxosError if this node cannot tell yet.
+        """
+        group, deadline = tracked.group, self._tasks.now() + int(COMPARE_SECONDS * 1e9)
+        if tracked.chosen() < end and not group.closed:
+            caught_up: Future[object] = Future()
+            group.reads.submit(caught_up, (), False, group.proposals.machine, "linearizable", None, COMPARE_SECONDS)
+            await caught_up
+            if tracked.chosen() < end:  # a read misses values that were chosen but never acknowledged. A write does not
+                await group.proposals.commit(EMPTY, deadline)
+            if tracked.watermark()[0] < end:
+                return None
+        chosen, chain = tracked.watermark()
+        if chosen == end or group.closed:
+            return chain if chosen == end else 0
+        if not await (answer := group.divergence.chain_after(end - 1)).wait(deadline):
+            raise NotAvailable("the group does not answer")
+        return answer.result()
+
+    async def _stop_at(self, forks: dict[int, int]) -> None:
+        """Stops archiving until the next start. ``forks`` has the archived ends of the groups that have another history."""
+        self._has_forked, self._uploaders.archive, groups = True, None, self.backlog.groups
+        self._checkpoints.cancel()
+        self.backlog.reset()
+        self._alarms.sound(
+            "archive-forked",
+            "this node has stopped archiving. Give `archive` a new location on all nodes, and restart them one by one. Writes go "
+            "on. The disks were probably copied, or set back to a snapshot: the archive has another history of %s",
+            listed([group_title(groups[id_].group.name) for id_ in forks if id_ in groups]), level=logging.ERROR,
+        )  # fmt: skip
+        # A pack without values makes these groups end in a gap, so that no restore takes the archived state for the newest one.
+        # If the archived history goes on at other nodes, their next values close the gap.
+        head = ArchiveIndex(self._engine.cluster_token(), reached={id_: end + 1 for id_, end in forks.items()})
+        name, head = Volume(self._requests.unique(), self._uploaders.date()).add([], head)
+        await self._requests.make(lambda archive: archive.put(name, head, []), 0)
 
     def _record_coverage(self, coverage: dict[int, Coverage]) -> set[int]:
         """Records coverage. Returns the groups that need a checkpoint: their uploader may have died before reporting a gap."""

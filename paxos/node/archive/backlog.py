@@ -96,6 +96,11 @@ def read_gaps(archive: ClusterArchive) -> set[int]:
     return gaps
 
 
+def read_forks(archive: ClusterArchive) -> set[tuple[int, int]]:
+    """Returns each group that has gone on with another history, and its end in the archive. Blocks, and raises StorageError."""
+    return {(id_, at - 1) for _, index in archive.volumes([]) if not index.spans for id_, at in index.reached.items()}
+
+
 def read_ages(archive: ClusterArchive, ids: set[int], now: Date) -> dict[int, float]:
     """Returns the seconds since the newest checkpoint of these groups, or else since their first values.
 
@@ -164,6 +169,8 @@ class Backlog:
         self.groups: dict[int, Tracked] = {}
         #: The groups with chosen values that cannot be restored from the archive yet.
         self.pending: dict[int, Tracked] = {}
+        #: What the archive had of each group that is not yet compared with the log. This node uploads none of these groups.
+        self.unchecked: dict[int, Coverage] = {}
 
     def watch(self, group: GroupRuntime) -> None:
         """Call this before a group starts."""
@@ -206,13 +213,8 @@ class Backlog:
         """Returns whether a leaving group has unarchived values here. Its new nodes may have only a checkpoint of them."""
         return (tracked := self.groups.get(id_)) is not None and tracked.leaves and tracked.chosen() > self.of(id_).end
 
-    def is_foreign(self, tracked: Tracked) -> bool:
-        """Returns whether the archive is ahead of the group's leader. If this persists, their histories differ."""
-        group = tracked.group
-        return not group.closed and group.leads() and 0 < tracked.chosen() < self.of(group.id).end
-
     def reset(self) -> None:
-        """Call this if the archive was replaced."""
+        """Call this if the archive was replaced, or has another history."""
         self._coverage.clear()
         self._new_groups += self.groups
 
@@ -239,7 +241,7 @@ class Backlog:
     def _remove_archived(self, id_: int, tracked: Tracked) -> None:
         """Ends the wait of the watermarks that are restorable now. Forgets a closed group that needs no more uploads."""
         coverage, waiting = self.of(id_), tracked.waiting
-        while waiting and waiting[0].watermark <= coverage.restorable and not self.is_foreign(tracked):
+        while waiting and waiting[0].watermark <= coverage.restorable:
             waiting.popleft()
         if not waiting:
             self.pending.pop(id_, None)

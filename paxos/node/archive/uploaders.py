@@ -119,7 +119,7 @@ class Uploaders:
         ):  # `differs`: this replica has diverged
             return False
         row = tracked.row  # None for the group 0, which is on all nodes
-        if row is not None and row.restoring:
+        if id_ in self._backlog.unchecked or (row is not None and row.restoring):
             return False
         declines = id_ in self._declined_until
         own_place = declines, self._rank, self._engine.node_id  # the lowest place wins, and False sorts before True
@@ -150,7 +150,7 @@ class Uploaders:
         overdue = (
             (id_, self._overdue_watermark(each)) for id_, each in pending if now - each.waiting[0].since > OVERDUE_NS
         )
-        diverged = (id_ for id_, each in pending if each.group.state.differs)
+        diverged = (id_ for id_, each in pending if each.group.state.differs or id_ in self._backlog.unchecked)
         coverage = {id_: self._backlog.of(id_) for id_ in islice(self._coverage_to_send, MOST_ARCHIVED_GROUPS)}
         self._coverage_to_send = {id_: None for id_ in self._coverage_to_send if id_ not in coverage}
         update = ArchiveUpdate(

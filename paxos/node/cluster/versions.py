@@ -312,7 +312,9 @@ class Versions:
         """Whether the first group has the version entry of this node, or needs none."""
         table, entry = self._first.agreed.versions, self._entry
         nothing_recorded = not (table.entries or table.classes or entry.schemas)
-        if nothing_recorded and set(self.known.values()) == {UNVERSIONED}:
+        # Only the entries tell a restore who the first members are, and so whether they could go on without the archive.
+        names_members = self._first.checkpoints.retention.is_archived and not self._engine.alone
+        if nothing_recorded and not names_members and set(self.known.values()) == {UNVERSIONED}:
             return True
         return table.has_entry(entry)
 

@@ -55,7 +55,7 @@ POISON_TIMER: Final = "has paused a poison timer"
 _UNTIL_ENDED: Final = {
     "certificate", "clock-wrong", "insecure", "log-too-long", "newer-members", "old-copy", "state-warning", "schema-refused",
     "upgrade-overdue", "value-too-large", "archive-behind", "archive-failed", "archive-unpruned", "archive-unrenewed",
-    "mirror-differs", "no-live-member", "rows-do-not-fit", *LIMITS,
+    "archive-forked", "mirror-differs", "no-live-member", "rows-do-not-fit", *LIMITS,
 }  # fmt: skip
 #: These alarms are active as long as their group is failed.
 _WHILE_FAILED: Final = {

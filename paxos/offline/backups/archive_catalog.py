@@ -271,6 +271,11 @@ class Catalog:
         """Returns whether none of these nodes uses this archive."""
         return bool(self._nodes) and self._nodes.isdisjoint(nodes)
 
+    def majority_elsewhere(self, voters: Collection[int]) -> list[int]:
+        """Returns the voters that do not use this archive, if they are a majority."""
+        others = sorted({*voters} - self._nodes)
+        return others if self._nodes and 2 * len(others) > len(voters) else []
+
     def moved_to(self, row: GroupRow | None) -> tuple[int, ...]:
         """Returns the nodes of a group, if none of them uses this archive."""
         return row.hosts if row and not row.everywhere and self.misses(row.hosts) else ()

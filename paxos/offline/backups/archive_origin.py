@@ -24,7 +24,7 @@ from typing import IO, NamedTuple
 
 from paxos.errors import RecoveryRefused, UnknownVersion, listed
 from paxos.group.system.group_table import GroupRow, GroupTable
-from paxos.group.system.records import RARE, SKIPS_ID, Skip
+from paxos.group.system.records import RARE, SKIPS_ID, SYSTEM_ID, Knows, NewEpoch, Skip, decode
 from paxos.group.system.skip_list import UNDECIDED
 from paxos.native.log._python_files import Files
 from paxos.offline.backups.archive_catalog import Catalog
@@ -32,7 +32,7 @@ from paxos.offline.backups.archive_reader import ArchiveSource, HistoryLimit, fe
 from paxos.offline.log_records import Value, batch_value, membership_fields
 from paxos.offline.moments import Moment
 from paxos.offline.recovery.new_cluster import Origin, SalvagedGroup
-from paxos.offline.recovery.recoverable_values import beyond_lost_nodes
+from paxos.offline.recovery.recoverable_values import VOTER, beyond_lost_nodes
 from paxos.offline.recovery.survivors import Checkpoint
 from paxos.offline.replay import cluster_state
 
@@ -78,6 +78,15 @@ class ArchivedCluster:
             cut_short={source.name: source.time for source in sources if source.has_gap},
             time=max(source.time for source in sources),
         )
+
+    def require_newest(self) -> None:
+        """Raises RecoveryRefused if a majority of some group's voters may have gone on without this archive."""
+        placed = [row.voters for row in _existing_groups(self._table) if not row.everywhere]
+        for others in filter(None, map(self._catalog.majority_elsewhere, [_voters_at_end(self._sources[0]), *placed])):
+            raise RecoveryRefused(
+                f"the nodes {others} do not use this archive, and may have taken later writes. Compare `paxos backup list` on "
+                "all machines, and restore the newest archive with --accept-loss"
+            )
 
     def _shared_limit(self, before: Moment | None, name: str) -> HistoryLimit:
         """Returns the limit for all groups. An instance means nothing to other groups, so its group is fetched for its time."""
@@ -156,6 +165,22 @@ def _table_at_end(first: ArchiveSource) -> tuple[GroupTable, bool]:
             if cluster.torn:
                 raise UnknownVersion(f"instance {instance} has a record of a newer release of paxos. Use that release")
     return cluster.table, cluster.table.revision != revision_at_checkpoint
+
+
+def _voters_at_end(first: ArchiveSource) -> set[int]:
+    """Returns the voters of the cluster. No value lists the first members, but each of them logs a version entry."""
+    members = membership_fields(first.checkpoints[0].membership)["members"] if first.checkpoints else []
+    entries = set[int]()
+    for _, value in first.values():
+        if value.kind == "change":
+            members = value.change()["members"]
+        elif RARE in value.data:
+            for record in (decode(data) for _, machine, data in value.values() if machine == SYSTEM_ID):
+                if isinstance(record, NewEpoch):  # the earlier values come from the cluster that was restored
+                    members, entries = [], set()
+                elif isinstance(record, Knows):
+                    entries.add(record.node)
+    return {each["node"] for each in members if each["role"] == VOTER} or entries
 
 
 def _check_names(rows: list[GroupRow], catalog: Catalog) -> None:

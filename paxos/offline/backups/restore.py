@@ -85,6 +85,7 @@ def restore(
         None: the newest state.
     :param cluster_id: chooses one of several clusters in an archive.
     :param accept_loss: leave out the groups that are missing, and end a group at a gap or a move. The result names them.
+        Also replace a cluster with the newest state of an archive that a majority of its voters does not use.
     :raises UnknownVersion: the archive has a record of a newer release of paxos.
     :raises ConfigError: a file cannot be opened, ``to`` is not empty, or the node ids cannot be used.
     :raises StorageError: a backup is corrupt or incomplete. Or groups are missing, or the backups belong to different clusters.
@@ -109,7 +110,10 @@ def restore(
                 if catalog is None:
                     origin = _unpack(readers, directory.files(), accept_loss)
                 else:
-                    origin = ArchivedCluster(catalog, before, group, directory.files(), spool).origin(accept_loss)
+                    archived = ArchivedCluster(catalog, before, group, directory.files(), spool)
+                    origin = archived.origin(accept_loss)
+                    if not (copy or accept_loss) and before is None:
+                        archived.require_newest()
                 made = ClusterMaker(replace(origin, copy=copy), folder, nodes, progress).make(target)
             shutil.rmtree(directory.path)
     return made

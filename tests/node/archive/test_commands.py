@@ -233,7 +233,7 @@ def test_two_clusters_share_an_archive(tool: Tool, tmp_path: Path, mode: str) ->
         assert old not in tool("inspect verify --trial")
         assert f"an older one: {old}" in tool.refusal("inspect state --group acme --before 2001-01-01T00:00Z", 1)
         assert tool.items(f"--group acme --cluster-id {old}") == [2, 3]
-        tool(f"backup restore --replace --to third --cluster-id {new}")
+        tool(f"backup restore --replace --to third --cluster-id {new} --accept-loss")
         assert f"{new} STILL RUNS" in tool.err
     assert tool.items("--path third/1 --group acme") == [2, 3, 5]
 

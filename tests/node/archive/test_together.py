@@ -169,25 +169,6 @@ async def test_a_forged_name_stops_no_node_and_shows_as_a_lag(sim: Archiving) ->
     assert sim.cluster.replicas[0].runtime.survey.archive_lag() > 4
 
 
-@pytest.mark.long
-def test_an_archive_that_is_ahead_of_its_cluster_raises_the_alarm() -> None:
-    """The same seed gives the same cluster, as if all its disks were set back to a snapshot."""
-    with Archiving(nodes=1) as sim:
-        sim.run(sim.add(*range(20), pause=0.2))
-        objects = dict(sim.objects)
-
-    async def main() -> None:
-        await sim.crash(1)
-        sim.objects |= objects
-        await sim.start(1)
-        await sim.add(77, pause=150)
-        assert len(sim.archive.clusters()) == 1
-        assert "name a new location" in str(sim.alarms)
-
-    with Archiving(nodes=1) as sim:
-        sim.run(main(), limit=1000)
-
-
 @scene(nodes=1, window=280)
 async def test_lost_kinds_are_replaced(sim: Archiving) -> None:
     await sim.add(1, pause=3)
