@@ -174,6 +174,7 @@ class Catalog:
         self.skips: dict[int, SkipList] = defaultdict(SkipList)
         #: See ``ArchiveIndex.reached``.
         self.reached: dict[int, int] = defaultdict(int)
+        self._forks: dict[int, int] = {}  # likewise, but only from the packs that mark another history
         self._nodes: set[int] = set()  # see ``ArchiveIndex.nodes``
         #: Both are ordered by instance.
         self.spans: dict[int, list[Located]] = defaultdict(list)
@@ -220,6 +221,7 @@ class Catalog:
         self.copy |= index.copy
         self.cluster_token = self.cluster_token or index.cluster_token
         self._nodes.update(index.nodes)
+        self._forks |= {} if index.spans else index.reached
         for id_, row in index.rows.items():  # the volumes of several nodes overlap in time
             if self._floors.get(id_) != GONE and row.placement >= self.rows.get(id_, row).placement:
                 self.rows[id_] = row
@@ -305,6 +307,8 @@ class Catalog:
         """Returns the error for a moment that cannot be restored. The name of the group is appended to ``why``."""
         periods = "; ".join(map(str, self.describe(id_).periods[-10:])) or "nothing"
         corruption = f", as far as it is not corrupt: {listed(self.corruption, '; ')}" if self.corruption else ""
+        if self._forks.get(id_, 0) > self.end_of(id_):
+            advice = f". Nodes went on from older disks, without its last writes. They may have a newer archive{advice}"
         if self._older and not advice:
             advice = f". For a moment before this cluster was made, give --cluster-id with an older one: {', '.join(self._older)}"
         return RecoveryRefused(f"{why} {group_title(self.name_of(id_))}. It can restore {periods}{corruption}{advice}")

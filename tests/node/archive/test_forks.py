@@ -77,7 +77,7 @@ def test_an_archive_takes_nothing_of_another_history(
         await sim.add(*range(new, 30), group=group, pause=0.3)
         assert (await sim.node(1).status()).archive_lag > 5
 
-        with pytest.raises(paxos.StorageError, match="accept-loss"):
+        with pytest.raises(paxos.StorageError, match=r"older disks.*accept-loss"):
             restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=False)
         made = restore(sim.archive, to=tmp_path / "new", nodes=[1], copy=False, accept_loss=True)
         assert group in made.cut_short
