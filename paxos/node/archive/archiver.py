@@ -364,7 +364,7 @@ class Archiver:
         with suppress(StorageError):  # the audit reports a failure. Renew now: this process may end before an audit
             await self._requests.once(lambda archive: archive.renew_descriptions(date))
         coverage, steady = await self._requests.make(read_coverage)
-        self.backlog.unchecked = {id_: has for id_, has in coverage.items() if has.end}
+        self.backlog.require_check(coverage)
         await self._compare_histories()
         if self._has_forked:
             return
@@ -427,7 +427,8 @@ class Archiver:
 
     async def _stop_at(self, forks: dict[int, int]) -> None:
         """Stops archiving until the next start. ``forks`` has the archived ends of the groups that have another history."""
-        self._has_forked, self._uploaders.archive, groups = True, None, self.backlog.groups
+        self._has_forked, groups = True, self.backlog.groups
+        self._uploaders.leave()
         self._checkpoints.cancel()
         self.backlog.reset()
         self._alarms.sound(

@@ -213,6 +213,9 @@ class Backlog:
         """Returns whether a leaving group has unarchived values here. Its new nodes may have only a checkpoint of them."""
         return (tracked := self.groups.get(id_)) is not None and tracked.leaves and tracked.chosen() > self.of(id_).end
 
+    def require_check(self, coverage: dict[int, Coverage]) -> None:
+        self.unchecked = {id_: has for id_, has in coverage.items() if has.end}
+
     def reset(self) -> None:
         """Call this if the archive was replaced, or has another history."""
         self._coverage.clear()

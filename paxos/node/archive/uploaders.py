@@ -95,6 +95,9 @@ class Uploaders:
         self._advance_steady_time(max([steady, *(update.steady for update in self._others_in_queue().values())]))
         self.step_back()
 
+    def leave(self) -> None:
+        self.archive = None
+
     def _others_in_queue(self) -> dict[int, ArchiveUpdate]:
         """Returns the newest update of each peer that uses the same archive. Thread-safe."""
         return {node: update for node, (update, _) in self._updates.copy().items() if update.archive == self.archive}
