@@ -8,6 +8,8 @@ import pytest
 
 import paxos
 from archives import Archiving, Notes, notes_in, scene
+from paxos.group.checks.divergence import Divergence
+from paxos.group.tasks.runner import Future
 from paxos.node.status.overview import take_overview
 from paxos.offline import restore
 
@@ -128,6 +130,16 @@ def test_a_group_without_a_majority_is_compared_before_its_first_upload() -> Non
 
     with set_back(8) as sim:
         sim.run(main(), limit=1000)
+
+
+def test_a_group_is_not_uploaded_while_its_comparison_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Divergence, "chain_after", lambda self, instance: Future())
+    with set_back(3, nodes=1) as sim:
+        sim.run(sim.add(*range(20)))
+        before = sim.names("values")
+        sim.cut_off()
+        sim.run(sim.sleep(30))
+        assert sim.names("values") == before
 
 
 def test_a_copy_of_the_disks_does_not_stop_the_original() -> None:
