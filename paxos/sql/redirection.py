@@ -27,7 +27,7 @@ def redirect(path: str | os.PathLike[str], address: str, group: str, *, create: 
     :raises ConfigError: a real file is at the path, or the placeholder cannot be created. Nothing was changed.
     :raises Unavailable: no node answers at the address, or the database does not exist.
     """
-    uri(address, group, **options)  # refuses a password, which an absolute path would disguise
+    uri(address, group, **options)  # refuses a key or a password, which an absolute path would disguise
     # Make the paths absolute, because the program may change its working directory.
     given = os.path.join(os.getcwd(), os.fsdecode(path))
     path = os.path.realpath(given)

@@ -97,8 +97,8 @@ def test_utf16_is_refused() -> None:
     ("option", "text"), [("password_file", b"sesame"), ("acl_file", b"user default on >sesame ~* +@all")]
 )
 def test_a_password_from_a_file_means_the_same(option: str, text: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    Path("file").write_bytes(codecs.BOM_UTF8 + text + b"\r\n")
-    Path("password").write_bytes(codecs.BOM_UTF8 + b"sesame\r\n")
+    Path("file").write_bytes(codecs.BOM_UTF8 + text + b" \r\n \r\n")
+    Path("password").write_bytes(codecs.BOM_UTF8 + b"sesame \r\n")
     at = f"127.0.0.1:{free_port()}"
     with open_node(serve=at, access=paxos.Access(**{option: "file"})) as node:
         node.wait_ready(DEADLINE)
@@ -106,7 +106,7 @@ def test_a_password_from_a_file_means_the_same(option: str, text: bytes, monkeyp
             with paxos.connect_sync(at, password=password, timeout=DEADLINE) as client:
                 assert client.status().node_id == 1
         with pytest.raises(paxos.AccessDenied):
-            paxos.connect_sync(at, password="sesame ", timeout=DEADLINE)
+            paxos.connect_sync(at, password="sesam", timeout=DEADLINE)
         monkeypatch.setenv("PAXOS_USER", "default\n")
         for name, value in ("PAXOS_PASSWORD", "sesame\n"), ("PAXOS_PASSWORD_FILE", "password\n"):
             monkeypatch.setenv(name, value)

@@ -132,9 +132,7 @@ class Sources:
 
 def read_for_clients(folder: Path, authorities: Path | None) -> Credentials:
     """Returns the present credentials of a port for clients. Raises ConfigError."""
-    trusted = (
-        None if authorities is None else _read(authorities, "client_ca", "It holds the authorities of the clients")
-    )
+    trusted = _read(authorities, "client_ca", "It must hold the authorities of the clients") if authorities else None
     return Credentials((), trusted, *_read_folder(folder, "tls for clients", CERTIFICATE, KEY), for_clients=True)
 
 

@@ -44,7 +44,7 @@ class UserCredentials:
     def _password(self) -> bytes:
         given = self.password or b""
         data = given.encode("utf-8", "surrogateescape") if isinstance(given, str) else given
-        return data.removeprefix(codecs.BOM_UTF8).rstrip(b"\r\n")  # as a node reads the file, from which it may come
+        return data.removeprefix(codecs.BOM_UTF8).rstrip()  # as a node reads the file, from which it may come
 
     def args(self) -> tuple[str | bytes, ...]:
         """Returns the arguments of AUTH, or none if the client does not authenticate."""

@@ -27,8 +27,8 @@ def _with_unchecked(user: User, port: Port) -> User:
 
 def read_password(path: Path) -> bytes:
     """Returns the only line of a file. Raises ConfigError."""
-    password = read_credential(path, "the password file").rstrip(b"\r\n")
-    if not password.strip() or b"\n" in password or len(password) > MAX_PASSWORD_BYTES:
+    password = read_credential(path, "the password file").rstrip()  # `echo` of Windows adds a space
+    if not password or b"\n" in password or len(password) > MAX_PASSWORD_BYTES:
         raise ConfigError(
             f"the password file {path} must have one line with 1 to {MAX_PASSWORD_BYTES} bytes. This command prints a good "
             "password: openssl rand -hex 32"
