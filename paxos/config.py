@@ -588,7 +588,7 @@ def reachable_from(host: str) -> Literal["nowhere", "this machine", "anywhere"]:
 
 def own_addresses(host: str, port: int) -> list[tuple[socket.AddressFamily, Any]]:
     """Returns the families and socket addresses that a port tries in turn. On a system without IPv6, ``::`` means ``0.0.0.0``."""
-    found = [(each[0], each[4]) for each in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
+    found: list[Any] = [(each[0], each[4]) for each in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
     return [*found, (socket.AF_INET, ("0.0.0.0", port))] if found[0][1][0] == "::" else found
 
 
