@@ -24,14 +24,14 @@ from operator import methodcaller
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
-from paxos.errors import Applied, CommandFailed, VersionRefused, error_text
+from paxos.errors import Applied, CommandFailed, InvalidValue, VersionRefused, error_text
 from paxos.machine.calls import split_user
 from paxos.old_formats import error_class
-from paxos.typed.codec._values import hashable
+from paxos.typed.codec._values import MOST_BYTES, hashable
 from paxos.typed.codec.caching import cached
 from paxos.typed.codec.class_codec import ClassCodec
 from paxos.typed.codec.classes import slots_in, type_name
-from paxos.typed.codec.errors import Malformed, MissingResource, Unknown, Unstorable
+from paxos.typed.codec.errors import Malformed, MissingResource, TooLarge, Unknown, Unstorable
 from paxos.typed.codec.texts import path_to
 from paxos.typed.tables.table import SortedMapping
 
@@ -46,14 +46,15 @@ _BUILT_IN: Final = {name: cls for name, cls in vars(builtins).items() if name.en
 _USE_THEIR_CLASS: Final = ". Run the nodes' release in this process, and call the nodes' own class, not its base class"
 _ITERATOR: Final = b"i"
 _MOST_ITEMS: Final = 10_000_000  # items; a generator may be infinite
+_FIRST_ITEMS, _MOST_GROWTH = 16, 16
 
 
 class _ViewType(NamedTuple):
     """A type of result that is a view of other data. The codec cannot encode it, so the node sends its content."""
 
-    cls: type
-    content: Callable[[Any], object]
-    """Returns what the node sends for a view."""
+    cls: type[Any]
+    content: type[list[Any] | dict[Any, Any]]
+    """What the node sends for a view."""
     rebuild: Callable[[Any], object]
     """Returns what the caller gets for that content."""
 
@@ -64,7 +65,7 @@ _VIEWS: Final = {
     b"w": _ViewType(ValuesView, list, lambda values: dict(enumerate(values)).values()),
     b"p": _ViewType(ItemsView, list, lambda pairs: {hashable([key])[0]: value for key, value in pairs}.items()),
     b"m": _ViewType(MappingProxyType, dict, MappingProxyType),
-    b"d": _ViewType(SortedMapping, lambda table: dict(table.items()), dict),
+    b"d": _ViewType(SortedMapping, dict, dict),
 }
 
 
@@ -95,17 +96,22 @@ def reason_in(refusal: str) -> str:
     return refusal.removeprefix("the call of ").partition(" ")[2]
 
 
-def _of_view(result: object, error: Unstorable, codec: Callable[[], ClassCodec]) -> bytes:
+def _of_view(result: Any, error: Unstorable, codec: Callable[[], ClassCodec]) -> bytes:
     """Returns the outcome for a result that the codec has refused. A view, such as ``keys()``, is sent as its content."""
+    if isinstance(error, TooLarge):
+        raise error
     for letter, view in _VIEWS.items():
         if isinstance(result, view.cls):
-            return _of_content(letter, view.content(result), codec())  # the codec depends on the rows that were read
+            return _of_items(letter, iter(result.items() if view.content is dict else result), view.content, codec)
     return _unsendable(result, error)
 
 
 def of_command(result: object, error: Unstorable, codec: Callable[[], ClassCodec]) -> bytes:
     """Like :func:`_of_view`, but raises TypeError for a result that cannot be sent. It runs before the transaction commits."""
-    outcome = _of_view(result, error, codec)
+    try:
+        outcome = _of_view(result, error, codec)
+    except TooLarge as large:
+        raise OverflowError(f"the result of the call {large}") from None
     if outcome[_HEAD_BYTES - 1 : _HEAD_BYTES] == _UNSENDABLE:
         raise TypeError(outcome[_HEAD_BYTES:].decode()) from None
     return outcome
@@ -113,20 +119,34 @@ def of_command(result: object, error: Unstorable, codec: Callable[[], ClassCodec
 
 def of_query(result: object, error: Unstorable, codec: Callable[[], ClassCodec]) -> bytes:
     """Like :func:`_of_view`, but also exhausts an iterator now, before the state can change."""
-    if not isinstance(result, Iterator):
-        return _of_view(result, error, codec)
-    items = list(itertools.islice(result, _MOST_ITEMS + 1))
-    if len(items) > _MOST_ITEMS:
-        return _unsendable(None, Unstorable(None, f"yields more than {_MOST_ITEMS:,} items. Return a part of them"))
-    return _of_content(_ITERATOR, items, codec())
-
-
-def _of_content(letter: bytes, content: object, codec: ClassCodec) -> bytes:
     try:
-        data = codec.encode_result(content)
-    except Unstorable as error:
-        return _unsendable(content, error)
-    return _outcome(letter, data)
+        if isinstance(result, Iterator):
+            return _of_items(_ITERATOR, result, list, codec)
+        return _of_view(result, error, codec)
+    except TooLarge as large:
+        raise InvalidValue(f"the answer of the query {large}") from None
+
+
+def _of_items(
+    letter: bytes, source: Iterator[Any], make: Callable[[list[Any]], object], codec: Callable[[], ClassCodec]
+) -> bytes:
+    """Encodes ever more items, so that it raises TooLarge before all of them are in memory."""
+    items: list[Any] = []
+    wanted = _FIRST_ITEMS
+    while True:
+        items += itertools.islice(source, wanted - len(items))
+        if len(items) > _MOST_ITEMS:
+            return _unsendable(None, Unstorable(None, f"yields more than {_MOST_ITEMS:,} items. Return a part of them"))
+        content = make(items)
+        try:
+            data = codec().encode_result(content)  # the codec depends on the rows that were read
+        except TooLarge:
+            raise
+        except Unstorable as error:
+            return _unsendable(content, error)
+        if len(items) < wanted:
+            return _outcome(letter, data)
+        wanted = min(wanted * min(1 + MOST_BYTES // len(data), _MOST_GROWTH), _MOST_ITEMS + 1)
 
 
 def _unsendable(result: object, error: Unstorable) -> bytes:

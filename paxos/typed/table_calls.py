@@ -106,7 +106,7 @@ class _Table:
     def put(self, key: object, value: object) -> None:
         if self.store.has_only_unknown_classes(key):
             del self.rows[key]  # a plain assignment would be refused. This row has no hidden field that it should keep
-        self.rows[key] = value
+        self.store.put(key, value)
 
     def location(self, key: object) -> str:
         return self.store.location(self.encoded(key))

@@ -20,7 +20,7 @@ ANY_NAME_FORMAT: Final = 6
 def checked_name(what: str, name: object) -> str:
     """Checks the name of a group or kind, and returns it. Raises ConfigError if it is not valid."""
     if not isinstance(name, str) or not name or not is_printable(name):
-        raise ConfigError(f"{what} {name!r}: use a text of printable characters")
+        raise ConfigError(f"{what} {name!r:.300}: use a text of printable characters")
     if (size := len(name.encode())) > MAX_NAME_BYTES:
         raise ConfigError(f"{what} {name[:20]!r}...: its name has {size} bytes; at most {MAX_NAME_BYTES} are possible")
     return name

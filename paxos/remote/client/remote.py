@@ -313,5 +313,5 @@ class RemoteNode(RemoteGroup):
         return FetchedBackup(self._connection.post_from_threads(), self.refuse_own_thread, args, timeout)
 
     def open_values(self, group: str, first: int, end: int) -> io.RawIOBase:
-        args = "LOG", group, str(first), str(end)
+        args = "LOG", group and checked_name("group", group), str(first), str(end)
         return FetchedBackup(self._connection.post_from_threads(), self.refuse_own_thread, args, CATCH_UP_SECONDS)

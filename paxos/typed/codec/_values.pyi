@@ -6,6 +6,9 @@ from typing_extensions import disjoint_base
 from paxos.typed.codec._shapes import Shape
 from paxos.typed.codec.containers import Container
 
+MOST_BYTES: Final[int]
+"""The encoder raises TooLarge as soon as a call, a result or a row is larger."""
+
 FIELD_TAG: Final[bytes]
 """In a row, the first byte of the tag of a field."""
 

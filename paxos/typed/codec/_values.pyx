@@ -39,7 +39,7 @@ from fractions import Fraction
 import msgspec
 
 from paxos.typed.codec import _shapes, classes, containers, leaves
-from paxos.typed.codec.errors import Malformed, MissingResource, Unknown, Unstorable
+from paxos.typed.codec.errors import Malformed, MissingResource, TooDeep, TooLarge, Unknown, Unstorable
 from paxos.typed.codec.sentinels import as_member, from_member
 from paxos.typed.codec.set_order import in_order
 from paxos.typed.codec.urls import url_prefix
@@ -73,7 +73,8 @@ cdef enum:
     LONGEST_CACHED_BYTES = 0x4000  # bytes of a layout
     KEY_LEVELS = 1000           # of tuples in a key
     OBJECT_LEVELS = 5           # the nesting levels charged for one object in a key, because hashing it needs Python frames
-    LARGEST_CALL_BYTES = 0x40000000  # bytes of arguments or of a result
+    LARGEST_BYTES = 0x8000000   # of a call, a result or a row. No reply and no write set has room for more
+    DEEPEST_ROW = 100000        # levels of a row that a command changes. It is a multiple of MOST_LEVELS
     INNER_DEFAULTS_BYTES = 0x10000  # bytes of the defaults that the objects within one default leave out
 
 cdef enum Mode:
@@ -81,6 +82,7 @@ cdef enum Mode:
     ARGUMENTS       # those of a call that a node has checked, and defaults
     RESULT, ROW
 
+MOST_BYTES = <int>LARGEST_BYTES
 FIELD_TAG = bytes([FIELD])
 NO_VALUE = bytes([NOTHING])
 
@@ -214,6 +216,8 @@ cdef class Codec:
         if writer.repeated is not None:
             writer.again()
             writer.whole(<object>row)
+        if writer.levels_above >= DEEPEST_ROW:
+            raise TooDeep(f"is nested more than {DEEPEST_ROW:,} levels deep. Store the links of a chain as rows", writer.taken())
         return writer.taken()
 
     cdef object read_row(self, bytes data):
@@ -236,7 +240,10 @@ cdef class Codec:
         return writer.kept or []
 
     def encode_row(self, row):
-        return self.write_row(<PyObject *>row, None)
+        try:
+            return self.write_row(<PyObject *>row, None)
+        except TooDeep as error:
+            return error.data
 
     def decode_row(self, bytes data not None, list objects=None):
         cdef Reader reader = new_reader(self, ROW, data, 0)
@@ -355,13 +362,14 @@ cdef class Writer:
     cdef tuple around           # in a row: the frozen objects that enclose the current value, as a linked list
     cdef dict layouts
     cdef object waiting
+    cdef Py_ssize_t levels_above    # of the content that has last left the queue
 
     def __dealloc__(self):
         if self.data != self.first:
             PyMem_Free(self.data)
 
     cdef int again(self) except -1:
-        self.size, self.second_pass = 0, True
+        self.size, self.levels_above, self.second_pass = 0, 0, True
         self.numbers = self.layouts = self.around = None
         return 0
 
@@ -369,10 +377,10 @@ cdef class Writer:
         return PyBytes_FromStringAndSize(<char *>self.data, self.size)
 
     cdef int grow(self, Py_ssize_t more) except -1:
-        cdef Py_ssize_t capacity = max(self.size + more, 2 * self.capacity)
+        cdef Py_ssize_t capacity = min(max(self.size + more, 2 * self.capacity), <Py_ssize_t>LARGEST_BYTES)
         cdef bint moves = self.data == self.first
-        if self.size + more > LARGEST_CALL_BYTES:
-            raise Unstorable(None, f"has more than {LARGEST_CALL_BYTES} bytes")
+        if self.size + more > LARGEST_BYTES:
+            raise TooLarge(None, f"is larger than {LARGEST_BYTES:,} bytes. Split it into parts, and work in pages")
         cdef uint8_t *data = <uint8_t *>PyMem_Realloc(NULL if moves else self.data, <size_t>capacity)
         if data == NULL:
             raise MemoryError()
@@ -436,7 +444,7 @@ cdef class Writer:
 
     cdef int finish(self) except -1:
         while self.waiting:
-            content, count, layout, self.around = self.waiting.popleft()
+            content, count, layout, self.around, self.levels_above = self.waiting.popleft()
             self.content(content, count, layout, 0)
         return 0
 
@@ -677,7 +685,7 @@ cdef class Writer:
                 raise Unstorable(None, _too_deep(self.codec, self.mode))
             if self.waiting is None:
                 self.waiting = deque()
-            self.waiting.append((content, count, layout, self.around))
+            self.waiting.append((content, count, layout, self.around, self.levels_above + MOST_LEVELS))
         elif layout is not None and self.mode == ROW:
             self.parts_in_row(content, layout, depth + 1)
         elif layout is not None:

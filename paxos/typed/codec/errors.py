@@ -16,6 +16,18 @@ class Unstorable(TypeError):
         self.value = value
 
 
+class TooLarge(Unstorable):
+    """The encoding of a value has passed its limit, and was given up there."""
+
+
+class TooDeep(Unstorable):
+    """A row has more levels than a command may store. Earlier releases have stored such rows, so ``data`` has its bytes."""
+
+    def __init__(self, why: str, data: bytes) -> None:
+        super().__init__(None, why)
+        self.data = data
+
+
 class Undeclared(Unstorable):
     """No annotation names the class ``cls``."""
 

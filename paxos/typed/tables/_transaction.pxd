@@ -28,6 +28,7 @@ cdef class TableTransaction:
     cdef list used              # the stores whose rows the transaction has used
     cdef list watches           # one for each nested call that is running
     cdef Py_ssize_t allowance   # the weight of the rows that may still be held before the next release
+    cdef Py_ssize_t unchecked   # the bytes that were put into tables since `check_size` has last counted
     cdef list deferred          # actions to run after the commit
     cdef Py_ssize_t changes     # counts the assigned rows and the events
     cdef uint64_t checksum_before
@@ -44,6 +45,8 @@ cdef class TableTransaction:
     cpdef int undo(self, machine) except -1
     cdef int end(self) except -1
     cdef int release(self) except -1
+    cdef inline int check_size(self) except -1
+    cdef int count_changes(self) except -1
     cdef bytes encoded_arguments(self, tuple args, dict kwargs)
     cdef object nested(self, function, machine, tuple args, dict kwargs)
     cdef object nested_query(self, function, machine, tuple args, dict kwargs)

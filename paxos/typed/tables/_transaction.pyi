@@ -54,6 +54,9 @@ class RowStore:
     def has_only_unknown_classes(self, key: object) -> bool:
         """Whether a row has a class or a key of a TypedDict that this release lacks, but no value in a hidden field."""
 
+    def put(self, key: object, row: object) -> None:
+        """Assigns a row, even under a key that is too long for a command. An export of an earlier release may have one."""
+
     def clear(self) -> None: ...
     def location(self, encoded: bytes) -> str: ...
     def encoded(self, key: object, is_bound: bool = False, is_prefix: bool = False) -> bytes: ...

@@ -47,7 +47,7 @@ from weakref import getweakrefcount
 
 from paxos.errors import VersionRefused
 from paxos.typed.codec.classes import describe
-from paxos.typed.codec.errors import Malformed, MissingResource, Unstorable
+from paxos.typed.codec.errors import Malformed, MissingResource, TooDeep, Unstorable
 from paxos.typed.tables.key_order import order_of
 from paxos.typed.tables.lacked_fields import refuse_attribute_reset, refuse_reset
 from paxos.typed.tables.row_codec import comes_back_alike
@@ -70,6 +70,7 @@ cdef enum:
     CONSTANT_REFERENCES = 64  # an immutable object with more references is a constant, such as a default, and holds no row
     MOST_SCALARS = 16  # a commit takes a slower path if more attributes have changed
     LARGE_ROW_BYTES = 100_000  # a slow-call warning names the table of a row this large
+    LONGEST_KEY_BYTES = 0x10000  # of a key that a command adds
 
 cdef object MISSING = object()
 #: The placeholder for a new mutable row until the commit. No real row is encoded as empty bytes.
@@ -105,6 +106,8 @@ cdef class HeldRow:
         try:
             return self.store.codec.write_row(<PyObject *>self.row, shared)
         except Unstorable as error:
+            if isinstance(error, TooDeep) and _is_too_deep(self.store.codec, self.first()):
+                return error.data
             raise TypeError(f"{self.location(error.value)} {error}") from None
 
     cdef bytes checked(self, list shared):
@@ -155,6 +158,7 @@ cdef class HeldRow:
         if data != self.stored:
             self.store.rows.swap(self.key, data)
             self.stored = data
+            self.store.transaction.unchecked += len(self.key) + len(data or b"")
         return 0
 
     cdef list moves(self):
@@ -196,6 +200,16 @@ cdef class HeldRow:
         del self.store.held[self.key]
         self.note_size()
         return True
+
+
+cdef bint _is_too_deep(Codec codec, bytes data) except -1:
+    """Whether an earlier release has stored a row beyond the limit. Commands may still use it."""
+    row = codec.read_row(data) if data else None
+    try:
+        codec.write_row(<PyObject *>row, None)
+    except TooDeep:
+        return True
+    return False
 
 
 cdef tuple _move(bytes key, list moves):
@@ -439,6 +453,16 @@ cdef class RowStore:
             raise type(error)(f"the keys of {self.name} are `{self.key_text}`, but {error}") from None
         return data
 
+    cdef inline bytes key_to_assign(self, key):
+        cdef bytes data = self.encoded(key)
+        if len(data) > LONGEST_KEY_BYTES and self.rows.get(data) is None:
+            raise ValueError(f"the key of {self.location(data)} has {len(data):,} bytes, but a key may have "
+                             f"{LONGEST_KEY_BYTES:,}. Put it into the row, and use its hash as the key")
+        return data
+
+    def put(self, key, row):
+        self.assign(self.encoded(key), row)
+
     cpdef object fetch(self, bytes key, bytes data):
         """Returns a row, or MISSING. `data` is the encoded row if the caller already has it, or None."""
         cdef bint is_open = self.transaction.is_open()
@@ -471,6 +495,8 @@ cdef class RowStore:
         cdef bytes old, data = None
         if not self.transaction.is_open():
             return self.assign_alone(key, row)
+        if row is not MISSING:
+            self.transaction.check_size()
         if is_mutable:
             old = data = self.rows.get(key)
             self.note_unknown(old)
@@ -480,6 +506,7 @@ cdef class RowStore:
         else:
             if row is not MISSING:
                 data = self.codec.write_row(<PyObject *>row, None)
+                self.transaction.unchecked += len(data)
             elif self.codec.hiding or self.check is not None:
                 self.deleted = self.deleted or set()
                 self.deleted.add(key)
@@ -493,6 +520,7 @@ cdef class RowStore:
         held.row, held.stored, held.is_mutable = row, data, is_mutable
         if old is None:
             self.additions += 1
+            self.transaction.unchecked += len(key)
             if self.loops:
                 self.added = self.added or Rows()
                 self.added.swap(key, int_bytes(self.additions))
@@ -787,7 +815,7 @@ cdef class BaseTable:
         return row
 
     def __setitem__(self, key, row):
-        self.store.assign(self.store.encoded(key), row)
+        self.store.assign(self.store.key_to_assign(key), row)
 
     def __delitem__(self, key):
         encoded = self.store.encoded(key)
@@ -800,7 +828,7 @@ cdef class BaseTable:
         return default if row is MISSING else row
 
     def setdefault(self, key, default=None):
-        encoded = self.store.encoded(key)
+        encoded = self.store.key_to_assign(key)
         row = self.store.fetch(encoded, None)
         if row is not MISSING:
             return row
@@ -816,6 +844,7 @@ cdef int _store_rows(list rows) except -1:
     cdef HeldRow held, other
     cdef dict holders = None    # by address: a mutable object with several references, and its row
     for held in rows:
+        held.store.transaction.check_size()
         shared = []
         data = held.checked(shared)
         for part in shared:
@@ -884,7 +913,7 @@ cdef class TableTransaction:
         if self.thread:
             raise RuntimeError(f"two commands of one {type(machine).__name__} object run at once. Use it on one thread")
         _start_from_attributes(self, machine)
-        self.allowance, self.misread = self.least_allowance, None
+        self.allowance, self.unchecked, self.misread = self.least_allowance, 0, None
         if self.unknown:
             self.unknown.clear()
         if self.codec.hiding:
@@ -960,12 +989,30 @@ cdef class TableTransaction:
         cdef HeldRow held
         self.allowance = self.least_allowance
         for held in _held_in(self.used):
+            self.check_size()
             if not held.release() and self.least_allowance >= 0:
                 self.allowance += ROW_OVERHEAD_BYTES + len(held.stored)
         # The code cannot store an object again that only its entry refers to.
         self.origins = {at: each for at, each in self.origins.items() if references(PyTuple_GET_ITEM(each, 0)) > 1}
         if self.least_allowance >= 0:
             self.allowance += ROW_OVERHEAD_BYTES * len(self.origins)
+        return 0
+
+    cdef inline int check_size(self) except -1:
+        """Raises OverflowError long before the commit if the rows cannot fit into the journal. They would fill the memory."""
+        return self.count_changes() if self.journal is not None and self.unchecked > self.journal.most_call_bytes else 0
+
+    cdef int count_changes(self) except -1:
+        """Only the last version of a row counts. A call may pass its limit by half, and delete some rows before it ends."""
+        cdef RowStore store
+        cdef Py_ssize_t size = 0
+        for store in self.used:
+            store.keep_original()
+            for key, row in store.rows.changes_since(Rows() if store.is_cleared else store.original):
+                size += len(key) + len(row or b"")
+        if 2 * size > 3 * self.journal.most_call_bytes:
+            self.journal.count(size)
+        self.unchecked = 0
         return 0
 
     def run(self, machine, call):
