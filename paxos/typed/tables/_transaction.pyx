@@ -772,7 +772,7 @@ def _first_key(Rows rows, bint reverse, RangeEnd stop, bytes low, bytes high):
 
 def page_of(list rows not None, bytes low not None, bytes high, bint reverse, RangeEnd stop, order,
             Py_ssize_t most_rows, Py_ssize_t most_bytes):
-    cdef Rows table = <Rows?>rows[0], source = <Rows?>rows[-1]
+    cdef Rows table = <Rows?>rows[0], source = <Rows?>rows[len(rows) - 1]
     cdef LoopCursor cursor = _cursor(source, low, high, reverse, stop, order)
     cdef bytes key, data
     cdef list page = []
