@@ -23,7 +23,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from paxos.alarm import HELP, Help, Limit, kind_of
-from paxos.errors import IF_MAJORITY_LOST, NodeClosed, group_title, listed, no_cluster_advice, shell_command
+from paxos.errors import IF_MAJORITY_LOST, NodeClosed, group_title, listed, no_cluster_advice, printable, shell_command
 from paxos.group.calls.slow_calls import PARTS
 from paxos.group.members.group_members import ENOUGH_VOTERS, staying_voters
 from paxos.group.members.member_table import Member, node_names
@@ -43,7 +43,6 @@ from paxos.node.status.survey import (
     NO_VOTE,
     NOT_READY,
     POISON_TIMER,
-    printable,
 )
 from paxos.status import GroupInfo, id_of
 

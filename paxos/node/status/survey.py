@@ -21,8 +21,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from paxos.alarm import LIMITS, LastAlarm, text_of_peer
-from paxos.errors import NodeClosed
+from paxos.alarm import LIMITS, LastAlarm
+from paxos.errors import NodeClosed, printable
 from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.members.member_table import node_names
@@ -61,11 +61,6 @@ _UNTIL_ENDED: Final = {
 _WHILE_FAILED: Final = {
     "apply-failed", "diverged", "schema-differs", "state-corrupt", "unknown-version", "value-skipped",
 }  # fmt: skip
-
-
-def printable(text: str) -> str:
-    """Replaces the characters that could control a terminal, or that UTF-8 cannot encode."""
-    return text_of_peer(text.encode(errors="replace"))
 
 
 class _WriteSample(NamedTuple):
