@@ -33,7 +33,7 @@ MOST_WAKES: Final = 32
 #: Seconds after which a ticket expires. A live worker then asks again, so only dead workers drop off the wait list.
 TICKET_SECONDS: Final = 3600.0
 #: A nack with this delay puts its job before the untried ones at once. Without any delay, the job goes behind them.
-AT_ONCE: Final = 1e-9
+AT_ONCE_SECONDS: Final = 1e-9
 #: After so many attempts, a job that comes back goes behind the others. Jobs that always fail would otherwise starve them.
 PREFERRED_ATTEMPTS: Final = 10
 #: The maximum length of the error text that a job stores, in characters.
@@ -303,7 +303,7 @@ class JobMachine[T = Any](Recipe):
         """Makes a job ready after ``delay`` seconds. The job is new, or it was detached."""
         job = self._jobs[id_]
         queue = self._job_queue(name := job.queue)
-        if delay > AT_ONCE:
+        if delay > AT_ONCE_SECONDS:
             queue.delayed += 1
             self._plan_job_timer(_timer_of(id_), self.paxos.steady + delay)
             return
@@ -410,6 +410,6 @@ class JobMachine[T = Any](Recipe):
                     self.emit(CALLS + key, JobReady())
                 self._plan_job_timer(timer, None)
             elif self._jobs[id_ := int(key)].ticket is not None:
-                self._fail(id_, AT_ONCE, "the worker has not answered in time")
+                self._fail(id_, AT_ONCE_SECONDS, "the worker has not answered in time")
             else:
                 self._offer(id_, 0, first=0 < self._detach(id_).attempts < PREFERRED_ATTEMPTS)

@@ -27,7 +27,7 @@ from paxos import (
     VersionRefused,
 )
 from paxos.recipes.handle import TEMPORARY_ERRORS, AnyGroup, Handle, renewal_timeout
-from paxos.recipes.jobs import AT_ONCE, CALLS, LONGEST_ERROR_CHARS, Counts, DeadLetter, Job, JobMachine
+from paxos.recipes.jobs import AT_ONCE_SECONDS, CALLS, LONGEST_ERROR_CHARS, Counts, DeadLetter, Job, JobMachine
 from paxos.recipes.loop_or_thread import Flag, blocking
 
 logger: Final = logging.getLogger("paxos")
@@ -309,7 +309,7 @@ class Worker(Jobs):
         elif (ended := _renewed.pop(job.ticket, None)) is not None:
             ended.set()
             # Stopping a worker does not mean that the job is bad, so the next worker need not wait.
-            delay = AT_ONCE if stopped else self.rules.pause_after(job.attempt)
+            delay = AT_ONCE_SECONDS if stopped else self.rules.pause_after(job.attempt)
             nack = self._machine_class.nack_job(job.ticket, delay, _short(_described(error)))
             if not isinstance(error, GeneratorExit):
                 await self._clean_up(nack)

@@ -12,8 +12,7 @@ import paxos
 from nodes import DEADLINE, book, cluster
 from paxos.recipes import Lock, LockLost, run_on_leader
 
-pytestmark = pytest.mark.skipif(not hasattr(time, "CLOCK_BOOTTIME"), reason="imitates the clocks of Linux")
-
+BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC_RAW)  # on Linux, and on macOS
 LEASE = 3600.0
 
 
@@ -22,7 +21,7 @@ def suspend(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
     """Returns a function that advances only the clock that counts a suspend."""
     slept: list[float] = []
     real = time.clock_gettime
-    monkeypatch.setattr(time, "clock_gettime", lambda clock: real(clock) + sum(slept) * (clock == time.CLOCK_BOOTTIME))
+    monkeypatch.setattr(time, "clock_gettime", lambda clock: real(clock) + sum(slept) * (clock == BOOT_CLOCK))
     return slept.append
 
 
@@ -38,7 +37,7 @@ def test_a_thread_loses_its_lock(tmp_path: Path, suspend: Callable[[float], None
 
 
 def test_a_task_loses_its_lock_and_is_cancelled(tmp_path: Path, suspend: Callable[[float], None]) -> None:
-    held = []
+    held: list[object] = []
 
     async def hold(node: paxos.Node) -> None:
         async with (lock := Lock.on(node, "a", lease=LEASE)):
