@@ -93,9 +93,13 @@ class Readiness:
         """Like :func:`why_group_unready`, but the first group stands for the node."""
         found = why_group_unready(group)
         if found is None and group is self._first and not self._was_ready:
+            is_starting = self._is_starting()  # a refusal or a failure may come until then
             found = self._why_node_unready()
-            self._was_ready = found is None and not self._versions.starting  # a refusal may come until then
+            self._was_ready = found is None and not is_starting
         return found
+
+    def _is_starting(self) -> bool:
+        return self._versions.starting or self._groups.starting
 
     def _why_node_unready(self) -> UnreadyReason | None:
         classes = self._versions.classes
@@ -110,13 +114,13 @@ class Readiness:
             if classes.is_new(kind) or listed != checksum:
                 return UnreadyReason(f"the first group has not recorded the schema of {kind_title(kind)}")
         broken = classes.checksums().keys() - classes.own.keys()  # the kinds whose factories have raised
-        for row in filter(None, map(self._groups.table.rows.get, self._groups.failed)):
-            if row.kind in broken:
+        for row in filter(None, map(self._groups.table.rows.get, [*self._groups.failed])):
+            if row.kind in broken or row.kind in classes.own:  # a factory may raise for only some of its groups
                 text = f"this node cannot make the class of {kind_title(row.kind)}: see the log"
                 return UnreadyReason(text, text)
         if not any(checksums) and not broken:  # at most the first group is typed: its kind is the empty string
             return None
-        if self._versions.starting or self._groups.starting:
+        if self._is_starting():
             return UnreadyReason("this node is catching up with the list of groups")
         if (now := self._tasks.now()) >= self._search_at:
             self._found = self._search(now)
@@ -163,17 +167,13 @@ class Readiness:
         """Raises SchemaDiffers if the class is refused."""
         if isinstance(group.error, SchemaDiffers):
             raise SchemaDiffers(str(group.error))
+        is_starting = self._awaits_groups(group) and self._is_starting()
         if (unready := self.why_unready(group)) is not None and unready.refusal:
             raise SchemaDiffers(unready.refusal)
-        return unready is None and not (self._awaits_groups(group) and self._versions.starting)
+        return unready is None and not is_starting
 
     async def _catch_up_groups(self) -> None:
         """Waits for the named groups. ``why_unready`` has covered the typed ones, apart from their votes."""
-        async for _ in self._tasks.attempts(FOREVER_NS, *PAUSE_SECONDS):
-            if not self._awaits_groups(self._first):
-                return
-            if not self._groups.starting:
-                break
         for group in self._groups.snapshot().values():
             if group is not self._first and (group.leader_work is NO_LEADER_WORK or self._awaits_vote(group)):
                 had_leader = group.leadership.settled
