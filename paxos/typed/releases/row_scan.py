@@ -9,7 +9,7 @@ from typing import Final
 
 from paxos.group.tasks.runner import Task
 from paxos.node.cluster.extension import GroupHost
-from paxos.typed.tables.state_check import check_rows
+from paxos.typed.tables.state_check import check_rows, check_zones
 from paxos.typed.write_sets._write_set_applier import WriteSetApplier
 
 #: The pause after a failed scan is so many times as long as the scan.
@@ -18,12 +18,25 @@ RECHECK_FACTOR: Final = 10
 PAGE_PAUSE_SECONDS: Final = 0.001
 #: The same for a schema that already serves. Nobody waits for its scan, so the calls keep most of the time.
 BACKGROUND_PAUSE_SECONDS: Final = 0.02
+#: The search for time zones pauses after so many ns.
+ZONES_PAGE_NS: Final = 5_000_000
 
 
 class RowScan:
-    """Use it on the applying thread only. ``serves()`` says whether the schema may lead. ``on_end`` is called after each scan."""
+    """Use it on the applying thread only. ``serves()`` says whether the schema may lead. ``on_end`` follows each result."""
 
-    __slots__ = ("_due_at", "_failed_on", "_host", "_on_end", "_serves", "_task", "_write_sets", "error", "fit")
+    __slots__ = (
+        "_due_at",
+        "_failed_on",
+        "_host",
+        "_on_end",
+        "_serves",
+        "_task",
+        "_write_sets",
+        "error",
+        "fit",
+        "has_zones",
+    )
 
     def __init__(
         self, host: GroupHost, write_sets: WriteSetApplier, serves: Callable[[], bool], on_end: Callable[[], object]
@@ -32,6 +45,8 @@ class RowScan:
         self._write_sets = write_sets
         #: Whether a scan has passed.
         self.fit = False
+        #: Whether this machine has the time zones of all rows. None: no scan has found out yet.
+        self.has_zones: bool | None = None
         #: Why the last scan has failed, or "".
         self.error = ""
         self._task: Task | None = None
@@ -63,6 +78,25 @@ class RowScan:
         await self._scan()
         self._on_end()
 
+    async def _check_zones(self, restores: int) -> bool:
+        """Returns False if the state was lost meanwhile. Readiness waits for this check, so it comes first."""
+        tasks, view = self._host.tasks, self._write_sets.view
+        pause_at = tasks.now() + ZONES_PAGE_NS
+        try:
+            for id_, state in view.states.items():
+                for _ in check_zones(state.pinned(), type(view.machines[id_])):
+                    if tasks.now() >= pause_at:
+                        await tasks.sleep(PAGE_PAUSE_SECONDS)
+                        pause_at = tasks.now() + ZONES_PAGE_NS
+                        if self._has_lost_state(restores):
+                            return False
+        except TypeError:
+            self.has_zones = False
+            raise
+        self.has_zones = True
+        self._on_end()
+        return True
+
     async def _scan(self) -> None:
         now, view = self._host.tasks.now, self._write_sets.view
         begun, restores = now(), self._host.restores
@@ -70,6 +104,8 @@ class RowScan:
             if self._has_lost_state(restores):
                 return
             checksums = self._checksums()
+            if not self.has_zones and not await self._check_zones(restores):
+                return
             for id_, state in view.states.items():
                 for _ in check_rows(state, type(view.machines[id_])):
                     await self._host.tasks.sleep(BACKGROUND_PAUSE_SECONDS if self._serves() else PAGE_PAUSE_SECONDS)

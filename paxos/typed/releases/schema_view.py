@@ -14,6 +14,7 @@ from paxos.group.system.records import SchemasSeen
 from paxos.machine.statemachine import StateMachine
 from paxos.typed.bookkeeping import applied_state
 from paxos.typed.tables.loading import extended_layout
+from paxos.typed.tables.own_entries import OwnEntries
 
 
 class SchemaView:
@@ -65,6 +66,16 @@ class SchemaView:
         """Describes an index of the recorded schema that is not complete. Returns "" if there is none."""
         indexes = [state.index_state(self.checksum) for state in self.states.values()]
         return next((each.text for each in indexes if not each.is_complete), "")
+
+    def why_unreadable(self) -> str:
+        """Names an attribute that this machine cannot read, or returns ""."""
+        return next(filter(None, [state.why_unreadable() for state in self.states.values()]), "")
+
+    def unchecked_entries(self) -> list[OwnEntries]:
+        """Returns the indexes that are still being compared with the time zone rules of this machine."""
+        return [
+            each for state in self.states.values() for each in state.own_entries.values() if each.cursor is not None
+        ]
 
     def basis(self, seen: SchemasSeen) -> bytes:
         """Returns the checksum of all from which a schema step is computed."""

@@ -107,7 +107,7 @@ cdef class Entries(TrackedRows):
     cdef int remove(self, bytes key, bytes head) except -1:
         if self.swap(head + key, None) is not None:
             return 0
-        # A row stores a local time, but its entry has the moment. New rules for the time zone have moved that moment.
+        # Other rules for a time zone have made the entry. A leader corrects only the complete indexes; see own_entries.py.
         found = self.rows.after(b"", True)
         while found is not None and row_key(found[0], found[1]) != key:
             found = self.rows.after(found[0], False)

@@ -17,6 +17,7 @@ from paxos.typed.tables._journal import ATTRIBUTES, Sections, split_changes
 from paxos.typed.tables._rows import Rows
 from paxos.typed.tables.attributes import Attributes
 from paxos.typed.tables.loading import show
+from paxos.typed.tables.own_entries import ZONED, OwnEntries, dated_indexes, own_entries
 from paxos.typed.tables.stored import INDEX_MARK, NO_STATE, StoredState, read_state, write_state
 
 _FORMAT: Final = 6  # of the snapshots
@@ -30,6 +31,9 @@ class AppliedState(Sections, StateMachine):
     def __init__(self, state: StoredState = NO_STATE) -> None:
         #: Rises with each layout and each restore.
         self.layout_changes = 0
+        #: By the index. They follow the write sets while the state is shown.
+        self.own_entries: dict[bytes, OwnEntries] = {}
+        self._on_unreadable: Callable[[], object] = lambda: None
         self._hold(state)
 
     def _hold(self, state: StoredState) -> None:
@@ -40,6 +44,7 @@ class AppliedState(Sections, StateMachine):
         self.classes, self.index_state = state.classes, self._state.index_state
         #: Has a row for each backfill.
         self.backfills = state.backfills
+        self._dated = [*dated_indexes(state)]
         self.show_in(None)
 
     @property
@@ -57,8 +62,30 @@ class AppliedState(Sections, StateMachine):
 
     def show_in(self, view: object | None) -> None:
         """Lets an object share the rows and follow the attributes, until the next layout or restore. Raises TypeError."""
-        self._shown: Attributes | None = None if view is None else show(view, self.present())
+        if view is not None:
+            self.own_entries = own_entries(self._state, self.own_entries)
+        self._shown: Attributes | None = None if view is None else show(view, self.present(), self.own_entries)
         self.is_shown = view is not None
+
+    def on_unreadable(self, call: Callable[[], object]) -> None:
+        """Sets the callback for write sets that assign attributes, and leave one of them unreadable."""
+        self._on_unreadable = call
+
+    def why_unreadable(self) -> str:
+        """Names an attribute that the object cannot read on this machine, or returns ""."""
+        return "" if self._shown is None else next(iter(self._shown.failures.values()), "")
+
+    def apply_changes(self, changes: bytes, emit: Callable[[bytes, bytes], object]) -> None:
+        if not (self._dated and self.is_shown and (self.own_entries or ZONED.search(changes))):
+            Sections.apply_changes(self, changes, emit)
+            return
+        if len(self.own_entries) < len(self._dated) and ZONED.search(changes):
+            for index in self._dated:
+                if index not in self.own_entries:  # no row has had a zone so far
+                    self.own_entries[index] = OwnEntries(self._state, index, None)
+        Sections.apply_changes(self, changes, emit)
+        if self.is_shown and any([each.follow() for each in self.own_entries.values()]):
+            self.is_shown = False  # the caller shows the state again, with the other entries
 
     # -- apply_changes() calls these methods
 
@@ -69,6 +96,8 @@ class AppliedState(Sections, StateMachine):
         if self._shown is not None:
             for name in stored_names:
                 self._shown.update(name, self.sections[ATTRIBUTES].get(name.encode()))
+            if self._shown.failures:
+                self._on_unreadable()
 
     # -- as a state machine
 
@@ -102,6 +131,7 @@ class AppliedState(Sections, StateMachine):
 
     def _free_rows(self) -> None:
         self.show_in(None)
+        self.own_entries.clear()
         for rows in self.sections.values():
             # Freeing a gigabyte in one step would keep the GIL from the event loop. Loops in Python let other threads run.
             shares = [*rows.shares()]

@@ -58,12 +58,14 @@ def is_absent(stored: str, assigned: Container[str]) -> bool:
 class Attributes:
     """Gives stored attributes to an object. It has no reference to the object itself, which would keep it alive for ever."""
 
-    __slots__ = ("_defaults", "_names", "_own", "_owner", "_transaction", "_view")
+    __slots__ = ("_defaults", "_names", "_own", "_owner", "_transaction", "_view", "failures")
 
     def __init__(self, machine: object, view: View, defaults: dict[str, bytes]) -> None:
         self._owner: type = type(machine)
         self._own, self._transaction = vars(machine), TRANSACTIONS[id(machine)]
         self._names, self._view, self._defaults = attribute_names(self._owner), view, defaults
+        #: Why this machine cannot read an attribute, by its name. Another machine may be able to.
+        self.failures: dict[str, str] = {}
 
     def update(self, stored: str, assigned: bytes | None) -> None:
         """Gives an attribute its assigned value, or else its recorded default. It raises nothing, so write sets still apply."""
@@ -73,10 +75,12 @@ class Attributes:
             self._transaction.hidden.assigned[stored] = assigned
         else:
             self._transaction.hidden.assigned.pop(stored, None)
+        self.failures.pop(name, None)
         try:
             self._set(stored, name, assigned or self._defaults.get(stored))
         except Exception as error:  # for example, this host lacks a time zone
-            self._withhold(name, f"this node cannot read {self._owner.__name__}.{name}: {error_text(error)}")
+            self.failures[name] = f"this node cannot read {self._owner.__name__}.{name}: {error_text(error)}"
+            self._withhold(name, self.failures[name])
 
     def load(self, machine: object, assigned: dict[str, bytes]) -> None:
         """Sets all attributes of an object that will run commands. Raises Malformed and MissingResource."""

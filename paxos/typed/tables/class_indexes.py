@@ -24,6 +24,7 @@ from paxos.typed.tables.index import IndexSpec
 from paxos.typed.tables.index_keeper import IndexKeeper
 from paxos.typed.tables.key_values import key_values_of, may_hold
 from paxos.typed.tables.names import StoredPart, names_of
+from paxos.typed.tables.own_entries import OwnEntries
 from paxos.typed.tables.stored import Stored, StoredState, stores_in
 from paxos.typed.tables.stored_index import IndexDefinition
 from paxos.typed.tables.table import end_of
@@ -81,7 +82,7 @@ def with_class(state: StoredState, owner: type, checksum: str) -> StoredState:
     return state.with_indexes(state.classes | {checksum: _indexes_in(state, owner)})
 
 
-def attach_tables(machine: object, state: StoredState, writes: bool) -> None:
+def attach_tables(machine: object, state: StoredState, writes: bool, own: Mapping[bytes, OwnEntries] = {}) -> None:
     """Gives an object the very rows of a state. Raises TypeError, also if it ``writes`` and lacks a complete index."""
     owner: type = type(machine)
     indexes = _indexes_in(state, owner)
@@ -92,9 +93,9 @@ def attach_tables(machine: object, state: StoredState, writes: bool) -> None:
         others = [
             IndexKeeper(state, each) for each in sorted(stored.indexes) if writes and each not in indexes.values()
         ]
-        store.load(stored.rows, ClassIndexes(state, indexes), others)
+        store.load(stored.rows, ClassIndexes(state, indexes, own), others)
         for spec in store.specs.values():
-            if state.is_complete(indexes[spec.name]):
+            if state.is_complete(indexes[spec.name]) and indexes[spec.name] not in own:
                 store.entries(spec)
             elif writes:
                 raise TypeError(state.state_of(spec.title, indexes[spec.name]).text)
@@ -104,17 +105,18 @@ def attach_tables(machine: object, state: StoredState, writes: bool) -> None:
 class ClassIndexes:
     """Finds the indexes of a class in a state, for the stores of its tables. ``indexes`` identifies each one by its name."""
 
-    __slots__ = ("_indexes", "_state")
+    __slots__ = ("_indexes", "_own", "_state")
 
-    def __init__(self, state: StoredState, indexes: Mapping[str, bytes]) -> None:
-        self._state, self._indexes = state, indexes
+    def __init__(self, state: StoredState, indexes: Mapping[str, bytes], own: Mapping[bytes, OwnEntries]) -> None:
+        self._state, self._indexes, self._own = state, indexes, own
 
     def entries(self, spec: IndexSpec) -> Entries:
         """Raises VersionRefused until the index is complete."""
         index = self._indexes[spec.name]
         if not self._state.is_complete(index):
             raise VersionRefused(self._state.state_of(spec.title, index).text)
-        return Entries(spec, self._state.stored_index(index).entries)
+        own = self._own.get(index)
+        return Entries(spec, self._state.stored_index(index).entries if own is None else own.entries())
 
     @staticmethod
     def is_lookup(spec: IndexSpec, low: bytes, high: bytes | None) -> bool:

@@ -3,11 +3,14 @@
 No stored value changes, and a node reads no row for this.
 """
 
+from collections.abc import Mapping
+
 from paxos.typed.codec.errors import Malformed, MissingResource
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.attributes import Attributes, attribute_names, defaults_of
 from paxos.typed.tables.backfills import finish_backfills
 from paxos.typed.tables.class_indexes import attach_tables, with_class
+from paxos.typed.tables.own_entries import OwnEntries, own_entries
 from paxos.typed.tables.stored import StoredState
 from paxos.typed.tables.view import view_of
 
@@ -42,15 +45,17 @@ def load_alone(machine: object, state: StoredState) -> None:
     layout = extended_layout(state, type(machine), "") or state.layout()
     state = state.copy().laid_out(layout).with_schemas([""])
     finish_backfills(state)
+    for each in own_entries(state, {}).values():
+        each.source.entries.become(each.entries())
     load(machine, state)
 
 
-def show(machine: object, state: StoredState) -> Attributes:
+def show(machine: object, state: StoredState, own: Mapping[bytes, OwnEntries] = {}) -> Attributes:
     """Makes an object a view of the very rows of a state. Raises TypeError."""
     owner: type = type(machine)
     view = view_of(owner, state.recorded)
     TRANSACTIONS[id(machine)].use(view.codec, view.has_changed, view.checks)
-    attach_tables(machine, state, writes=False)
+    attach_tables(machine, state, writes=False, own=own)
     attributes = Attributes(machine, view, defaults_of(owner, view.codec) | state.defaults)
     for name in attribute_names(owner):
         attributes.update(name, state.assigned.get(name))

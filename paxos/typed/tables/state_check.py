@@ -4,7 +4,9 @@ Writes go on meanwhile. So each pass checks a *pinned* state, a copy-on-write sn
 that have changed since. narrowing.py decides which rows need a check at all, by the *marks* in their bytes.
 """
 
-from collections.abc import Generator, Iterator
+import contextlib
+import re
+from collections.abc import Callable, Generator, Iterator
 from typing import Final
 
 from paxos.alarm import is_from_signal
@@ -19,14 +21,32 @@ from paxos.typed.tables.binding import row_shapes
 from paxos.typed.tables.changes import Changes
 from paxos.typed.tables.declared import key_hint, key_type
 from paxos.typed.tables.enum_keys import KeyEnum, keeps_keys, with_enums
-from paxos.typed.tables.narrowing import RowCheck
+from paxos.typed.tables.row_codec import BareCodec
 from paxos.typed.tables.stored import NO_STATE, Stored, StoredState
-from paxos.typed.tables.view import view_of
+from paxos.typed.tables.view import Recorded, view_of
 
 _PAGE_BYTES: Final = 64 << 10
 _ROW_OVERHEAD_BYTES: Final = 100
 #: Writers may be faster than the check. A row that it misses still refuses each call that reads it.
 _MOST_PASSES: Final = 4
+#: Finds each encoded ``ZoneInfo``: that of a ``datetime``, that of a ``time``, and a bare one.
+_ZONE: Final = re.compile(rb"\x8c(?:\x02.{13}\x07|\x04.{9}\x07|\x07.)[A-Za-z]", re.DOTALL)
+
+
+def check_zones(state: StoredState, owner: type) -> Iterator[None]:
+    """Yields often. Raises TypeError if this machine lacks the time zone of a row in a table of the class."""
+    for name in row_shapes(owner):
+        rows = state.tables[stored_name(owner, name)].rows
+        if (yield from _has_marks(_ZONE.search, rows)):
+            codec = BareCodec(Recorded.decode(state.recorded).forms)
+            for _, data in rows.changes_since(Rows()):
+                try:
+                    with contextlib.suppress(Malformed):  # that does not depend on the machine
+                        if data and _ZONE.search(data):
+                            codec.decode_row(data)
+                except MissingResource as error:
+                    raise TypeError(f"this node cannot read a row of {owner.__name__}.{name}: {error}") from None
+                yield
 
 
 def check_rows(applied: AppliedState, owner: type) -> Iterator[None]:
@@ -69,7 +89,7 @@ class StateCheck:
     def _table(self, name: str, table: Stored, checked: Rows) -> Iterator[None]:
         check, own_keys = self._view.checks.get(name), key_type(key_hint(rules_of(self._owner).hints[name]))
         lacks_members = not keeps_keys(table.key_type, own_keys)
-        if not lacks_members and (check is None or not (yield from _has_marks(check, table.rows))):
+        if not lacks_members and (check is None or not (yield from _has_marks(check.may_violate, table.rows))):
             return
         count, example, size = 0, "", 0
         for key, data in table.rows.changes_since(checked):
@@ -97,10 +117,10 @@ class StateCheck:
         return TypeError(". ".join([why, *advice, way_out]))
 
 
-def _has_marks(check: RowCheck, rows: Rows) -> Generator[None, None, bool]:
+def _has_marks(search: Callable[[bytes], object], rows: Rows) -> Generator[None, None, bool]:
     """Whether any row may need the check. A search of whole blocks is much faster than a loop over their rows."""
     for blocks in rows.shares():
-        if check.may_violate(b"".join(blocks)):
+        if search(b"".join(blocks)):
             return True
         yield
     return False

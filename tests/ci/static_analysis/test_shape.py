@@ -32,6 +32,7 @@ NO_PARTS = {
     "paxos.typed.bookkeeping": {"transaction"},  # of an object that it is making
     "paxos.typed.tables.stored": {"empty", "rows"},  # the rows that it is making
     "paxos.typed.tables.attributes": {"transaction"},  # its native part
+    "paxos.typed.tables.own_entries": {"self._own"},  # its own rows
     "paxos.typed.tables.stored_index": {"entries"},  # the object that it is making
     "paxos.kv.machine": {"state", "self._state"},  # the data of the service, without methods
     "paxos.offline.recovery.recover": {"found", "report"},  # the report that it is writing
