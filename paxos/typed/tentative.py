@@ -13,6 +13,7 @@ from paxos.machine.statemachine import StateMachine
 from paxos.typed._calls import CommandRunner
 from paxos.typed.bookkeeping import applied_state, object_beside, unknown_command
 from paxos.typed.declarations import rules_of
+from paxos.typed.tables._entries import TrackedRows
 from paxos.typed.tables._journal import INIT_MARK, Journal
 from paxos.typed.tables._transaction import TRANSACTIONS
 from paxos.typed.tables.attributes import attribute_names
@@ -86,6 +87,13 @@ class Tentative:
         self.reserve_for_others(self._others)  # ends the limit of the last call
         self.journal.follow(self._state.sections())
         self.journal.start_from(laid_out.sections(), layout)
+
+    def correct_index(self, index: bytes, changes: list[tuple[bytes, bytes | None]]) -> None:
+        """Stores entries that follow the time zone rules of this machine; see tables/own_entries.py."""
+        entries = TrackedRows(self._state.stored_index(index).entries)
+        for entry, value in changes:
+            entries.swap(entry, value)
+        entries.write_to(self.journal, False)
 
     @property
     def has_backfills(self) -> bool:

@@ -42,7 +42,7 @@ from paxos.group.system.records import ASK_TIME, Drop, SchemasSeen, SchemaStep
 from paxos.group.tasks.runner import Task
 from paxos.node.cluster.extension import GroupHost
 from paxos.status import Leader
-from paxos.typed.releases.row_scan import RowScan
+from paxos.typed.releases.row_scan import PAGE_PAUSE_SECONDS, RowScan
 from paxos.typed.releases.verdict import Candidate, Verdict
 from paxos.typed.tables.dropping import due_drops, layout_after, tables_to_sweep
 from paxos.typed.write_sets._write_set_applier import WriteSetApplier
@@ -123,6 +123,8 @@ class Eligibility:
         self._row_warning = ""
         self._has_logged_history = False
         host.watch(self._schedule_review)
+        for state in self._view.states.values():
+            state.on_unreadable(self._schedule_review)
 
     def set_schemas(self, recorded: RecordedSchemas, refusal: SchemaDiffers | None) -> None:
         """Takes the recorded schemas of the group's kind, and the reason why they refuse the schema of this node, if any."""
@@ -192,7 +194,7 @@ class Eligibility:
             return not self._row_scan.error and not self._awaits_deployed_schema()
         if self._may_reuse_dropped_name():
             return False
-        if not self._answers_queries():
+        if not self._answers_queries() or self._view.why_unreadable() or self._view.unchecked_entries():
             return False
         return self._row_scan.fit or not self._candidate().needs_fitting_rows()
 
@@ -288,6 +290,9 @@ class Eligibility:
             if host.is_suspended:
                 self._retry_with_backoff()
                 return
+            if self._answers_queries() and (unchecked := self._view.unchecked_entries()):
+                unchecked[0].check_page()
+                self._review_after(PAGE_PAUSE_SECONDS)
             self._rescan_after_takeover()
             self.may_run = self._is_eligible()
             if self._has_caught_up():
@@ -409,7 +414,7 @@ class Eligibility:
         self._set_rank(self._schema_number() if is_eligible else 0)  # a node with rank 0 does not want to lead
         verdict = self._verdict()
         self._set_refusal(verdict.refusal)
-        self._set_row_warning(verdict.warning)
+        self._set_row_warning(self._view.why_unreadable() or verdict.warning)
         self.unready = self._why_unready()
         why_calls_wait = self.refusal if self.refusal else self.unready
         host.set_waiting(None if is_eligible else why_calls_wait)
@@ -479,9 +484,11 @@ class Eligibility:
             return "the group has not recorded the schema of this node yet"
         if not self._answers_queries():
             return self._view.unfinished_index()
+        if self._view.why_unreadable() or self._row_scan.has_zones is False:
+            return "this node cannot read a stored value: see the alarm in its log"
         if not self._is_eligible() and self._first_group_lags():
             return "this node is catching up"
-        if not self._is_eligible():
+        if not self._is_eligible() or self._row_scan.has_zones is None:
             return "this node checks whether the rows fit its schema"
         if not self.unready:
             return ""  # the two reasons below delay readiness, but do not take it back

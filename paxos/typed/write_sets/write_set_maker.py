@@ -229,6 +229,8 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
 
     def _new_branch(self, runs_calls: bool) -> Branch | None:
         """Returns None if the first state of the class is refused."""
+        if runs_calls and (branch := self._correcting_branch()) is not None:
+            return branch
         try:
             branch = Branch(self._applier.machines, self._since, runs_calls=runs_calls)
         except TypeError as error:
@@ -245,6 +247,17 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
             self._watches_idle = True
             self._background.later(IDLE_SECONDS, self._free_if_idle)
         return branch
+
+    def _correcting_branch(self) -> Branch | None:
+        """Returns a branch whose only write set corrects a page of an index. None: all fit the time zone rules here."""
+        for id_, state in write_sets_of(self._applier.machines.system).states.items():
+            for index, own in state.own_entries.items():
+                if state.present().is_complete(index) and (changes := own.corrections()):
+                    branch = Branch(self._applier.machines, self._since, runs_calls=False)
+                    branch.states[id_].correct_index(index, changes)
+                    branch.end_with(self._agreed.schemas_seen, {})
+                    return branch
+        return None
 
     def _free_if_idle(self) -> None:
         left = IDLE_SECONDS - (self._engine.now() - self._since) / 1e9
