@@ -187,3 +187,22 @@ def test_a_node_of_the_last_release_gives_whole_pages() -> None:
     add_table_calls(older := release())
     del rules_of(older).queries.built_in["@page_at"]
     simulate(story, older)
+
+
+def test_a_scan_does_not_begin_at_a_node_that_lags(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(cluster: SimCluster) -> None:
+        async def find_and_lose_the_node(*arguments: Any, **options: Any) -> Any:
+            monkeypatch.undo()
+            page = await find(*arguments, **options)
+            await cluster.crash(1)
+            return page
+
+        cluster.partition([1, 2], [3])
+        await cluster.sleep(10)
+        client, find = await cluster.connect(1, 3), paxos.Tables._find
+        await cluster.node(1).execute(Blog.fill("b"), timeout=30)
+        monkeypatch.setattr(paxos.Tables, "_find", find_and_lose_the_node)
+        with pytest.raises(paxos.NotAvailable):
+            await begun(client)
+
+    simulate(story)
