@@ -259,9 +259,9 @@ def get(machine: object, table: str, index: str, key: Any, lenient: bool) -> Fou
 
 
 def page(machine: object, table: str, index: str, bounds: dict[str, Any], limit: int, lenient: bool) -> list[Found]:
-    """For the callers of release 0.2, which know no moments."""
-    part = _table(machine, table)
-    stored, _ = stored_page(part.sorted_by(index), bounds, part.present(index), min(limit, MOST_PAGE_ROWS), PAGE_BYTES)
+    """For the callers of release 0.2. Enums come by name, because such a scan may have begun at a node of that release."""
+    part, limit = _table(machine, table), min(limit, MOST_PAGE_ROWS)
+    stored, _ = stored_page(part.sorted_by(index), bounds, part.present(index), limit, PAGE_BYTES, by_name=True)
     return part.decoded(index, stored, lenient)
 
 

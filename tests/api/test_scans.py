@@ -178,11 +178,11 @@ def test_too_many_scans_end_the_one_that_has_waited_longest(monkeypatch: pytest.
     simulate(story)
 
 
-def test_a_node_of_the_last_release_gives_whole_pages() -> None:
+def test_the_call_of_the_last_release_gives_whole_pages_in_its_own_order() -> None:
     async def story(cluster: SimCluster) -> None:
         tables = (await cluster.connect()).tables(Blog)
         assert [row.key for row in await tables.page("posts", limit=7)] == KEYS["posts"][:7]
-        assert [row.key async for row in tables.scan("by_level")] == KEYS["by_level"]
+        assert [row.key async for row in tables.scan("by_level")] == sorted(range(COUNT), key=lambda at: -(at % 3))
 
     add_table_calls(older := release())
     del rules_of(older).queries.built_in["@page_at"]

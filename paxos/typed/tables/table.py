@@ -268,15 +268,18 @@ class _Range[T]:
 
 
 def stored_page(
-    mapping: SortedMapping[Any, Any], bounds: dict[str, Any], rows: list[Rows], most_rows: int, most_bytes: int
-) -> tuple[list[bytes], bool]:
+    mapping: SortedMapping[Any, Any], bounds: dict[str, Any], rows: list[Rows], most_rows: int, most_bytes: int, *,
+    by_name: bool = False,
+) -> tuple[list[bytes], bool]:  # fmt: skip
     """Returns the first rows of a range, each as its entry (if any), its key and its bytes. Also says whether more follow.
 
     ``rows`` has the rows of the table, and the entries of an index. In ``bounds``, ``after=None`` means the key None.
     """
-    view = mapping.keys(**bounds)
-    if bounds.get("after", ...) is None:
-        view._follow(None)
+    view = mapping.keys(**{name: each for name, each in bounds.items() if name != "after"})
+    if by_name:
+        view._order = None
+    if "after" in bounds:
+        view._follow(bounds["after"])
     bool(view)  # an index refuses a range that could miss a row
     return page_of(rows, view._low, view._high, view._reverse, view._stop, view._order, most_rows, most_bytes)
 
