@@ -36,6 +36,7 @@ cdef extern from * nogil:
     #if defined(__linux__)
     #include <sys/epoll.h>
     #include <sys/eventfd.h>
+    #include <sys/ioctl.h>
     #include <sys/prctl.h>
     #include <sys/syscall.h>
 
@@ -91,7 +92,9 @@ cdef extern from * nogil:
     #define px_socket(family) LINUX_ONLY(socket(family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0))
     #define px_accept(fd, address, size) LINUX_ONLY(accept4(fd, address, size, SOCK_NONBLOCK | SOCK_CLOEXEC))
     #define px_tcp_info(fd, info) LINUX_ONLY(getsockopt(fd, IPPROTO_TCP, TCP_INFO, info, &(socklen_t){sizeof *(info)}))
-    #define px_fallocate(fd, size) LINUX_ONLY(fallocate(fd, 0, 0, size))
+    #define px_fallocate(fd, mode, size) LINUX_ONLY(fallocate(fd, mode, 0, size))
+    #define px_get_attributes(fd, out) LINUX_ONLY(ioctl(fd, _IOR('f', 1, long), out))      /* FS_IOC_GETFLAGS */
+    #define px_set_attributes(fd, new) LINUX_ONLY(ioctl(fd, _IOW('f', 2, long), new))      /* FS_IOC_SETFLAGS */
     #define px_statx(fd, mask, out) LINUX_ONLY(syscall(SYS_statx, fd, "", AT_EMPTY_PATH, mask, out))
     #define px_huge_pages(memory, size) LINUX_ONLY(madvise(memory, size, MADV_HUGEPAGE))
     #define px_kill_with_parent() LINUX_ONLY(prctl(PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0))
@@ -143,7 +146,9 @@ cdef extern from * nogil:
     int px_socket(int family)
     int px_accept(int fd, void *address, void *size)
     int px_tcp_info(int fd, tcp_info *info)
-    int px_fallocate(int fd, int64_t size)
+    int px_fallocate(int fd, int mode, int64_t size)
+    int px_get_attributes(int fd, int *out)
+    int px_set_attributes(int fd, const int *attributes)
     long px_statx(int fd, unsigned int mask, void *out)
     int px_huge_pages(void *memory, size_t size)
     int px_kill_with_parent()
@@ -151,6 +156,8 @@ cdef extern from * nogil:
 cdef enum:
     SECOND = 1000000000
     STATX_NLINK = 4
+    UNSHARE_MODE = 0x40                # FALLOC_FL_UNSHARE_RANGE
+    NO_COW_FLAG = 0x800000             # FS_NOCOW_FL
     PARENT_CHECK_MICROSECONDS = 10000  # microseconds between two checks of the parent process
 
 # Linux's struct statx, which older C libraries do not declare.
@@ -414,7 +421,20 @@ cdef int sync_all(int fd) noexcept nogil:
 
 
 cdef int allocate(int fd, uint64_t size) noexcept nogil:
-    return _fail(EOPNOTSUPP) if portable else px_fallocate(fd, <int64_t>size)
+    return _fail(EOPNOTSUPP) if portable else px_fallocate(fd, 0, <int64_t>size)
+
+
+def own_blocks(int fd, int64_t size):
+    with nogil:
+        if not portable and px_fallocate(fd, UNSHARE_MODE, size) != 0:     # XFS also fills the holes with this mode
+            allocate(fd, size)
+
+
+def stop_copy_on_write(int directory):
+    cdef int attributes = 0
+    if not portable and px_get_attributes(directory, &attributes) == 0 and not attributes & NO_COW_FLAG:
+        attributes |= NO_COW_FLAG
+        px_set_attributes(directory, &attributes)
 
 
 cdef int link_count(int fd) noexcept nogil:

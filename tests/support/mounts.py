@@ -5,8 +5,10 @@ needs root and ``unshare``.
 """
 
 import functools
+import os
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 MOUNT = 'mount -t tmpfs -o size="$1" tmpfs "$2" && shift 2 && exec "$@"'
@@ -21,6 +23,42 @@ def prefix(size: str, directory: Path) -> Sequence[str]:
 def inside(process: int, directory: Path) -> Path:
     """The path of a directory as that process sees it."""
     return Path(f"/proc/{process}/root{directory}")
+
+
+class Volume:
+    """A mounted loop device. Commands that begin with ``prefix`` see it at ``path``, and this process at ``inside``."""
+
+    def __init__(self, holder: int, path: Path) -> None:
+        self.path, self.inside = path, inside(holder, path)
+        self.prefix = "nsenter", f"--mount=/proc/{holder}/ns/mnt"
+
+    def run(self, script: str) -> None:
+        """Runs a shell script in the top folder of the volume."""
+        subprocess.run([*self.prefix, "sh", "-ec", f'cd "$0"; {script}', self.path], check=True)
+
+    def fill(self) -> None:
+        """Takes all space, as another program would. A sync may give some back, so that takes several rounds."""
+        for round_, size in enumerate([1 << 20, 1 << 20, 1 << 16, 4096, 4096]):
+            with suppress(OSError), (self.inside / f"filler-{round_}").open("wb", buffering=0) as file:
+                while file.write(os.urandom(size)):
+                    pass
+            self.run("sync --file-system .")
+
+    def free(self) -> None:
+        self.run("rm filler-*; sync --file-system .")
+
+
+@contextmanager
+def volume(kind: str, folder: Path) -> Iterator[Volume]:
+    """Makes a file system of this kind in a file. Its mount and its loop device end with the last process that uses them."""
+    image, path = folder / "image", folder / "volume"
+    path.mkdir()
+    script = 'truncate -s 320M "$1"; "mkfs.$0" -q "$1" >&2; mount -o loop "$1" "$2"; rm "$1"; echo mounted; exec cat'
+    command = ["unshare", "--mount", "sh", "-ec", script, kind, image, path]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+        assert holder.stdout is not None
+        assert holder.stdout.readline(), f"this machine cannot mount {kind} from a loop device: see .ci/programs"
+        yield Volume(holder.pid, path)
 
 
 @functools.cache

@@ -45,7 +45,7 @@ def mapped_slots(directory: Path) -> mmap.mmap | bytearray:
         with path.open("r+b") as file:
             data = file.read(SIZE)
             file.seek(0)
-            file.write(data.ljust(SIZE, b"\0"))  # on a full disk, a store into a hole would kill the process
+            file.write(data.ljust(SIZE, b"\0"))  # on a full disk, a store into a hole would fail
             file.flush()
             return mmap.mmap(file.fileno(), SIZE)
     except OSError as error:

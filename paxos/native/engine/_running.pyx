@@ -10,6 +10,7 @@ These threads use the module:
     the applying thread, or a worker   `RunningCall`, around each call of the user's code. It holds the GIL
     the native thread                  `watch_calls`, without the GIL. It reports a blocking call, and may end the process
     a background thread (hangs.py)     `CallSlots.note_free_gil`, while the applying thread is late
+    any thread, at SIGBUS              `_leave_files`, because a store into a mapped file may need space on a full volume
     the next process (deaths.py)       `CallSlots.calls`, to learn in which call the last process has died
 
 The states of a slot:
@@ -31,16 +32,24 @@ Invariants:
 - The native thread reads the slots without a lock, and may see half of an update. So a slot has no pointers, and the last byte of
   each text stays 0.
 """
+from mmap import mmap as FileMap
+
 cimport cython
 from cpython.buffer cimport PyBUF_WRITABLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.unicode cimport PyUnicode_AsUTF8AndSize
 from libc.math cimport INFINITY
+from libc.signal cimport SIGBUS
 from libc.stdint cimport int64_t, uint32_t
 from libc.stdio cimport snprintf
 from libc.string cimport memcpy, strcspn
-from posix.unistd cimport STDERR_FILENO, _exit, write
+from posix.mman cimport MAP_ANON, MAP_FIXED, MAP_PRIVATE, PROT_READ, PROT_WRITE, mmap
+from posix.signal cimport SA_ONSTACK, SA_SIGINFO, kill, sigaction, sigaction_t, siginfo_t
+from posix.unistd cimport STDERR_FILENO, _exit, getpid, write
 from paxos.machine._calls cimport EncodedCall
+
+cdef extern from "<signal.h>":
+    enum: SI_USER
 
 cdef extern from "<poll.h>" nogil:
     struct pollfd:
@@ -54,10 +63,15 @@ cdef enum:
     LONGEST_GAP_SECONDS = 1         # between two checks. After a longer gap, the process was paused, which is no fault of a call
     SLACK_SECONDS = 2               # Python shows within this time that the GIL is free, or interrupts a call at its limit
     EXIT_BLOCKED = 75
+    MOST_FILES = 1024               # more nodes than one process can run
 
 SIZE = (CALL_SLOTS + 1) * sizeof(Slot)      # the last slot is the spare one
 UNLOGGED_INSTANCE = -2
 cdef double exit_after_seconds = INFINITY
+cdef Slot *in_files[MOST_FILES]             # the slots that are mapped files, and NULLs
+cdef Slot[CALL_SLOTS + 1] rescued
+cdef sigaction_t earlier_handler
+cdef bint handles_sigbus = False
 # A group writes here until `attach`, so that no method has to test whether there are slots.
 cdef CallSlots UNWATCHED = CallSlots(bytearray(SIZE))
 
@@ -67,10 +81,46 @@ def end_process_after(double seconds):
     exit_after_seconds = seconds or INFINITY
 
 
+cdef void _leave_files(int number, siginfo_t *info, void *context) noexcept nogil:
+    """Moves all slots from their files into memory, and restores the earlier handler. The failed store then runs again.
+
+    So a SIGBUS with another cause comes again, and reaches that handler. The address of the fault is no help, because a later
+    handler, such as faulthandler, passes the signal on without it.
+    """
+    global handles_sigbus
+    for index in range(MOST_FILES):
+        if in_files[index] != NULL:
+            memcpy(rescued, in_files[index], sizeof(rescued))
+            mmap(in_files[index], sizeof(rescued), PROT_READ | PROT_WRITE, MAP_FIXED | MAP_PRIVATE | MAP_ANON, -1, 0)
+            memcpy(in_files[index], rescued, sizeof(rescued))
+    sigaction(SIGBUS, &earlier_handler, NULL)
+    handles_sigbus = False
+    if info.si_code == SI_USER:     # no store would repeat a signal from kill()
+        kill(getpid(), SIGBUS)
+
+
+cdef void _replace_file(Slot *old, Slot *new) noexcept:
+    """Replaces one entry of `in_files`."""
+    global handles_sigbus
+    cdef sigaction_t handler = earlier_handler
+    for index in range(MOST_FILES):
+        if in_files[index] == old:
+            in_files[index] = new
+            break
+    if new != NULL and not handles_sigbus:
+        handler.sa_sigaction, handler.sa_flags = _leave_files, SA_SIGINFO | SA_ONSTACK
+        handles_sigbus = sigaction(SIGBUS, &handler, &earlier_handler) == 0
+
+
 @cython.final
 cdef class CallSlots:
     def __init__(self, memory):
         self.use_memory(memory)
+        if isinstance(memory, FileMap):
+            _replace_file(NULL, self.watch.slots)
+
+    def __dealloc__(self):
+        _replace_file(self.watch.slots, NULL)
 
     cdef int use_memory(self, object memory) except -1:
         cdef Py_buffer view
@@ -94,6 +144,7 @@ cdef class CallSlots:
 
     def close(self):
         # A call that hangs may still return. It must then neither write to an unmapped file, nor erase its record there.
+        _replace_file(self.watch.slots, NULL)
         self.use_memory(bytearray(SIZE))
 
 

@@ -10,6 +10,7 @@ import fcntl
 import os
 import errno
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 cimport cython
 from cpython.buffer cimport PyBuffer_FillInfo
@@ -22,6 +23,7 @@ from paxos.native.log._segment_pool cimport ZEROS_BYTES
 from paxos.native.protocol._types cimport BLOCK_BYTES, SEGMENT_VERSION
 
 from paxos.errors import CorruptLog, DirectoryInUse, StorageError
+from paxos.native._syscalls import own_blocks, stop_copy_on_write
 from paxos.syscalls import sync_all, sync_data
 from paxos.native.log.disk_formats import refuse_unknown_formats
 
@@ -108,10 +110,8 @@ def _lock(directory):
                            "link, and remove it") from error
     try:
         _flock(fd, fcntl.LOCK_EX, directory)
-        text = f"{os.getpid()}\n".encode()
-        # Overwrite the old pid, then truncate. In the opposite order, a full disk might have no space for the new pid.
-        os.pwrite(fd, text, 0)
-        os.ftruncate(fd, len(text))
+        with suppress(OSError):     # the pid is only for a message, and a full disk may have no space for it
+            os.ftruncate(fd, os.pwrite(fd, f"{os.getpid()}\n".encode(), 0))
     except BaseException:
         os.close(fd)
         raise
@@ -142,12 +142,21 @@ cdef class DataDir:
         self.lock = _lock(self.path)
         self.reserving = True
         reserve_open()
+        self._open_log()
+        # A copy of the directory may have holes, or share its blocks. The spares and the newest segment are overwritten first.
+        for name in sorted(self.names(), reverse=True):
+            if name.startswith("spare-") or segment_number(name) is not None:
+                with suppress(OSError), open(self.where(name), "r+b", buffering=0) as file:     # recovery reports the error
+                    own_blocks(file.fileno(), self.size(name))
+
+    def _open_log(self):
         make_directories(self.log)
         # A node that crashed may have created a directory or renamed a segment without syncing the change. Recovery
         # relies on the names in the directory. So the names must be durable before recovery begins.
         sync_directory(self.path)
         sync_directory(self.log)
         disk_real(&self.disk, os.open(self.log, os.O_RDONLY | os.O_DIRECTORY))
+        stop_copy_on_write(self.disk.directory)     # the log must need no space to overwrite its files
 
     def quarantine(self, str why not None):
         """Moves the log into ``quarantine/`` and creates an empty ``log/``. The changes are durable.
@@ -168,9 +177,7 @@ cdef class DataDir:
         sync_directory(top)
         os.close(self.disk.directory)
         self.disk.directory = -1
-        make_directories(self.log)
-        sync_directory(self.path)
-        disk_real(&self.disk, os.open(self.log, os.O_RDONLY | os.O_DIRECTORY))
+        self._open_log()
         return target
 
     def lived(self):

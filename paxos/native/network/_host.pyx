@@ -22,6 +22,7 @@ So a node can find out that its data directory is an *old copy*, which has lost 
 **Newer members (rule 30).** A node without a leader repeats its HELLO each second, and also sends it to the other nodes in
 cluster=: see seek_members. It takes a membership only from their answers, never from a node that has dialled it.
 """
+from libc.errno cimport EDQUOT, ENOSPC
 from libc.signal cimport SIGALRM, SIG_DFL, signal
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdio cimport fflush, fprintf, snprintf, stderr
@@ -107,10 +108,13 @@ cdef void fatal(Host *h, const char *what, int error) noexcept nogil:
     succeeds, it does not prove that the data is on the disk.
     """
     _limit_last_message()
-    fprintf(stderr, "paxos: node %u: %s: %s (errno %d). The log after position %llu is not trusted. This node has not "
-            "acknowledged anything in that part. The process stops with status %d. Check the disk, then start the node "
-            "again.\n",
-            h.options.node, what, strerror(error), error, <unsigned long long>h.store.writer.durable, <int>EXIT_LOG)
+    cdef const char *advice = "Check the disk"
+    if error == ENOSPC or error == EDQUOT:      # the file system copies on write, as after a snapshot
+        advice = "The volume is full: free some space outside the data directory"
+    fprintf(stderr, "paxos: node %u: %s in %s: %s (errno %d). The log after position %llu is not trusted. This node has not "
+            "acknowledged anything in that part. The process stops with status %d. %s, then start the node again.\n",
+            h.options.node, what, h.store.where, strerror(error), error, <unsigned long long>h.store.writer.durable,
+            <int>EXIT_LOG, advice)
     fflush(stderr)
     _exit(EXIT_LOG)
 

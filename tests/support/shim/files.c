@@ -196,7 +196,7 @@ int fallocate(int fd, int mode, off_t offset, off_t length) {
         errno = ENOSPC;
         return -1;
     }
-    if (!shim_undoing || !watched) return (int)syscall(SYS_fallocate, fd, mode, offset, length);
+    if (!shim_undoing || !watched || mode == FALLOC_FL_UNSHARE_RANGE) return (int)syscall(SYS_fallocate, fd, mode, offset, length);
     if (mode & ~(FALLOC_FL_KEEP_SIZE | FALLOC_FL_PUNCH_HOLE | FALLOC_FL_ZERO_RANGE)) shim_die("this fallocate mode is not modelled");
     shim_lock(st.st_ino);
     if (fstat(fd, &st) != 0) shim_die("fstat");
