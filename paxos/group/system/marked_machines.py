@@ -140,6 +140,8 @@ class _Files:
         self.openings += 1
         self.marks_to_read_back = None
         self.is_open = True  # set first: `open_files` may raise after it has opened some of its files
+        if self._shared is not None:
+            self._shared.take_over(self.folder)
         self.machine.open_files(self.folder)
         if self._shared is not None:
             self._shared.show(self.folder, share_hook(self.machine))

@@ -12,17 +12,19 @@ import contextlib
 import errno
 import grp
 import os
+import stat
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Final
 
 from paxos.errors import ConfigError
 from paxos.group.system.folders import is_full_disk
 from paxos.logger import logger
-from paxos.syscalls import SOCKET_PATH_BYTES
+from paxos.syscalls import SOCKET_PATH_BYTES, sync_path
 
-_LINKS: Final = "[0-9]*.lease", f"[0-9]*/{'[0-9a-f]' * 16}.db"
+_STORES: Final = f"{'[0-9a-f]' * 16}.db"
+_LINKS: Final = "[0-9]*.lease", f"[0-9]*/{_STORES}"
 
 
 class SharedFolder:
@@ -38,6 +40,18 @@ class SharedFolder:
         folder.mkdir(0o700, exist_ok=True)
         os.chown(folder, -1, self.gid)
         folder.chmod(mode)
+
+    def take_over(self, state: Path) -> None:
+        """Replaces the closed stores of an earlier user of the node with copies, because only its owner can share a file."""
+        for store in state.glob(_STORES):
+            if os.geteuid() not in (0, store.stat().st_uid):
+                copy = state.with_suffix(".copy")
+                try:
+                    sync_path(store.copy(copy))
+                    copy.replace(store)
+                finally:
+                    copy.unlink(missing_ok=True)
+                sync_path(state)
 
     def show(self, state: Path, files: Callable[[Path], list[Path]]) -> None:
         """Replaces all links with links to the files of the state machine whose folder is ``state``.
@@ -88,6 +102,26 @@ def _is_own_folder(path: Path) -> bool:
     return path.is_dir() and not path.is_symlink() and path.stat().st_uid == os.geteuid()
 
 
+def _was_handed_over(top: Path, data: Path) -> bool:
+    """Whether an earlier user owns the folder, and the Unix group of the data may write to it, as after ``fsGroup``."""
+    if not top.is_dir(follow_symlinks=False) or _is_own_folder(top):
+        return False
+    return (
+        top.stat().st_gid == data.stat().st_gid and top.stat().st_mode & (stat.S_IWGRP | stat.S_IWOTH) == stat.S_IWGRP
+    )
+
+
+def _remove_leftovers(top: Path, names: Collection[str]) -> None:
+    """Removes all links, and the folders that are not in ``names``."""
+    for old in [each for each in top.glob("*") if each.is_dir(follow_symlinks=False)]:
+        _remove_links(old)
+        if old.name not in names:
+            (old / "sock").unlink(missing_ok=True)
+            for empty in (*old.glob("[0-9]*"), old, *([] if names else [top])):
+                with contextlib.suppress(OSError):  # the files of other programs stay
+                    empty.rmdir()
+
+
 def shared_folders(data: str | os.PathLike[str], share: Mapping[str, str | int] | None) -> dict[str, SharedFolder]:
     """Returns the folders by name, without touching any file. Raises ConfigError if ``share`` cannot work on this host."""
     folders = {}
@@ -114,20 +148,15 @@ def prepare_shared(data: str | os.PathLike[str], folders: Mapping[str, SharedFol
     """Makes the folders, and removes the leftovers of an earlier process. The caller must have locked the data directory."""
     top = _top(data)
     try:
+        if _was_handed_over(top, Path(data)):  # only the owner of a folder can set its mode, so make it again
+            _remove_leftovers(top, ())
         if folders:
             top.mkdir(exist_ok=True)
         if not _is_own_folder(top):  # another user may have planted links, and the node would expose their targets
             if folders:
                 raise ConfigError(f"option share: {top} is a link, or belongs to another user. Move it away")
             return
-        for old in [each for each in top.glob("*") if each.is_dir()]:
-            _remove_links(old)
-            if old.name not in folders:
-                (old / "sock").unlink(missing_ok=True)
-                parents = [old] if folders else [old, top]
-                for empty in (*old.glob("[0-9]*"), *parents):
-                    with contextlib.suppress(OSError):  # the files of other programs stay
-                        empty.rmdir()
+        _remove_leftovers(top, folders)
         if folders:
             top.chmod(0o711)
             # Two mounts of one file system have the same device, so only a trial shows whether links work.
