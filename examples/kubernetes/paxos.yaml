@@ -55,25 +55,25 @@ spec:
               value: 1=paxos-1.$(DOMAIN):7101,2=paxos-2.$(DOMAIN):7101,3=paxos-3.$(DOMAIN):7101,$(PAXOS_NODE_ID)=paxos-$(PAXOS_NODE_ID).$(DOMAIN):7101
             - name: PAXOS_JOIN
               value: ""  # After the cluster is bootstrapped: paxos-nodes:7101
-            - {name: PAXOS_BIND, value: "0.0.0.0:7101"}
+            - {name: PAXOS_BIND, value: "[::]:7101"}
             - {name: PAXOS_SECRET, value: /etc/paxos/secrets/secret}
             - {name: PAXOS_PATH, value: /var/lib/paxos/data}
             - {name: PAXOS_REQUIRE_MOUNT, value: /var/lib/paxos}
             # Name your bucket. After the loss of all volumes, only this archive has your data.
             - {name: PAXOS_ARCHIVE, value: "s3://backups/paxos?credentials=/etc/paxos/secrets/archive.env"}
-            - {name: PAXOS_METRICS, value: "0.0.0.0:9464"}
+            - {name: PAXOS_METRICS, value: "[::]:9464"}
             # The node serves until the probe has failed three times, and all proxies know it.
             - {name: PAXOS_STOP_DELAY, value: "10"}
             - {name: PAXOS_WHEN_REMOVED, value: idle}  # Kubernetes would restart a node that ends.
             # The port for paxos.connect, and for commands such as `paxos status`.
-            - {name: PAXOS_SERVE, value: "0.0.0.0:7201"}
+            - {name: PAXOS_SERVE, value: "[::]:7201"}
             - {name: PAXOS_ACCESS_PASSWORD_FILE, value: /etc/paxos/secrets/password}
             - {name: PAXOS_ACCESS_TLS, value: /etc/paxos/tls}
             # Enable what the nodes shall run. Programs that use a database must run in this pod, with the volume "data".
             # They may mount it read-only, at any path. PAXOS_SHARE=orders=GID gives them a socket for that database alone.
             #- {name: PAXOS_STATE_MACHINE, value: "shop:Shop"}
             #- {name: PAXOS_DATABASES, value: orders}
-            #- {name: PAXOS_REDIS_BIND, value: "0.0.0.0:6379"}
+            #- {name: PAXOS_REDIS_BIND, value: "[::]:6379"}
             #- {name: PAXOS_REDIS_PASSWORD_FILE, value: /etc/paxos/secrets/password}
             #- {name: PAXOS_REDIS_TLS, value: /etc/paxos/tls}
           ports:

@@ -71,7 +71,7 @@ def command(settings: RunSettings, as_json: bool) -> int:
     trial = {n: f"127.0.0.1:{port}" for n, port in enumerate(free_ports(1 if on_several_machines else len(hosts)), 1)}
     checks = [
         doctor.volume(), doctor.disk(), doctor.archive(), _descriptors(len(hosts)), doctor.clock(),
-        doctor.certificates(own or 1, clients),
+        doctor.certificates(own or 1, clients), doctor.ports(settings.redis.bind if settings.redis else None),
         doctor.addresses(own, cluster, bind) if own and cluster else iter(()), doctor.latency(trial, on_several_machines),
     ]  # fmt: skip
     findings: list[DoctorFinding] = []

@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from paxos import Access, ConfigError, Consistency, NotAvailable, PaxosError, UnknownGroup
-from paxos.config import DEFAULTS
+from paxos.config import DEFAULTS, listening_socket
 from paxos.kv.access import RedisGate
 from paxos.kv.batcher import Batcher, error_reply
 from paxos.kv.client_state import Session
@@ -78,14 +78,12 @@ class KvServer:
     async def start(self, host: str = "127.0.0.1", port: int = 0, *, sock: socket.socket | None = None) -> None:
         """Listens on ``host:port``, or on ``sock``, which must be bound already. Raises ``OSError`` if that fails.
 
-        If ``host`` is a name, its first address is used. If it is empty, the server listens on all IPv4 addresses.
+        If ``host`` is a name, its first usable address is used. If it is empty, the server listens on all IPv4 addresses.
         Raises ConfigError, and closes the socket, if other machines could connect without a password or certificate, or
         if the clients share an authority with the nodes.
         """
         if sock is None:
-            loop = asyncio.get_running_loop()
-            found = await loop.getaddrinfo(host or "0.0.0.0", port, type=socket.SOCK_STREAM)
-            sock = socket.create_server(found[0][4], family=found[0][0])
+            sock = await asyncio.to_thread(listening_socket, host or "0.0.0.0", port, "KvServer.start")
         try:
             self.gate.protect(sock)
             self.clients.listen(sock, self.gate, lambda: KvConnection(self, self.clients))

@@ -29,7 +29,7 @@ from typing import Final
 import msgspec
 
 from paxos.alarm import text_of_peer
-from paxos.config import Options, address_text, parse_address, reachable_from
+from paxos.config import Options, address_text, listen, parse_address, reachable_from
 from paxos.errors import ChangeRefused, ConfigError, StorageError, WrongDirectory
 from paxos.group.group_runtime import GroupRuntime
 from paxos.group.members.member_table import Members, MembershipTable, member_address
@@ -210,7 +210,8 @@ def has_joined(
             raise WrongDirectory(
                 f"{top} belongs to node {owner}, not to node {node}: name this node's own data directory"
             )
-        _check_port(own if bind is None else parse_address(bind))
+        # The cluster must not add a node that cannot start.
+        listen(own if bind is None else parse_address(bind), "cluster= or bind=", warn=False).close()
         cluster_token = cluster_token_of(folder) or joined.cluster_token
         contacts = [options.join, *joined.addresses.values(), *(each.address for each in table.rows if each.address)]
         answer = _ask_all(
@@ -242,20 +243,6 @@ def _stored_membership(folder: DataDir, node: int) -> tuple[MembershipTable, boo
     # Only a node that has been a member has the copy. If its row has no incarnation now, the id was removed and added again.
     was_added_again = copy is not None and not row.incarnation
     return table, not was_added_again
-
-
-def _check_port(address: tuple[str, int]) -> None:
-    """Checks that this node can listen on ``address``. The cluster must not add a node that cannot start."""
-    problem = None
-    try:
-        for family, _, _, _, where in socket.getaddrinfo(*address, type=socket.SOCK_STREAM):
-            try:
-                return socket.create_server(where, family=family).close()
-            except OSError as error:
-                problem = problem or error
-    except OSError as error:
-        problem = error
-    raise ConfigError(f"this node cannot listen on {address_text(*address)}: {problem}. Correct cluster= or bind=")
 
 
 def _ask_all(

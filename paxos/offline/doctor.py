@@ -19,7 +19,18 @@ from typing import Final, Literal, NamedTuple
 
 from paxos.alarm import text_of_peer
 from paxos.api.node import Node
-from paxos.config import KEY, Options, Tuning, address_text, doubts, parse_address, parse_cluster, unprotected
+from paxos.config import (
+    KEY,
+    Options,
+    Tuning,
+    address_text,
+    doubts,
+    only_loopback,
+    own_addresses,
+    parse_address,
+    parse_cluster,
+    unprotected,
+)
 from paxos.errors import WHY_LITTLE_SPACE, ConfigError, PaxosError, StorageError, shell_command
 from paxos.group.checkpoints.schedule import CheckpointPolicy
 from paxos.group.system.folders import SET_ASIDE
@@ -52,6 +63,12 @@ _LEAST_FREE_BYTES: Final = 256 << 20
 _SEGMENT_BYTES: Final = 4 << 20
 _RECORD_ACCEPT: Final = 6
 _VALUE: Final = bytes(100)  # as in `paxos bench`
+#: File systems on which the log may need space to overwrite its files, and when.
+_COPIES_ON_WRITE: Final = {
+    "btrfs": "after a snapshot, or if the files in log/ lack the attribute C",
+    "xfs": "after a copy of the directory of a running node",
+    **dict.fromkeys(["zfs", "bcachefs", "apfs"], "because it never overwrites in place"),
+}
 
 Level = Literal["ok", "warning", "problem"]
 
@@ -114,7 +131,10 @@ class Doctor:
             text = f"{self._data} is on {found.kind}, whose syncs and locks depend on another program: use a local disk"
             yield DoctorFinding("file system", "warning", text)
         else:
-            yield DoctorFinding("file system", "ok", f"{self._data} is on {found.kind}")
+            text = f"{self._data} is on {found.kind}"
+            if when := _COPIES_ON_WRITE.get(found.kind):
+                text += f"; {when}, a full volume stops the node, so watch the free space"
+            yield DoctorFinding("file system", "ok", text)
         free = shutil.disk_usage(self._nearest_path).free
         wanted = 2 * self._options.log_budget + 4 * self._options.tuning.segment_bytes  # see docs/how-to/deploy.md
         for path in self._data.glob("log/*"):
@@ -298,6 +318,19 @@ class Doctor:
         if len(round_trips) > needed:
             self._round_trip = sorted(round_trips)[needed]
 
+    def ports(self, redis: str | None) -> Iterator[DoctorFinding]:
+        """Checks that the names of the ports for clients do not resolve to loopback."""
+        for option, address in {
+            "serve=": self._options.serve,
+            "metrics=": self._options.metrics,
+            "redis.bind": redis,
+        }.items():
+            if address is not None and not address.startswith("unix:"):
+                host, port = parse_address(address)
+                with contextlib.suppress(OSError):  # the name may not exist yet
+                    if text := only_loopback(option, host, _own_address(host, port)[0]):
+                        yield finding_from_message("addresses", text, "warning")
+
     def _runs_at(self, node: int, address: tuple[str, int]) -> bool:
         """Whether this node answers at ``address``. If this node has no log yet, any answer is from another cluster."""
         return has_log(self._data) and any(one.level == "ok" for one in self._handshake(node, f"node {node}", address))
@@ -407,9 +440,9 @@ def _sampling(times: list[float]) -> Iterator[None]:
 def _own_address(host: str, port: int) -> tuple[str, bool]:
     """Returns the IP address on which a node would listen, and whether a program listens there already."""
     errors = []
-    for family, kind, _, _, address in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM):
+    for family, address in own_addresses(host, port):
         try:
-            with socket.socket(family, kind) as sock:
+            with socket.socket(family) as sock:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # so that a starting node can still bind
                 sock.bind(address)
                 return str(address[0]), False

@@ -10,7 +10,7 @@ import paxos
 from commands import complaint, printed, shows
 from paxos.cli import main
 from paxos.cli.params import parse_cluster
-from paxos.remote.server.listener import listen
+from paxos.config import listen
 
 GOOD = ["run", "--node-id", "1", "--cluster", "1=127.0.0.1:1", "--path", "nowhere"]
 
@@ -57,9 +57,8 @@ def test_a_port_in_use_is_reported_before_data_is_written(tmp_path: Path) -> Non
         port = taken.getsockname()[1]
         data = tmp_path / "data"
         err = complaint(1, *GOOD, "--path", data, f"--set=redis.bind=127.0.0.1:{port}")
-    assert err == (
-        f"paxos: redis.bind 127.0.0.1:{port}: the port is in use; stop the process that has it, or give another port\n"
-    )
+    assert f"127.0.0.1:{port}: the port is in use" in err
+    assert "redis.bind" in err
     assert not data.exists()
 
 
@@ -68,14 +67,12 @@ def test_the_error_names_a_listen_address_that_is_in_use(tmp_path: Path) -> None
         port, resp = taken.getsockname()[1], other.getsockname()[1]
         other.close()
         ports = f"--set=redis.bind=127.0.0.1:{resp}", f"--set=bind=127.0.0.1:{port}"
-        assert f"node 1 cannot listen on 127.0.0.1:{port}" in complaint(
-            1, *GOOD, "--path", str(tmp_path / "data"), *ports
-        )
+        assert f"cannot listen on 127.0.0.1:{port}" in complaint(1, *GOOD, "--path", str(tmp_path / "data"), *ports)
 
 
 def test_an_address_of_another_machine_is_refused() -> None:
     # 192.0.2.0/24 is reserved for documentation, so no machine has an address in it.
-    with pytest.raises(paxos.ConfigError, match="is not one of this machine"):
+    with pytest.raises(paxos.ConfigError, match="has no such address"):
         listen(("192.0.2.1", 1), "redis.bind")
 
 

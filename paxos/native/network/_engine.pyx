@@ -1,9 +1,7 @@
 # cython: language_level=3
 """The Python class of the engine. It opens, starts, drains and stops the engine. _host contains the engine's loop."""
-import errno
 import logging
 import os
-import socket
 import struct
 import threading
 import weakref
@@ -28,7 +26,7 @@ from paxos.native.engine._state cimport Host
 from paxos.native.protocol._bootstrap cimport STATE_BOOTSTRAPPED, STATE_EMPTY
 from paxos.native.protocol._types cimport Membership, xzalloc
 
-from paxos.config import address_text, doubts, parse_address, reachable_from
+from paxos.config import address_text, doubts, listen, parse_address, reachable_from
 from paxos.errors import ConfigError, NodeClosed
 from paxos.native.protocol.cluster_tokens import new_cluster_token
 
@@ -38,45 +36,6 @@ cdef enum:
     MAX_OUT_BYTES = 67108864        # maximum bytes in the queue for one peer; higher if values may be very large
     FAILURE_LASTS_SECONDS = 10      # seconds for which a failure is reported; enough to cycle through all addresses of a peer
     FRAME_OVERHEAD_BYTES = 1114112  # a frame may exceed its largest value by this much
-
-
-cdef list resolve_own(object what, object address):
-    """Resolves the address to listen on. Returns the result of socket.getaddrinfo()."""
-    host, port = address
-    try:
-        return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    except (OSError, ValueError) as error:
-        raise ConfigError(f"{what}: the name {host!r} does not resolve ({getattr(error, 'strerror', None) or error}). "
-                          "Correct the name or use an IP address") from error
-
-
-cdef object listen(object node, object where, object option):
-    """Opens the listening socket. Raises ConfigError if it cannot listen on any address."""
-    problem = None
-    for family, kind, protocol, _, address in where:
-        sock = None
-        try:
-            sock = socket.socket(family, kind, protocol)
-            sock.setblocking(False)
-            # This allows a port with old connections in TIME_WAIT, but not a port with another listener.
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            sock.bind(address)
-            sock.listen(4096)       # a connection flood must not fill the backlog during a log write; see _gate
-            return sock
-        except OSError as error:
-            if sock is not None:
-                sock.close()
-            problem = problem or (error, address)
-            # A name may have an IPv6 address although this machine has no IPv6, or the other way round. The two errors below
-            # indicate that case, so try the next address. Any other error, such as a port in use, is final.
-            if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
-                break
-    error, address = problem
-    way_out = f"Stop the process that uses this address, or give the node another one in {option}"
-    if error.errno == errno.EADDRNOTAVAIL:
-        way_out = (f"This machine has no such address: correct it in {option}. If other machines reach this one only "
-                   "through this address, listen on another one with bind=")
-    raise ConfigError(f"node {node} cannot listen on {address[0]}:{address[1]}: {error.strerror}. {way_out}") from error
 
 
 cdef object start_thread(object target, str name):
@@ -127,12 +86,12 @@ cdef class Engine(NodeEngine):
         self.host.queues.gather_for = gather_ns
         book = {node: address_text(*addresses[node]) for node in sorted(addresses)}
         listens_only = reachable_from(addresses[node_id][0]) == "nowhere"
-        where = (resolve_own("bind=", bind) if bind is not None
-                 else resolve_own(f"node {node_id} in cluster=", addresses[node_id]))
         if credentials is not None:
             context_free(self.context(credentials))     # a wrong file is refused before the log is touched
         sock = None
-        named = "bind=" if bind is not None else "cluster= (on all nodes)"
+        where, option = bind, "bind="
+        if bind is None:
+            where, option = addresses[node_id], "cluster= (on all nodes). To listen on another address than that, use bind="
         cdef Membership configured = self.host.configured
         try:
             seed, fresh_hi, fresh_lo = struct.unpack(
@@ -143,7 +102,7 @@ cdef class Engine(NodeEngine):
             where_found = "" if listens_only else book[node_id]
             if joins:
                 self.host.bootstrap.empty = 0       # so this node takes part in no bootstrap (rule 9)
-            sock = listen(node_id, where, named)
+            sock = listen(where, option, warn=False)    # `doubts` has the warnings for this port
             self.open_net(book, sock, where_found, credentials, insecure)
             # Ask the peers whether this data directory is an old copy (rule 31). If so, give up its log, and open again.
             with nogil:
@@ -153,7 +112,7 @@ cdef class Engine(NodeEngine):
                 self.close_old_copy()
                 self.host.configured = configured
                 self.recover(directory, segment_size, bool(direct), bool(quarantine), seed, fresh_hi, fresh_lo)
-                sock = listen(node_id, where, named)
+                sock = listen(where, option, warn=False)
                 self.open_net(book, sock, where_found, credentials, insecure)
         except BaseException:
             self.release()
@@ -204,6 +163,7 @@ cdef class Engine(NodeEngine):
         cdef uint64_t most = max(max(<uint64_t>MAX_OUT_BYTES, <uint64_t>h.options.max_frame),
                                  h.options.window * (h.queues.max_chunk + FRAME_OVERHEAD_BYTES))
         listening = sock.getsockname()[0]
+        sock.setblocking(False)
         cdef int error = net_init(net, &h.queues, h.options.node, h.options.max_frame, most, sock.fileno(), h.seed)
         sock.detach()               # from here on, net_free() closes this socket
         if error:

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 
-from paxos.config import parse_address
+from paxos.config import listen, parse_address
 from paxos.group.tasks.loop_thread import LoopThread
 from paxos.logger import logger
 from paxos.node.node_runtime import RUNTIMES
@@ -22,7 +22,7 @@ from paxos.remote.metrics.collector import Collector
 from paxos.remote.metrics.health import Health
 from paxos.remote.metrics.page import PATHS, POLICY, REUSE_FACTOR, MetricsPage
 from paxos.remote.rpc.addresses import give_up
-from paxos.remote.server.listener import Listener, listen
+from paxos.remote.server.listener import Listener
 from paxos.remote.server.unauthenticated import MOST_SECONDS, UnauthenticatedClient, takes_too_many_files
 from paxos.syscalls import defer_accept
 
@@ -46,7 +46,7 @@ class MetricsServer:
     """Listens at once, so that a node counts as healthy during a long recovery. Raises ConfigError if it cannot listen."""
 
     def __init__(self, address: str, node_id: int) -> None:
-        self._socket = listen(parse_address(address), "the node cannot serve metrics at")
+        self._socket = listen(parse_address(address), "metrics=")
         # Linux hands over a connection only after its first bytes. So silent clients cost the node no time, and take no
         # slot in the socket's accept queue.
         defer_accept(self._socket, int(MOST_SECONDS))

@@ -13,6 +13,7 @@ import threading
 from contextlib import suppress
 from typing import Final
 
+from paxos.config import listen
 from paxos.errors import ConfigError, NotAvailable
 from paxos.native.log._data_dir import make_directories
 from paxos.node.mounts import check_mount
@@ -83,15 +84,14 @@ class Endpoint:
         self.gate = gate
         self._path = ""
         self._file: tuple[int, int] | None = None
-        try:
-            if isinstance(endpoint, str):
-                self._path = os.path.abspath(endpoint)
+        if isinstance(endpoint, str):
+            self._path = os.path.abspath(endpoint)
+            try:
                 self.socket = self._bind_path(address, endpoint, gid)
-            else:
-                found = socket.getaddrinfo(*endpoint, type=socket.SOCK_STREAM)[0]
-                self.socket = socket.create_server(found[4][:2], family=found[0])
-        except OSError as error:
-            raise ConfigError(f"serve={address!r}: {_advice(error, self._path)}") from error
+            except OSError as error:
+                raise ConfigError(f"serve={address!r}: {_advice(error, self._path)}") from error
+        else:
+            self.socket = listen(endpoint, "serve=")
         try:
             gate.protect(self.socket, insecure)
         except ConfigError:
@@ -176,10 +176,8 @@ def _answers(path: str) -> bool:
 
 def _advice(error: OSError, path: str) -> str:
     reason = error.strerror or str(error)
-    if path and error.errno == errno.ENOENT:
+    if error.errno == errno.ENOENT:
         return f"{reason}: create the folder {os.path.dirname(path)} first"
-    if path and error.errno in (errno.EACCES, errno.EROFS):
+    if error.errno in (errno.EACCES, errno.EROFS):
         return f"{reason}: set serve to a path in a folder in which this user may write"
-    if error.errno == errno.EADDRINUSE:
-        return f"{reason}: another process listens there"
     return reason

@@ -5,19 +5,15 @@ many open files, they log thousands of lines.
 """
 
 import asyncio
-import errno
 import socket
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from paxos.config import address_text
-from paxos.errors import ConfigError
+from paxos.config import BACKLOG_CONNECTIONS
 from paxos.logger import logger
 from paxos.syscalls import keep_alive
 
-#: Number of clients that may wait until they are accepted. The system may lower this number (net.core.somaxconn).
-_BACKLOG_CLIENTS: Final = 4096
 #: Number of clients that are accepted before the event loop can run other tasks.
 _CLIENTS_AT_ONCE: Final = 64
 #: Seconds to stop accepting clients after accept() has failed.
@@ -27,24 +23,6 @@ _PAUSE_SECONDS: Final = 1.0
 _SILENT_SECONDS: Final = 300
 _PROBE_EVERY_SECONDS: Final = 60
 _MOST_PROBES: Final = 3
-
-
-def listen(address: tuple[str, int], purpose: str) -> socket.socket:
-    """Returns a socket that listens on an address. Raises ConfigError, which begins with ``purpose`` and says what to do."""
-    host, port = address
-    try:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        family, where = found[0][0], found[0][4]
-        both = family == socket.AF_INET6 and socket.has_dualstack_ipv6()
-        return socket.create_server(where, family=family, dualstack_ipv6=both)
-    except (OSError, UnicodeError) as error:
-        way_out = {
-            errno.EADDRINUSE: "the port is in use; stop the process that has it, or give another port",
-            errno.EADDRNOTAVAIL: "the address is not one of this machine; use one of its own, or 0.0.0.0 for all",
-            errno.EACCES: "no permission for this port; use one above 1023",
-        }
-        why = way_out.get(getattr(error, "errno", 0), f"cannot listen: {error}. Correct the address")
-        raise ConfigError(f"{purpose} {address_text(host, port)}: {why}") from error
 
 
 class Listener:
@@ -69,7 +47,7 @@ class Listener:
         self._starting: dict[asyncio.Task[object], socket.socket] = {}
         self._pause: asyncio.TimerHandle | None = None
         sock.setblocking(False)
-        sock.listen(_BACKLOG_CLIENTS)
+        sock.listen(BACKLOG_CONNECTIONS)
         self._resume()
 
     @property

@@ -83,7 +83,7 @@ class Example:
                 (self.folder / f"volume-{id_}").mkdir(exist_ok=True)
                 text = settings(self.section, id_).replace("/var/lib/paxos/data", f"volume-{id_}/{directory}")
                 assert re.search("\ntls =|PAXOS_SECRET", text), "on loopback, the nodes would also start without TLS"
-                for host, port in re.findall(r"(\d[\d.]+):(\d+)", text):
+                for host, port in re.findall(r"(\d[\d.]+|\[::]):(\d+)", text):
                     owner = int(host[-1]) if host.startswith("10.") else id_
                     text = text.replace(f"{host}:{port}", f"127.0.0.1:{self.ports[owner, int(port)]}")
                 arguments, variables = command(self.section, id_, text, self.folder)

@@ -81,7 +81,7 @@ def test_a_new_socket_at_the_same_path_is_not_removed(tmp_path: Path) -> None:
         ("unix:{tmp}/" + 100 * "x", f"has at most {SOCKET_PATH_BYTES} bytes"),
         ("node.sock", "is not HOST:PORT"),
         ("0.0.0.0:{port}", "need no password.*access.password_file.*insecure=True"),
-        ("127.0.0.1:{taken}", "another process listens there"),
+        ("127.0.0.1:{taken}", "the port is in use.*serve="),
         (7201, "is not a string such as"),
     ],
 )
