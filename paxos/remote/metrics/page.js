@@ -62,6 +62,18 @@ function plot(title, points, column, least, format) {
     soft(`${duration(span)} ago`, "now"));
 }
 
+// Shows an alarm once, for all nodes that have it. The node withholds a text that can quote data.
+function alarm(same) {
+  const [a] = same, ids = same.map((a) => a.node_id).sort((x, y) => x - y);
+  const nodes = `node${ids.length > 1 ? "s" : ""} ${ids.join(", ")}`, differ = same.some(({ text }) => text !== a.text);
+  const texts = differ ? same.map((a) => `Node ${a.node_id}: ${a.text}`)
+    : [sentence(a.text ?? `its text can quote your data. Read it with \`paxos status\`, or in the log of ${nodes}`)];
+  return make("li", {},
+    bold(a.active ? "degraded" : "soft", a.kind), ` on ${nodes}`, a.group === null ? "" : ` in the group “${a.group}”`,
+    ` (${duration(Math.ceil(Math.min(...same.map((a) => a.age))))} ago)`,
+    ...texts.map((text) => make("p", {}, text)), soft(a.active ? a.advice : "It is over"));
+}
+
 function headline(tone, text, summary) {
   document.querySelector("header").className = tone;
   document.title = `${text} · Paxos`;
@@ -87,9 +99,8 @@ function draw(facts) {
     facts.age > 2 && `These facts are ${duration(facts.age)} old.`,
   ]);
   fill("problems", facts.problems.map((p) => make("li", {}, bold(facts.health, sentence(p.text)), soft(p.advice))));
-  fill("alarms", facts.alarms.map((a) => make("li", {},
-    bold(a.active ? "degraded" : "soft", a.kind), ` on node ${a.node_id}`, a.group === null ? "" : ` in the group “${a.group}”`,
-    `, ${duration(Math.ceil(a.age))} ago`, soft(a.active ? a.advice : "It is over"))));
+  const alike = Map.groupBy(facts.alarms, (a) => JSON.stringify([a.cause, a.group, a.active]));
+  fill("alarms", [...alike.values()].map(alarm));
   fill("slow", facts.slow.map((p) => make("li", {}, sentence(p.text), soft(p.advice))));
   fill("members", table(facts.members, {
     "Node": (m) => make("b", {}, m.node_id),

@@ -9,6 +9,7 @@ from typing import Final
 
 import msgspec
 
+from paxos.alarm import LIMITS
 from paxos.logger import logger
 from paxos.node.node_runtime import NodeRuntime
 from paxos.node.status.overview import take_overview
@@ -24,6 +25,11 @@ POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; base-uri 'none'; "
     "form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
 )
+#: The causes of alarms whose text has only names and numbers. Others may quote values, and this port has no authentication.
+_WITHOUT_DATA: Final = {
+    *LIMITS, "clock-wrong", "few-voters", "insecure", "log-lost", "majority-lost", "newer-members", "no-live-member",
+    "other-cluster", "removed", "replaced", "time-ahead", "values-differ",
+}  # fmt: skip
 
 _FILES: Final = {
     path: (files("paxos.remote.metrics").joinpath(name).read_bytes(), kind)
@@ -105,6 +111,7 @@ def _facts(runtime: NodeRuntime, points: list[Point]) -> tuple[HTTPStatus, bytes
         return HTTPStatus.SERVICE_UNAVAILABLE, b"the node is stopping\n"
     facts, now = msgspec.to_builtins(overview), time.monotonic()
     for alarm in facts["alarms"]:
-        del alarm["text"]  # it may quote values, and this port has no authentication
+        if alarm["cause"] not in _WITHOUT_DATA:
+            alarm["text"] = None
     facts["points"] = [(round(at - now, 1), round(writes, 1), latency, lag) for at, writes, latency, lag in points]
     return HTTPStatus.OK, msgspec.json.encode(facts)

@@ -5,7 +5,7 @@ import json
 import re
 import socket
 import threading
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -98,8 +98,8 @@ def test_the_page_draws_the_facts_of_paxos_status() -> None:
     script = (Path(page.__file__).parent / "page.js").read_text()
     views = {"facts": Overview, "m": MemberView, "g": GroupView, "a": AlarmView, "p": Problem}  # by their names there
     fields = {f"{name}.{field}" for name, view in views.items() for field in view.__struct_fields__}
-    only_for_scripts = {"a.cause", "facts.version", "facts.pending", "g.id", "m.archive_id", "m.schemas"}
-    assert fields - set(re.findall(r"\b\w+\.\w+", script)) == {"a.text", *only_for_scripts}
+    only_for_scripts = {"facts.version", "facts.pending", "g.id", "m.archive_id", "m.schemas"}
+    assert fields - set(re.findall(r"\b\w+\.\w+", script)) == only_for_scripts
 
 
 def test_answers_are_paced() -> None:
@@ -186,3 +186,31 @@ def test_a_phone_shows_a_hostile_name_as_text(tmp_path: Path) -> None:
         light = browser.run(background)
         browser.become(360, 740, dark=True)
         assert browser.run(background) != light
+
+
+@pytest.mark.programs
+def test_each_alarm_is_shown_once_and_no_fact_is_cut_off(tmp_path: Path) -> None:
+    cluster, pages = book(3), book(3)
+    (secret := tmp_path / "secret").write_text("5e" * 32)
+    with chromium(tmp_path) as browser, ExitStack() as stack:
+        for id_ in cluster:
+            node = paxos.SyncNode.open(
+                tmp_path / str(id_), node_id=id_, cluster=cluster, state_machine=Journal, kinds={"quoting": Quoting},
+                mirror=False, metrics=pages[id_], secret=secret, insecure=True, build=HOSTILE,
+            )  # fmt: skip
+            stack.enter_context(node)
+        fail_a_group(node, "shop")
+        browser.open(f"http://{pages[1]}/")
+        browser.wait_for("#alarms", "apply-failed on nodes 1, 2, 3")
+        browser.wait_for("#alarms", "insecure on nodes 1, 2, 3")
+        browser.wait_for("#members", HOSTILE)
+        alarms = browser.text("#alarms")
+        assert [alarms.count(words) for words in ("lets anybody in", "Read it with `paxos status`", "private")] == [
+            1,
+            1,
+            0,
+        ]
+        cut_off = "[...document.querySelectorAll('html, section')].filter(e => e.scrollWidth > e.clientWidth).length"
+        for width in 360, 840, 1280:
+            browser.become(width, 740)
+            assert browser.run(f"return [document.images.length, {cut_off}]") == [0, 0]
