@@ -156,7 +156,7 @@ cdef extern from * nogil:
 cdef enum:
     SECOND = 1000000000
     STATX_NLINK = 4
-    UNSHARE_MODE = 0x40                # FALLOC_FL_UNSHARE_RANGE
+    UNSHARE_FLAG = 0x40                # FALLOC_FL_UNSHARE_RANGE
     NO_COW_FLAG = 0x800000             # FS_NOCOW_FL
     PARENT_CHECK_MICROSECONDS = 10000  # microseconds between two checks of the parent process
 
@@ -426,7 +426,7 @@ cdef int allocate(int fd, uint64_t size) noexcept nogil:
 
 def own_blocks(int fd, int64_t size):
     with nogil:
-        if not portable and px_fallocate(fd, UNSHARE_MODE, size) != 0:     # XFS also fills the holes with this mode
+        if not portable and px_fallocate(fd, UNSHARE_FLAG, size) != 0:     # XFS then also fills the holes
             allocate(fd, size)
 
 

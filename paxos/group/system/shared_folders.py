@@ -106,9 +106,8 @@ def _was_handed_over(top: Path, data: Path) -> bool:
     """Whether an earlier user owns the folder, and the Unix group of the data may write to it, as after ``fsGroup``."""
     if not top.is_dir(follow_symlinks=False) or _is_own_folder(top):
         return False
-    return (
-        top.stat().st_gid == data.stat().st_gid and top.stat().st_mode & (stat.S_IWGRP | stat.S_IWOTH) == stat.S_IWGRP
-    )
+    found = top.stat()
+    return found.st_mode & (stat.S_IWGRP | stat.S_IWOTH) == stat.S_IWGRP and found.st_gid == data.stat().st_gid
 
 
 def _remove_leftovers(top: Path, names: Collection[str]) -> None:

@@ -407,7 +407,7 @@ def test_invalid_options_are_named_in_the_error(tmp_path: Path, options: dict[st
     [
         ({2: ("127.0.0.1", 7001)}, "does not name node 1"),
         ({}, "1 to 31 nodes"),
-        ({1: ("no.such.host.invalid", 7001)}, "does not resolve"),
+        ({1: ("no.such.host.invalid", 7001)}, "cannot listen on no.such.host.invalid:7001.*cluster="),
         ({1: ("127.0.0.1", 7001), 0: ("127.0.0.1", 7002)}, "a node id"),
     ],
 )
