@@ -26,7 +26,7 @@ from paxos.native.engine._state cimport Host
 from paxos.native.protocol._bootstrap cimport STATE_BOOTSTRAPPED, STATE_EMPTY
 from paxos.native.protocol._types cimport Membership, xzalloc
 
-from paxos.config import address_text, doubts, listen, parse_address, reachable_from
+from paxos.config import address_text, doubts, listen, own_addresses, parse_address, reachable_from
 from paxos.errors import ConfigError, NodeClosed
 from paxos.native.protocol.cluster_tokens import new_cluster_token
 
@@ -92,6 +92,10 @@ cdef class Engine(NodeEngine):
         where, option = bind, "bind="
         if bind is None:
             where, option = addresses[node_id], "cluster= (on all nodes). To listen on another address than that, use bind="
+        try:
+            own_addresses(*where)                       # a wrong name is refused before the log is touched
+        except (OSError, ValueError) as error:
+            raise ConfigError(f"this node cannot listen on {address_text(*where)}: {error}. Correct {option}") from error
         cdef Membership configured = self.host.configured
         try:
             seed, fresh_hi, fresh_lo = struct.unpack(
