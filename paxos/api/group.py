@@ -83,8 +83,8 @@ class Group(Unpicklable):
         has it in ``__cause__``. With threads, the caller gets the exception itself.
 
         :param key: your name for this request, such as an HTTP ``Idempotency-Key``. Later calls with this key and an equal
-            value, at any node, get the first result, and apply nothing. The group keeps a key for an hour; see
-            :meth:`Admin.set_key_lifetime`.
+            value, at any node, get the first result, and apply nothing. The group keeps a key for 24 hours, or for one
+            hour if it has over 250,000 keys; see :meth:`Admin.set_key_lifetime`.
         :param timeout: the time after which the call ends with ``NotAvailable`` or ``OutcomeUnknown``.
         :param machine: the id of the state machine. You need it only if the group has several: for bytes, and for a command
             that more than one state machine accepts.

@@ -48,6 +48,10 @@ RESULT_BUDGET_BYTES: Final = 64 << 20
 #: The fingerprint of an abandoned key.
 NO_FINGERPRINT: Final = bytes(16)
 
+#: Without a setting, new keys get this lifetime while the table holds at most 1/SPARE_DIVISOR of its limit.
+LONG_LIFETIME_NS: Final = 24 * 3600 * 10**9
+SPARE_DIVISOR: Final = 10
+
 # The states of a key. In the first three, its value was applied. The store sets the state 0 when it drops a result.
 _STATES: Final = range(5)
 _NO_RESULT, _BYTES, _MSGPACK, _SKIPPED, _ABANDONED = _STATES
@@ -95,6 +99,15 @@ class KeyTable:
     def set_limit(self, keys: int) -> None:
         """Sets the number of keys at which new ones are refused."""
         self.limit = keys
+
+    def lifetime_start(self, now: int, count: int) -> int:
+        """Returns the ``lifetime_start`` for a record with ``count`` keys. Any thread may call this.
+
+        A later start gives the long lifetime. The proposing node decides, so applying a record needs no rule for it.
+        """
+        is_default = not self._old_expiry  # each `set_lifetime` raises it
+        has_room = len(self._store) + count <= self.limit // SPARE_DIVISOR
+        return now + LONG_LIFETIME_NS - LIFETIME_NS if is_default and has_room else now
 
     def forget(self, time: int) -> None:
         """Forgets the oldest keys that have expired."""

@@ -93,6 +93,7 @@ def _chunk(
     """
     owner = group.proposals.machines[machine].commands_of
     digests = fingerprints(machine, owner, requests)
+    lifetime_start = group.agreed.keys.lifetime_start(lifetime_start, len(values))
     if len(values) == 1:
         return [KeyedCalls(0, machine, 0, lifetime_start, expiry, user, digests + values[0]).encode()]
     return [KeyedCalls(0, machine, len(values), lifetime_start, expiry, user, digests).encode(), *values]
@@ -272,7 +273,8 @@ def abandon(node: NodeRuntime, group: GroupRuntime, completion: Completion, key:
 
 async def send_abandon(call: Proposing, key: bytes, expiry: Expiry, user: int) -> Outcome:
     """Proposes to abandon a key until the outcome is known."""
-    record = AbandonKey(*expiry, user, key_checksum(key)).encode()
+    lifetime_start = call.group.agreed.keys.lifetime_start(expiry.lifetime_start, 1)
+    record = AbandonKey(lifetime_start, expiry.expiry, user, key_checksum(key)).encode()
     answer = None
     while answer is None:
         answer = await call.answer(call.propose([record]))
