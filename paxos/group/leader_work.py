@@ -34,6 +34,19 @@ class LeaderWork:
         """The node begins to close. If calls of other nodes depend on it, it lets another node lead. Any thread may call it."""
 
     @property
+    def misses_time(self) -> bool:
+        """Whether this node has not measured all the time since the last write set, and could ask the leader for a new one."""
+        return False
+
+    def check_time(self) -> None:
+        """Asks for that write set, if ``misses_time``."""
+
+    @property
+    def unlogged_ns(self) -> int:
+        """The time that this node has measured since the last write set."""
+        return 0
+
+    @property
     def is_eligible(self) -> bool:
         """Whether this node could run requests now, if it were the leader."""
         return False

@@ -15,7 +15,8 @@ VALIDATING: Final[set[int]] = set()
 class AgreedRandom:
     """The class of ``self.paxos.random``. Its methods behave like those of :class:`random.Random`.
 
-    It has its own algorithms, because those of Python may change. Its numbers can be computed from the log.
+    It has its own algorithms, because those of Python may change. For a state machine of bytes, its numbers can be
+    computed from the log.
     """
 
     __slots__ = ("_draws", "_seed", "_seed_now")

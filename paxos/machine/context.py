@@ -1,6 +1,8 @@
 """The instance, the times, the version and the epoch of a group. A state machine reads them from ``self.paxos``."""
 
 import decimal
+import itertools
+import os
 import uuid
 import weakref
 from collections.abc import Callable, Iterator, Mapping
@@ -26,8 +28,9 @@ class Context:
     """The times and other facts that all nodes of a group agree on.
 
     A command sees those of its write set. A state machine of bytes sees those of its instance, also in a replay.
-    A query sees the facts of the last applied instance. Read them only in the methods of the state machine. Only the node
-    changes them. In a unit test without a node, set them yourself: ``seats.paxos.steady = 100.0``.
+    A query sees the facts of the last applied instance, but in a :class:`Replicated` its times are those of the present.
+    Read them only in the methods of the state machine. Only the node changes them.
+    In a unit test without a node, set them yourself: ``seats.paxos.steady = 100.0``.
     """
 
     __slots__ = (*_FACTS, "_random")
@@ -68,17 +71,18 @@ class Context:
 
     @property
     def random(self) -> AgreedRandom:
-        """Random numbers that are the same on all nodes, on all Pythons and in each replay. They are **not for secrets**.
+        """Random numbers. In a :class:`Replicated` they come from the operating system, but a simulation repeats them.
 
-        A command needs them only if simulations shall repeat. Each instance or write set gets new numbers. In a query they may
-        repeat, and in ``validate`` a draw raises TypeError. Without a node, they are derived from ``instance`` and ``epoch``.
+        A state machine of bytes gets the same numbers on all nodes, on all Pythons and in each replay, so these are **not for
+        secrets**. Each instance gets new ones. In a query they may repeat, and in ``validate`` a draw raises TypeError.
+        Without a node, the numbers of any state machine are derived from ``instance`` and ``epoch``.
         """
         if self._random is None:
             self._random = AgreedRandom(self._seed)
         return self._random
 
     def uuid4(self) -> uuid.UUID:
-        """Returns a new UUID from :attr:`random`. It is unique across commands, groups and clusters, but it is not secret."""
+        """Returns a new UUID from :attr:`random`. It is unique across commands, groups and clusters."""
         return uuid.UUID(bytes=self.random.randbytes(16), version=4)
 
     def _seed(self) -> bytes:
@@ -96,11 +100,13 @@ class Context:
 class GroupContext(Context):
     """The context that a node keeps up to date for the state machines of a group."""
 
-    __slots__ = ("_record", "_stamp", "_views")
+    __slots__ = ("_record", "_stamp", "_views", "is_random")
 
     def share(self, machines: Mapping[int, object], stamp: Callable[[], bytes]) -> None:
         """Gives each state machine its context. ``stamp()`` identifies the last timestamp, and is unique to this group."""
         self._stamp = stamp
+        #: Whether typed classes draw from the operating system. Each node sets it, unless it is simulated.
+        self.is_random = False
         self._views = [attach(machine, _View(self, id_) if id_ else self) for id_, machine in machines.items()]
 
     def send_events_to(self, record: Callable[[int, bytes, bytes], None]) -> None:
@@ -122,7 +128,7 @@ class _View(Context):
 
     __slots__ = ("_group", "_machine")
 
-    def __init__(self, group: Context, machine: int) -> None:
+    def __init__(self, group: GroupContext, machine: int) -> None:
         self._group, self._machine, self._random = group, machine, None
 
     def _seed(self) -> bytes:
@@ -131,6 +137,36 @@ class _View(Context):
 
 for _name in _FACTS:
     setattr(_View, _name, property(attrgetter(f"_group.{_name}")))
+
+
+class QueryContext(_View):
+    """The context of a typed class at a node, outside its commands. A group may have no write set for days, so its times run on.
+
+    The method ``present`` returns the steady and the agreed time in ns. ``unique`` differs at each node and each start.
+    """
+
+    __slots__ = ("_present", "_seeds")
+
+    def __init__(self, group: GroupContext, present: Callable[[], tuple[int, int]], unique: bytes) -> None:
+        super().__init__(group, 0)
+        self._present = weakref.WeakMethod(present)  # otherwise `_contexts` would keep a dropped group in memory
+        self._seeds = (b"%b %d" % (unique, number) for number in itertools.count())
+
+    @property
+    def steady(self) -> float:  # type: ignore[override]
+        return self._group.steady if (present := self._present()) is None else present()[0] / 1e9
+
+    @property
+    def now(self) -> float:  # type: ignore[override]
+        return self._group.now if (present := self._present()) is None else present()[1] / 1e9
+
+    def _seed(self) -> bytes:
+        return os.urandom(32) if self._group.is_random else self._group._seed() + next(self._seeds)
+
+
+def logged_steady(context: Context) -> float:
+    """Returns the steady time of a command, or of the last write set in a query. No failover takes that time back."""
+    return context._group.steady if isinstance(context, QueryContext) else context.steady
 
 
 class _OfCommands(Context):
@@ -155,11 +191,12 @@ class _OfCommands(Context):
 class WriteSetContext(_OfCommands):
     """The context of the commands that a leader runs."""
 
-    __slots__ = ("write_set_id",)
+    __slots__ = ("_is_random", "write_set_id")
 
     def __init__(self, applied: Context) -> None:
         super().__init__(epoch=applied.epoch)
         self.paused, self.quota = applied.paused, applied.quota
+        self._is_random = isinstance(applied, GroupContext) and applied.is_random
         self.begin(b"", applied.now, applied.steady)
 
     def begin(self, write_set_id: bytes, now: float, steady: float) -> None:
@@ -167,6 +204,8 @@ class WriteSetContext(_OfCommands):
         self.write_set_id, self.now, self.steady = write_set_id, now, steady
 
     def _seed(self) -> bytes:
+        if self._is_random:  # only the leader runs a command, so no node needs the same numbers
+            return os.urandom(32)
         return self.write_set_id
 
 

@@ -4,6 +4,7 @@ import inspect
 import io
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, Never, Protocol, get_args
 from weakref import WeakSet
@@ -251,11 +252,12 @@ class StateMachine:
         """
         return None
 
-    def wake_at(self) -> float | None:
+    def wake_at(self) -> float | datetime | None:
         """Returns the value of ``self.paxos.steady`` at which :meth:`wake` should be called next, or None. This is optional.
 
         The node calls this method before and after each instance, so it must be quick. The answer must depend only on the state.
-        In a :class:`Replicated`, only the leader calls it, before and after the calls of each write set.
+        In a :class:`Replicated`, only the leader calls it, before and after the calls of each write set. There it may also
+        return a date: an aware ``datetime``, or a value of ``self.paxos.now``.
         """
         return None
 

@@ -364,6 +364,7 @@ class _GroupBuilder:
         if extension is not None:
             of_node = platform.salt, platform.call_clock(extension), self._kinds.decimal_context, self._run_queue
             group.lead_with(extension.new_leader_work(GroupHost(group), engine, applier, proposals, *of_node))
+            group.agreed.context.is_random = not platform.simulated
         self._shutdown_checksums.watch(group)
         if self._backlog is not None:
             self._backlog.watch(group)

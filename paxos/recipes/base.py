@@ -11,11 +11,13 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from paxos import InvalidValue, Replicated, Table, query
+from paxos.group.system.timers import NEVER_SECONDS
 from paxos.machine.inspection import annotated_names
 from paxos.typed._calls import ANSWERING
 from paxos.typed.codec.hints import choices_of, is_typed_dict
 from paxos.typed.methods import Declaration
 from paxos.typed.tables.stored import copy_for
+from paxos.typed.write_sets.timers import steady_wake_at
 
 #: Private names that several bases of a class may define without a conflict.
 _SHARED: Final = frozenset({"_abc_impl", "_became_ready", "_paxos_timers", "_paxos_urgent"})
@@ -125,11 +127,12 @@ def _share_timer(cls: Any) -> None:
         return
 
     def wake_at(self: Recipe) -> float | None:
-        return min((at for due, _ in timers if (at := due(self)) is not None), default=None)
+        first = min([steady_wake_at(due, self) for due, _ in timers])
+        return first if first < NEVER_SECONDS else None
 
     def wake(self: Recipe) -> None:
         for due, call in timers:
-            if (at := due(self)) is not None and at <= self.paxos.steady:
+            if steady_wake_at(due, self) <= self.paxos.steady:
                 call(self)
 
     vars(wake_at)["__wrapped__"] = timers[0][0]  # `paxos import` asks whether the class has a timer of its own

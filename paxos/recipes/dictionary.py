@@ -5,7 +5,6 @@ events since its first page; see ``_Listing``. Deadlines are in *steady time*, t
 """
 
 import base64
-import math
 import zlib
 from collections import deque
 from dataclasses import dataclass, replace
@@ -24,6 +23,7 @@ from paxos import (
     command,
     query,
 )
+from paxos.machine.context import logged_steady
 from paxos.old_formats import listing_cursor
 from paxos.recipes.base import Recipe, schedule
 from paxos.recipes.handle import AnyGroup, AnySubscription, Handle, Seconds, wait_limit
@@ -147,8 +147,11 @@ class Dict[V = Any](Recipe):
             most -= 1
 
     def _is_due(self, key: str) -> bool:
-        """Whether a key has expired. An expired key counts as gone, even before ``wake`` removes it."""
-        return self._deadlines.get(key, math.inf) <= self.paxos.steady
+        """Whether a key has expired. An expired key counts as gone, even before ``wake`` removes it.
+
+        A query goes by the logged time. Otherwise a ``touch`` in flight could bring back a key that a watch has left out.
+        """
+        return key in self._deadlines and self._deadlines[key] <= logged_steady(self.paxos)
 
     def _lives(self, key: str) -> bool:
         """Returns whether a key has a value. Removes an expired key now, so that the expiry event precedes later events."""

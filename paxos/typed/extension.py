@@ -6,6 +6,7 @@ from collections.abc import Callable
 from paxos.group._run_queue import RunQueue
 from paxos.group.applying.applier import Applier
 from paxos.group.calls.proposals import Proposals
+from paxos.machine.context import QueryContext, attach
 from paxos.native.engine._node_engine import GroupEngine
 from paxos.node.cluster.extension import GroupHost
 from paxos.typed._call_context import CallContexts
@@ -34,9 +35,12 @@ def new_leader_work(
     decimal_context: decimal.Context,
     run_queue: RunQueue,
 ) -> WriteSetMaker:
+    sender, unique = WriteSetSender(engine, proposals, host.node_id), proposals.unique().encode() + salt
+    maker = WriteSetMaker(host, engine, applier, sender, run_queue, unique)
+    queries = QueryContext(host.agreed.context, maker.present_times, unique)
     for machine in host.agreed.machines.values():
+        attach(machine, queries)
         pins_of(machine).watch_with(host.tasks)
         limit_calls(machine, call_clock)
         use_contexts(machine, CallContexts(decimal_context, host.node_id))
-    sender = WriteSetSender(engine, proposals, host.node_id)
-    return WriteSetMaker(host, engine, applier, sender, run_queue, proposals.unique().encode() + salt)
+    return maker

@@ -16,6 +16,22 @@ AGREED: Final[tuple[Mutant, ...]] = (
         hunt="test group/system/test_time.py::test_the_time_follows_a_majority_and_goes_back_only_at_a_reset",
     ),
     Mutant(
+        "query-sees-the-last-write",
+        "88: a query accepts what has expired since the last write set",
+        "typed/write_sets/write_set_maker.py:present_times",
+        "self.unlogged_ns",
+        "0",
+        hunt="test typed/write_sets/test_present.py::test_a_query_sees_what_a_command_would_get_and_writes_nothing",
+    ),
+    Mutant(
+        "read-overtakes-the-missed-time",
+        "88: a node that was away answers a read before it knows the steady time",
+        "typed/write_sets/write_set_maker.py:check_time",
+        "self._host.defer_reads(True)",
+        "pass",
+        hunt="test typed/write_sets/test_present.py::test_the_first_query_after_an_absence_sees_the_present",
+    ),
+    Mutant(
         "machines-share-random-numbers",
         "37: the random numbers of a state machine depend on whether another one is replayed",
         "machine/context.py:share",

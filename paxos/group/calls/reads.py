@@ -83,6 +83,7 @@ class Reads(WaitingReads):
         self._token = 0  # identifies the newest read-index request
         self._gap = 0  # ns between two pipelined read-index requests
         self._poked = False  # whether the timer that ends the wait for a leader has been set
+        self._deferred: list[tuple[int, int]] | None = None  # the answers of the leader that wait; see `defer`
         self._held_until = 0  # the instances below this one have waited for a paused read
 
     @property
@@ -137,6 +138,9 @@ class Reads(WaitingReads):
 
         The reads that wait for this answer can be answered after this node has applied all instances below ``index``.
         """
+        if self._deferred is not None:
+            self._deferred.append((index, token))
+            return
         with self._lock:
             while self._asked and self._asked[0][1] <= token:
                 asked_at, _, reads = self._asked[0]
@@ -147,6 +151,13 @@ class Reads(WaitingReads):
                 del self._asked[0]
             if self._new:
                 self._ask_soon()
+
+    def defer(self, defers: bool) -> None:
+        """Holds back the answers of the leader, or handles those that were held back."""
+        answers, self._deferred = self._deferred or [], [] if defers else None
+        for index, token in answers:
+            self.readable(index, token)
+            self._engine.poke()
 
     def index(self) -> int:
         """Returns the read index of the linearizable read that is being answered."""

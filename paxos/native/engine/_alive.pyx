@@ -34,7 +34,7 @@ from paxos.native.engine._chosen_cache cimport frame_head
 from paxos.native.engine._effects cimport execute_effects, group_member_index, node_member_indexes, note_sign_of_life
 from paxos.native.engine._queues cimport clock_now
 from paxos.native.engine._state cimport Host, HostedGroup
-from paxos.native.engine._peer_clocks cimport peer_clocks_check_own, peer_clocks_note
+from paxos.native.engine._peer_clocks cimport peer_clocks_check_own, peer_clocks_note, peer_clocks_publish
 from paxos.native.protocol._bootstrap cimport bootstrap_admits
 from paxos.native.protocol._codec cimport crc32c, out_free
 from paxos.native.protocol._election cimport election_deaf
@@ -191,6 +191,8 @@ cdef void alive_check(Host *h) noexcept nogil:
         h.peer_clocks_asked = h.now
         _send(h, h.bootstrap.members.present, True)
     h.peer_clocks_wanted = False
+    if h.now >= _broadcast_at(h) or (h.wall_known and h.peer_clocks[<int>NO_ROW].offset == 0):
+        peer_clocks_publish(h)      # a lone voter gets no frames
     if h.now >= _broadcast_at(h) or h.alive_period != _period(h):
         h.alive_told = h.now
         h.alive_period = _period(h)

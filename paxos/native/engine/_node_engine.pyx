@@ -468,6 +468,9 @@ cdef class NodeEngine:
         if not self.stopped:
             queues_order(&self.host.queues, 0, ORDER_WALL, 0, <uint64_t>offset, 0, NULL)
 
+    def majority_wall_offset(self):
+        return 0 if self.stopped else shared_get(&self.host.peer_clocks[<int>NO_ROW].offset)
+
     # -- the log
 
     def log_used(self):

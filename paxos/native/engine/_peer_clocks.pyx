@@ -10,6 +10,7 @@ A timestamp gets the latest time that the clocks of a majority of the voters hav
 from libc.stdint cimport int64_t, uint32_t
 from libc.stdio cimport snprintf
 
+from paxos.native.engine._histogram cimport shared_set
 from paxos.native.engine._queues cimport ALARM_CLOCK_WRONG, clock_now, queues_alarm
 from paxos.native.engine._state cimport Host, HostedGroup, PeerClock
 from paxos.native.protocol._membership cimport membership_index
@@ -31,6 +32,7 @@ cdef bint peer_clocks_note(Host *h, uint32_t node, int64_t wall) noexcept nogil:
     known.node = node
     known.offset = wall - now
     known.reported_at = now
+    peer_clocks_publish(h)
     return new
 
 
@@ -65,6 +67,12 @@ cdef int64_t peer_clocks_reached(const Host *h, const HostedGroup *g, int64_t no
     cdef uint32_t voters = r.members.before if r.next_instance < r.members.in_force else r.members.voters
     cdef uint32_t majority = popcount(voters) // 2 + 1
     return max(now + offsets[majority - 1], 1) if _offsets(h, g, voters, offsets) >= majority else 0
+
+
+cdef void peer_clocks_publish(Host *h) noexcept nogil:
+    cdef int64_t reached = peer_clocks_reached(h, h.groups[0], h.now) if h.wall_known and h.groups[0].begun else 0
+    if reached:
+        shared_set(&h.peer_clocks[<int>NO_ROW].offset, reached - h.now)
 
 
 cdef void peer_clocks_check_own(Host *h) noexcept nogil:

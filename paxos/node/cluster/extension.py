@@ -174,6 +174,10 @@ class GroupHost:
         self._group.state.note_waiting(why)
         self._group.engine.poke()  # requests and reads may go on
 
+    def defer_reads(self, defers: bool) -> None:
+        """Lets linearizable reads wait, or go on."""
+        self._group.reads.defer(defers)
+
     async def request_write_set(self, record: bytes, timeout: float) -> None:
         """Sends a request of the library to the leader, and waits for its write set. Raises PaxosError."""
         answered: Future[object] = Future()

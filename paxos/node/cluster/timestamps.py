@@ -7,6 +7,7 @@ time*, which follows the wall clocks, and the *steady time*, which never advance
 a new *version* of a state machine's rules into force. An idle group needs one for such a version, and when a timer is due.
 """
 
+import itertools
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, NamedTuple, Protocol
@@ -27,12 +28,16 @@ MAX_WAIT_SECONDS: Final = 3600
 #: The time since the last timestamp is known only in memory, so a restart loses it. Therefore a leader writes a
 #: timestamp after SAVE_SHARE of a timer's delay has passed: at least SAVE_AFTER_SECONDS, and at most ``MAX_WAIT_SECONDS``.
 SAVE_SHARE, SAVE_AFTER_SECONDS = 1 / 20, 60
-#: A close writes no timestamp for a timer that is due within this many ns. Little time is at stake.
+#: A close writes no timestamp if at most this many ns are at stake: until a timer is due, or else since the last write set.
 DUE_SOON_NS: Final = 10**9
 #: Seconds between the instances that bring a new version to idle groups.
 SPACING_SECONDS: Final = 0.002
 #: The engine gets a new offset once the wall clock has drifted by this many ns against the steady clock.
 DRIFT_NS: Final = 10**6
+#: If the wall clock of a majority jumps by this many ns, the timers at dates are planned anew.
+JUMP_NS: Final = 10**9
+#: In each second, a node asks at most so many groups for time that it has missed. More could keep an overloaded node late.
+ASKED_GROUPS_AT_ONCE: Final = 10
 #: An agreed time that is this many seconds ahead of the wall clocks raises an alarm.
 FAR_AHEAD_SECONDS: Final = 60
 #: The steady time advances by this share of the measured time; see native/engine/_timeline.pyx.
@@ -77,6 +82,7 @@ class Timestamps:
         self._running = running
         self._wall = wall
         self._wall_offset: int | None = None  # the last offset passed to the engine
+        self._majority_offset = 0  # that of the majority's wall clock, at the last check
         # These have the ids of groups as keys.
         self._engine_settings: dict[int, tuple[int, bool]] = {}  # the last arguments passed to `set_timestamps`
         self._timers: dict[int, int] = {}  # the time in ns at which the timestamp is checked again
@@ -86,6 +92,7 @@ class Timestamps:
         #: The groups whose state machines have ``wake_at``.
         self.with_timers: dict[int, GroupRuntime] = {}
         self._ahead: dict[int, None] = {}  # the groups whose agreed time has raised the alarm
+        self._late: dict[int, None] = {}  # the groups that wait to ask for the time that this node has missed
 
     def forget(self, group: GroupRuntime) -> None:
         """Call this when a group is closed."""
@@ -104,9 +111,16 @@ class Timestamps:
         if self._wall_offset is None or abs(offset - self._wall_offset) > DRIFT_NS:
             self._wall_offset = offset
             self._engine.set_wall_clock(offset)
+        before, self._majority_offset = self._majority_offset, self._engine.majority_wall_offset()
+        if before and self._majority_offset - before > JUMP_NS:
+            for timed in self.with_timers.values():
+                if timed.agreed.due is not None and not timed.agreed.runs_timers:
+                    propose_timestamp(timed)
         for id_ in changed:
             if (group := self._running.get(id_)) is None:
                 continue
+            if group.leader_work.misses_time:
+                self._late[id_] = None
             # An old stamp does not raise the alarm, and neither does the clock of this node alone.
             ahead = (group.agreed.times.time - max(group.agreed.times.wall, wall)) / 1e9
             if ahead <= FAR_AHEAD_SECONDS / 2:
@@ -122,6 +136,10 @@ class Timestamps:
                     "%s.admin.reset_time() in your own service",
                     ahead, option, owner, level=logging.ERROR,
                 )  # fmt: skip
+        for id_ in [*itertools.islice(self._late, ASKED_GROUPS_AT_ONCE)]:
+            del self._late[id_]
+            if id_ in self._running:
+                self._running[id_].leader_work.check_time()
 
     # -- the steady time, as callers need it
 
@@ -163,9 +181,10 @@ class Timestamps:
             self._set_timer(group, max(min(left, MAX_WAIT_SECONDS), least))
 
     def save_time(self, group: GroupRuntime) -> None:
-        """Call this when the node begins to close. Logs the elapsed time, which a pending timer could otherwise lose."""
+        """Call this when the node begins to close. Logs the elapsed time, which a typed class or a timer could otherwise lose."""
         due, seen = group.agreed.due, self._seen.get(group.id)
-        if due is not None and seen is not None and due - seen.steady - (self._tasks.now() - seen.at) > DUE_SOON_NS:
+        left = None if due is None or seen is None else due - seen.steady - (self._tasks.now() - seen.at)
+        if (group.leader_work.unlogged_ns if left is None else left) > DUE_SOON_NS:
             propose_timestamp(group)
 
     def _seconds_until_needed(self, group: GroupRuntime) -> float | None:

@@ -9,6 +9,7 @@ library, such as that for locks. If the timer of the whole class pauses, those o
 
 import zlib
 from collections.abc import Callable
+from datetime import datetime
 from functools import partial
 from typing import Any, Final
 
@@ -17,6 +18,7 @@ from paxos.group.system.machines import ValueBlocked
 from paxos.group.system.records import TimerPauses
 from paxos.group.system.timers import NEVER_SECONDS, UNTIL_RESUMED, checked_wake_at, maintenance_bases
 from paxos.machine.context import Context
+from paxos.machine.statemachine import StateMachine
 from paxos.native.engine._running import NEXT_WAKE, TIMER, RunningCall
 from paxos.typed._calls import NotUndone
 from paxos.typed.codec.classes import type_name
@@ -29,7 +31,24 @@ LONGEST_PAUSE_SECONDS: Final = 300.0
 TIME_LIMIT_FACTOR: Final = 3
 #: The name of the timer of the whole class. While it pauses, each recipe among the bases runs its own, under its own name.
 WHOLE: Final = ""
+#: A number from ``wake_at`` is a date from here on: September 2020. No group reaches a steady time of 50 years.
+FIRST_DATE_SECONDS: Final = 1.6e9
 _NO_PAUSE: Final = 0.0, 0.0
+
+
+def steady_wake_at(wake_at: Callable[[Any], Any], machine: StateMachine) -> float:
+    """Calls a ``wake_at``, and returns its steady time. Each write set converts a date anew, so it follows the agreed time."""
+    at = wake_at(machine)
+    if isinstance(at, datetime):
+        if at.utcoffset() is None:
+            raise TypeError(f"{type(machine).__name__}.wake_at() has returned {at!r}: give that date a time zone")
+        seconds = at.timestamp()
+    else:
+        seconds = checked_wake_at(machine, at)
+        # A recipe returns only steady times. So does the merged timer of recipes/base.py, even for a date in 60 years.
+        if not FIRST_DATE_SECONDS <= seconds < NEVER_SECONDS or wake_at.__module__.startswith("paxos.recipes."):
+            return seconds
+    return machine.paxos.steady + (seconds - machine.paxos.now) if seconds < NEVER_SECONDS else NEVER_SECONDS
 
 
 class Timers:
@@ -90,10 +109,9 @@ class Timers:
 
     def _due(self, name: str, owner: Any) -> float:
         if not self._is_paused(name):  # else each write set could wait for the time limit of an endless wake_at()
-            machine = self._state.machine
             try:
                 self._begin(name, owner)
-                return checked_wake_at(machine, self._state.ask(partial(owner.wake_at, machine)))
+                return self._state.ask(partial(steady_wake_at, owner.wake_at, self._state.machine))
             except BaseException as error:
                 self._pause(name, "wake_at", error)
         return self.pauses[name][0]

@@ -12,25 +12,29 @@ The steps for each write set are compiled, in ``_write_set_loop.pyx``.
 
 import contextlib
 import logging
+from contextvars import ContextVar
+from functools import partial
 from hashlib import blake2b
 from typing import Final
 
 from msgspec.structs import replace
 
 from paxos.alarm import ends_process
-from paxos.errors import NodeClosed, SchemaDiffers
+from paxos.errors import NodeClosed, PaxosError, SchemaDiffers
 from paxos.group._run_queue import RunQueue
 from paxos.group.applying.applier import Applier
 from paxos.group.calls.proposals import give_back
 from paxos.group.leader_work import LeaderWork
 from paxos.group.system.machines import ValueBlocked
 from paxos.group.system.recorded_schemas import RecordedSchemas
-from paxos.group.system.records import CALLS_ID, SYSTEM_ID, WRITE_SET_ID_BYTES, Calls, KeyedCalls, SchemaStep
+from paxos.group.system.records import ASK_TIME, CALLS_ID, SYSTEM_ID, WRITE_SET_ID_BYTES, Calls, KeyedCalls, SchemaStep
 from paxos.group.system.timers import how_to_resume
 from paxos.machine.statemachine import urgent_calls
 from paxos.native.engine._node_engine import GroupEngine
+from paxos.native.engine._timeline import times_after
 from paxos.native.engine.engine_events import GivenRequest
 from paxos.node.cluster.extension import GroupHost
+from paxos.typed._call_context import IN_CALL
 from paxos.typed.releases.eligibility import Eligibility
 from paxos.typed.write_sets._branch import Branch
 from paxos.typed.write_sets._write_set_applier import write_sets_of
@@ -50,6 +54,15 @@ ANSWER_NS: Final = 2 * 10**9
 #: The leader recognises the rests of so many split batches, each by the last bytes of its first call.
 MOST_SPLIT_BATCHES: Final = 16
 TAIL_BYTES: Final = 64
+#: A follower asks for a write set if it has missed more than this many ns since the last one. A usual failover takes less.
+MISSED_NS: Final = 2 * 10**9
+#: The time limit of that request, and the pause after its failure, in seconds. A node may start with thousands of groups.
+ASK_SECONDS: Final = 30.0
+#: Linearizable reads wait for it for at most so many seconds.
+DEFER_SECONDS: Final = 2.0
+
+#: The times of the running query. Each call has its own ``Context``, so only a query that reads the time pays for it.
+_QUERY_TIMES: Final[ContextVar[tuple[int, int] | None]] = ContextVar("paxos-query-times", default=None)
 
 
 def _may_overtake(request: GivenRequest, urgent: tuple[bytes, ...]) -> bool:
@@ -85,6 +98,8 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
         self._running = applier.machines.running
         self._ballot = 0, 0
         self._ballot_changed_at = 0
+        self._asks_time, self._ask_time_at = False, 0
+        self._clock_skew = 0  # the ns that seemed missed even after an answer: the leader may know other wall clocks
         self._keeps_since: int | None = None
         self._watches_idle = self._has_run_calls = False
         self._sorted_at = 0
@@ -130,12 +145,72 @@ class WriteSetMaker(WriteSetLoop, LeaderWork):
             self._ballot, self._keeps_since = (leader, round_), None
             self.inbox.clear()
             self.drop_branch()
+            self._ask_time_at = 0
+            self.check_time(defers_reads=True)
 
     def _note_restore(self) -> None:
         """The time of a checkpoint counts from now on, because it may be newer than all that this node has applied."""
         self._since, self._restores = self._engine.now(), self._applier.restores
         self.drop_branch()
         self.eligibility.update()
+        self.check_time(defers_reads=True)
+
+    # -- the time between write sets (rule 88)
+
+    @property
+    def unlogged_ns(self) -> int:
+        if self._restores != self._applier.restores or not self._agreed.has_begun:
+            return 0
+        return (self._engine.now() if self._ballot[0] else self._ballot_changed_at) - self._since
+
+    def present_times(self) -> tuple[int, int]:
+        """Returns the steady and the agreed time in ns that a command would get at this node now."""
+        if (present := _QUERY_TIMES.get()) is None:
+            times, offset = self._agreed.times, self._engine.node.majority_wall_offset()
+            present = times_after(times.steady, times.time, self.unlogged_ns, offset and self._engine.now() + offset)
+            if IN_CALL.get():
+                _QUERY_TIMES.set(present)  # so the times stand still in a query, as in a command
+        return present
+
+    def _missed_ns(self) -> int:
+        """Returns by how much the wall clocks have advanced more since the last write set than this node has measured."""
+        times, offset = self._agreed.times, self._engine.node.majority_wall_offset()
+        return offset + self._since - min(times.time, times.wall)  # the agreed time may be ahead of the clocks
+
+    @property
+    def misses_time(self) -> bool:
+        """A follower misses time before its start, while it is cut off, and if it applies a write set late.
+
+        Its queries would then see an old steady time, and it would lose that time for good if it became the leader.
+        """
+        host = self._host
+        if host.state.closed or self._ballot[0] in (0, host.node_id) or self._engine.now() < self._ask_time_at:
+            return False
+        if abs(self._missed_ns() - self._clock_skew) <= MISSED_NS:
+            return False
+        return self._agreed.has_begun or not host.has_applied(host.known_chosen())  # a new group has no time yet
+
+    def check_time(self, *, defers_reads: bool = False) -> None:
+        if not self.misses_time:
+            return
+        if defers_reads:
+            self._host.defer_reads(True)
+            self._background.later(self._host.stretch(DEFER_SECONDS), partial(self._host.defer_reads, False))
+        if not self._asks_time:
+            self._asks_time = True
+            self._host.tasks.start(self._ask_for_time())
+
+    async def _ask_for_time(self) -> None:
+        asked_at = self._engine.now()
+        try:
+            await self._host.request_write_set(ASK_TIME, ASK_SECONDS)
+            if self._engine.now() - asked_at <= MISSED_NS:  # else this write set was applied late, too
+                self._clock_skew = self._missed_ns()
+        except PaxosError:
+            self._ask_time_at = self._engine.now() + int(ASK_SECONDS * 1e9)
+        finally:
+            self._asks_time = False
+            self._host.defer_reads(False)
 
     # -- the requests that wait
 

@@ -206,7 +206,7 @@ async def test_an_idle_group_is_woken_once_also_by_another_leader(world: SimClus
     await world.sleep(30)
     now, (begun,), (late,) = await world.node(2).read(Timer.state())
     assert 0 <= late < 0.05
-    assert 0 <= now - (begun + 20 + late) < 0.2, "a query sees the time of the last instance"
+    assert 0 <= now - (begun + 40) < 0.2, "a query sees the present"
     assert (await world.node(2).status()).chosen == chosen + 1
 
 
