@@ -249,7 +249,7 @@ def test_a_timer_fires_at_its_date_in_spite_of_an_outage(cls: type[Auction], for
         await sim.sleep(30)
         node = await sim.start(1)
         await sim.sleep(32)
-        assert date - 1e-6 <= await node.read(cls.end()) < date + 0.5  # type: ignore[operator]
+        assert date - 1e-6 <= await node.read(cls.end()) < date + 0.5
 
     play(cls, main, nodes=1)
 
